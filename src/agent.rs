@@ -29,6 +29,8 @@ mod outbox;
 mod outside;
 mod registry;
 mod setup;
+#[cfg(feature = "full")]
+mod sql;
 mod storage;
 mod work;
 
@@ -60,6 +62,10 @@ pub use self::outside::{
 };
 pub use self::registry::Registry;
 pub use self::setup::{Attrs, Configure, LogKeeper, Mistake, Setup};
+#[cfg(feature = "full")]
+pub(crate) use self::sql::Verification;
+#[cfg(feature = "full")]
+pub use self::sql::{Database, SqlStatement, SqlTransaction, SqlValue};
 /// The former name of [`RangeRows`].
 #[doc(hidden)]
 pub use self::storage::RangeRows as Looked;

@@ -21,7 +21,7 @@ pub fn compute(work: &Work) -> Done {
             Err(error) => Done::Failed(error.to_string()),
         },
         Work::CheckPassword { password, hash } => check(password, hash),
-        Work::Run(_) | Work::Fetch(_) => Done::Failed("this is done by the host".into()),
+        Work::Run(_) | Work::Fetch(_) | Work::Sql(_) => Done::Failed("this is done by the host".into()),
     }
 }
 

@@ -39,7 +39,7 @@ pub(crate) use self::model::file_name_of;
 pub use self::model::{
     AgentId, BoxSettings, CONTROL_PORT_ABOVE, Configuration, Entry, IdError, RouteTargets, TlsSettings,
 };
-pub use self::nodes::{ChatNode, Nodes, read_nodes};
+pub use self::nodes::{ChatNode, Nodes, NodesFile, read_nodes, read_nodes_file};
 pub use self::overlay::OverlayChoice;
 pub use self::read::{Format, read};
 pub use self::service::{PART_ATTR, Part};

@@ -25,6 +25,8 @@ mod network;
 mod ports;
 mod socket;
 #[cfg(feature = "full")]
+mod sql;
+#[cfg(feature = "full")]
 mod threads;
 #[cfg(feature = "full")]
 mod tls;
@@ -55,6 +57,8 @@ use self::names::Names;
 pub use self::names::{LookUp, look_up};
 use self::ports::Ports;
 use self::socket::Socket;
+#[cfg(feature = "full")]
+pub use self::sql::SqlConnection;
 #[cfg(feature = "full")]
 use self::threads::Threads;
 pub use self::tls::Credentials;

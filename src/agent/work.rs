@@ -127,6 +127,9 @@ pub enum Work {
     Run(HostCommand),
     /// Send a request to an HTTP server.
     Fetch(Box<Fetch>),
+    /// Carry out a transaction in a Postgres database.
+    #[cfg(feature = "full")]
+    Sql(Box<super::SqlTransaction>),
 }
 
 /// The result of a work.
@@ -140,6 +143,9 @@ pub enum Done {
     Ran(CommandResult),
     /// The response of an HTTP server. Trailers follow its headers.
     Fetched(HttpResponse),
+    /// A transaction has committed. These are the rows that its statements have returned, in order.
+    #[cfg(feature = "full")]
+    Selected(Vec<Vec<super::SqlValue>>),
     /// The computation failed, the command could not be started, or there was no response, for this reason.
     Failed(String),
 }

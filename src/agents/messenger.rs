@@ -26,6 +26,7 @@
 //!
 //! **Source.** It replaces a distributed chat of a class of 2017, and keeps the protocol of its clients.
 
+mod archive;
 pub mod client;
 mod clusters;
 mod discovery;
@@ -34,6 +35,7 @@ mod irc;
 mod key;
 mod message;
 mod record;
+mod search;
 mod settings;
 mod state;
 
@@ -43,11 +45,13 @@ use std::sync::Arc;
 
 use log::warn;
 
+pub use self::archive::ARCHIVE_STATUS;
+use self::archive::Archive;
 pub use self::clusters::{
     AccountAnswer, AccountQuery, CLUSTER_TOKENS_FROM, ClusterSettings, Clusters, ProposalResult, SharedSecret,
 };
 pub use self::discovery::{CLASS_PORT, DISCOVERY_PORT, Discovery, DiscoveryEvent, ServerLoad};
-use self::front::{CLIENTS, Front, Turn, Waiter};
+use self::front::{CLIENTS, Front, INDEX_TOKENS, Turn, Waiter};
 use self::irc::Interfaces;
 pub use self::key::{ClusterIdentity, ClusterKey};
 pub use self::message::MessengerMessage;
@@ -82,6 +86,7 @@ pub struct Messenger {
     front: Front,
     interfaces: Interfaces,
     clusters: Clusters,
+    archive: Option<Archive>,
     /// The other servers of this cluster with which there is a link.
     links: BTreeSet<Peer>,
     /// The address on which clients connect, once the port is open.
@@ -107,6 +112,7 @@ impl Configure for Messenger {
         Ok(Self {
             front: Front::new(Arc::clone(&settings), rng),
             interfaces: Interfaces::new(Arc::clone(&settings), setup.secret()),
+            archive: settings.archive.clone().map(|archive| Archive::new(archive, setup.calendar())),
             is_alone: setup.log() == LogKeeper::Disk,
             settings,
             state: State::new(),
@@ -124,6 +130,12 @@ impl Agent for Messenger {
     type Msg = MessengerMessage;
 
     fn handle(&mut self, now: Time, input: Input<'_, MessengerMessage>, out: &mut Outbox<MessengerMessage>) {
+        // Half a state must not reach the archive, which would delete the rest.
+        if let Some(archive) = self.archive.as_mut().filter(|_| self.rows_decoded)
+            && archive.handle(now, &input, &mut self.state, out)
+        {
+            return;
+        }
         match input {
             // The outputs of many records are flushed together, once all records that are there have been applied.
             Input::Committed { record, .. } => self.on_committed(now, record, out),
@@ -138,7 +150,8 @@ impl Agent for Messenger {
     }
 
     fn deadline(&self) -> Option<Time> {
-        [self.front.deadline(), self.interfaces.deadline(), self.clusters.deadline()]
+        let archive = self.archive.as_ref().filter(|_| self.rows_decoded).and_then(Archive::deadline);
+        [self.front.deadline(), archive, self.interfaces.deadline(), self.clusters.deadline()]
             .into_iter()
             .flatten()
             .min()
@@ -158,6 +171,10 @@ impl Agent for Messenger {
         counters.extend(self.clusters.counters());
         counters.push(("records_not_understood", self.not_understood));
         counters.extend(self.interfaces.counters());
+        if let Some(archive) = &self.archive {
+            counters.extend(archive.counters());
+            counters.extend(self.front.search_counters());
+        }
         counters
     }
 
@@ -172,7 +189,8 @@ impl Agent for Messenger {
         let others = self.interfaces.about();
         let leads = if self.leads { ", leads" } else { "" };
         let quirks = if self.settings.quirks { CLASS_CLIENT_SERVED } else { "" };
-        Some(format!("{clients}{others}, {} users{leads}{quirks}", self.state.users()))
+        let archive = self.archive.as_ref().map(Archive::about).unwrap_or_default();
+        Some(format!("{clients}{others}, {} users{leads}{quirks}{archive}", self.state.users()))
     }
 }
 
@@ -203,6 +221,9 @@ impl Messenger {
                 self.clusters.barrier(token, &self.state, out);
             }
             Input::Barrier { token } => self.front.barrier(turn, token),
+            Input::Computed { token, done } if INDEX_TOKENS.contains(&token) => {
+                self.front.on_index_answer(turn, token, &done);
+            }
             Input::Computed { token, done } => self.front.computed(turn, token, done),
             Input::Looked { looked } if looked.token >= CLUSTER_TOKENS_FROM => {
                 self.clusters.on_rows(&looked, &self.state, out);
@@ -230,6 +251,9 @@ impl Messenger {
 
     fn leads(&mut self, now: Time, leads: bool, out: &mut Outbox<MessengerMessage>) {
         self.leads = leads;
+        if let Some(archive) = &mut self.archive {
+            archive.leads(now, leads, &mut self.state);
+        }
         let turn = &mut Turn { now, unix_ms: self.unix_ms(now), state: &self.state, out };
         self.front.leads(turn, leads);
         self.clusters.leads(now, leads, out);

@@ -6,6 +6,7 @@
 //! several clusters ([`clusters`]), and compares a sending client with one of the bare log, with the code of the log
 //! bench.
 
+pub mod archive;
 mod clusters;
 mod crowd;
 mod pool;

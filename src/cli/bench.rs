@@ -1,5 +1,6 @@
 //! `ovid bench`: benchmarks of grids of servers.
 
+mod archive;
 mod chat;
 mod log;
 
@@ -53,6 +54,8 @@ enum Bench {
     Herd(HerdArgs),
     /// Measure the chat beside the bare log: messages between clients, to other clusters and between many clients.
     Chat(chat::ChatArgs),
+    /// Measure the chat's archive in Postgres: its lag, how fast it catches up, and searches.
+    Archive(archive::ArchiveArgs),
     /// Run a server of a baseline.
     #[command(hide = true)]
     Node(NodeArgs),
@@ -315,6 +318,7 @@ pub(super) fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
         Bench::Log(args) => args.run(),
         Bench::Gossip(args) => args.run(),
         Bench::Herd(args) => args.run(),
+        Bench::Archive(args) => args.run(),
         Bench::Chat(args) => args.run(),
         Bench::Node(args) => {
             let node = node::Node { id: args.id, n: args.n, port: args.port, link_base: args.link_base };

@@ -11,7 +11,7 @@ use crossbeam_channel::{after, bounded, select};
 
 use super::names::places_of;
 use crate::agent::Registry;
-use crate::config::{BoxSettings, CONTROL_PORT_ABOVE, Configuration, Format, Nodes, read};
+use crate::config::{BoxSettings, CONTROL_PORT_ABOVE, Configuration, Format, NodesFile, read};
 use crate::grid::{BoxAddress, hosts};
 
 /// Options of `ovid chat serve` that are not in the nodes file.
@@ -26,7 +26,7 @@ pub(super) struct ServeOptions {
 /// The configuration that a nodes file describes. Host names are resolved only for a connection, so they need not be resolvable now.
 pub(super) fn configuration_of(
     file: &Path,
-    nodes: &Nodes,
+    nodes: &NodesFile,
     options: ServeOptions,
     registry: &Registry,
 ) -> anyhow::Result<Configuration> {

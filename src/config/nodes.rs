@@ -20,7 +20,8 @@
 //!
 //! Optional fields are `secret`, `clusterSecret` (a secret for other clusters only, not known to clients),
 //! `discoveryPort` (8888; with `tls` and without `ask` none), `clusters` (client addresses of other clusters'
-//! servers), `ask` (their discovery ports) and `tls`. Case, `-` and `_` do not matter in names, and some have an
+//! servers), `ask` (their discovery ports), `archive` (a database) and `tls`.
+//! Case, `-` and `_` do not matter in names, and some have an
 //! alternative (`nodeId`, `address`, `group`, `servers`). `groupTag`, `secret` and `discoveryPort` may also be given
 //! in each node, with the same value everywhere. Then the whole file may be the list of nodes.
 //!
@@ -61,6 +62,14 @@ pub struct Nodes {
     pub ask: Vec<String>,
 }
 
+/// Everything in a file of nodes. Programs construct [`Nodes`], so further settings are added here.
+#[derive(Clone)]
+pub struct NodesFile {
+    nodes: Nodes,
+    /// The URL of the archive, which may have a password.
+    archive: Option<String>,
+}
+
 /// One server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChatNode {
@@ -78,6 +87,11 @@ pub struct ChatNode {
 
 /// Reads and checks a file of nodes. Returns all mistakes, in the order of the text, if there are any.
 pub fn read_nodes(text: &str, format: Format) -> Result<Nodes, Vec<Finding>> {
+    read_nodes_file(text, format).map(|file| file.nodes)
+}
+
+/// Like [`read_nodes`], with all settings of the file.
+pub fn read_nodes_file(text: &str, format: Format) -> Result<NodesFile, Vec<Finding>> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let places = Places::new(text);
     let mut root = match format {
@@ -87,10 +101,37 @@ pub fn read_nodes(text: &str, format: Format) -> Result<Nodes, Vec<Finding>> {
     let mut reader = Reader::new(&places);
     root.drop_repeated(&places, &mut Vec::new(), &mut reader.findings);
     let nodes = reader.nodes(&root);
+    let archive = reader.archive(&root);
     if let Some(warning) = reader.mistakes()? {
         warn!("config: unknown fields in the file of chat servers: {warning}");
     }
-    Ok(nodes)
+    Ok(NodesFile { nodes, archive })
+}
+
+impl NodesFile {
+    /// [`Nodes::configuration`] with the further settings.
+    pub fn configuration<E>(
+        &self,
+        quirks: bool,
+        plain: bool,
+        resolve: impl FnMut(&str) -> Result<IpAddr, E>,
+    ) -> Result<serde_json::Value, E> {
+        let mut json = self.nodes.configuration(quirks, plain, resolve)?;
+        if let Some(url) = &self.archive {
+            for node in &self.nodes.nodes {
+                json[Nodes::agent(&node.id)]["attrs"]["archive"] = json!(url);
+            }
+        }
+        Ok(json)
+    }
+}
+
+impl std::ops::Deref for NodesFile {
+    type Target = Nodes;
+
+    fn deref(&self) -> &Nodes {
+        &self.nodes
+    }
 }
 
 impl Nodes {

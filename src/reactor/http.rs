@@ -32,7 +32,7 @@ use mio::{Registry, Token, Waker};
 use tokio::sync::{oneshot, watch};
 
 use self::feed::FeedWriter;
-pub(super) use self::fetch::Fetches;
+pub(super) use self::fetch::{Fetches, client_tls};
 use self::port::Port;
 use self::request::{Answer, Event, Passed};
 use self::thread::HttpThread;

@@ -6,6 +6,7 @@ use super::Reactor;
 use super::commands::Commands;
 use super::disk::{Answer, Disk, Request};
 use super::http::{Fetches, Http};
+use super::sql::SqlPools;
 use super::worker::Worker;
 use crate::agent::{Done, Fetch, HostCommand, Work};
 use crate::server::{Action, LogId, Server, WorkId};
@@ -18,6 +19,7 @@ pub(super) struct Threads {
     commands: Option<Commands>,
     pub(super) http: Option<Http>,
     fetches: Option<Fetches>,
+    sql: SqlPools,
 }
 
 impl Threads {
@@ -46,6 +48,13 @@ impl Reactor {
             }
             Action::Compute { id, work: Work::Run(command) } => self.run_command(id, command, server),
             Action::Compute { id, work: Work::Fetch(request) } => self.fetch(id, *request, server),
+            Action::Compute { id, work: Work::Sql(transaction) } => {
+                if let Err(error) =
+                    self.waker().and_then(|waker| self.threads.sql.send(id, *transaction, waker))
+                {
+                    server.computed(id, Done::Failed(format!("{error:#}")), self.now());
+                }
+            }
             Action::Compute { id, work } => self.ask_worker(id, work, server),
             _ => unreachable!("the loop carries out all other orders itself"),
         }
@@ -57,6 +66,10 @@ impl Reactor {
         self.take_worker_results(server);
         self.take_command_results(server);
         self.take_fetched(server);
+        while let Some((id, done)) = self.threads.sql.next_result() {
+            server.computed(id, done, self.now());
+            self.settle(server);
+        }
     }
 
     fn ask_disk(&mut self, log: LogId, request: Request, server: &mut Server) {

@@ -47,6 +47,7 @@ impl<Host> HostWork<Host> {
                 Some(answer) => answer(host, request).map_or_else(Done::Failed, Done::Fetched),
                 None => Done::Failed("Connection refused".into()),
             }),
+            Work::Sql(_) => Some(Done::Failed("Connection refused".into())),
             Work::HashPassword { .. } | Work::CheckPassword { .. } => None,
         }
     }

@@ -48,6 +48,11 @@ pub trait Service {
         false
     }
 
+    /// Whether the service answers [`Request::Search`]. Otherwise a search reads the histories.
+    fn has_index(&self) -> bool {
+        false
+    }
+
     /// The channels in which a user is, as far as the client may know, each with the user's prefixes there.
     fn channels_of(&self, client: Conn, person: &Person) -> Vec<(String, Arc<str>)>;
 
@@ -268,6 +273,12 @@ pub enum Request {
     Realname(String),
     /// The result is [`Event::History`] or [`Event::Fail`].
     History(HistoryRequest),
+    /// Find messages with all these words, in one conversation or in all. The result is [`Event::Found`] or [`Event::Fail`].
+    Search {
+        words: String,
+        only: Option<String>,
+        limit: usize,
+    },
     /// Which conversations had their last message between these times. The result is [`Event::Targets`].
     Targets {
         after_ms: u64,
@@ -425,6 +436,11 @@ pub enum Event {
     History {
         target: String,
         items: Vec<Event>,
+    },
+    /// The messages that a search has found, the newest one first.
+    Found {
+        items: Vec<Event>,
+        is_complete: bool,
     },
     Targets(Vec<(Arc<str>, u64)>),
     /// The channels can be listed that meet these conditions.

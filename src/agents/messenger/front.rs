@@ -28,6 +28,7 @@ mod presence;
 mod proposals;
 mod quirks;
 mod requests;
+mod searches;
 mod steps;
 mod throttle;
 mod token;
@@ -47,6 +48,8 @@ use self::marks::Marks;
 use self::presence::OtherServers;
 use self::proposals::{OnCommit, PendingRequest, Proposals};
 pub(super) use self::proposals::{PATIENCE, Waiter};
+pub(super) use self::searches::INDEX_TOKENS;
+use self::searches::Searches;
 use self::steps::Step;
 use self::throttle::Throttle;
 use super::message::MessengerMessage;
@@ -92,6 +95,7 @@ pub(super) struct Front {
     failures_by_address: Throttle<IpAddr>,
     /// Range scans under way, by token.
     scans: BTreeMap<u64, PendingScan>,
+    searches: Searches,
     tokens: u64,
     other_servers: OtherServers,
     leads: bool,
@@ -162,6 +166,7 @@ impl Front {
             failures_by_name: Throttle::new(FAILURES_FREE),
             failures_by_address: Throttle::new(FAILURES_FREE_PER_ADDRESS),
             scans: BTreeMap::new(),
+            searches: Searches::default(),
             tokens: 0,
             other_servers: OtherServers::default(),
             leads: false,
@@ -307,6 +312,7 @@ impl Front {
             self.flush_at,
             self.proposals.deadline(),
             self.marks.deadline(),
+            self.searches.deadline(),
             self.other_servers.deadline(),
             self.listen_retry_at,
             self.settings_retry_at,
@@ -337,6 +343,7 @@ impl Front {
         }
         self.steps_expired(turn);
         self.steps_due(turn);
+        self.searches_due(turn);
         self.propose_marks(turn);
         self.other_servers.send_changes(turn.now, self.session_count, turn.out);
     }

@@ -13,6 +13,7 @@
 mod answers;
 mod names;
 mod requests;
+mod search;
 mod service;
 mod session;
 

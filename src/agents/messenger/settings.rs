@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use serde::Deserialize;
 
+use super::archive::ArchiveSettings;
 use super::{ClusterKey, ClusterSettings, Limits};
 use crate::agent::{Mistake, PasswordCost, Setup};
 use crate::time::Calendar;
@@ -16,6 +17,7 @@ pub(super) struct Settings {
     /// The `host:port` that is announced to clients, if it differs from `clients`.
     pub advertise: Option<String>,
     pub clusters: ClusterSettings,
+    pub archive: Option<ArchiveSettings>,
     /// Whether frames are such that clients of the class of 2017 understand them.
     pub quirks: bool,
     /// The address on which clients of IRC connect, if any.
@@ -88,9 +90,11 @@ impl Settings {
         }
         let tls = setup.attr_or("tls", false)?;
         let attr: LimitsAttr = setup.attr_or("limits", LimitsAttr::default())?;
+        let clusters = ClusterSettings::configure(setup, &own, tls)?;
         Ok(Self {
             clients,
-            clusters: ClusterSettings::configure(setup, &own, tls)?,
+            archive: ArchiveSettings::configure(setup, &clusters.group_tag)?,
+            clusters,
             advertise,
             quirks: setup.attr_or("quirks", false)?,
             irc: if setup.attr::<String>("irc")?.is_some() { Some(address(setup, "irc")?) } else { None },

@@ -22,6 +22,7 @@
 //!   messages to a user stay when their sender unregisters.
 //! - Large removals (the pages of a deleted conversation) are spread over the following records.
 
+mod changes;
 mod clients;
 mod conversation;
 mod guests;
@@ -42,6 +43,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub(super) use self::changes::Changes;
 use self::clients::Clients;
 pub use self::conversation::Conversation;
 pub use self::guests::Home;

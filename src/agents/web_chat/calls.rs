@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::search::Search;
+use super::search::{self, Search};
 use super::session;
 use super::views::{ChannelView, ConversationView, MemberView, MessageView, PersonView};
 use crate::agent::{Conn, Exchange, HttpResponse};
@@ -40,6 +40,8 @@ pub(super) enum Answer {
     /// The message, and the id under which the client may post it again.
     Posted(Option<String>),
     Search(Box<Search>),
+    /// What the index of the service has found.
+    Found,
     Nothing,
 }
 
@@ -93,6 +95,7 @@ impl Job {
                 });
                 HttpResponse::json(&serde_json::json!({ "messages": messages(items.into_iter().flatten()) }))
             }
+            Answer::Found => search::found(&self.replies),
             Answer::Posted(_) => match messages(&self.replies).into_iter().next() {
                 Some(message) => HttpResponse::json(&message).with_status(201),
                 None => self.without_message(),

@@ -174,7 +174,7 @@ pub(super) fn plan(
             Ok(Plan::Now(HttpResponse::json(&people)))
         }
         ("GET", ["people", name]) => Ok(Plan::Now(HttpResponse::found(calls::own(client, name, service)))),
-        ("GET", ["search"]) => search(at, request),
+        ("GET", ["search"]) => search(at, request, service),
         ("GET", ["events"]) => Ok(Plan::Listen),
         ("DELETE", ["session"]) => Ok(Plan::End),
         ("PATCH", ["session"]) => change_own(request, service),
@@ -296,11 +296,14 @@ fn post(to: String, request: &HttpRequest, service: &dyn Service) -> Result<Plan
     Ok(Plan::Post(Request::Say { to, kind, text: text.to_owned(), tags: Tags::new() }, id))
 }
 
-fn search(at: Moment, request: &HttpRequest) -> Result<Plan, HttpResponse> {
+fn search(at: Moment, request: &HttpRequest, service: &dyn Service) -> Result<Plan, HttpResponse> {
     let text = request.param("q").unwrap_or_default();
     let only = request.param("in").filter(|name| !name.is_empty());
     let search = Search::new(at.now, &text, only, limit(request, MESSAGES_DEFAULT)?);
     let search = search.ok_or_else(|| HttpResponse::error(400, "expected words to search for, as q"))?;
+    if service.has_index() {
+        return Ok(Plan::Do([search.into_request()].into(), Answer::Found));
+    }
     Ok(Plan::Do(VecDeque::new(), Answer::Search(Box::new(search))))
 }
 

@@ -30,6 +30,16 @@ const READS_MAX: usize = 200;
 const TIME_MAX: Duration = Duration::from_secs(5);
 const WORDS_MAX: usize = 10;
 
+/// The response to [`Request::Search`].
+pub(super) fn found(replies: &[Event]) -> HttpResponse {
+    let found = replies.iter().find_map(|event| match event {
+        Event::Found { items, is_complete } => Some((messages(items), *is_complete)),
+        _ => None,
+    });
+    let (messages, is_complete) = found.unwrap_or_default();
+    HttpResponse::json(&serde_json::json!({ "messages": messages, "complete": is_complete }))
+}
+
 impl Search {
     /// A search in one conversation or, without one, in all. `None` if there are no words.
     pub(super) fn new(now: Time, text: &str, only: Option<String>, limit: usize) -> Option<Self> {
@@ -45,6 +55,12 @@ impl Search {
             reads: 0,
             until: now + TIME_MAX,
         })
+    }
+
+    /// The same search for a service that has an index.
+    pub(super) fn into_request(mut self) -> Request {
+        let only = self.ahead.pop_front().map(|(name, _)| name);
+        Request::Search { words: self.words.join(" "), only, limit: self.limit }
     }
 
     pub(super) fn is_in_all(&self) -> bool {

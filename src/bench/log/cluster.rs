@@ -49,6 +49,17 @@ impl Cluster {
         ports: Ports,
         data: &Path,
     ) -> anyhow::Result<Self> {
+        Self::start_with(engine, n, ports, data, &[])
+    }
+
+    /// The same with further attributes for the servers of a chat.
+    pub(in crate::bench) fn start_with(
+        engine: &Engine,
+        n: usize,
+        ports: Ports,
+        data: &Path,
+        attrs: &[(&str, &str)],
+    ) -> anyhow::Result<Self> {
         let count = engine.servers(n);
         fleet::check_ports(count, ports)?;
         let folder = Folder::create_in(data, "ovid-bench-data")?;
@@ -60,7 +71,7 @@ impl Cluster {
             })
         };
         let places = (0..count).map(place).collect::<anyhow::Result<Vec<Place>>>()?;
-        engine.prepare(&places, folder.path())?;
+        engine.prepare(&places, folder.path(), attrs)?;
         let servers = places.iter().map(|_| None).collect();
         let connections = std::cell::Cell::default();
         let mut cluster = Self { engine: engine.clone(), places, servers, connections, folder };

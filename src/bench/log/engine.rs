@@ -102,12 +102,17 @@ impl Engine {
     }
 
     /// Writes the configuration files of the servers.
-    pub(in crate::bench) fn prepare(&self, places: &[Place], folder: &Path) -> anyhow::Result<()> {
+    pub(in crate::bench) fn prepare(
+        &self,
+        places: &[Place],
+        folder: &Path,
+        attrs: &[(&str, &str)],
+    ) -> anyhow::Result<()> {
         match self {
             Self::Ours | Self::Rows | Self::Local => {
                 ours::write_configuration(places, folder, *self == Self::Local, *self == Self::Rows)
             }
-            Self::Messenger(chat) => messenger::write_configuration(chat, places, folder),
+            Self::Messenger(chat) => messenger::write_configuration(chat, places, folder, attrs),
             Self::Echo | Self::Etcd(_) | Self::Nats(_) => Ok(()),
         }
     }

@@ -36,7 +36,12 @@ impl Default for Chat {
 }
 
 /// Writes the configuration of all boxes.
-pub(super) fn write_configuration(chat: &Chat, places: &[Place], folder: &Path) -> anyhow::Result<()> {
+pub(super) fn write_configuration(
+    chat: &Chat,
+    places: &[Place],
+    folder: &Path,
+    more: &[(&str, &str)],
+) -> anyhow::Result<()> {
     let members: Vec<String> = (0..places.len()).map(name).collect();
     let mut file = BoxesFile::default();
     for (place, id) in places.iter().zip(&members) {
@@ -50,6 +55,9 @@ pub(super) fn write_configuration(chat: &Chat, places: &[Place], folder: &Path) 
             "password": {"memory_kib": 8, "passes": 1},
             "limits": {"unread_max": MESSAGES_MAX, "history_max": MESSAGES_MAX},
         });
+        for (name, value) in more {
+            attrs[name] = json!(value);
+        }
         if !chat.others.is_empty() {
             attrs["clusters"] = json!(chat.others);
         }

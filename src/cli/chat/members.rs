@@ -17,11 +17,11 @@ use clap::Args;
 
 use super::serve::serve_also;
 use crate::agent::Registry;
-use crate::agents::messenger::{CLASS_CLIENT_SERVED, IRC_SERVED, PAGE_SERVED};
+use crate::agents::messenger::{ARCHIVE_STATUS, CLASS_CLIENT_SERVED, IRC_SERVED, PAGE_SERVED};
 use crate::cli::grid::control::{self, Control, ControlError, Status};
 use crate::cli::grid::{read_as, shell_word, show, table};
 use crate::cli::nodes::{ServeOptions, configuration_of, control_on_loopback};
-use crate::config::{AgentId, Configuration, Nodes, read_nodes};
+use crate::config::{AgentId, Configuration, Nodes, NodesFile, read_nodes_file};
 use crate::grid::BoxAddress;
 
 #[derive(Debug, Args)]
@@ -54,7 +54,7 @@ pub(in crate::cli) struct ReplaceArgs {
 /// The servers of a nodes file, with the status of those that can be reached.
 struct Cluster {
     file: PathBuf,
-    nodes: Nodes,
+    nodes: NodesFile,
     configuration: Configuration,
     asked: BTreeMap<BoxAddress, Result<Status, ControlError>>,
     /// The members of the log, as one of the reachable servers reports them.
@@ -148,7 +148,7 @@ fn succeed(line: &str) -> anyhow::Result<ExitCode> {
 impl Cluster {
     /// Reads the nodes file and queries every server that can be reached.
     fn ask(file: &Path, registry: &Registry) -> anyhow::Result<Self> {
-        let nodes = read_as(file, read_nodes)?;
+        let nodes = read_as(file, read_nodes_file)?;
         let mut configuration = configured(file, &nodes, ServeOptions::default(), registry)?;
         let asked: BTreeMap<_, _> = control::ask_all(&configuration).into_iter().collect();
         // A reload must not change the options with which a server was started.
@@ -341,6 +341,14 @@ impl Cluster {
                 "server {id} is a member of the chat but not in the file: run `ovid chat remove {id}`"
             ));
         }
+        for agent in self.asked.values().flatten().flat_map(|status| &status.agents) {
+            if let Some((_, state)) =
+                agent.about.as_deref().and_then(|about| about.split_once(ARCHIVE_STATUS))
+            {
+                hints.push(format!("the archive {state}"));
+                is_well &= agent.counters.get("archive_failing") != Some(&1);
+            }
+        }
         let mut lines = table::lines(&rows);
         lines.extend(hints);
         (lines, is_well)
@@ -350,7 +358,7 @@ impl Cluster {
 /// The configuration of a nodes file, with a control port for every server.
 fn configured(
     file: &Path,
-    nodes: &Nodes,
+    nodes: &NodesFile,
     options: ServeOptions,
     registry: &Registry,
 ) -> anyhow::Result<Configuration> {

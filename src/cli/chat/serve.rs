@@ -13,7 +13,7 @@ use crate::agent::Registry;
 use crate::cli::grid::{RunArgs, read_as, run_box};
 use crate::cli::names::own_place;
 use crate::cli::nodes::{ServeOptions, address_of, configuration_of, control_on_loopback, places_of_all};
-use crate::config::{AgentId, Configuration, Nodes, read_nodes};
+use crate::config::{AgentId, Configuration, Nodes, read_nodes_file};
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct ServeArgs {
@@ -48,7 +48,7 @@ pub(in crate::cli) struct ServeArgs {
 
 pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitCode> {
     crate::cli::start_log(args.verbose);
-    let nodes = read_as(&args.nodes, read_nodes)?;
+    let nodes = read_as(&args.nodes, read_nodes_file)?;
     let Some(own) = nodes.nodes.iter().find(|node| node.id == args.id) else {
         let known: Vec<&str> = nodes.nodes.iter().map(|node| node.id.as_str()).collect();
         bail!("{} names no server {:?}; it names {}", args.nodes.display(), args.id, known.join(", "));

@@ -51,7 +51,7 @@ pub(super) fn read_running(path: &Path, registry: &Registry) -> anyhow::Result<C
     if !findings.iter().any(is_list) {
         return Err(as_grid.into());
     }
-    let nodes = read_as(path, config::read_nodes)?;
+    let nodes = read_as(path, config::read_nodes_file)?;
     configuration_of(path, &nodes, ServeOptions::default(), registry)
 }
 

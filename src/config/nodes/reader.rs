@@ -35,6 +35,7 @@ const DISCOVERY_PORT: [&str; 3] = ["discoveryport", "networkdiscoveryport", "udp
 const NODES: [&str; 2] = ["nodes", "servers"];
 const CLUSTERS: [&str; 2] = ["clusters", "otherclusters"];
 const ASK: [&str; 1] = ["ask"];
+const ARCHIVE: [&str; 1] = ["archive"];
 const ID: [&str; 2] = ["id", "nodeid"];
 const HOST: [&str; 4] = ["host", "address", "nodeaddress", "ip"];
 const INTERNAL_PORT: [&str; 3] = ["internalport", "nodeport", "serverport"];
@@ -87,8 +88,8 @@ impl<'a> Reader<'a> {
                 empty
             }
         };
-        let known: [&[&str]; 8] =
-            [&GROUP_TAG, &SECRET, &CLUSTER_SECRET, &DISCOVERY_PORT, &NODES, &CLUSTERS, &ASK, &TLS];
+        let known: [&[&str]; 9] =
+            [&GROUP_TAG, &SECRET, &CLUSTER_SECRET, &ARCHIVE, &DISCOVERY_PORT, &NODES, &CLUSTERS, &ASK, &TLS];
         self.unknown(members, &[], &known);
         self.common(members, &[]);
         self.common.tls = find(members, &TLS).and_then(|member| self.tls(&[], member));
@@ -123,6 +124,17 @@ impl<'a> Reader<'a> {
             clusters,
             ask,
         }
+    }
+
+    /// The URL of the archive.
+    pub(super) fn archive(&mut self, root: &Node) -> Option<String> {
+        let member = find(root.members()?, &ARCHIVE)?;
+        let url = self.text(&[], member)?;
+        #[cfg(feature = "full")]
+        if let Err(what) = url.parse::<crate::agent::Database>() {
+            self.report(member.node.at, &[&member.name], what);
+        }
+        Some(url)
     }
 
     /// Parses `list`, the list of servers in the file `root`.

@@ -87,7 +87,7 @@ async fn fetch(request: Fetch) -> anyhow::Result<HttpResponse> {
     let mut connector = HttpConnector::new();
     connector.enforce_http(false);
     connector.set_nodelay(true);
-    let tls = HttpsConnectorBuilder::new().with_tls_config(tls(certificate)?).https_or_http();
+    let tls = HttpsConnectorBuilder::new().with_tls_config(client_tls(certificate)?).https_or_http();
     let tls = match &request.certificate {
         ServerCertificate::OfName(name) => {
             let name = name.clone().try_into().with_context(|| format!("{name:?} is no name of a server"))?;
@@ -135,7 +135,7 @@ async fn read(mut response: Response<Incoming>, body_bytes_max: usize, until: In
 }
 
 /// The settings of encrypted connections. They are made once, since that reads the certificates of the system.
-fn tls(certificate: &ServerCertificate) -> io::Result<ClientConfig> {
+pub(in crate::reactor) fn client_tls(certificate: &ServerCertificate) -> io::Result<ClientConfig> {
     static TRUSTED: OnceLock<ClientConfig> = OnceLock::new();
     static ANY: OnceLock<ClientConfig> = OnceLock::new();
     let accepts_any = *certificate == ServerCertificate::Any;

@@ -122,6 +122,7 @@ impl<A: Agent> World<A> {
                 self.digest.bytes(why.as_bytes());
                 format!("request {token}: {why}")
             }
+            Done::Selected(_) => unreachable!("the simulated world has no database"),
             Done::Hash(_) | Done::Matches(_) => unreachable!("computations have a worker"),
         };
         self.trace_event(peer, |_| What::Note { text });

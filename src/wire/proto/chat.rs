@@ -58,6 +58,10 @@ pub struct Route {
     /// with an empty Route.
     #[prost(message, optional, tag = "114")]
     pub account: ::core::option::Option<Account>,
+    /// Client: searches the messages that its user may read. The answer is a MessagesResponse, the newest message first.
+    /// `historyEnd.more` says whether there may be further matches.
+    #[prost(message, optional, tag = "115")]
+    pub search: ::core::option::Option<SearchRequest>,
     #[prost(oneof = "route::Payload", tags = "3, 4, 5, 6, 7, 8, 9")]
     pub payload: ::core::option::Option<route::Payload>,
 }
@@ -718,6 +722,18 @@ pub struct HistoryEnd {
     pub more: bool,
     #[prost(uint64, optional, tag = "2")]
     pub before: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SearchRequest {
+    /// Separated by spaces. A message has to have all of them, in its text or in the name of its sender.
+    #[prost(string, required, tag = "1")]
+    pub words: ::prost::alloc::string::String,
+    /// Only in this conversation; if absent, in all.
+    #[prost(uint64, optional, tag = "2")]
+    pub conversation: ::core::option::Option<u64>,
+    /// The most messages to return. The server has a limit of its own.
+    #[prost(uint32, optional, tag = "3")]
+    pub limit: ::core::option::Option<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WhoRequest {

@@ -62,7 +62,8 @@ impl Nodes {
         self.servers[number].client = client;
     }
 
-    fn write(&self) -> PathBuf {
+    /// Writes the nodes file, and returns its path.
+    pub(crate) fn write(&self) -> PathBuf {
         let node = |(number, server): (usize, &Server)| {
             let (internal, client) = (server.internal, server.client);
             json!({"id": number, "host": "127.0.0.1", "internalPort": internal, "clientPort": client})

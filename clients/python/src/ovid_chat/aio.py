@@ -19,6 +19,7 @@ from ovid_chat.errors import Busy, ChatError, Unknown, Unreachable
 from ovid_chat.model import (
     Address,
     Conversation,
+    Found,
     Happening,
     History,
     Message,
@@ -265,6 +266,14 @@ class AsyncClient:
         found: History = await self._request(route, lambda answer: _history(answer, self._core.cluster))
         return found
 
+    async def search(self, words: str, *, conversation: int | None = None, limit: int = 50) -> Found:
+        """The newest messages with all these words, in one conversation (`Conversation.id`) or in all. The server may
+        give fewer than `limit`."""
+        search = pb.SearchRequest(words=text_of("the words", words), conversation=conversation, limit=limit)
+        route = pb.Route(path=pb.Route.MESSAGES_REQUEST, search=search)
+        found: Found = await self._request(route, lambda answer: _found(answer, self._core.cluster))
+        return found
+
     # Groups, conversations, presence.
 
     async def create_group(self, name: str) -> None:
@@ -390,6 +399,10 @@ def _history(route: pb.Route, cluster: bytes) -> History:
     more = route.HasField("historyEnd") and end.more and end.HasField("before")
     messages = tuple(message_of(one, cluster) for one in route.messagesResponse.messages)
     return History(messages, end.before if more else None)
+
+
+def _found(route: pb.Route, cluster: bytes) -> Found:
+    return Found(_history(route, cluster).messages, not route.historyEnd.more)
 
 
 def _conversations(route: pb.Route) -> list[Conversation]:

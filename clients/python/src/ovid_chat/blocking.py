@@ -14,7 +14,7 @@ from typing import Any, Callable, TypeVar
 from ovid_chat.aio import MESSAGES_MAX, POSTS_MAX, AsyncClient
 from ovid_chat.arguments import name_of, text_of
 from ovid_chat.errors import Busy, ChatError, Unknown, Unreachable
-from ovid_chat.model import Address, Conversation, Happening, History, Message, Sent
+from ovid_chat.model import Address, Conversation, Found, Happening, History, Message, Sent
 from ovid_chat.tls import Tls
 
 T = TypeVar("T")
@@ -214,6 +214,11 @@ class Client:
         before a time. The server may give fewer than `limit`."""
         asked = self._client.history(name, group=group, before=before, since=since, until=until, limit=limit)
         return self._wait(asked)
+
+    def search(self, words: str, *, conversation: int | None = None, limit: int = 50) -> Found:
+        """The newest messages with all these words, in one conversation (`Conversation.id`) or in all. The server may
+        give fewer than `limit`."""
+        return self._wait(self._client.search(words, conversation=conversation, limit=limit))
 
     def create_group(self, name: str) -> None:
         """Makes a group; the user belongs to it. Raises `NameTaken`."""

@@ -35,7 +35,7 @@ CLIENT_FORGOTTEN: ErrorCode
 TOO_LONG: ErrorCode
 
 class Route(_message.Message):
-    __slots__ = ("id", "path", "networkDiscoveryPacket", "user", "message", "group", "messagesRequest", "messagesResponse", "response", "header", "login", "welcome", "acknowledged", "history", "historyEnd", "who", "presence", "conversationsRequest", "conversations", "posted", "readBy", "arrived", "passwordChange", "groupNews", "account")
+    __slots__ = ("id", "path", "networkDiscoveryPacket", "user", "message", "group", "messagesRequest", "messagesResponse", "response", "header", "login", "welcome", "acknowledged", "history", "historyEnd", "who", "presence", "conversationsRequest", "conversations", "posted", "readBy", "arrived", "passwordChange", "groupNews", "account", "search")
     class Path(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         PING: _ClassVar[Route.Path]
@@ -81,6 +81,7 @@ class Route(_message.Message):
     PASSWORDCHANGE_FIELD_NUMBER: _ClassVar[int]
     GROUPNEWS_FIELD_NUMBER: _ClassVar[int]
     ACCOUNT_FIELD_NUMBER: _ClassVar[int]
+    SEARCH_FIELD_NUMBER: _ClassVar[int]
     id: int
     path: Route.Path
     networkDiscoveryPacket: NetworkDiscoveryPacket
@@ -106,7 +107,8 @@ class Route(_message.Message):
     passwordChange: PasswordChange
     groupNews: _containers.RepeatedCompositeFieldContainer[GroupNews]
     account: Account
-    def __init__(self, id: _Optional[int] = ..., path: _Optional[_Union[Route.Path, str]] = ..., networkDiscoveryPacket: _Optional[_Union[NetworkDiscoveryPacket, _Mapping]] = ..., user: _Optional[_Union[User, _Mapping]] = ..., message: _Optional[_Union[Message, _Mapping]] = ..., group: _Optional[_Union[Group, _Mapping]] = ..., messagesRequest: _Optional[_Union[MessagesRequest, _Mapping]] = ..., messagesResponse: _Optional[_Union[MessagesResponse, _Mapping]] = ..., response: _Optional[_Union[Response, _Mapping]] = ..., header: _Optional[_Union[Header, _Mapping]] = ..., login: _Optional[_Union[Login, _Mapping]] = ..., welcome: _Optional[_Union[Welcome, _Mapping]] = ..., acknowledged: _Optional[_Iterable[_Union[Position, _Mapping]]] = ..., history: _Optional[_Union[History, _Mapping]] = ..., historyEnd: _Optional[_Union[HistoryEnd, _Mapping]] = ..., who: _Optional[_Union[WhoRequest, _Mapping]] = ..., presence: _Optional[_Union[Presence, _Mapping]] = ..., conversationsRequest: _Optional[_Union[ConversationsRequest, _Mapping]] = ..., conversations: _Optional[_Union[Conversations, _Mapping]] = ..., posted: _Optional[_Union[Posted, _Mapping]] = ..., readBy: _Optional[_Iterable[_Union[ReadBy, _Mapping]]] = ..., arrived: _Optional[_Iterable[_Union[Position, _Mapping]]] = ..., passwordChange: _Optional[_Union[PasswordChange, _Mapping]] = ..., groupNews: _Optional[_Iterable[_Union[GroupNews, _Mapping]]] = ..., account: _Optional[_Union[Account, _Mapping]] = ...) -> None: ...
+    search: SearchRequest
+    def __init__(self, id: _Optional[int] = ..., path: _Optional[_Union[Route.Path, str]] = ..., networkDiscoveryPacket: _Optional[_Union[NetworkDiscoveryPacket, _Mapping]] = ..., user: _Optional[_Union[User, _Mapping]] = ..., message: _Optional[_Union[Message, _Mapping]] = ..., group: _Optional[_Union[Group, _Mapping]] = ..., messagesRequest: _Optional[_Union[MessagesRequest, _Mapping]] = ..., messagesResponse: _Optional[_Union[MessagesResponse, _Mapping]] = ..., response: _Optional[_Union[Response, _Mapping]] = ..., header: _Optional[_Union[Header, _Mapping]] = ..., login: _Optional[_Union[Login, _Mapping]] = ..., welcome: _Optional[_Union[Welcome, _Mapping]] = ..., acknowledged: _Optional[_Iterable[_Union[Position, _Mapping]]] = ..., history: _Optional[_Union[History, _Mapping]] = ..., historyEnd: _Optional[_Union[HistoryEnd, _Mapping]] = ..., who: _Optional[_Union[WhoRequest, _Mapping]] = ..., presence: _Optional[_Union[Presence, _Mapping]] = ..., conversationsRequest: _Optional[_Union[ConversationsRequest, _Mapping]] = ..., conversations: _Optional[_Union[Conversations, _Mapping]] = ..., posted: _Optional[_Union[Posted, _Mapping]] = ..., readBy: _Optional[_Iterable[_Union[ReadBy, _Mapping]]] = ..., arrived: _Optional[_Iterable[_Union[Position, _Mapping]]] = ..., passwordChange: _Optional[_Union[PasswordChange, _Mapping]] = ..., groupNews: _Optional[_Iterable[_Union[GroupNews, _Mapping]]] = ..., account: _Optional[_Union[Account, _Mapping]] = ..., search: _Optional[_Union[SearchRequest, _Mapping]] = ...) -> None: ...
 
 class NetworkDiscoveryPacket(_message.Message):
     __slots__ = ("mode", "sender", "groupTag", "nodeId", "nodeAddress", "nodePort", "secret", "leastLoaded")
@@ -369,6 +371,16 @@ class HistoryEnd(_message.Message):
     more: bool
     before: int
     def __init__(self, more: bool = ..., before: _Optional[int] = ...) -> None: ...
+
+class SearchRequest(_message.Message):
+    __slots__ = ("words", "conversation", "limit")
+    WORDS_FIELD_NUMBER: _ClassVar[int]
+    CONVERSATION_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    words: str
+    conversation: int
+    limit: int
+    def __init__(self, words: _Optional[str] = ..., conversation: _Optional[int] = ..., limit: _Optional[int] = ...) -> None: ...
 
 class WhoRequest(_message.Message):
     __slots__ = ("users",)

@@ -109,6 +109,15 @@ class History:
     """Where older ones are to be asked for; none if there are none."""
 
 
+@dataclass(frozen=True)
+class Found:
+    """The result of a search, the newest message first."""
+
+    messages: tuple[Message, ...]
+    complete: bool
+    """Whether there are no further matches."""
+
+
 # What happens without being asked for.
 
 

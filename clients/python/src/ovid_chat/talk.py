@@ -74,6 +74,7 @@ class Talk:
             "/groups": self._groups,
             "/who": self._who,
             "/history": self._history,
+            "/search": self._search,
             "/password": self._password,
             "/help": self._help,
             "/quit": self._quit,
@@ -242,6 +243,12 @@ class Talk:
             return
         count = int(words[0]) if words and words[0].isascii() and words[0].isdigit() else SHOWN_AT_FIRST
         await self._show_older(self.room, max(1, min(count, 1000)))
+
+    async def _search(self, words: list[str], _: str) -> None:
+        found = await self._client.search(" ".join(words))
+        for one in reversed(found.messages):
+            self._show(one, f" ({'in' if one.is_group else 'with'} {clean(str(self._room_of(one)))})")
+        self._say(f"* {len(found.messages)} found" + ("" if found.complete else "; there may be older ones"))
 
     async def _password(self, _: list[str], __: str) -> None:
         if self.ask is None:

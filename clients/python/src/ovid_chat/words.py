@@ -15,6 +15,7 @@ HELP = {
     "/groups": "groups and whom you write with, and what is unread there",
     "/who [NAME...]": "who is there: of the open group, of these, or of all whom you write with",
     "/history [COUNT]": "older messages of the open conversation; again, and still older ones",
+    "/search WORD...": "the newest messages with all these words, in all your conversations",
     "/password": "get another password; it is asked for",
     "/help": "this",
     "/quit": "end",

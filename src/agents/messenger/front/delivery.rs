@@ -169,7 +169,7 @@ impl Front {
                 let messages = turn.state.finish_read(&query.wanted, &found.rows);
                 self.answer_history(turn, query, messages);
             }
-            None => {}
+            None => self.on_search_rows(turn, found),
         }
     }
 

@@ -136,7 +136,7 @@ impl Front {
         self.answer_messages(turn, conn, id, (of.0, &of.1), &fields, Some(end));
     }
 
-    fn answer_messages(
+    pub(super) fn answer_messages(
         &mut self,
         turn: &Turn<'_>,
         conn: Conn,

@@ -87,9 +87,10 @@ impl Front {
             Some(route::Payload::MessagesRequest(request)) => {
                 self.messages_request(turn, conn, id, &request, route.history.as_ref());
             }
-            None => match route.password_change.take() {
-                Some(change) => self.change_password(turn, conn, id, &change),
-                None => self.directory_request(turn, conn, &route),
+            None => match (route.password_change.take(), &route.search) {
+                (Some(change), _) => self.change_password(turn, conn, id, &change),
+                (None, Some(search)) => self.search(turn, conn, id, search),
+                (None, None) => self.directory_request(turn, conn, &route),
             },
         }
     }
@@ -346,5 +347,8 @@ fn is_ping(route: &Route) -> bool {
 
 /// Whether a request asks for something outside its payload.
 fn asks_for_more(route: &Route) -> bool {
-    route.who.is_some() || route.conversations_request.is_some() || route.password_change.is_some()
+    route.who.is_some()
+        || route.conversations_request.is_some()
+        || route.password_change.is_some()
+        || route.search.is_some()
 }

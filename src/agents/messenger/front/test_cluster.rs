@@ -514,6 +514,7 @@ fn compute(work: Work) -> Done {
         Work::CheckPassword { password, hash } => {
             Done::Matches(hash == format!("hash of {}", String::from_utf8_lossy(&password.0)))
         }
+        Work::Sql(_) => Done::Failed("Connection refused".into()),
         Work::Run(_) | Work::Fetch(_) => panic!("the chat only computes: {work:?}"),
     }
 }

@@ -9,5 +9,6 @@ mod log_in;
 mod messages;
 mod own;
 mod passwords;
+mod search;
 mod trouble;
 mod web;

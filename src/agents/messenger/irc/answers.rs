@@ -98,6 +98,7 @@ impl Chat<'_, '_> {
                     self.show_group(client, id, events);
                 }
             }
+            Pending::Search => self.found(client, route, events),
             Pending::Change { answer: Some(answer), .. } => events.reply(answer),
             Pending::Change { .. } | Pending::History { .. } => {}
         }
@@ -275,7 +276,7 @@ impl Chat<'_, '_> {
         found.unwrap_or_else(|| Arc::new(self.named(client, name, None)))
     }
 
-    fn said(&self, client: Conn, message: &Message) -> Option<Arc<Said>> {
+    pub(super) fn said(&self, client: Conn, message: &Message) -> Option<Arc<Said>> {
         let cluster = message.cluster.as_deref();
         let own = &self.sessions.get(&client)?.user.as_ref()?.1;
         let from = match cluster {
@@ -329,6 +330,7 @@ fn failed(client: Conn, pending: Pending, (code, why): (ErrorCode, String), even
         }
         Pending::Change { nick, .. } if code == ErrorCode::NotFound => events.numeric(401, &[&nick], &why),
         Pending::Change { channel, .. } => events.numeric(482, &[&channel], &why),
+        Pending::Search => events.reply(super::search::refusal(code, why)),
         Pending::History { target, .. } => {
             let about = vec![target];
             events.reply(Event::Fail { command: "CHATHISTORY", code: "MESSAGE_ERROR", about, text: why });

@@ -76,9 +76,11 @@ impl Chat<'_, '_> {
                 events.numeric(if why.is_some() { 306 } else { 305 }, &[], text);
             }
             Request::History(wanted) => return self.history(client, wanted, events),
+            Request::Search { words, only, limit } => {
+                return self.search(client, words, only.as_deref(), limit);
+            }
             Request::Targets { after_ms, before_ms, limit } => {
-                let targets = self.targets(client, (after_ms, before_ms), limit);
-                events.reply(Event::Targets(targets));
+                events.reply(Event::Targets(self.targets(client, (after_ms, before_ms), limit)));
             }
             Request::Arrived { ids } => {
                 if let Some(session) = self.sessions.get_mut(&client) {

@@ -180,6 +180,10 @@ impl Service for Chat<'_, '_> {
         "i".to_owned()
     }
 
+    fn has_index(&self) -> bool {
+        self.front.has_index()
+    }
+
     fn admission(&self) -> Admission {
         Admission { accounts: Accounts::Required, ..Admission::default() }
     }

@@ -63,6 +63,7 @@ pub(super) enum Pending {
         channel: String,
         answer: Option<Event>,
     },
+    Search,
     History {
         target: String,
         items: Vec<Event>,

@@ -121,7 +121,11 @@ impl<'a> RangeReader<'a> {
     /// none.
     fn begin(state: &'a State, wanted: &'a ReadRequest) -> Option<Self> {
         let conversation = state.conversations.get(&wanted.conversation)?;
-        let since = conversation.member(wanted.reader)?.since;
+        let since = if wanted.reader == UserId::ARCHIVE {
+            Sequence(0)
+        } else {
+            conversation.member(wanted.reader)?.since
+        };
         let pages = &conversation.pages;
         let mut first = wanted.from.max(Sequence(since.0 + 1)).max(conversation.first());
         let mut last = wanted.upto.min(conversation.last);

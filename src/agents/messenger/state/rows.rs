@@ -16,11 +16,12 @@
 //! Numbers in keys are eight bytes, the most significant first. Restoring relies on the order of the keys: pages come after
 //! their conversations.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::changes::DirtyUsers;
 use super::conversation::{Conversation, Member};
 use super::imports::{ImportKey, Source};
 use super::page::{OpenPage, PageStart, page_time};
@@ -35,16 +36,21 @@ pub(super) struct Dirty {
     pub(super) limits: bool,
     /// The number of records that had been applied when rows were last taken.
     records: u64,
-    pub(super) users: BTreeSet<UserId>,
+    pub(super) users: DirtyUsers,
     pub(super) homes: BTreeSet<UserId>,
     pub(super) imports: BTreeSet<ImportKey>,
     conversations: Vec<ConversationId>,
     marks: Vec<(ConversationId, UserId)>,
+    /// The conversations and members that have changed since changes were taken, if they are watched.
+    pub(super) watched: Option<BTreeMap<ConversationId, BTreeSet<UserId>>>,
 }
 
 impl Dirty {
     /// Notes that a conversation has changed, or was removed if it is `None`.
     pub(super) fn conversation(&mut self, id: ConversationId, conversation: Option<&mut Conversation>) {
+        if let Some(watched) = &mut self.watched {
+            watched.entry(id).or_default();
+        }
         if !conversation.is_some_and(|conversation| std::mem::replace(&mut conversation.dirty, true)) {
             self.conversations.push(id);
         }
@@ -52,6 +58,9 @@ impl Dirty {
 
     /// Notes that a member's mark has changed, or that the member has left if it is `None`.
     pub(super) fn mark(&mut self, id: ConversationId, user: UserId, member: Option<&mut Member>) {
+        if let Some(watched) = &mut self.watched {
+            watched.entry(id).or_default().insert(user);
+        }
         if !member.is_some_and(|member| std::mem::replace(&mut member.dirty, true)) {
             self.marks.push((id, user));
         }
@@ -75,7 +84,7 @@ impl State {
         if std::mem::take(&mut self.dirty.limits) {
             put(vec![b'l'], Some(self.limits.encoded()));
         }
-        for id in std::mem::take(&mut self.dirty.users) {
+        for id in std::mem::take(&mut self.dirty.users.rows) {
             put(key(b'u', &[id.0]), self.users.get(&id).map(user_row));
         }
         for id in std::mem::take(&mut self.dirty.homes) {

@@ -149,3 +149,17 @@ fn wrong_passwords_are_refused() {
     let again = json!({ "nick": "ann", "password": "sesame", "register": true });
     assert_eq!(log_in(&mut cluster, 0, &again).err(), Some(409), "the name is taken");
 }
+
+#[test]
+fn a_page_searches_while_the_archive_is_down() {
+    let mut cluster =
+        TestCluster::with(1, r#"{"http": "127.0.0.1:8080", "archive": "postgres://localhost/down"}"#);
+    let ann = register(&mut cluster, 0, "ann");
+    for name in ["bob", "eve"] {
+        let client = cluster.user(0, name);
+        cluster.ask(client, post("ann", &format!("tea with {name}"), None));
+    }
+    assert_eq!(ann.texts(&mut cluster, "/v1/search?q=TEA"), ["tea with eve", "tea with bob"]);
+    assert_eq!(ann.texts(&mut cluster, "/v1/search?q=tea&in=bob"), ["tea with bob"]);
+    assert_eq!(ann.ask(&mut cluster, "GET", "/v1/search?q=tea&in=carl", &Value::Null).0, 404);
+}

@@ -1,0 +1,75 @@
+//! The archive, with a real Postgres.
+
+mod database;
+mod writers;
+
+use ovid::agent::SqlTransaction;
+use ovid::reactor::SqlConnection;
+use ovid::wire::proto::{Route, SearchRequest};
+use serde_json::json;
+
+use self::database::{PASSWORD, Postgres};
+use super::client::{Client, messages_of, texts};
+use super::nodes::Nodes;
+use crate::grid::{LIMIT, wait_until};
+
+const MESSAGES: &str = "SELECT count(*), max(number), bool_and(text = 'message ' || number) FROM messages";
+
+fn search(client: &mut Client, words: &str) -> Vec<String> {
+    let search = Some(SearchRequest { words: words.to_owned(), ..SearchRequest::default() });
+    let answer = client.ask(Route { search, ..Route::default() }).expect("the server lives");
+    assert!(answer.history_end.is_some(), "{answer:?}");
+    messages_of(answer).into_iter().map(|message| message.payload).collect()
+}
+
+fn wait_for_status(nodes: &Nodes, part: &str) {
+    wait_until(&format!("the status has {part:?}"), || {
+        let output =
+            super::chat(&["status", "--nodes"]).arg(nodes.write()).output().expect("the binary runs");
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert!(!text.contains(PASSWORD), "{text}");
+        text.contains(part)
+    });
+}
+
+#[test]
+fn the_archive_follows_a_chat_through_crashes_and_serves_its_searches() {
+    let Some(mut postgres) = Postgres::new() else { return };
+    for (url, expected) in [
+        (postgres.url_trusting("other"), "certificate"),
+        (postgres.url().replace('@', "2@"), "password authentication failed"),
+    ] {
+        let database = url.parse().expect("a URL");
+        let empty = SqlTransaction { database, statements: Vec::new(), read_only: true, time_max: LIMIT };
+        let error = format!("{:#}", SqlConnection::default().run(&empty).expect_err("refused"));
+        assert!(error.contains(expected) && !error.contains(PASSWORD), "{error}");
+    }
+
+    let mut nodes = Nodes::new("east", 3);
+    nodes.set_more(json!({"archive": postgres.url_trusting("tls")}));
+    nodes.start_all();
+    let leader = nodes.leader();
+    let [mut ann, mut eve, _] =
+        ["ann", "eve", "bob"].map(|name| Client::log_in(&nodes.at((leader + 1) % 3), name, &[]));
+    ann.post_many("bob", 1..=1500);
+    nodes.kill(leader);
+    ann.post_many("bob", 1501..=2000);
+    postgres.wait_for(MESSAGES, "2000|2000|t");
+    wait_for_status(&nodes, "the archive is 0 ms behind\n");
+    // The index finds beginnings of words, and so not message 1777.
+    wait_until("the index answers", || search(&mut ann, "MESS 777") == texts([777]));
+    assert_eq!(search(&mut eve, "message"), [""; 0]);
+
+    // The writer cannot commit, and the index still answers.
+    postgres.rows("BEGIN; LOCK logs IN SHARE MODE");
+    ann.post_many("bob", 2001..=2002);
+    assert_eq!(search(&mut ann, "message"), texts((1953..=2002).rev()));
+
+    postgres.crash();
+    ann.post_many("bob", 2003..=2500);
+    assert_eq!(search(&mut ann, "MESS 777"), texts([1777, 777]));
+    wait_for_status(&nodes, "ms behind and fails: ");
+    postgres.start();
+    postgres.wait_for(MESSAGES, "2500|2500|t");
+    assert!((0..3).all(|number| !nodes.log_of(number).contains(PASSWORD)));
+}

@@ -1,0 +1,125 @@
+//! A Postgres server of a test's own, on loopback.
+
+use std::os::unix::fs::chown;
+use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::{env, fs};
+
+use postgres::{Client, NoTls, SimpleQueryMessage};
+use rustix::process::{Pid, Signal, geteuid, kill_process};
+use tempfile::TempDir;
+
+use crate::grid::{free_ports, wait_until};
+
+pub(super) const PASSWORD: &str = "never-shown";
+
+pub(super) struct Postgres {
+    programs: PathBuf,
+    folder: TempDir,
+    port: u16,
+    running: Option<(Child, Option<Client>)>,
+}
+
+impl Postgres {
+    /// Starts an empty server; `None` if Postgres is not installed.
+    pub(super) fn new() -> Option<Self> {
+        // Debian keeps the programs of the server out of PATH.
+        let debian = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
+        let path = env::var_os("PATH").unwrap_or_default();
+        let mut folders = env::split_paths(&path).chain(debian.map(|version| version.path().join("bin")));
+        let Some(programs) = folders.find(|folder| folder.join("initdb").exists()) else {
+            assert!(env::var("CI").as_deref() != Ok("true"), "Postgres (initdb) is not installed");
+            println!("NOT RUN: Postgres (initdb) is not installed");
+            return None;
+        };
+        // The user of the server may have no access to the temporary folder of root.
+        let folder = tempfile::tempdir_in("/tmp").expect("a folder");
+        let mut postgres = Self { programs, folder, port: free_ports(1).0, running: None };
+        let folder = postgres.folder.path();
+        fs::write(folder.join("password"), PASSWORD).expect("written");
+        for name in ["tls", "other"] {
+            succeed(Command::new(env!("CARGO_BIN_EXE_ovid")).args(["cert", "--out"]).arg(folder.join(name)));
+        }
+        for name in ["", "password", "tls", "tls/key.pem", "tls/certificate.pem"] {
+            chown(folder.join(name), user(), user()).expect("the files are ours");
+        }
+        let options = "-D data -U chat -A scram-sha-256 --pwfile password -E UTF8 --no-locale --no-sync";
+        succeed(postgres.command("initdb").args(options.split(' ')));
+        postgres.start();
+        Some(postgres)
+    }
+
+    pub(super) fn url(&self) -> String {
+        format!("postgres://chat:{PASSWORD}@127.0.0.1:{}/postgres", self.port)
+    }
+
+    /// A URL that trusts the server's authority, `tls`, or the authority `other`.
+    pub(super) fn url_trusting(&self, authority: &str) -> String {
+        format!("{}?sslrootcert={}/{authority}/authority.pem", self.url(), self.folder.path().display())
+    }
+
+    pub(super) fn start(&mut self) {
+        let mut command = self.command("postgres");
+        command.args(["-D", "data", "-F", "-l", "-h", "127.0.0.1", "-k", "", "-p", &self.port.to_string()]);
+        command.args(["--ssl_cert_file=../tls/certificate.pem", "--ssl_key_file=../tls/key.pem"]);
+        let url = self.url() + "?options=--search_path=ovid_chat";
+        let (_, client) =
+            self.running.insert((command.stderr(Stdio::null()).spawn().expect("it runs"), None));
+        wait_until("Postgres accepts connections", || {
+            *client = Client::connect(&url, NoTls).ok();
+            client.is_some()
+        });
+    }
+
+    /// Ends the server without a checkpoint, as in a crash.
+    pub(super) fn crash(&mut self) {
+        if let Some((mut child, _)) = self.running.take() {
+            let _ = kill_process(Pid::from_child(&child), Signal::QUIT);
+            let _ = child.wait();
+        }
+    }
+
+    /// The rows of a result as `psql -At` shows them.
+    pub(super) fn query(&mut self, sql: &str) -> Result<Vec<String>, postgres::Error> {
+        let client = self.running.as_mut().and_then(|(_, client)| client.as_mut()).expect("it runs");
+        let rows = client.simple_query(sql)?.into_iter().filter_map(|message| {
+            let SimpleQueryMessage::Row(row) = message else { return None };
+            Some((0..row.len()).map(|index| row.get(index).unwrap_or_default()).collect::<Vec<_>>().join("|"))
+        });
+        Ok(rows.collect())
+    }
+
+    pub(super) fn rows(&mut self, sql: &str) -> Vec<String> {
+        self.query(sql).expect(sql)
+    }
+
+    pub(super) fn wait_for(&mut self, sql: &str, row: &str) {
+        wait_until(&format!("{sql} gives {row}"), || self.query(sql).is_ok_and(|rows| rows == [row]));
+    }
+
+    fn command(&self, program: &str) -> Command {
+        let mut command = Command::new(self.programs.join(program));
+        command.current_dir(self.folder.path()).env("LC_ALL", "C").stdin(Stdio::null());
+        if let Some(user) = user() {
+            command.uid(user).gid(user);
+        }
+        command
+    }
+}
+
+impl Drop for Postgres {
+    fn drop(&mut self) {
+        self.crash();
+    }
+}
+
+/// Postgres does not run as root, so then it runs as `nobody`.
+fn user() -> Option<u32> {
+    geteuid().is_root().then_some(65_534)
+}
+
+fn succeed(command: &mut Command) {
+    let output = command.output().expect("it runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}

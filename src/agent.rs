@@ -39,7 +39,7 @@ use std::num::ParseIntError;
 use std::str::FromStr;
 
 pub use self::commands::{Commands, Request, Session, Taken};
-pub use self::division::{Division, ErasedDivision, Key, Outcome, Routed};
+pub use self::division::{Division, Key, Outcome, Routed};
 pub use self::erased::{AgentBytes, AnyAgent, ErasedAgent};
 pub use self::http::{
     DueRequest, Exchange, Fetch, HttpAccess, HttpRequest, HttpResponse, HttpSettings, ServerCertificate,

@@ -36,6 +36,7 @@ pub mod overlay;
 pub mod paxos;
 pub mod raft;
 pub mod replicated;
+pub mod shard;
 #[cfg(feature = "full")]
 pub mod tty;
 #[cfg(feature = "full")]
@@ -44,7 +45,7 @@ mod values;
 pub mod web_chat;
 
 use self::front::{FRONT, Front};
-use crate::agent::{ErasedAgent, ErasedDivision, Mistake, Registry, Setup};
+use crate::agent::{Division, ErasedAgent, Mistake, Registry, Setup};
 
 impl Registry {
     /// Makes an agent of the type `name`. Beside the registered types there is `<type>/front` for each type that can be divided.
@@ -55,7 +56,10 @@ impl Registry {
     ) -> Option<Result<Box<dyn ErasedAgent>, Mistake>> {
         match self.front_of(name) {
             Some(division) => Some(Front::configure(setup, division).map(<dyn ErasedAgent>::of)),
-            None => self.make(name, setup),
+            None => match self.division(name).filter(|_| setup.is_shard()) {
+                Some(division) => Some((division.make)(setup)),
+                None => self.make(name, setup),
+            },
         }
     }
 
@@ -64,7 +68,7 @@ impl Registry {
         self.knows(name) || self.front_of(name).is_some()
     }
 
-    fn front_of(&self, name: &str) -> Option<ErasedDivision> {
+    fn front_of(&self, name: &str) -> Option<Division> {
         let kind = name.strip_suffix(FRONT).filter(|_| !self.knows(name))?;
         self.division(kind)
     }

@@ -16,6 +16,7 @@ pub mod clients;
 pub mod faults;
 pub mod gossip;
 pub mod grid;
+mod growth;
 pub mod herd;
 pub mod members;
 pub mod network;
@@ -23,7 +24,7 @@ pub mod recorder;
 pub mod servers;
 
 use std::path::PathBuf;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
@@ -31,6 +32,7 @@ use anyhow::Context;
 use self::clients::Clients;
 use self::faults::{FaultKind, FaultSchedule};
 use self::grid::Grid;
+use self::growth::Growth;
 use self::recorder::{Findings, Recorder};
 
 /// The options of a run.
@@ -69,15 +71,37 @@ pub type Progress<'a> = dyn Fn(Duration, &str) + Sync + 'a;
 
 /// Runs a store under faults. An error means that the run has no result.
 pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
-    let mut grid = Grid::new(options)?;
+    attack(Grid::new(options)?, None, options, progress)
+}
+
+/// The same with a store that grows from one shard to `shards` meanwhile, and whose replicas move between the servers.
+pub fn run_sharded(options: &Options, shards: u32, progress: &Progress<'_>) -> anyhow::Result<Report> {
+    let grid = Grid::new(options)?;
+    let growth = grid.growth(options.clients, shards)?;
+    attack(grid, Some(growth), options, progress)
+}
+
+fn attack(
+    mut grid: Grid,
+    growth: Option<Growth>,
+    options: &Options,
+    progress: &Progress<'_>,
+) -> anyhow::Result<Report> {
     grid.start_all()?;
     let begun = Instant::now();
     let (recorder, events) = Recorder::open()?;
     let clients = Clients::start(&grid, options, &events)?;
     drop(events);
     let mut faults = FaultSchedule::new(options.seed, options.servers, &options.kinds);
-    let faults =
-        grid.servers().inject_faults(&mut faults, options.duration, &AtomicBool::new(false), progress)?;
+    let ending = AtomicBool::new(false);
+    let faults = std::thread::scope(|scope| {
+        let operator = growth.map(|growth| scope.spawn(|| growth.run(options, &ending)));
+        let faults = grid.servers().inject_faults(&mut faults, options.duration, &ending, progress)?;
+        ending.store(true, Ordering::Relaxed);
+        operator
+            .map_or(Ok(()), |operator| operator.join().expect("reloading does not panic"))
+            .map(|()| faults)
+    })?;
     progress(options.duration, "all servers run again; reading every key once more");
     let clients_result = clients.finish();
     let elapsed = begun.elapsed();

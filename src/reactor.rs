@@ -349,6 +349,7 @@ impl Reactor {
             | Action::Write { .. }
             | Action::Read { .. }
             | Action::CloseLog(_)
+            | Action::DeleteStore(_)
             | Action::Compute { .. } => self.order_thread(action, server),
             Action::Listen { listener, at, carries } => self.listen(listener, at, carries, server),
             Action::Serve { .. } | Action::Respond { .. } | Action::HttpBody { .. } => {

@@ -22,6 +22,7 @@ pub(crate) mod gossip_daemon;
 mod herd;
 mod host_work;
 pub(crate) mod kvs;
+pub(crate) mod layout;
 pub mod linear;
 mod messenger;
 mod moving;
@@ -63,6 +64,7 @@ pub fn scenarios() -> Vec<Box<dyn Scenario>> {
     vec![
         Box::new(bayou::BayouScenario),
         Box::new(boxes::BoxesScenario),
+        Box::new(boxes::GrowingScenario),
         Box::new(chain::ChainScenario),
         Box::new(chatroom::Chatroom),
         Box::new(chatroom::OverlayChatroom),

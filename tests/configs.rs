@@ -123,6 +123,7 @@ impl Host {
             }
             Output::Lines { .. }
             | Output::Stop
+            | Output::Discard
             | Output::Note { .. }
             | Output::Link { .. }
             | Output::Unlink { .. }

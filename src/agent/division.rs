@@ -1,37 +1,30 @@
 //! How the messages of a service say to which of its shards they belong.
 //!
 //! A configuration can divide a service among several agents, its **shards**, by a key. Only the type of the agent knows
-//! where a message has its key, so the type says so ([`Configure::division`]). A front of the service
+//! where a message has its key, so the type says so ([`super::Configure::division`]). A front of the service
 //! ([`crate::agents::front`]) then sends each request to the shard of its key, and each answer back to its client.
 
-use std::fmt;
-
-use bytes::Bytes;
-
-use super::{Configure, ErasedAgent, Port, Wire, WireError};
+use super::registry::Make;
+use super::{ErasedAgent, Port, WireError};
 use crate::hash::{fnv, scramble};
 use crate::rng::Rng;
 
-/// What the messages of one type say to a front.
-pub struct Division<M> {
-    /// What a message is. It has to depend on the message only.
-    pub read: fn(&M) -> Routed,
-    /// The question to the first shard, among how many shards the keys are divided. The first one that is asked with a
-    /// number decides it for good, and [`Routed::Divided`] is the answer. A service that holds keys already keeps them
-    /// in one shard. So a later configuration with another number does not lose sight of any key.
-    pub agree: fn(shards: u32) -> M,
-    /// Makes the client that obeys the commands of sessions which are attached to the front. It sends its requests to any
-    /// route, and gets the answers at [`Port::ANSWERS`].
-    pub console: Option<fn(Rng) -> Box<dyn ErasedAgent>>,
+/// How a type of agents is divided; made by [`division`](crate::agents::shard::division).
+#[derive(Clone, Copy, Debug)]
+pub struct Division {
+    pub(crate) read: fn(Port, &[u8]) -> Result<Routed<Key>, WireError>,
+    pub(crate) console: fn(Rng) -> Option<Box<dyn ErasedAgent>>,
+    /// Makes a member of a shard.
+    pub(crate) make: Make,
 }
 
 /// What a message is to a front.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Routed {
+pub enum Routed<K> {
     /// A request of a client. Clients repeat what is not answered.
     Request {
         /// Its key; without one it goes to the first shard.
-        key: Option<Key>,
+        key: Option<K>,
         /// The same number as that of its answer, and that of a repetition. Other requests have others.
         call: u64,
     },
@@ -41,11 +34,6 @@ pub enum Routed {
         call: u64,
         /// Whether another member of the same shard may give a better answer.
         outcome: Outcome,
-    },
-    /// The keys are divided among so many shards.
-    Divided {
-        /// At least 1.
-        shards: u32,
     },
     /// Neither. The front drops it.
     Other,
@@ -64,7 +52,7 @@ pub enum Outcome {
 
 /// The key of a request, as a number that is the same on every machine and in every version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Key(u64);
+pub struct Key(pub(crate) u64);
 
 impl Key {
     /// The key with this text.
@@ -86,44 +74,13 @@ impl Key {
     }
 }
 
-impl<M> fmt::Debug for Division<M> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Division").finish_non_exhaustive()
-    }
-}
-
-/// The same for messages as bytes, without their type.
-#[derive(Clone, Copy)]
-pub struct ErasedDivision {
-    pub(crate) read: fn(Port, &[u8]) -> Result<Routed, WireError>,
-    pub(crate) agree: fn(u32) -> Bytes,
-    pub(crate) console: Option<fn(Rng) -> Box<dyn ErasedAgent>>,
-}
-
-impl ErasedDivision {
-    /// The division of the type `A`, if it has one.
-    pub(crate) fn of<A: Configure>() -> Option<Self> {
-        let division = A::division()?;
-        Some(Self {
-            read: |port, bytes| {
-                let message = A::Msg::decode(port, bytes)?;
-                Ok(A::division().map_or(Routed::Other, |division| (division.read)(&message)))
-            },
-            agree: |shards| {
-                let mut bytes = Vec::new();
-                if let Some(division) = A::division() {
-                    (division.agree)(shards).encode(&mut bytes);
-                }
-                bytes.into()
-            },
-            console: division.console,
-        })
-    }
-}
-
-impl fmt::Debug for ErasedDivision {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ErasedDivision").finish_non_exhaustive()
+impl Routed<&str> {
+    pub(crate) fn hashed(self) -> Routed<Key> {
+        match self {
+            Self::Request { key, call } => Routed::Request { key: key.map(Key::of), call },
+            Self::Answer { call, outcome } => Routed::Answer { call, outcome },
+            Self::Other => Routed::Other,
+        }
     }
 }
 

@@ -153,6 +153,8 @@ pub enum Output<M> {
     /// End the host in order, with all its agents. Earlier outputs of this input are still carried out, later ones are
     /// not, and no agent gets a further input. Simulated hosts ignore this.
     Stop,
+    /// Delete the disk of an agent that implements a log, and start the agent anew. Only boxes do this.
+    Discard,
     /// Add a note about the agent's state to the trace.
     Note {
         /// The text of the note.
@@ -179,6 +181,7 @@ impl<M> Output<M> {
             Self::Link { peer } => Output::Link { peer },
             Self::Unlink { peer } => Output::Unlink { peer },
             Self::Stop => Output::Stop,
+            Self::Discard => Output::Discard,
             Self::Note { text } => Output::Note { text },
         }
     }

@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::{Agent, Configure, ErasedAgent, ErasedDivision, Mistake, Setup};
+use super::{Agent, Configure, Division, ErasedAgent, Mistake, Setup};
 
 /// Makes an agent of one type.
-type Make = fn(&mut Setup<'_>) -> Result<Box<dyn ErasedAgent>, Mistake>;
+pub(crate) type Make = fn(&mut Setup<'_>) -> Result<Box<dyn ErasedAgent>, Mistake>;
 
 /// The agent types, by their names in configurations.
 #[derive(Clone, Default)]
 pub struct Registry {
     makers: BTreeMap<String, Make>,
     /// How services of the types that can be divided are divided.
-    divisions: BTreeMap<String, ErasedDivision>,
+    divisions: BTreeMap<String, Division>,
     /// Names that types had in earlier versions, with their present names.
     former: BTreeMap<String, String>,
 }
@@ -37,7 +37,7 @@ impl Registry {
         <A as Agent>::Msg: Send,
     {
         self.makers.insert(name.to_owned(), |setup| A::configure(setup).map(<dyn ErasedAgent>::of));
-        match ErasedDivision::of::<A>() {
+        match A::division() {
             Some(division) => self.divisions.insert(name.to_owned(), division),
             None => self.divisions.remove(name),
         };
@@ -61,7 +61,7 @@ impl Registry {
     }
 
     /// How a service of the type `name` can be divided among shards, if it can.
-    pub fn division(&self, name: &str) -> Option<ErasedDivision> {
+    pub fn division(&self, name: &str) -> Option<Division> {
         let name = if self.makers.contains_key(name) { name } else { self.former.get(name)? };
         self.divisions.get(name).copied()
     }

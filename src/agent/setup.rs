@@ -46,9 +46,9 @@ pub trait Configure: Agent + Sized + Send + 'static {
     /// as errors.
     fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake>;
 
-    /// Where messages of this type have their keys, so that a configuration can divide the service among `shards`. By
-    /// default they have none, and it cannot.
-    fn division() -> Option<Division<Self::Msg>> {
+    /// How a configuration can divide the service among `shards`: [`division`](crate::agents::shard::division) for a type
+    /// that is [`Divisible`](crate::agents::shard::Divisible). By default it cannot.
+    fn division() -> Option<Division> {
         None
     }
 }
@@ -76,7 +76,7 @@ pub struct Setup<'a> {
     secret: Option<[u8; 32]>,
     calendar: Calendar,
     log: LogKeeper,
-    shard: u32,
+    shard: Option<u32>,
     attrs_asked: BTreeSet<String>,
     routes_asked: BTreeSet<String>,
     any_route: bool,
@@ -103,7 +103,7 @@ impl<'a> Setup<'a> {
             secret: None,
             calendar: Calendar::default(),
             log: LogKeeper::Members,
-            shard: 0,
+            shard: None,
             attrs_asked: BTreeSet::new(),
             routes_asked: BTreeSet::new(),
             any_route: false,
@@ -137,7 +137,7 @@ impl<'a> Setup<'a> {
     /// Sets which shard of its service the agent is, counted from 0.
     #[must_use]
     pub fn with_shard(self, shard: u32) -> Self {
-        Self { shard, ..self }
+        Self { shard: Some(shard), ..self }
     }
 
     /// The agent's id.
@@ -185,7 +185,12 @@ impl<'a> Setup<'a> {
 
     /// Which shard of its service the agent is, counted from 0. A service that is not divided is its own first shard.
     pub fn shard(&self) -> u32 {
-        self.shard
+        self.shard.unwrap_or_default()
+    }
+
+    /// Whether the agent is part of a service on several boxes.
+    pub(crate) fn is_shard(&self) -> bool {
+        self.shard.is_some()
     }
 
     /// Whether the host will call [`Agent::take_rows`] and store the rows.

@@ -4,32 +4,34 @@
 //! **Problem.** Clients know a service by one name and send it requests with keys. The service consists of shards, and
 //! each shard of members that agree on a log. Any member takes a request for its shard.
 //!
-//! **State.** For each shard, the member to which requests go now. For each request without an answer, its client. None of
+//! **State.** For each shard, its leader and how far its keys have moved. For each request without an answer, its client. None of
 //! it has to survive: clients repeat what is not answered, and services recognise repetitions. So there can be any number
 //! of fronts, and each may crash.
 //!
 //! **Invariants.**
-//! - All fronts of a service agree on the shard of a key. The first shard decides among how many shards the keys are
-//!   divided ([`Division::agree`](crate::agent::Division::agree)), and a front sends no request before it knows. A
-//!   configuration with another number changes nothing for keys.
+//! - A request goes to a shard that has its key, or had it and knows where it went ([`super::shard`]). A front that
+//!   knows nothing yet asks the first shard, which once had all keys.
+//! - If the routes name more shards than have keys, the front asks the shards to move keys, and carries their parcels.
 //! - A client gets one answer from a front for each time that it sends a request, or none.
-//! - A refusal is passed on only after as many refusals as the shard has members. Of several, one that leaves open whether
+//! - A refusal is passed on only after three, or as many as the shard has members. Of several, one that leaves open whether
 //!   the request takes effect counts more.
 //!
 //! **Routes.** `<port>/<shard>.<member>` leads to one member of a shard, each counted from 1, at the port to which clients
-//! send. The first member is asked first, until a client has to repeat a request.
+//! send. While no leader is known, the members are asked in this order.
 
 mod calls;
+mod shards;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::time::Duration;
 
 use self::calls::{Call, Calls};
+use self::shards::ShardView;
 use crate::agent::{
-    Agent, AgentBytes, Commands, ErasedAgent, ErasedDivision, Input, Mistake, Outbox, Outcome, Output, Peer,
+    Agent, AgentBytes, Commands, Division, ErasedAgent, Input, Key, Mistake, Outbox, Outcome, Output, Peer,
     Port, Routed, Setup,
 };
+use crate::agents::shard::Control;
 use crate::time::Time;
 
 /// What the type of a front has behind the type of its service.
@@ -37,26 +39,17 @@ pub const FRONT: &str = "/front";
 
 /// The front of a service.
 pub struct Front {
-    division: ErasedDivision,
-    shards: Vec<Shard>,
+    division: Division,
+    shards: Vec<ShardView>,
     /// The ports to which clients send.
     ports: BTreeSet<Port>,
-    /// Among how many shards the keys are divided, as soon as that is known.
-    divided: Option<u32>,
-    /// When to ask for it again.
-    ask_at: Time,
+    /// The number of shards after the last move that is known to have finished.
+    divided: u32,
+    probe_at: Option<Time>,
     calls: Calls,
     /// The client for commands of attached sessions.
     console: Option<Box<dyn ErasedAgent>>,
     counts: Counts,
-}
-
-/// The members of a shard.
-#[derive(Clone, Copy, Debug, Default)]
-struct Shard {
-    members: u32,
-    /// The member that gets the requests, counted from 0.
-    current: u32,
 }
 
 #[derive(Debug, Default)]
@@ -78,15 +71,15 @@ impl fmt::Debug for Front {
 
 impl Front {
     /// The front of a service that `division` divides.
-    pub(crate) fn configure(setup: &mut Setup<'_>, division: ErasedDivision) -> Result<Self, Mistake> {
+    pub(crate) fn configure(setup: &mut Setup<'_>, division: Division) -> Result<Self, Mistake> {
         let mut front = Self {
             division,
             shards: Vec::new(),
             ports: BTreeSet::new(),
-            divided: None,
-            ask_at: Time::ZERO,
+            divided: 1,
+            probe_at: None,
             calls: Calls::default(),
-            console: division.console.map(|make| make(setup.rng())),
+            console: (division.console)(setup.rng()),
             counts: Counts::default(),
         };
         front.reroute(setup.all_routes());
@@ -108,8 +101,14 @@ impl Front {
             *count = (*count).max(member + 1);
         }
         let len = members.last_key_value().map_or(0, |(shard, _)| shard + 1);
-        let shard = |shard| Shard { members: members.get(&shard).copied().unwrap_or_default(), current: 0 };
-        self.shards = (0..len).map(shard).collect();
+        if len < self.shards.len() {
+            // Calls know their shards by number.
+            self.calls = Calls::default();
+        }
+        self.shards.resize(len, ShardView::default());
+        for (shard, view) in self.shards.iter_mut().enumerate() {
+            (view.members, view.current) = (members.get(&shard).copied().unwrap_or_default(), 0);
+        }
     }
 
     fn shard_count(&self) -> u32 {
@@ -119,17 +118,6 @@ impl Front {
     /// The port for questions of the front itself.
     fn own_port(&self) -> Port {
         self.ports.first().copied().unwrap_or(Port(1))
-    }
-
-    /// Asks the first shard among how many shards the keys are divided.
-    fn ask(&mut self, now: Time, out: &mut Outbox<AgentBytes>) {
-        let message = AgentBytes { kind: "agree", bytes: (self.division.agree)(self.shard_count()) };
-        self.ask_at = now + ASK_AGAIN;
-        self.send(self.own_port(), 0, message, out);
-    }
-
-    fn send(&self, port: Port, shard: usize, message: AgentBytes, out: &mut Outbox<AgentBytes>) {
-        out.send(route(port, shard, self.shards[shard].current), message);
     }
 
     /// A message of a client, of a shard, or of the console (then `from` is `None`).
@@ -143,37 +131,53 @@ impl Front {
     ) {
         match (self.division.read)(port, &message.bytes) {
             Ok(Routed::Request { key, call }) => {
-                let Some(divided) = self.divided else {
-                    self.counts.dropped += 1;
-                    return;
-                };
-                let shard = key.map_or(0, |key| key.shard(divided)) as usize;
-                self.request(Call { client: from, port, shard, ..Call::default() }, call, message, out);
+                let port = if self.ports.contains(&port) { port } else { self.own_port() };
+                self.request(Call::new(now, from, port, key, message), call, out);
             }
             Ok(Routed::Answer { call, outcome }) => self.answer(now, from, call, outcome, message, out),
-            Ok(Routed::Divided { shards }) => self.divided = Some(shards.max(1)),
             Ok(Routed::Other) | Err(_) => self.counts.dropped += 1,
         }
     }
 
-    fn request(&mut self, mut call: Call, number: u64, message: AgentBytes, out: &mut Outbox<AgentBytes>) {
-        let Some(shard) = self.shards.get_mut(call.shard) else {
+    fn request(&mut self, mut call: Call, number: u64, out: &mut Outbox<AgentBytes>) {
+        call.shard = call.key.map_or(0, |key| key.shard(self.divided)) as usize;
+        if let Some(before) = self.calls.remove(number).filter(|before| before.key == call.key) {
+            self.counts.repeated += 1;
+            self.failed(call.since, &before);
+            // Keys move only to shards with greater numbers.
+            call.shard = call.shard.max(before.shard);
+            (call.refusals, call.refusal) = (before.refusals, before.refusal);
+        }
+        self.pass_on(call, number, out);
+    }
+
+    /// Sends a request to the shard to which its key has moved.
+    fn redirect(&mut self, number: u64, key: Key, shard: usize, out: &mut Outbox<AgentBytes>) {
+        match self.calls.remove(number) {
+            Some(call) if call.key == Some(key) && call.shard < shard => {
+                self.pass_on(Call { shard, ..call }, number, out)
+            }
+            Some(call) => self.calls.insert(number, call),
+            None => {}
+        }
+    }
+
+    fn pass_on(&mut self, mut call: Call, number: u64, out: &mut Outbox<AgentBytes>) {
+        let Some(view) = self.shards.get(call.shard) else {
             // The configuration has fewer shards than the service.
             self.counts.dropped += 1;
             return;
         };
-        if let Some(before) = self.calls.remove(number) {
-            self.counts.repeated += 1;
-            if before.member == shard.current {
-                shard.next();
-            }
-            (call.refusals, call.refusal) = (before.refusals, before.refusal);
-        }
-        call.member = shard.current;
-        let (port, shard) = (call.port, call.shard);
-        let port = if self.ports.contains(&port) { port } else { self.own_port() };
+        call.generation = view.generation;
+        self.send(call.port, call.shard, call.message.clone(), out);
         self.calls.insert(number, call);
-        self.send(port, shard, message, out);
+    }
+
+    /// A request got no answer, or a refusal. Many such requests count as one against their member.
+    fn failed(&mut self, now: Time, call: &Call) {
+        if call.generation == self.shards[call.shard].generation {
+            self.suspect(now, call.shard);
+        }
     }
 
     fn answer(
@@ -195,11 +199,8 @@ impl Front {
                 Some((before, refusal)) if before >= outcome => (before, refusal),
                 _ => (outcome, answer),
             };
-            let shard = &mut self.shards[call.shard];
-            if call.member == shard.current {
-                shard.next();
-            }
-            if call.refusals < shard.members {
+            self.failed(now, &call);
+            if call.refusals < self.shards[call.shard].members.min(REFUSALS_MAX) {
                 // The client repeats the request, and it goes to the next member.
                 call.refusal = Some((worst, refusal));
                 return self.calls.insert(number, call);
@@ -239,45 +240,48 @@ impl Front {
     }
 }
 
-impl Shard {
-    fn next(&mut self) {
-        self.current = (self.current + 1) % self.members.max(1);
-    }
-}
-
 impl Agent for Front {
     type Msg = AgentBytes;
 
     fn handle(&mut self, now: Time, input: Input<'_, AgentBytes>, out: &mut Outbox<AgentBytes>) {
         match input {
-            Input::Start => self.ask(now, out),
+            // The links of a box come up after its agents have started, and each is probed then.
+            Input::Start => self.probe_at = Some(now + shards::PROBE_AGAIN),
             Input::Timeout => {
-                if self.divided.is_none() && now >= self.ask_at {
-                    self.shards[0].next();
-                    self.ask(now, out);
+                if self.probe_at.is_some_and(|at| at <= now) {
+                    self.probe(now, out);
                 }
                 self.console(now, Input::Timeout, out);
             }
             Input::Rerouted { routes } => {
                 self.reroute(routes);
-                // Calls know their shards by number, and there may be fewer now.
-                self.calls = Calls::default();
+                self.probe_at = Some(now + shards::PROBE_AGAIN);
             }
-            Input::Message { from, port, message } => self.message(now, Some(from), port, message, out),
+            Input::LinkUp { peer, .. } => out.send((peer, self.own_port()), Control::Probe.to_bytes()),
+            Input::LinkDown { peer, .. } => {
+                (0..self.shards.len()).for_each(|shard| self.on_leadership(now, shard, peer, false, out));
+            }
+            // Shards answer at this port, and clients send to others.
+            Input::Message { from, port, message } => match Control::of_bytes(&message.bytes) {
+                Some(Ok(control)) if port == Port::ANSWERS => {
+                    self.on_control(now, from, &control, message, out)
+                }
+                Some(_) => self.counts.dropped += 1,
+                None => self.message(now, Some(from), port, message, out),
+            },
             Input::Commands { commands } => self.commands(now, commands, out),
             _ => {}
         }
     }
 
     fn deadline(&self) -> Option<Time> {
-        let ask_at = self.divided.is_none().then_some(self.ask_at);
         let console = self.console.as_ref().and_then(|console| console.deadline());
-        [ask_at, console].into_iter().flatten().min()
+        [self.probe_at, console].into_iter().flatten().min()
     }
 
     fn counters(&self) -> Vec<(&'static str, u64)> {
         vec![
-            ("shards", u64::from(self.divided.unwrap_or_default())),
+            ("shards", u64::from(self.divided)),
             ("answered", self.counts.answered),
             ("waiting", self.calls.len() as u64),
             ("repeated", self.counts.repeated),
@@ -287,7 +291,7 @@ impl Agent for Front {
     }
 
     fn about(&self) -> Option<String> {
-        let (configured, divided) = (self.shard_count(), self.divided?);
+        let (configured, divided) = (self.shard_count(), self.divided);
         (configured != divided)
             .then(|| format!("shards with keys: {divided}; shards in the configuration: {configured}"))
     }
@@ -308,8 +312,8 @@ fn parse(name: &str) -> Option<(Port, usize, u32)> {
 
 /// The most shards of a service.
 pub const SHARDS_MAX: u32 = 256;
-/// How long a front waits for the answer to its own question.
-const ASK_AGAIN: Duration = Duration::from_millis(200);
+/// After so many refusals no other member is asked.
+const REFUSALS_MAX: u32 = 3;
 
 #[cfg(all(test, feature = "full"))]
 mod tests;

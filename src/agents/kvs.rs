@@ -31,7 +31,7 @@
 //! first one, whose log gives it a number. Every other store accepts a session when it sees it first. It also remembers
 //! the greatest number of a session that it has forgotten, and accepts only greater ones. So it never mistakes a forgotten
 //! client, some of whose requests it may have applied, for a new one. The price: a client that comes to such a store late
-//! may have to open a new session.
+//! may have to open a new session. Keys that move to a new shard take the sessions along.
 //!
 //! **Where we differ.** The answers to reads are not stored: a repeated read is executed again, which is just as
 //! linearizable and needs no memory.
@@ -50,6 +50,7 @@ use self::state::{Known, State};
 use crate::agent::{
     Agent, Configure, Division, Index, Input, Mistake, Outbox, Peer, Refusal, Row, Setup, Wire,
 };
+use crate::agents::shard;
 use crate::grid::Port;
 use crate::text::listed;
 use crate::time::Time;
@@ -88,8 +89,8 @@ impl Configure for Kvs {
         Ok(if setup.shard() == 0 { store } else { store.of_later_shard() })
     }
 
-    fn division() -> Option<Division<KvsMessage>> {
-        Some(division::division())
+    fn division() -> Option<Division> {
+        Some(shard::division::<Self>())
     }
 }
 
@@ -130,9 +131,6 @@ impl Kvs {
                 Known::Past => return,
             }
         }
-        if let (KvsMessage::Divide { .. }, Some(shards)) = (message, self.state.divided()) {
-            return out.send(from, KvsMessage::Divided { shards });
-        }
         if self.waiting.len() >= WAITING_MAX && !self.waiting.contains_key(&id) {
             // The client will repeat the request.
             self.counts.refused += 1;
@@ -150,7 +148,8 @@ impl Kvs {
     fn committed(&mut self, index: Index, record: &[u8], out: &mut Outbox<KvsMessage>) {
         let Ok(message) = KvsMessage::decode(Port::ANSWERS, record) else {
             self.state.advance(index);
-            self.counts.not_understood += 1;
+            // A shard passes empty records in place of its own.
+            self.counts.not_understood += u64::from(!record.is_empty());
             return;
         };
         let answer = self.state.apply(index, &message);
@@ -253,11 +252,7 @@ impl RequestId {
                 Some(Self { session: ClientSession { index: 0, nonce: *nonce }, number: 0 })
             }
             KvsMessage::Ask(ask) => Some(Self { session: ask.session, number: ask.number }),
-            // All fronts get the same answer. If several ask at once, all but the last one ask again.
-            KvsMessage::Divide { .. } => {
-                Some(Self { session: ClientSession { index: 0, nonce: 0 }, number: u64::MAX })
-            }
-            KvsMessage::Opened { .. } | KvsMessage::Answer { .. } | KvsMessage::Divided { .. } => None,
+            KvsMessage::Opened { .. } | KvsMessage::Answer { .. } | KvsMessage::Divide { .. } => None,
         }
     }
 

@@ -41,6 +41,7 @@ mod election;
 mod entry;
 mod following;
 mod founding;
+mod goal;
 mod leadership;
 mod log;
 mod membership;
@@ -65,6 +66,7 @@ use self::change::Changes;
 use self::disk::{Deferred, Disk};
 use self::election::Ballot;
 use self::founding::LogIdentity;
+use self::goal::Pursuit;
 use self::leadership::Leadership;
 use self::log::Log;
 pub use self::membership::Membership;
@@ -83,7 +85,7 @@ pub use self::stopped::{LaterRecords, later_records};
 use crate::agent::{Entry, Found, Index, Lsn, Read, Refusal, Term};
 use crate::agents::codec;
 use crate::agents::replicated::{
-    ChangeError, LogInput, LogOutbox, LogOutput, MemberId, ReplicatedLog, Status,
+    ChangeError, Goal, LogInput, LogOutbox, LogOutput, MemberId, ReplicatedLog, Status,
 };
 use crate::rng::Rng;
 use crate::time::Time;
@@ -121,6 +123,7 @@ pub struct Raft {
     proposals: Proposals,
     pending_reads: PendingReads,
     changes: Changes,
+    goal: Option<Pursuit>,
     batch: Batch,
 
     heartbeat_at: Option<Time>,
@@ -233,6 +236,7 @@ impl Raft {
             proposals,
             pending_reads: PendingReads::default(),
             changes: Changes::default(),
+            goal: None,
             batch: Batch::default(),
             heartbeat_at: None,
             retry_at: None,
@@ -329,11 +333,16 @@ impl Raft {
         if let Message::Founding(theirs) = message {
             return self.on_founding(from, &theirs);
         }
+        if let Message::Joining { founding, members } = message {
+            return self.on_joining(&founding, members);
+        }
         if self.identity.is_waiting() || self.identity.is_stranger(from) {
             return;
         }
         match message {
-            Message::Founding(_) => {}
+            Message::Founding(_) | Message::Joining { .. } => {}
+            Message::Leave => self.on_leave(from),
+            Message::LeaveReply { term, committed } => self.on_leave_reply(term, committed),
             Message::PreVote(candidacy) => self.on_pre_vote(from, candidacy),
             Message::PreVoteReply { term, granted } => self.on_pre_vote_reply(from, term, granted),
             Message::Vote(candidacy) => self.on_vote(from, candidacy),
@@ -374,11 +383,13 @@ impl Raft {
         }
         if self.is_due(self.heartbeat_at) {
             self.send_heartbeats();
+            self.pursue_goal();
         }
         if self.is_due(self.identity.greet_at()) {
             self.greet_all();
         }
         if self.is_due(self.election.deadline) {
+            self.ask_to_leave();
             self.election_timeout();
         }
         if self.is_due(self.retry_at) {
@@ -490,6 +501,10 @@ impl ReplicatedLog for Raft {
 
     fn status(&self) -> Status {
         self.describe()
+    }
+
+    fn set_goal(&mut self, goal: &Goal) {
+        self.goal = Some(Pursuit::of(goal));
     }
 
     fn number(&self) -> Option<u64> {

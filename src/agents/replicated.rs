@@ -22,6 +22,7 @@
 //! - Commands whose first word is `log` belong to the log, even if the service has such a command.
 
 mod commands;
+mod goal;
 mod log;
 mod members;
 mod message;
@@ -33,6 +34,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+pub use self::goal::Goal;
 pub use self::log::{
     Change, ChangeError, LogInput, LogOutbox, LogOutput, MemberId, MemberRole, ReplicatedLog, Status,
 };
@@ -86,6 +88,7 @@ pub struct Replicated<L: ReplicatedLog, A: Agent> {
     changes_made: u64,
     /// Set if this member should lead.
     preference: Option<Preference>,
+    goal: Option<Goal>,
     log_out: LogOutbox<L::Msg>,
     service_out: Outbox<A::Msg>,
     counts: Counts,
@@ -96,6 +99,8 @@ pub struct Replicated<L: ReplicatedLog, A: Agent> {
 enum Phase {
     /// The host has not started this agent yet. `restoring`: rows have to be restored first.
     New { restoring: bool },
+    /// The agent has started without records, and should get none. The service starts when that changes.
+    Standby,
     /// The agent has started, and the service's rows are being restored.
     Restoring,
     /// The service runs.
@@ -141,17 +146,28 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
             changes: BTreeMap::new(),
             changes_made: 0,
             preference: None,
+            goal: None,
             log_out: LogOutbox::new(false),
             service_out: Outbox::new(false),
             counts: Counts::default(),
         }
     }
 
-    /// The same member, which asks for the leadership of the log while another one has it.
+    /// The same member of a log whose voters and leader follow a configuration.
     #[must_use]
-    pub fn preferring_to_lead(mut self) -> Self {
-        self.preference = Some(Preference::default());
+    pub fn with_goal(mut self, goal: Goal) -> Self {
+        self.set_goal(goal);
         self
+    }
+
+    fn set_goal(&mut self, goal: Goal) {
+        self.log.set_goal(&goal);
+        self.preference = goal.leads.then(Preference::default);
+        self.goal = Some(goal);
+    }
+
+    fn should_stand_by(&self) -> bool {
+        self.goal.as_ref().is_some_and(|goal| !goal.is_voter(&self.members.own().name))
     }
 
     pub fn log(&self) -> &L {
@@ -205,7 +221,8 @@ impl<L: ReplicatedLog, A: Agent> Agent for Replicated<L, A> {
     }
 
     fn log_status(&self) -> Option<LogStatus> {
-        Some(commands::log_status(&self.log.status(), &self.members))
+        let status = self.log.status();
+        (status.role != MemberRole::Standby).then(|| commands::log_status(&status, &self.members))
     }
 
     fn visible_state(&self) -> Vec<(&'static str, String)> {
@@ -283,7 +300,15 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
         self.phase = Phase::Restoring;
         self.members.start(now);
         self.pass_to_log(now, LogInput::Start, out);
-        if !restoring {
+        if self.should_stand_by() && self.log.status().last.0 == 0 {
+            self.phase = Phase::Standby;
+        } else if !restoring {
+            self.start_service(now, out);
+        }
+    }
+
+    fn end_standby(&mut self, now: Time, out: &mut Outbox<<Self as Agent>::Msg>) {
+        if self.phase == Phase::Standby && (self.leads || !self.should_stand_by()) {
             self.start_service(now, out);
         }
     }
@@ -331,12 +356,18 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
 
     fn rerouted(&mut self, now: Time, routes: &[String], out: &mut Outbox<<Self as Agent>::Msg>) {
         self.greet(Greeting::Everyone, false, out);
-        let routes: Vec<String> = routes.iter().filter(|name| *name != LOG_ROUTE).cloned().collect();
+        let mut routes: Vec<String> = routes.iter().filter(|name| *name != LOG_ROUTE).cloned().collect();
+        if self.goal.is_some()
+            && let Some(goal) = Goal::take_from(&mut routes)
+        {
+            self.set_goal(goal);
+            self.end_standby(now, out);
+        }
         match self.phase {
             Phase::Running | Phase::Replacing => {
                 self.pass_to_service(now, Input::Rerouted { routes: &routes }, out);
             }
-            Phase::New { .. } | Phase::Restoring => self.routes = Some(routes),
+            Phase::New { .. } | Phase::Standby | Phase::Restoring => self.routes = Some(routes),
         }
     }
 
@@ -408,6 +439,7 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
                 let request = commands.will_answer();
                 return match self.log.status().trouble {
                     Some(why) => out.reply(request, format!("error failed {}", Refusal::Failed(why))),
+                    None if self.phase == Phase::Standby => out.reply(request, STANDBY),
                     None => out.reply(request, RESTORING),
                 };
             }
@@ -434,6 +466,7 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
     }
 }
 
+const STANDBY: &str = "error standby this box has no replica of the service: ask another one";
 /// The answer to commands while the service is being restored.
 const RESTORING: &str = "error restoring the service is being restored from what was kept of it: ask again";
 

@@ -29,9 +29,17 @@ impl BoxesFile {
         self.entries.insert(id, json!({"type": "box", "box": on.to_string(), "attrs": attrs}));
     }
 
+    /// Adds or replaces any entry.
+    pub(crate) fn set(&mut self, id: &str, entry: Value) {
+        self.entries.insert(id.to_owned(), entry);
+    }
+
+    pub(crate) fn text(&self) -> anyhow::Result<String> {
+        serde_json::to_string_pretty(&self.entries).context("cannot write the configuration")
+    }
+
     /// Writes the file.
     pub fn write(self, path: &Path) -> anyhow::Result<()> {
-        let text = serde_json::to_string_pretty(&self.entries).context("cannot write the configuration")?;
-        std::fs::write(path, text + "\n").with_context(|| format!("cannot write {}", path.display()))
+        std::fs::write(path, self.text()? + "\n").with_context(|| format!("cannot write {}", path.display()))
     }
 }

@@ -12,6 +12,7 @@ use serde_json::{Map, Value, json};
 
 use super::Options;
 use super::faults::FaultKind;
+use super::growth::Growth;
 use super::network::Network;
 use super::servers::{self, Disk, Launch, NetworkLinks, Servers, launch, own_program};
 use crate::bench::boxes::BoxesFile;
@@ -59,6 +60,21 @@ impl Grid {
         let (launches, disks) = (launches.collect(), disks.collect());
         grid.servers = Servers::new(&options.folder, launches, network_links).with_disks(disks);
         Ok(grid)
+    }
+
+    /// Replaces the stores in the configuration by one entry, which is to grow to so many shards.
+    pub(super) fn growth(&self, clients: usize, shards: u32) -> anyhow::Result<Growth> {
+        let mut file = BoxesFile::default();
+        let boxes: Vec<SocketAddr> = (0..self.count).map(|server| self.address(server)).collect();
+        for on in &boxes {
+            file.settings(*on, control_of(*on), None);
+        }
+        Growth::new(
+            self.with_clients(file, clients, &json!({"kvs": {"store": 1}})),
+            self.configuration_path(),
+            boxes,
+            shards,
+        )
     }
 
     /// Starts all boxes.
@@ -144,10 +160,14 @@ impl Grid {
         }
         let routes: Map<String, Value> =
             names.iter().map(|name| (name.replace("store", "kvs"), json!({name: 1}))).collect();
-        let (on, routes) = (self.clients_address(), Value::Object(routes));
+        self.with_clients(file, clients, &Value::Object(routes))
+    }
+
+    fn with_clients(&self, mut file: BoxesFile, clients: usize, routes: &Value) -> BoxesFile {
+        let on = self.clients_address();
         let attrs = json!({"retry_ms": 200, "retry_ms_max": 800, "give_up_ms": 5000});
         for client in 0..clients {
-            file.agent(&Self::client_name(client), "client", on, &attrs, &routes);
+            file.agent(&Self::client_name(client), "client", on, &attrs, routes);
         }
         file.settings(on, control_of(on), None);
         file

@@ -173,7 +173,7 @@ impl Servers {
 }
 
 impl Disk {
-    /// Whether the server is an active member of its log. It then has all records that it ever acknowledged.
+    /// Whether the server is an active member of each of its logs, or a standby. It then has all records that it ever acknowledged.
     fn is_complete(&self) -> bool {
         let ask = || {
             let stream = TcpStream::connect_timeout(&self.control, ANSWER_LIMIT)?;
@@ -184,7 +184,9 @@ impl Disk {
             std::io::Result::Ok(line)
         };
         ask().is_ok_and(|status| {
-            ["leader", "follower"].iter().any(|what| status.contains(&format!("standing={what} ")))
+            let is_sound =
+                |rest: &str| ["leader ", "follower ", "standby "].iter().any(|role| rest.starts_with(role));
+            status.contains("standing=") && status.split("standing=").skip(1).all(is_sound)
         })
     }
 }

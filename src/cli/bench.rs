@@ -3,6 +3,7 @@
 mod archive;
 mod chat;
 mod log;
+mod shards;
 
 use std::fs;
 use std::path::PathBuf;
@@ -48,6 +49,8 @@ enum Bench {
     Overlay(OverlayArgs),
     /// Measure replicated logs, optionally beside etcd and nats-server: latency, throughput, failover and restart.
     Log(log::LogArgs),
+    /// Measure the key-value store on one box, with replicas and with shards, and how fast a shard moves.
+    Shards(shards::ShardsArgs),
     /// Measure the gossip daemon, optionally beside Serf: joining, failure detection, events and the bytes of each member.
     Gossip(GossipArgs),
     /// Measure groups without a server, optionally beside an IRC server: messages, a new node that fetches the history, and many groups.
@@ -316,6 +319,7 @@ pub(super) fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
         }
         Bench::Overlay(args) => args.run(),
         Bench::Log(args) => args.run(),
+        Bench::Shards(args) => args.run(),
         Bench::Gossip(args) => args.run(),
         Bench::Herd(args) => args.run(),
         Bench::Archive(args) => args.run(),

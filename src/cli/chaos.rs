@@ -43,6 +43,9 @@ pub(super) struct ChaosArgs {
     /// The number of servers, for a chat in each cluster; a single server uses a local log [default: 3, for gossip 20, for herd 12]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=100))]
     servers: Option<u8>,
+    /// Divide the service among so many shards. A store begins with one and grows during the faults, while its replicas move between 4 servers, or --servers
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=32))]
+    shards: Option<u32>,
     /// The number of clients, at least 4 for a chat; each gossip daemon and each node of herd has one [default: 8, for a chat 16]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=64))]
     clients: Option<u8>,
@@ -95,6 +98,7 @@ impl Service {
     fn check(self, servers: u8, args: &ChaosArgs, kinds: &[FaultKind]) -> anyhow::Result<()> {
         let count = usize::from(servers);
         ensure!(!kinds.is_empty(), "--faults is empty: expected kill, freeze, cut, wipe or several of them");
+        ensure!(args.shards.is_none() || self == Self::Kvs, "--shards: expected --service kvs");
         if self == Self::Gossip {
             return gossip::check(count, args);
         }
@@ -125,7 +129,7 @@ impl Service {
 #[expect(clippy::print_stdout, reason = "the result of this command goes to standard output")]
 pub(super) fn run(args: &ChaosArgs) -> anyhow::Result<ExitCode> {
     let defaults = args.service.defaults();
-    let servers = args.servers.unwrap_or(defaults.servers);
+    let servers = args.servers.unwrap_or(defaults.servers + u8::from(args.shards.is_some()));
     let mut kinds = match (&args.faults, args.service) {
         (Some(kinds), _) => kinds.clone(),
         (None, Service::Gossip) => gossip::possible_faults(args.inside),
@@ -165,7 +169,10 @@ pub(super) fn run(args: &ChaosArgs) -> anyhow::Result<ExitCode> {
         bar.set_position(at.as_secs());
         bar.set_message(what.to_owned());
     };
-    let outcome = attack(args.service, &options, &progress);
+    let outcome = match args.shards {
+        Some(shards) => chaos::run_sharded(&options, shards, &progress).map(Outcome::Kvs),
+        None => attack(args.service, &options, &progress),
+    };
     bar.finish_and_clear();
     let folder = options.folder.display();
     let outcome = match outcome {

@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 
 use super::mistakes::Mistakes;
 use super::tree::{Member, Node};
-use super::{AgentId, Configuration, Entry, LOG_ATTR, RouteTargets};
+use super::{AgentId, Configuration, Entry, LOG_ATTR, PART_ATTR, RouteTargets};
 use crate::agent::{Attrs, LogKeeper, Mistake, Port};
 use crate::agents::raft::{Options, Reads};
 use crate::agents::replicated::{LOG_ROUTE, MemberId};
@@ -77,12 +77,15 @@ impl Entry {
     }
 }
 
-/// The attributes without the possible members of a log.
+/// The attributes without the members and the leader of a log.
 fn plain(attrs: &Attrs) -> Attrs {
     let mut attrs = attrs.clone();
     if let Some(Value::Object(log)) = attrs.0.get_mut(LOG_ATTR) {
         log.remove("members");
         log.remove("voters");
+    }
+    if let Some(Value::Object(part)) = attrs.0.get_mut(PART_ATTR) {
+        part.remove("leads");
     }
     attrs
 }

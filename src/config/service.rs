@@ -4,12 +4,15 @@
 //! and running boxes get only ordinary agents. For a service `store`:
 //!
 //! - `store-2` is the member on the second of its `boxes`, and `store-2.s3` that of its third shard. Members are named
-//!   after boxes, so with one more box at the end of the list each shard gets at most one new member.
+//!   after their box's place in the list, which `null` keeps for a box that is gone.
+//! - With `replicas`, every box has an agent for every shard. Those without a vote are **standbys**, and hold nothing. So
+//!   the voters of any earlier configuration still run, and can hand their log over to those of this one.
 //! - `store@2` is the front on that box ([`crate::agents::front`]). Each box with an agent that sends to the service has one,
 //!   and the agent's route leads there.
 //!
 //! Mistakes in the new entries are reported at the entry of the service, once.
 
+mod changes;
 mod expand;
 mod placement;
 
@@ -17,20 +20,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+pub use self::changes::{Reported, Shards};
 pub(super) use self::expand::expand;
 use self::placement::placement;
 use super::mistakes::Mistakes;
 use super::tree::{Member, Node, Value};
-use super::{AgentId, BOX_TYPE, Configuration, Entry, LOG_ATTR};
+use super::{AgentId, BOX_TYPE, Configuration, Entry, LOG_ATTR, LogChoice};
 use crate::agent::{Attrs, Mistake, Registry};
 use crate::agents::front::SHARDS_MAX;
+use crate::agents::replicated::Goal;
 use crate::grid::BoxAddress;
 
 /// The attribute by which an agent is part of a service. The host removes it, and people do not write it.
 pub const PART_ATTR: &str = "ovid.part";
 
 /// The fields that make an entry a service.
-pub(super) const SERVICE_FIELDS: [&str; 3] = ["replicas", "shards", "boxes"];
+pub(super) const SERVICE_FIELDS: [&str; 4] = ["replicas", "shards", "boxes", "drain"];
 
 /// What an agent is in its service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,6 +69,20 @@ impl Entry {
     pub fn part(&self) -> Option<Part> {
         Part::of(&self.attrs).ok().flatten()
     }
+
+    /// The members that the agent's log should have, if it is the replicated log of a service.
+    pub fn goal(&self) -> Option<Goal> {
+        let LogChoice::Replicated(log) = &self.log else { return None };
+        let leads = self.part()?.leads;
+        let voters = log.voters.iter().map(ToString::to_string).collect();
+        let standbys = log.members.difference(&log.voters).map(ToString::to_string).collect();
+        Some(Goal { voters, standbys, leads })
+    }
+
+    /// Whether the agent `id` with this entry belongs to a service and should have none of its data.
+    pub fn is_standby(&self, id: &AgentId) -> bool {
+        self.goal().is_some_and(|goal| !goal.is_voter(id.as_str()))
+    }
 }
 
 impl Configuration {
@@ -73,7 +92,11 @@ impl Configuration {
         let parts = self.agents.iter().filter_map(|(id, entry)| Some((id, entry, part(entry)?)));
         let (fronts, members): (Vec<_>, Vec<_>) = parts.partition(|(_, _, part)| part.shard.is_none());
         let usable = if fronts.is_empty() { members } else { fronts };
-        usable.into_iter().map(|(id, entry, _)| (id, entry)).collect()
+        usable
+            .into_iter()
+            .map(|(id, entry, _)| (id, entry))
+            .filter(|(id, entry)| !entry.is_standby(id))
+            .collect()
     }
 }
 
@@ -81,8 +104,9 @@ impl Configuration {
 struct Service<'a> {
     entry: &'a Member,
     kind: &'a str,
-    boxes: Vec<BoxAddress>,
-    /// For each shard the places of its members in `boxes`, first that of the one that should lead.
+    /// `None` for a box that is gone.
+    boxes: Vec<Option<BoxAddress>>,
+    /// For each shard the places of its voters in `boxes`, first that of the one that should lead.
     shards: Vec<Vec<usize>>,
     /// Whether the members of a shard share a log.
     is_replicated: bool,
@@ -129,10 +153,12 @@ fn read<'a>(mistakes: &mut Mistakes<'_>, registry: &Registry, entry: &'a Member)
     let kind = entry.node.member("type").and_then(|kind| text(&kind.node));
     let kind = kind.filter(|kind| registry.knows(kind))?;
     let (boxes, replicas, shards) = (boxes?, replicas?, shards?);
-    if let Some((at, count)) = replicas.filter(|(_, count)| *count as usize > boxes.len()) {
+    let usable = read_drain(mistakes, entry, &boxes, replicas.is_some());
+    let usable_count = usable.iter().filter(|usable| **usable).count();
+    if let Some((at, count)) = replicas.filter(|(_, count)| *count as usize > usable_count) {
+        let which = if usable_count < boxes.len() { " that are not drained or gone" } else { "" };
         let what = format!(
-            "{count} replicas need as many boxes, and \"boxes\" has {}: if two were on one, both would be lost with it",
-            boxes.len()
+            "{count} replicas need as many boxes, and \"boxes\" has {usable_count}{which}: if two were on one, both would be lost with it"
         );
         mistakes.report(at, &[id, "replicas"], what);
     }
@@ -145,22 +171,19 @@ fn read<'a>(mistakes: &mut Mistakes<'_>, registry: &Registry, entry: &'a Member)
     check_log(mistakes, entry, replicas.is_some());
     let members = replicas.map_or(1, |(_, count)| count as usize);
     let shards = shards.map_or(1, |(_, count)| count);
-    if members == 1 && boxes.len() != shards as usize {
-        // A shard with one member would lose its records if it came to another box because there is one more.
+    if replicas.is_none() && boxes.len() != shards as usize {
+        // A shard with a local log would lose its records if it came to another box because there is one more.
         let what = format!(
-            "{shards} shards need as many boxes, and here are {}: without other replicas each has a box of its own",
+            "{shards} shards need as many boxes, and here are {}: without \"replicas\" each has a box of its own",
             boxes.len()
         );
         let at = entry.node.member("boxes").map_or(entry.at, |boxes| boxes.node.at);
         mistakes.report(at, &[id, "boxes"], what);
     }
-    if mistakes.count() > before || members > boxes.len() {
+    if mistakes.count() > before || members > usable_count {
         return None;
     }
-    let shards = match members {
-        1 => (0..boxes.len()).map(|place| vec![place]).collect(),
-        _ => placement(shards, members, boxes.len()),
-    };
+    let shards = placement(shards, members, &usable);
     Some(Service { entry, kind, boxes, shards, is_replicated: replicas.is_some(), has_fronts })
 }
 
@@ -189,7 +212,7 @@ fn read_count(
     Some(Some((count.node.at, number?)))
 }
 
-fn read_boxes(mistakes: &mut Mistakes<'_>, entry: &Member) -> Option<Vec<BoxAddress>> {
+fn read_boxes(mistakes: &mut Mistakes<'_>, entry: &Member) -> Option<Vec<Option<BoxAddress>>> {
     let id = entry.name.as_str();
     let before = mistakes.count();
     let (name, nodes) = match (entry.node.member("boxes"), entry.node.member("box")) {
@@ -217,12 +240,14 @@ fn read_boxes(mistakes: &mut Mistakes<'_>, entry: &Member) -> Option<Vec<BoxAddr
     };
     let mut boxes = Vec::new();
     for node in nodes {
-        let read = text(node).map(BoxAddress::read);
+        // TOML has no null.
+        let read = text(node).filter(|text| !text.is_empty()).map(BoxAddress::read);
         match read {
-            Some(Ok(on)) if boxes.contains(&on) => {
+            Some(Ok(on)) if boxes.contains(&Some(on)) => {
                 mistakes.report(node.at, &[id, name], format!("names {on} twice"));
             }
-            Some(Ok(on)) => boxes.push(on),
+            Some(Ok(on)) => boxes.push(Some(on)),
+            None if matches!(node.value, Value::Null) || text(node) == Some("") => boxes.push(None),
             Some(Err(error)) => mistakes.report(node.at, &[id, name], error.to_string()),
             None => {
                 let what = format!("expected a string such as \"127.0.0.1:4000\", found {}", node.sort());
@@ -231,6 +256,37 @@ fn read_boxes(mistakes: &mut Mistakes<'_>, entry: &Member) -> Option<Vec<BoxAddr
         }
     }
     (mistakes.count() == before).then_some(boxes)
+}
+
+/// Reads `drain`, and returns for each box whether it may hold data.
+fn read_drain(
+    mistakes: &mut Mistakes<'_>,
+    entry: &Member,
+    boxes: &[Option<BoxAddress>],
+    is_replicated: bool,
+) -> Vec<bool> {
+    let mut usable: Vec<bool> = boxes.iter().map(Option::is_some).collect();
+    let field = [entry.name.as_str(), "drain"];
+    let nodes = match entry.node.member("drain").map(|drain| &drain.node) {
+        None => &[],
+        Some(Node { value: Value::List(nodes), .. }) => nodes.as_slice(),
+        Some(one) => std::slice::from_ref(one),
+    };
+    for node in nodes {
+        let on = text(node).and_then(|text| BoxAddress::read(text).ok());
+        match boxes.iter().position(|other| on.is_some() && *other == on) {
+            Some(place) => usable[place] = false,
+            None => mistakes.report(
+                node.at,
+                &field,
+                "expected one of \"boxes\": a box stays there until it is drained",
+            ),
+        }
+    }
+    if !is_replicated && usable.contains(&false) {
+        mistakes.report(entry.at, &field[..1], "only a service with \"replicas\" can give up a box");
+    }
+    usable
 }
 
 /// Checks the attribute `log`. Of a replicated service it may have the options of a shared log.

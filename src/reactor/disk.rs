@@ -31,6 +31,8 @@ pub(super) enum Request {
     Read { log: LogId, read: Read },
     /// Close a log. There is no answer.
     Close(LogId),
+    /// Close a log and delete its folder. There is no answer.
+    Delete(LogId),
 }
 
 /// An answer of the thread.
@@ -156,6 +158,7 @@ impl Logs {
                 Request::Write { log, write } => self.write(log, &write, &mut answers),
                 Request::Read { log, read } => self.read(log, &read, &mut answers),
                 Request::Open { log, path, former } => answers.push(self.open(log, &path, former.as_deref())),
+                Request::Delete(log) => self.delete(log),
                 Request::Close(log) => {
                     self.sync(&mut answers);
                     self.open.remove(&log);
@@ -164,6 +167,16 @@ impl Logs {
         }
         self.sync(&mut answers);
         answers
+    }
+
+    fn delete(&mut self, log: LogId) {
+        let Some(path) = self.open.remove(&log).map(|store| store.path().to_owned()) else { return };
+        // The folder is renamed first, so that a crash leaves the whole log or none.
+        let aside = path.with_extension("deleted");
+        let _ = std::fs::remove_dir_all(&aside);
+        if let Err(error) = std::fs::rename(&path, &aside).and_then(|()| std::fs::remove_dir_all(&aside)) {
+            warn!("disk: cannot delete path={} why=\"{error}\"", path.display());
+        }
     }
 
     /// Makes all writes durable.

@@ -41,6 +41,7 @@ impl Reactor {
             }
             Action::Write { log, write } => self.ask_disk(log, Request::Write { log, write }, server),
             Action::Read { log, read } => self.ask_disk(log, Request::Read { log, read }, server),
+            Action::DeleteStore(log) => self.ask_disk(log, Request::Delete(log), server),
             Action::CloseLog(log) => {
                 if let Some(disk) = &mut self.threads.disk {
                     disk.ask(Request::Close(log));

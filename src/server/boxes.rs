@@ -311,6 +311,7 @@ impl Role for BoxRole {
             Output::Link { .. } | Output::Unlink { .. } | Output::Post { .. } => {
                 core.role.refuse(agent, "links between boxes are the configuration's");
             }
+            Output::Discard => drop(core.agents.post(agent, Waiting::Discard)),
             Output::Stop => core.end(Action::Stop, now),
             Output::Reply { .. } | Output::Note { .. } => unreachable!("the core carries these out"),
         }
@@ -342,6 +343,7 @@ impl Role for BoxRole {
             Waiting::Barrier { token } => core.deliver(agent, Input::Barrier { token }, now),
             Waiting::Rows { looked } => core.deliver(agent, Input::Looked { looked }, now),
             Waiting::StoreFailed { why } => core.deliver(agent, Input::StoreFailed { why: &why }, now),
+            Waiting::Discard => core.discard(agent, now),
             Waiting::Network(outcome) => core.deliver_outcome(agent, outcome, now),
         }
     }

@@ -52,6 +52,8 @@ pub(super) enum Waiting {
     Rows { looked: RangeRows },
     /// The disk of an agent that is a log itself accepts no more writes.
     StoreFailed { why: String },
+    /// No input: the agent has asked to start anew with an empty disk.
+    Discard,
     /// The result of a network request.
     Network(NetworkOutcome),
 }
@@ -240,6 +242,7 @@ impl Waiting {
     fn footprint_bytes(&self) -> usize {
         let bytes = match self {
             Self::Start
+            | Self::Discard
             | Self::Rerouted(_)
             | Self::Barrier { .. }
             | Self::Rows { .. }

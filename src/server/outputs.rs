@@ -57,6 +57,8 @@ pub enum Action {
     Read { log: LogId, read: Read },
     /// Close the log, once everything before has been written; no answer.
     CloseLog(LogId),
+    /// Close the log and delete its folder; no answer.
+    DeleteStore(LogId),
     /// Open a port for an agent; answer with `listening` or `not_listening`.
     Listen {
         /// The port that this becomes.

@@ -8,18 +8,25 @@
 //! - *served*: within 30 s of simulated time after all faults have ended, every user whose box runs can read every key.
 //!   The limit covers blocked streams that continue after as long as the outage (3 s), abandoned dials (3 s), and the
 //!   beginning of a log without its third member (10 s).
+//!
+//! In `boxes-growing` the store is one entry of the configuration, which an operator changes (`growth`). There the same
+//! limit also holds for *moved*: all keys and replicas are where the last configuration wants them.
 
 mod gate;
+mod growth;
 #[cfg(test)]
 mod tests;
 mod users;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::ops::Range;
+use std::rc::Rc;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use self::gate::Gate;
+use self::growth::Growth;
 use self::users::{Failure, Users};
 use crate::agent::Registry;
 use crate::config::{self, Configuration, Format};
@@ -66,7 +73,37 @@ impl Scenario for BoxesScenario {
     }
 
     fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
-        Run::new(plan, registry(), trace).run()
+        Run::new(plan, registry(), false, trace).run()
+    }
+}
+
+/// The scenario `boxes-growing`.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct GrowingScenario;
+
+impl Scenario for GrowingScenario {
+    fn name(&self) -> &'static str {
+        "boxes-growing"
+    }
+
+    fn about(&self) -> &'static str {
+        "whole boxes with a key-value store (servers 0 to 5) whose shards, replicas and boxes change by reloads, and one box for each of its users"
+    }
+
+    fn default_plan(&self) -> Plan {
+        Plan { servers: u32::from(growth::BOXES) + 2, ..BoxesScenario.default_plan() }
+    }
+
+    fn carriers(&self) -> &'static [Carrier] {
+        BoxesScenario.carriers()
+    }
+
+    fn servers_max(&self) -> u32 {
+        100
+    }
+
+    fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
+        Run::new(plan, registry(), true, trace).run()
     }
 }
 
@@ -80,6 +117,7 @@ struct Run<'a> {
     plan: &'a Plan,
     world: ServerWorld,
     users: Users,
+    growth: Option<Growth>,
     faults: ServerFaults,
     pace: Rng,
     acts: Rng,
@@ -89,14 +127,21 @@ struct Run<'a> {
 
 impl<'a> Run<'a> {
     /// Starts the boxes, whose agents are of the types in `registry`.
-    fn new(plan: &'a Plan, registry: Registry, trace: Option<&'a mut Vec<Event>>) -> Self {
+    fn new(plan: &'a Plan, registry: Registry, grows: bool, trace: Option<&'a mut Vec<Event>>) -> Self {
+        let stores = if grows { growth::BOXES } else { STORES };
         let clients =
-            u16::try_from(plan.servers).expect("the plan was checked").saturating_sub(STORES).max(1);
+            u16::try_from(plan.servers).expect("the plan was checked").saturating_sub(stores).max(1);
         let mut rng = Rng::new(plan.seed);
         let streams = chatroom::streams(&mut rng.fork());
-        let configuration = configuration(clients, &registry, &mut rng.fork());
+        let growth = grows.then(|| Growth::new(clients, rng.fork()));
+        let file = match &growth {
+            Some(growth) => Rc::clone(&growth.file),
+            None => Rc::new(configuration(clients, &registry, &mut rng.fork()).into()),
+        };
+        let configuration = file.borrow().clone();
         let (addresses, tracing) = (box_addresses(&configuration), trace.is_some());
-        let maker = boxes(configuration, registry, move |settings, _| {
+        let maker = boxes(configuration, registry, move |settings, setup| {
+            setup.configuration = file.borrow().clone();
             settings.tracing = tracing;
             // Short-lived sessions count against the limit until a paused box learns that they have left.
             settings.masters_max = 10_000;
@@ -108,15 +153,15 @@ impl<'a> Run<'a> {
         // Disks are slow, so that crashes often occur between a write and its confirmation.
         world.set_disks(Delay::uniform_ms(0, 20), plan.faults.contains(&Fault::Torn));
         let mut starts = rng.fork();
-        for id in 0..STORES + clients {
+        for id in 0..stores + clients {
             world.start(id);
             world.run_for(starts.duration(Duration::ZERO, STARTS_APART));
         }
-        let users = Users::new(&mut world, clients);
+        let users = Users::new(&mut world, stores, clients);
         let (pace, acts) = (rng.fork(), rng.fork());
         // The users' machines take part in faults of the network.
-        let faults = ServerFaults::new(plan, STORES + 2 * clients, rng.fork());
-        Self { plan, world, users, faults, pace, acts, step: 0, trace }
+        let faults = ServerFaults::new(plan, stores + 2 * clients, rng.fork());
+        Self { plan, world, users, growth, faults, pace, acts, step: 0, trace }
     }
 
     fn run(mut self) -> Outcome {
@@ -135,6 +180,9 @@ impl<'a> Run<'a> {
             }
             let mut rng = self.acts.fork();
             self.users.act(&mut self.world, self.step, &mut rng);
+            if let Some(growth) = &mut self.growth {
+                growth.step(&mut self.world);
+            }
             self.observe()?;
             self.step += 1;
         }
@@ -145,6 +193,7 @@ impl<'a> Run<'a> {
     fn settle(&mut self) -> Result<(), Failure> {
         self.faults.heal(&mut self.world);
         self.observe()?;
+        self.finish_growth()?;
         self.users.begin_reading_all();
         let give_up = self.world.now() + SERVED_LIMIT;
         let mut rng = self.acts.fork();
@@ -156,6 +205,21 @@ impl<'a> Run<'a> {
         }
         self.users.check(true)?;
         self.users.undecided().map_or(Ok(()), |what| Err((UNDECIDED, format!("linearizable: {what}"))))
+    }
+
+    fn finish_growth(&mut self) -> Result<(), Failure> {
+        let Some(mut growth) = self.growth.take() else { return Ok(()) };
+        // Earlier reloads arrive first.
+        self.run_for(CHECK_INTERVAL * 10)?;
+        growth.finish(&mut self.world);
+        let give_up = self.world.now() + SERVED_LIMIT;
+        loop {
+            self.run_for(CHECK_INTERVAL * 10)?;
+            let Some(pending) = growth.pending(&mut self.world) else { return Ok(()) };
+            if self.world.now() >= give_up {
+                return Err(("moved", format!("{SERVED_LIMIT:?} after all faults have ended: {pending}")));
+            }
+        }
     }
 
     /// Advances the time, ends the faults that are due on the way, and passes answers to the users.
@@ -204,30 +268,45 @@ const FIRST_USER: u32 = 0x0A01_0001;
 /// The configuration with the stores and this many clients.
 fn configuration(clients: u16, registry: &Registry, rng: &mut Rng) -> Configuration {
     let names: Vec<String> = (0..STORES).map(|id| format!("store-{id}")).collect();
+    let mut attrs = store_attrs(clients, rng);
+    attrs["log"]["members"] = json!(names);
+    let mut entries = Map::new();
+    for (id, name) in (0..).zip(&names) {
+        entries.insert(name.clone(), json!({"type": "kvs", "box": address(id), "attrs": attrs}));
+    }
+    let routes = names.iter().map(|name| (format!("kvs-{name}"), json!({name: 1})));
+    add_clients(&mut entries, STORES..STORES + clients, &routes.collect());
+    read(entries, registry)
+}
+
+fn store_attrs(clients: u16, rng: &mut Rng) -> Value {
     // In two thirds of the runs the logs are so short that a box which was down for a while must copy the rows of
     // another one.
     let (compact_bytes, keep_after_ms) = ([400, 2_000, 1_000_000][rng.index(3)], [20, 200][rng.index(2)]);
-    let log = json!({"members": names, "compact_bytes": compact_bytes, "keep_after_ms": keep_after_ms});
-    let mut agents = serde_json::Map::new();
-    let mut add = |name: String, kind: &str, on: u16, attrs: Value, routes: Value| {
-        let on = address(on).to_string();
-        agents.insert(name, json!({"type": kind, "box": on, "attrs": attrs, "routes": routes}));
-    };
-    for (id, name) in (0..).zip(&names) {
-        // So few clients are remembered that restarts of clients make the store forget some.
-        add(name.clone(), "kvs", id, json!({"clients": clients + 2, "log": log}), json!({}));
-    }
-    for id in STORES..STORES + clients {
+    // So few clients are remembered that restarts of clients make the store forget some.
+    json!({"clients": clients + 2, "log": {"compact_bytes": compact_bytes, "keep_after_ms": keep_after_ms}})
+}
+
+/// Puts a client with these routes, and its gate, on each of `boxes`.
+fn add_clients(entries: &mut Map<String, Value>, boxes: Range<u16>, routes: &Value) {
+    for id in boxes {
+        let mut add = |name: String, kind: &str, attrs: Value, routes: &Value| {
+            entries.insert(name, json!({"type": kind, "box": address(id), "attrs": attrs, "routes": routes}));
+        };
         // Clients give up now and then, so that there are also commands without an answer.
         let patience = json!({"retry_ms": 100, "retry_ms_max": 500, "give_up_ms": 2000});
-        let stores: serde_json::Map<String, Value> =
-            names.iter().map(|name| (format!("kvs-{name}"), json!({name: 1}))).collect();
-        add(client_name(id), "client", id, patience, stores.into());
-        let at = json!({"at": address(id).ip().to_string()});
-        add(format!("gate-{id}"), "gate", id, at, json!({"app": {client_name(id): 1}}));
+        add(client_name(id), "client", patience, routes);
+        add(
+            format!("gate-{id}"),
+            "gate",
+            json!({"at": address(id).ip()}),
+            &json!({"app": {client_name(id): 1}}),
+        );
     }
-    let text = Value::Object(agents).to_string();
-    config::read(&text, Format::Json, registry).expect("a valid configuration")
+}
+
+fn read(entries: Map<String, Value>, registry: &Registry) -> Configuration {
+    config::read(&Value::Object(entries).to_string(), Format::Json, registry).expect("a valid configuration")
 }
 
 /// The name of the client on a box.

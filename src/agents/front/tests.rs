@@ -3,6 +3,7 @@
 use super::*;
 use crate::agent::{Attrs, Dest, Key, Request, Session, Taken, Wire};
 use crate::agents::kvs::{Answer, Ask, ClientSession, Kvs, KvsMessage, Operation};
+use crate::agents::shard::{Divisible, Progress, division};
 
 const CLIENT: Peer = Peer(1);
 const STORE: Peer = Peer(9);
@@ -23,7 +24,7 @@ impl Desk {
         let routes: Vec<String> =
             (0..2).flat_map(|shard| (0..3).map(move |member| route(Port(1), shard, member))).collect();
         let attrs = Attrs::default();
-        let division = ErasedDivision::of::<Kvs>().expect("stores can be divided");
+        let division = division::<Kvs>();
         let front = Front::configure(&mut Setup::new("store@1", &attrs, &routes, 1), division);
         Self { front: front.expect("all routes"), now: Time::ZERO, replies: Vec::new() }
     }
@@ -32,7 +33,8 @@ impl Desk {
     fn divided(shards: u32) -> Self {
         let mut desk = Self::new();
         desk.input(Input::Start);
-        assert_eq!(desk.receive(STORE, &KvsMessage::Divided { shards }), []);
+        let progress = Progress { from: 1, to: shards, finished: true };
+        assert_eq!(desk.control(&Control::Status { shard: 0, leads: false, progress }), []);
         desk
     }
 
@@ -61,6 +63,10 @@ impl Desk {
         self.input(Input::Message { from, port, message: AgentBytes { kind: "", bytes: bytes.into() } })
     }
 
+    fn control(&mut self, control: &Control) -> Vec<Sent> {
+        self.input(Input::Message { from: STORE, port: Port::ANSWERS, message: control.to_bytes() })
+    }
+
     fn command(&mut self, line: &str) -> Vec<Sent> {
         let (region, taken) = (format!("{line}\n"), Taken::default());
         let request = Request { session: Session(1), number: 1 };
@@ -87,17 +93,19 @@ fn to(name: &str) -> Dest {
 }
 
 #[test]
-fn a_front_asks_how_the_keys_are_divided_before_it_sends_a_request() {
-    let mut desk = Desk::new();
-    assert_eq!(desk.input(Input::Start), [(to("1/1.1"), KvsMessage::Divide { shards: 2 })]);
-    assert_eq!(desk.receive(CLIENT, &get(1, "k")), []);
-    desk.now = desk.front.deadline().expect("it asks again");
-    assert_eq!(desk.input(Input::Timeout), [(to("1/1.2"), KvsMessage::Divide { shards: 2 })]);
-    desk.receive(STORE, &KvsMessage::Divided { shards: 1 });
-    // The store had its keys in one shard before, and that decides.
-    assert_eq!(desk.receive(CLIENT, &get(1, &key_in(1))).len(), 1);
-    assert_eq!(desk.front.shards[1].current, 0);
-    assert!(desk.front.about().expect("a difference").starts_with("shards with keys: 1;"));
+fn a_request_follows_its_key_and_the_leader_without_a_repetition() {
+    let (mut desk, request) = (Desk::new(), get(1, &key_in(1)));
+    assert_eq!(desk.receive(CLIENT, &request), [(to("1/1.1"), request.clone())]);
+    let Routed::Request { key: Some(key), call } = Kvs::route(&request).hashed() else { panic!("a request") };
+    assert_eq!(desk.control(&Control::Moved { call, key: Key::of("another"), shard: 1 }), []);
+    let moved = Control::Moved { call, key, shard: 1 };
+    assert_eq!(desk.control(&moved), [(to("1/2.1"), request.clone())]);
+    assert_eq!(desk.control(&moved), []);
+    let progress = Progress { from: 1, to: 1, finished: true };
+    assert_eq!(
+        desk.control(&Control::Status { shard: 1, leads: true, progress }),
+        [((STORE, Port(1)).into(), request)]
+    );
 }
 
 #[test]

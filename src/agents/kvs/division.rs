@@ -1,22 +1,45 @@
 //! How a key-value store is divided among shards: where its messages have their keys, and which answer belongs to which
 //! request.
 
+use super::Kvs;
 use super::client::{Client, Patience};
 use super::message::{Answer, Ask, ClientSession, KvsMessage};
-use crate::agent::{Division, ErasedAgent, Key, Outcome, Routed};
+use crate::agent::{ErasedAgent, Outcome, Routed, WireError};
+use crate::agents::shard::Divisible;
 use crate::hash::scramble;
+use crate::rng::Rng;
 
-pub(super) fn division() -> Division<KvsMessage> {
-    Division {
-        read,
-        agree: |shards| KvsMessage::Divide { shards },
-        console: Some(|rng| {
-            <dyn ErasedAgent>::of(Client::new(rng, Patience::default(), &["kvs".to_owned()]))
-        }),
+impl Divisible for Kvs {
+    fn route(message: &KvsMessage) -> Routed<&str> {
+        route(message)
+    }
+
+    fn keys_from(&self, first: &str) -> impl Iterator<Item = (&str, usize)> {
+        self.state.keys_from(first)
+    }
+
+    fn export(&self, keys: &[&str]) -> Vec<u8> {
+        self.state.export(keys)
+    }
+
+    fn import(&mut self, exported: &[u8]) -> Result<(), WireError> {
+        self.state.import(exported)
+    }
+
+    fn remove(&mut self, key: &str) {
+        self.state.remove(key);
+    }
+
+    fn console(rng: Rng) -> Option<Box<dyn ErasedAgent>> {
+        Some(<dyn ErasedAgent>::of(Client::new(rng, Patience::default(), &["kvs".to_owned()])))
+    }
+
+    fn first_shards(&self) -> u32 {
+        self.state.divided().unwrap_or(1)
     }
 }
 
-fn read(message: &KvsMessage) -> Routed {
+fn route(message: &KvsMessage) -> Routed<&str> {
     match message {
         // All clients open their sessions at the first shard, so that these have different numbers.
         KvsMessage::Open { nonce } => Routed::Request { key: None, call: opening(*nonce) },
@@ -24,7 +47,7 @@ fn read(message: &KvsMessage) -> Routed {
             Routed::Answer { call: opening(session.nonce), outcome: Outcome::Final }
         }
         KvsMessage::Ask(Ask { session, number, operation }) => {
-            Routed::Request { key: Some(Key::of(operation.key())), call: call(*session, *number) }
+            Routed::Request { key: Some(operation.key()), call: call(*session, *number) }
         }
         KvsMessage::Answer { session, number, answer } => {
             let outcome = match answer {
@@ -35,7 +58,6 @@ fn read(message: &KvsMessage) -> Routed {
             Routed::Answer { call: call(*session, *number), outcome }
         }
         KvsMessage::Divide { .. } => Routed::Other,
-        KvsMessage::Divided { shards } => Routed::Divided { shards: *shards },
     }
 }
 
@@ -51,7 +73,12 @@ fn call(session: ClientSession, number: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::agent::Key;
     use crate::agents::kvs::Operation;
+
+    fn read(message: &KvsMessage) -> Routed<Key> {
+        route(message).hashed()
+    }
 
     #[test]
     fn a_request_and_its_answer_have_one_number_and_others_have_another() {

@@ -32,13 +32,8 @@ pub enum KvsMessage {
         number: u64,
         answer: Answer,
     },
-    /// A front asks among how many shards the keys are divided; answered by `Divided`.
-    Divide {
-        /// The number in its configuration. It counts if the store has neither keys nor such a number yet.
-        shards: u32,
-    },
-    /// The keys are divided among so many shards.
-    Divided { shards: u32 },
+    /// Only in older logs: a store that had neither keys nor such a record began with so many shards.
+    Divide { shards: u32 },
 }
 
 /// Identifies a client. The index is unique within a log. The nonce detects clients of another log, whose sessions have
@@ -140,7 +135,6 @@ impl JsonMessage for KvsMessage {
             Self::Opened { .. } => "opened",
             Self::Answer { .. } => "answer",
             Self::Divide { .. } => "divide",
-            Self::Divided { .. } => "divided",
         }
     }
 }

@@ -1,8 +1,9 @@
 //! The state of a store: a function of the committed records only.
 
+mod moving;
 mod rows;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -17,13 +18,13 @@ pub(super) struct State {
     /// The remembered clients, by the index of the record that opened the session.
     clients: BTreeMap<u64, Remembered>,
     /// The clients by the index of their last record: the first is the next to be evicted.
-    by_use: BTreeMap<u64, u64>,
+    by_use: BTreeSet<(u64, u64)>,
     clients_max: usize,
     /// The index of the last record.
     applied: Index,
     /// The ranges of indexes whose records are missing because the log was damaged, each as first and last.
     missing: Vec<(u64, u64)>,
-    /// Among how many shards the keys are divided, as the first front has asked for it.
+    /// The number of shards with which the store began, if an older log says so.
     divided: Option<u32>,
     /// For a shard other than the first, whose clients have opened their sessions there: the greatest number of a session
     /// that was forgotten here.
@@ -62,7 +63,7 @@ impl State {
         Self {
             entries: BTreeMap::new(),
             clients: BTreeMap::new(),
-            by_use: BTreeMap::new(),
+            by_use: BTreeSet::new(),
             clients_max,
             applied: Index(0),
             missing: Vec::new(),
@@ -77,7 +78,6 @@ impl State {
         self.guests.get_or_insert(0);
     }
 
-    /// Among how many shards the keys are divided, if a front has asked for it.
     pub(super) fn divided(&self) -> Option<u32> {
         self.divided
     }
@@ -134,11 +134,11 @@ impl State {
                 Some(KvsMessage::Answer { session: ask.session, number: ask.number, answer })
             }
             KvsMessage::Divide { shards } => {
-                let shards = *self.divided.get_or_insert(if self.entries.is_empty() { *shards } else { 1 });
+                self.divided.get_or_insert(if self.entries.is_empty() { *shards } else { 1 });
                 self.shards_changed();
-                Some(KvsMessage::Divided { shards })
+                None
             }
-            KvsMessage::Opened { .. } | KvsMessage::Answer { .. } | KvsMessage::Divided { .. } => None,
+            KvsMessage::Opened { .. } | KvsMessage::Answer { .. } => None,
         }
     }
 
@@ -170,8 +170,8 @@ impl State {
             Known::Stranger => return Some(Answer::Forgotten),
         };
         if let Some(client) = self.clients.get_mut(&ask.session.index) {
-            self.by_use.remove(&client.used);
-            self.by_use.insert(index.0, ask.session.index);
+            self.by_use.remove(&(client.used, ask.session.index));
+            self.by_use.insert((index.0, ask.session.index));
             client.used = index.0;
             if !ask.operation.only_reads() {
                 client.last = Some((ask.number, answer.clone()));
@@ -202,8 +202,11 @@ impl State {
     }
 
     fn remember(&mut self, session: ClientSession, used: Index) {
-        self.clients.insert(session.index, Remembered { nonce: session.nonce, used: used.0, last: None });
-        self.by_use.insert(used.0, session.index);
+        let client = Remembered { nonce: session.nonce, used: used.0, last: None };
+        if let Some(other) = self.clients.insert(session.index, client) {
+            self.by_use.remove(&(other.used, session.index));
+        }
+        self.by_use.insert((used.0, session.index));
         self.client_changed(session.index);
         self.evict_clients();
     }
@@ -216,12 +219,18 @@ impl State {
     fn evict_clients(&mut self) {
         while self.clients.len() > self.clients_max {
             let Some((_, client)) = self.by_use.pop_first() else { return };
-            self.clients.remove(&client);
-            self.client_changed(client);
-            if let Some(forgotten) = &mut self.guests {
-                *forgotten = client.max(*forgotten);
-                self.shards_changed();
-            }
+            self.forget(client);
+        }
+    }
+
+    fn forget(&mut self, index: u64) {
+        if let Some(client) = self.clients.remove(&index) {
+            self.by_use.remove(&(client.used, index));
+        }
+        self.client_changed(index);
+        if let Some(forgotten) = &mut self.guests {
+            *forgotten = index.max(*forgotten);
+            self.shards_changed();
         }
     }
 }
@@ -323,15 +332,18 @@ mod tests {
     }
 
     #[test]
-    fn the_first_question_decides_among_how_many_shards_empty_stores_are_divided() {
-        let divide = |state: &mut State, at, shards| state.apply(Index(at), &KvsMessage::Divide { shards });
+    fn the_first_record_of_an_older_log_decides_among_how_many_shards_empty_stores_are_divided() {
+        let divide = |state: &mut State, at, shards| {
+            state.apply(Index(at), &KvsMessage::Divide { shards });
+            state.divided()
+        };
         let mut state = State::new(2);
-        assert_eq!(divide(&mut state, 1, 4), Some(KvsMessage::Divided { shards: 4 }));
-        assert_eq!(divide(&mut state, 2, 5), Some(KvsMessage::Divided { shards: 4 }));
+        assert_eq!(divide(&mut state, 1, 4), Some(4));
+        assert_eq!(divide(&mut state, 2, 5), Some(4));
         let mut state = State::new(2);
         let ann = open(&mut state, 1);
         state.apply(Index(2), &ask(ann, 1, put("v")));
-        assert_eq!(divide(&mut state, 3, 4), Some(KvsMessage::Divided { shards: 1 }), "it has keys");
+        assert_eq!(divide(&mut state, 3, 4), Some(1), "it has keys");
     }
 
     #[test]

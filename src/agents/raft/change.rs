@@ -254,6 +254,7 @@ impl Raft {
         if extended != before {
             self.append(Payload::Members(extended).to_bytes());
         }
+        let new_voters = self.voters_to_await(&goal, new_voters);
         let target = self.log.last();
         let now = self.now;
         Stage::CatchUp(Box::new(CatchUp {
@@ -318,7 +319,9 @@ impl Raft {
         let matched = |id: &MemberId| leadership.progress.get(id).map_or(0, |progress| progress.counted.0);
         let (now, election) = (self.now, self.options.election);
         let headway = |id: &MemberId| leadership.progress.get(id).map_or(0, Progress::headway);
-        let reached: u64 = state.new_voters.iter().map(headway).sum();
+        // The progress of a voter that is up to date must not hide that a new one makes none.
+        let new_voters = state.new_voters.iter().filter(|id| !state.before.is_voter(**id));
+        let reached: u64 = new_voters.map(headway).sum();
         if reached > state.reached {
             (state.reached, state.reached_at) = (reached, now);
         }

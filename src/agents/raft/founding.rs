@@ -13,6 +13,8 @@
 //! never been online counts as one of these. If more disks are lost, another log may begin, and its members refuse
 //! those of the old one.
 //!
+//! A log with a [goal](super::goal) begins by a stricter rule.
+//!
 //! Logs of version 0.1 have no number. They get one by a log entry, once all members understand it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +22,7 @@ use std::time::Duration;
 
 use super::disk::Deferred;
 use super::entry::Payload;
-use super::membership::Membership;
+use super::membership::{Membership, Memberships};
 use super::message::{Founding, Message};
 use super::{Phase, Raft};
 use crate::agent::{Index, Term};
@@ -107,6 +109,9 @@ impl Raft {
         let is_known = self.identity.own.begun || self.disk.has(self.state_lsn);
         if self.identity.checked && self.phase == Phase::Running && is_known && !self.hides_log_from(member) {
             let own = self.identity.own.clone();
+            if own.begun && self.identity.greeted.get(&member).is_some_and(|theirs| !theirs.begun) {
+                self.invite(member, own.clone());
+            }
             self.send(member, Message::Founding(own));
         }
     }
@@ -139,8 +144,9 @@ impl Raft {
         let missing = self.missing_voters();
         if greetings >= GREETINGS_BEFORE_WARNING && greetings.is_power_of_two() && !missing.is_empty() {
             let names = self.names_of(&missing);
+            let needed = if self.goal.is_some() { "all" } else { "most" };
             self.warn(format!(
-                "the log has not begun: it needs most of its members, and {names} cannot be reached"
+                "the log has not begun: it needs {needed} of its members, and {names} cannot be reached"
             ));
         }
     }
@@ -150,14 +156,18 @@ impl Raft {
     }
 
     fn names_of(&self, members: &BTreeSet<MemberId>) -> String {
-        let names: Vec<String> =
-            self.members.latest().named(members).into_iter().map(|(_, name)| name).collect();
+        let names: Vec<String> = self.awaited().named(members).into_iter().map(|(_, name)| name).collect();
         names.join(", ")
     }
 
-    /// The first voters that have not greeted this member.
+    /// The members for which a log waits before it begins.
+    fn awaited(&self) -> &Membership {
+        self.goal.as_ref().map_or(self.members.latest(), |goal| &goal.possible)
+    }
+
+    /// Those of them that have not greeted this member.
     fn missing_voters(&self) -> BTreeSet<MemberId> {
-        let mut missing = self.members.latest().all_voters();
+        let mut missing = self.awaited().all_voters();
         missing.retain(|id| *id != self.id && !self.identity.greeted.contains_key(id));
         missing
     }
@@ -170,6 +180,15 @@ impl Raft {
             return;
         }
         let missing = self.missing_voters();
+        if let Some(goal) = &self.goal {
+            let is_unknown = self.identity.greeted.values().all(|theirs| !theirs.begun);
+            if goal.founder == Some(self.id) && missing.is_empty() && is_unknown {
+                let voters = goal.voters.named(&goal.voters.voters);
+                self.members = Memberships::new(Index(0), goal.voters.clone());
+                self.begin_log(&voters, &missing);
+            }
+            return;
+        }
         let members = self.members.latest();
         let mut voters = members.named(&members.all_voters());
         voters.sort_by(|one, other| one.1.cmp(&other.1));
@@ -180,9 +199,12 @@ impl Raft {
         let has_waited = self.now.since(self.identity.since)
             >= PATIENCE.saturating_add(PATIENCE_MORE.saturating_mul(places));
         let is_enough = missing.is_empty() || has_waited && members.agrees(|id| !missing.contains(&id));
-        if !is_first || !is_enough {
-            return;
+        if is_first && is_enough {
+            self.begin_log(&voters, &missing);
         }
+    }
+
+    fn begin_log(&mut self, voters: &[(MemberId, String)], missing: &BTreeSet<MemberId>) {
         let disk_of = |id: MemberId| match self.identity.greeted.get(&id) {
             Some(theirs) if id != self.id => theirs.disk,
             _ => self.identity.own.disk,
@@ -191,7 +213,7 @@ impl Raft {
         self.identity.own.founders = present.map(|id| founder(id, disk_of(id))).collect();
         self.identity.own.log = self.new_number();
         if !missing.is_empty() {
-            let names = self.names_of(&missing);
+            let names = self.names_of(missing);
             self.warn(format!(
                 "the log begins without {names}: until they join, it survives the loss of fewer disks"
             ));
@@ -219,6 +241,8 @@ impl Raft {
         self.identity.greeted.insert(from, theirs.clone());
         match (self.identity.own.begun, theirs.begun) {
             (false, false) => self.begin_log_if_complete(),
+            // It joins when it has learnt the members.
+            (false, true) if self.goal.is_some() => {}
             (false, true) => self.join_log(theirs),
             (true, false) => self.greet(from),
             (true, true) => self.compare_logs(from, theirs),
@@ -230,13 +254,15 @@ impl Raft {
 
     /// The log has begun at other members. If this disk was one of the founders, it has lost nothing. Otherwise it may
     /// have.
-    fn join_log(&mut self, theirs: &Founding) {
+    pub(super) fn join_log(&mut self, theirs: &Founding) {
         let was_there = theirs.has_founder(self.id, self.identity.own.disk);
         self.identity.own.log = theirs.log;
         self.identity.own.founders.clone_from(&theirs.founders);
         if !was_there && self.rules.damage_is_repaired {
             let text = "this server's disk is empty, and the log exists: the server takes part again once it has copied the log from the others";
-            self.warn(text.to_owned());
+            if !self.should_stand_by() {
+                self.warn(text.to_owned());
+            }
             self.begin_repair(true);
         }
         self.enter_log();

@@ -116,6 +116,18 @@ pub enum Message {
     },
     /// Identifies the log to which the sender belongs.
     Founding(Founding),
+    /// The same for a member that waits for a log with a goal, with the members to begin with.
+    Joining {
+        founding: Founding,
+        members: Membership,
+    },
+    /// The sender should have no vote, and asks whether its data is still needed.
+    Leave,
+    /// The receiver is no member at this committed entry of this term.
+    LeaveReply {
+        term: Term,
+        committed: Index,
+    },
 }
 
 /// A candidate.
@@ -208,6 +220,9 @@ encoded! {
         20 "repair" => Repair { nonce as Fixed },
         21 "repair-reply" => RepairReply { term, target, nonce as Fixed, members },
         22 "founding" => Founding(founding),
+        23 "joining" => Joining { founding, members },
+        24 "leave" => Leave,
+        25 "leave-reply" => LeaveReply { term, committed },
     }
 }
 

@@ -42,6 +42,7 @@ impl Raft {
             Phase::Failed(_) => MemberRole::Failed,
             _ if self.leads() => MemberRole::Leader,
             _ if self.identity.is_waiting() => MemberRole::Waiting,
+            _ if self.stands_by() => return Status { role: MemberRole::Standby, ..Status::default() },
             _ if self.repair.is_some() => MemberRole::Repairing,
             _ => match &self.election.ballot {
                 Some(ballot) if ballot.pre => MemberRole::PreCandidate,

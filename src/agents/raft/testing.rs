@@ -284,6 +284,7 @@ impl Cluster {
                     );
                 }
                 LogOutput::Changed { token, result } => node.changed.push((token, result)),
+                LogOutput::Left => unreachable!("these members have no goal"),
                 LogOutput::Note(text) | LogOutput::Warning(text) => node.notes.push(text),
                 LogOutput::WantsRows => {
                     rows_requested = true;

@@ -6,6 +6,7 @@ use std::fmt;
 use bytes::Bytes;
 use thiserror::Error;
 
+use super::Goal;
 use crate::agent::{
     Found, Index, Lsn, RangeRows, RangeScan, Read, Recovered, Refusal, Row, Term, Why, Wire, Write,
 };
@@ -33,6 +34,9 @@ pub trait ReplicatedLog {
 
     /// The state of this member, for operators and checkers.
     fn status(&self) -> Status;
+
+    /// Sets the members that the log should have: before the first input, and again when the configuration changes.
+    fn set_goal(&mut self, _goal: &Goal) {}
 
     /// The number that identifies the log, if it has one.
     fn number(&self) -> Option<u64> {
@@ -161,6 +165,8 @@ pub enum LogOutput<M> {
         token: u64,
         result: Result<(), ChangeError>,
     },
+    /// This server has left a log with a [`Goal`], and the log needs nothing on its disk any more.
+    Left,
     /// A note for the trace.
     Note(String),
     /// A warning for the operator.
@@ -252,6 +258,8 @@ pub enum MemberRole {
     Failed,
     /// Its disk is empty, and it does not know yet whether the log has begun.
     Waiting,
+    /// It has no records and no vote, until a [`Goal`] gives it one.
+    Standby,
 }
 
 impl fmt::Display for MemberRole {
@@ -265,6 +273,7 @@ impl fmt::Display for MemberRole {
             Self::Repairing => "repairing",
             Self::Failed => "failed",
             Self::Waiting => "waiting",
+            Self::Standby => "standby",
         })
     }
 }

@@ -51,6 +51,7 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
                 let change = if leads { "became leader" } else { "leads no more" };
                 info!("log: {change} agent={agent} term={term}");
                 self.leads = leads;
+                self.end_standby(now, out);
                 self.report_leadership(now, out);
             }
             LogOutput::Scanned(result) => {
@@ -64,6 +65,7 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
                     out.reply(request, commands::outcome(&result));
                 }
             }
+            LogOutput::Left => out.push(Output::Discard),
             LogOutput::Note(text) => out.note(|| text),
             LogOutput::Warning(text) => {
                 warn!("log: {text} agent={}", self.members.own().name);
@@ -85,6 +87,9 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
             self.rows_wanted = false;
             self.scans.clear();
             self.log_requests.retain(|request| !matches!(request, LogRequest::Scan(_)));
+            if self.phase == Phase::Standby {
+                self.phase = Phase::Restoring;
+            }
             if self.phase == Phase::Running {
                 self.phase = Phase::Replacing;
                 self.counts.replaced += 1;
@@ -95,7 +100,7 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
             match self.phase {
                 Phase::New { .. } => self.phase = Phase::New { restoring: false },
                 Phase::Restoring => self.start_service(now, out),
-                Phase::Running => {}
+                Phase::Running | Phase::Standby => {}
                 Phase::Replacing => {
                     self.phase = Phase::Running;
                     out.note(|| "the state of the service was replaced by another server's".to_owned());
@@ -119,7 +124,7 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
                     | Input::Looked { .. }
                     | Input::Leads { .. }
             ),
-            Phase::New { .. } | Phase::Restoring => {
+            Phase::New { .. } | Phase::Standby | Phase::Restoring => {
                 matches!(input, Input::Committed { .. } | Input::Restore { .. } | Input::StoreFailed { .. })
             }
         }
@@ -142,7 +147,10 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
                     self.log_requests.push_back(LogRequest::Propose(Bytes::from(record)));
                 }
                 Output::Barrier { token } => self.log_requests.push_back(LogRequest::Barrier(token)),
-                Output::Send { to: Dest::Peer(_, Port::LOG), .. } | Output::Write(_) | Output::Read(_) => {
+                Output::Send { to: Dest::Peer(_, Port::LOG), .. }
+                | Output::Write(_)
+                | Output::Read(_)
+                | Output::Discard => {
                     self.counts.refused += 1;
                 }
                 Output::Send { to: Dest::Route(name), .. } if name == LOG_ROUTE => self.counts.refused += 1,

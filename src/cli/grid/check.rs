@@ -1,6 +1,5 @@
 //! `ovid grid check`: prints all mistakes in a configuration, or the grid that it describes, as text or as a picture.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -11,7 +10,7 @@ use super::file::{self, FileError};
 use super::{picture, show, table};
 use crate::agent::Registry;
 use crate::agents::replicated::LOG_ROUTE;
-use crate::config::{AgentId, BoxSettings, Configuration, Entry, LOG_ATTR, LogChoice, PART_ATTR, Part};
+use crate::config::{AgentId, BoxSettings, Configuration, Entry, LOG_ATTR, LogChoice, PART_ATTR};
 use crate::grid::BoxAddress;
 
 #[derive(Debug, Args)]
@@ -61,7 +60,7 @@ fn describe(configuration: &Configuration) -> Vec<String> {
     for (on, agents) in boxes {
         lines.push(String::new());
         lines.push(format!("box {on}: {}", settings(&configuration.settings_of(on), on)));
-        let rows: Vec<Vec<String>> = agents.iter().map(|(id, entry)| row(id.as_str(), entry)).collect();
+        let rows: Vec<Vec<String>> = agents.iter().map(|(id, entry)| row(id, entry)).collect();
         lines.extend(table::lines(&rows).into_iter().map(|line| format!("  {line}")));
         for (id, entry) in agents {
             for (name, targets) in entry.routes.iter().filter(|(name, _)| !is_implied(entry, name)) {
@@ -82,29 +81,20 @@ fn describe(configuration: &Configuration) -> Vec<String> {
     lines
 }
 
-/// The members of a shard. `false` marks the one that should lead, so that it comes first.
-type Members<'c> = Vec<(bool, &'c AgentId, &'c Entry)>;
-
-/// The services that consist of several agents: for each shard, its members and who votes.
+/// The services that consist of several agents: for each shard its voters, first the one that should lead.
 fn services(configuration: &Configuration) -> Vec<String> {
-    let mut services: BTreeMap<String, BTreeMap<u32, Members<'_>>> = BTreeMap::new();
-    for (id, entry) in &configuration.agents {
-        if let Some(Part { service, shard: Some(shard), leads }) = entry.part() {
-            let members = services.entry(service).or_default().entry(shard).or_default();
-            members.push((!leads, id, entry));
-        }
-    }
     let mut lines = Vec::new();
-    for (service, shards) in services {
-        let kind = shards.values().flatten().next().map_or("", |(_, _, entry)| &entry.kind);
+    for (service, shards) in configuration.services() {
+        let kind = shards.values().flatten().next().map_or("", |(_, entry)| &entry.kind);
         lines.extend([
             String::new(),
             format!("{service}: {kind} in {}", count(shards.len(), "shard", "shards")),
         ]);
         for (shard, mut members) in shards {
-            members.sort_unstable_by_key(|(follows, id, _)| (*follows, *id));
-            let names: Vec<&str> = members.iter().map(|(_, id, _)| id.as_str()).collect();
-            let log = match members.first().map(|(_, _, entry)| &entry.log) {
+            members.retain(|(id, entry)| !entry.is_standby(id));
+            members.sort_by_key(|(_, entry)| !entry.part().is_some_and(|part| part.leads));
+            let names: Vec<&str> = members.iter().map(|(id, _)| id.as_str()).collect();
+            let log = match members.first().map(|(_, entry)| &entry.log) {
                 Some(LogChoice::Replicated(log)) => {
                     format!("{} of {} have to agree", log.voters.len() / 2 + 1, log.voters.len())
                 }
@@ -125,18 +115,19 @@ fn count(count: usize, one: &str, several: &str) -> String {
     format!("{count} {}", if count == 1 { one } else { several })
 }
 
-fn row(id: &str, entry: &Entry) -> Vec<String> {
+fn row(id: &AgentId, entry: &Entry) -> Vec<String> {
     let part = entry.part();
     let is_shown =
         |name: &str| part.is_none() || name != PART_ATTR && !(name == LOG_ATTR && entry.is_replicated());
     let attrs = entry.attrs.0.iter().filter(|(name, _)| is_shown(name));
     let attrs = attrs.map(|(name, value)| format!("{name}={value}"));
     let part = part.as_ref().map(|part| match part.shard {
+        Some(shard) if entry.is_standby(id) => format!("standby for shard {shard} of {}", part.service),
         Some(shard) => format!("shard {shard} of {}", part.service),
         None => format!("sends requests to the shards of {}", part.service),
     });
     let attrs = part.into_iter().chain(attrs);
-    vec![id.to_owned(), entry.kind.clone(), attrs.collect::<Vec<_>>().join(" ")]
+    vec![id.to_string(), entry.kind.clone(), attrs.collect::<Vec<_>>().join(" ")]
 }
 
 /// The settings of a box, with network faults only if they are set.

@@ -8,8 +8,9 @@ use std::time::Duration;
 use serde::Deserialize;
 use thiserror::Error;
 
+use crate::agent::LogStatus;
 use crate::cli::names::places_of;
-use crate::config::Configuration;
+use crate::config::{Configuration, Reported};
 use crate::grid::BoxAddress;
 
 /// The time limit for connecting to a box.
@@ -74,6 +75,8 @@ pub(in crate::cli) struct AgentStatus {
     pub(in crate::cli) counters: BTreeMap<String, u64>,
     #[serde(default)]
     pub(in crate::cli) about: Option<String>,
+    #[serde(default)]
+    pub(in crate::cli) log: Option<LogStatus>,
 }
 
 /// The state of another box, as a box sees it.
@@ -207,6 +210,17 @@ pub(in crate::cli) fn ask_all(
             configuration.boxes().into_iter().map(|on| (on, scope.spawn(move || ask(on)))).collect();
         asked.into_iter().map(|(on, asked)| (on, asked.join().expect("asking does not panic"))).collect()
     })
+}
+
+/// What the services of `configuration` still have to move, according to the boxes that have answered.
+pub(super) fn pending_moves(
+    configuration: &Configuration,
+    asked: &[(BoxAddress, Result<Status, ControlError>)],
+) -> Vec<String> {
+    let agents = asked.iter().flat_map(|(_, status)| status).flat_map(|status| &status.agents);
+    let reports = agents
+        .map(|agent| (agent.id.as_str(), Reported { counters: &agent.counters, log: agent.log.as_ref() }));
+    configuration.pending_moves(&reports.collect())
 }
 
 #[cfg(test)]

@@ -23,6 +23,7 @@ fn arrows(configuration: &Configuration) -> Vec<Arrow<'_>> {
                 let label = match *port {
                     // One arrow for both directions, without the port: the name says what it is for.
                     Port::LOG if to < from => continue,
+                    Port::LOG if entry.is_standby(from) || entry.is_standby(to) => continue,
                     Port::LOG => format!("<-{name}->"),
                     port => format!("{name}:{port}"),
                 };

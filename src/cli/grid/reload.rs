@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
+use anyhow::ensure;
 use clap::Args;
 
 use super::control::{self, Control, ControlError};
@@ -16,13 +18,37 @@ use crate::grid::BoxAddress;
 pub(super) struct ReloadArgs {
     /// The changed configuration, in JSON or TOML
     file: PathBuf,
+    /// Show how data moves to other shards and boxes, and end when all has moved. It moves without this, too
+    #[arg(long)]
+    wait: bool,
 }
 
 pub(super) fn run(args: &ReloadArgs, registry: &Registry) -> anyhow::Result<ExitCode> {
     let configuration = file::read(&args.file, registry)?;
     let (lines, all_well) = reload(&configuration, &args.file.display().to_string());
     show(&lines)?;
+    if args.wait && all_well {
+        wait(&configuration)?;
+    }
     Ok(if all_well { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Prints each new line about what still has to move, until there is none.
+#[expect(clippy::disallowed_methods, reason = "the boxes move their data in real time")]
+fn wait(configuration: &Configuration) -> anyhow::Result<()> {
+    let mut shown = Vec::new();
+    loop {
+        std::thread::sleep(Duration::from_secs(1));
+        let asked = control::ask_all(configuration);
+        let answered = asked.iter().filter(|(_, status)| status.is_ok()).count();
+        ensure!(answered > 0, "no box answers");
+        let pending = control::pending_moves(configuration, &asked);
+        if pending.is_empty() {
+            return show(&[format!("all data is in its place, say {answered} of {} boxes", asked.len())]);
+        }
+        show(&pending.iter().filter(|line| !shown.contains(*line)).cloned().collect::<Vec<_>>())?;
+        shown = pending;
+    }
 }
 
 /// Sends the configuration to every box that can be reached. Returns one line of results per box, and whether all boxes that should run were reached.
@@ -43,6 +69,11 @@ fn reload(configuration: &Configuration, file: &str) -> (Vec<String>, bool) {
         });
         lines.push(match answer {
             Ok(answer) => format!("{on} {answer}"),
+            // The other boxes may not know the reason, and would accept it.
+            Err(error @ ControlError::Refused(_)) if !configuration.services().is_empty() => {
+                lines.push(format!("{on} {error}"));
+                return (lines, false);
+            }
             Err(ControlError::NoPort) => {
                 format!("{on} has no control port; it keeps what it has until it is started again")
             }

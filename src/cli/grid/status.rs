@@ -20,6 +20,10 @@ pub(super) fn run(args: &StatusArgs, registry: &Registry) -> anyhow::Result<Exit
     let configuration = file::read_running(&args.file, registry)?;
     let asked = control::ask_all(&configuration);
     show(&describe(&asked))?;
+    let pending = control::pending_moves(&configuration, &asked);
+    if !pending.is_empty() {
+        show(&[String::new(), pending.join("\n")])?;
+    }
     let all_well = asked.iter().all(|(_, asked)| matches!(asked, Ok(_) | Err(ControlError::NoPort)));
     Ok(if all_well { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

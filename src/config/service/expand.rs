@@ -63,7 +63,11 @@ pub(in crate::config) fn expand(
     }
     for (id, fronts) in &fronts {
         entries.extend(
-            fronts.boxes.iter().enumerate().map(|(place, on)| services[id].front(place, *on, &fronts.ports)),
+            fronts
+                .boxes
+                .iter()
+                .enumerate()
+                .filter_map(|(place, on)| Some(services[id].front(place, (*on)?, &fronts.ports))),
         );
     }
     let mut names: BTreeMap<String, usize> = BTreeMap::new();
@@ -94,19 +98,19 @@ fn part_of(entry: &Member) -> Option<String> {
 
 /// The boxes with a front of one service, and the ports to which agents send.
 struct Fronts {
-    boxes: Vec<BoxAddress>,
+    boxes: Vec<Option<BoxAddress>>,
     ports: BTreeSet<Port>,
 }
 
 impl Fronts {
-    fn on(boxes: &[BoxAddress]) -> Self {
+    fn on(boxes: &[Option<BoxAddress>]) -> Self {
         Self { boxes: boxes.to_vec(), ports: BTreeSet::new() }
     }
 
     /// The number of the front on the box `on`, counted from 0.
     fn place(&mut self, on: BoxAddress) -> usize {
-        self.boxes.iter().position(|other| *other == on).unwrap_or_else(|| {
-            self.boxes.push(on);
+        self.boxes.iter().position(|other| *other == Some(on)).unwrap_or_else(|| {
+            self.boxes.push(Some(on));
             self.boxes.len() - 1
         })
     }
@@ -131,7 +135,7 @@ fn lead_to_fronts(
                     "{0:?} stands for several agents, and messages of type {1:?} do not say to which they go; name one, such as {2:?}",
                     target.name,
                     service.kind,
-                    service.name(0, 0)
+                    service.name(0, service.shards[0][0])
                 );
                 mistakes.report(target.at, &[&id, "routes", &name, &target.name], what);
                 continue;
@@ -174,15 +178,23 @@ impl Service<'_> {
         if shard == 0 { name } else { format!("{name}.s{}", shard + 1) }
     }
 
+    /// The agents of a shard with their boxes: the one that should lead, the other voters, the standbys.
+    fn agents(&self, shard: usize) -> Vec<(String, BoxAddress)> {
+        let voters = &self.shards[shard];
+        let standbys = (0..self.boxes.len()).filter(|place| self.is_replicated && !voters.contains(place));
+        let places = voters.iter().copied().chain(standbys);
+        places.filter_map(|place| Some((self.name(shard, place), self.boxes[place]?))).collect()
+    }
+
     /// The entries of all members of all shards.
     fn members(&self) -> Vec<Member> {
         let mut entries = Vec::new();
-        for (shard, places) in self.shards.iter().enumerate() {
-            let names: Vec<String> = places.iter().map(|place| self.name(shard, *place)).collect();
-            for (member, (name, place)) in names.iter().zip(places).enumerate() {
+        for shard in 0..self.shards.len() {
+            let (names, boxes): (Vec<String>, Vec<BoxAddress>) = self.agents(shard).into_iter().unzip();
+            for (member, (name, on)) in names.iter().zip(boxes).enumerate() {
                 let number = u32::try_from(shard + 1).ok();
                 let part = Part { service: self.entry.name.clone(), shard: number, leads: member == 0 };
-                entries.push(self.member(name, self.boxes[*place], &part, &names));
+                entries.push(self.member(name, on, &part, &names));
             }
         }
         entries
@@ -209,6 +221,11 @@ impl Service<'_> {
             for log in attrs.iter_mut().filter(|attr| attr.name == LOG_ATTR) {
                 let Value::Table(options) = &mut log.node.value else { continue };
                 let names = names.iter().map(|name| self.new_node(Value::Text(name.clone())));
+                let voters = self.shards[part.index() as usize].len();
+                if voters < names.len() {
+                    options
+                        .push(self.new_member("voters", Value::List(names.clone().take(voters).collect())));
+                }
                 options.push(self.new_member("members", Value::List(names.collect())));
             }
         }
@@ -220,9 +237,9 @@ impl Service<'_> {
         let only = BTreeSet::from([Port(1)]);
         let mut routes = Vec::new();
         for port in if ports.is_empty() { &only } else { ports } {
-            for (shard, places) in self.shards.iter().enumerate() {
-                for (member, place) in (0..).zip(places) {
-                    let target = self.new_member(&self.name(shard, *place), Value::Number(port.to_string()));
+            for shard in 0..self.shards.len() {
+                for (member, (name, _)) in (0..).zip(self.agents(shard)) {
+                    let target = self.new_member(&name, Value::Number(port.to_string()));
                     routes.push(self.new_member(&route(*port, shard, member), Value::Table(vec![target])));
                 }
             }

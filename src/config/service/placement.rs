@@ -5,22 +5,42 @@
 //! of at most one member of each shard, and of about as many members altogether as each of the others has.
 
 /// For each shard the places of its boxes in the list, first that of the member that should lead. Boxes lead about as many
-/// shards each. All places ascend from 0.
-pub(super) fn placement(shards: u32, replicas: usize, boxes: usize) -> Vec<Vec<usize>> {
+/// shards each. `usable` says for each place whether it may hold data, which at least `replicas` may.
+pub(super) fn placement(shards: u32, replicas: usize, usable: &[bool]) -> Vec<Vec<usize>> {
+    let boxes = usable.len();
+    let mut all: Vec<Vec<usize>> = (0..shards as usize).map(|shard| places(shard, replicas, boxes)).collect();
+    drain(&mut all, usable);
     let mut leads = vec![0_u32; boxes];
-    let shard = |shard| {
-        let mut places = places(shard, replicas, boxes);
+    let shard = |mut places: Vec<usize>| {
         // Any member can lead, so leaders may change when the service grows.
         let leader = (0..places.len()).min_by_key(|member| leads[places[*member]]).unwrap_or_default();
         places.swap(0, leader);
         leads[places[0]] += 1;
         places
     };
-    (0..shards as usize).map(shard).collect()
+    all.into_iter().map(shard).collect()
+}
+
+/// Moves the members on boxes that are not usable to the boxes with the fewest members. All others stay.
+fn drain(shards: &mut [Vec<usize>], usable: &[bool]) {
+    let mut load = vec![0_u32; usable.len()];
+    shards.iter().flatten().for_each(|place| load[*place] += 1);
+    for places in shards {
+        while let Some(member) = places.iter().position(|place| !usable[*place]) {
+            let free = (0..usable.len()).filter(|place| usable[*place] && !places.contains(place));
+            let Some(place) = free.min_by_key(|place| load[*place]) else { break };
+            places[member] = place;
+            load[place] += 1;
+        }
+    }
 }
 
 /// The boxes of one shard. Each box behind the first ones is added as if the service grew by it.
 fn places(shard: usize, replicas: usize, boxes: usize) -> Vec<usize> {
+    if replicas == 1 {
+        // A shard with a local log cannot move, and has a box of its own.
+        return vec![shard % boxes];
+    }
     let mut places: Vec<usize> = (0..replicas).collect();
     for count in replicas + 1..=boxes {
         // Of the first n shards, the new box gets n * replicas / count members.
@@ -43,7 +63,7 @@ mod tests {
         for replicas in 1..=5 {
             for boxes in replicas..=12 {
                 let sets = |shards, boxes| {
-                    let placement = placement(shards, replicas, boxes).into_iter();
+                    let placement = placement(shards, replicas, &vec![true; boxes]).into_iter();
                     placement.map(BTreeSet::from_iter).collect::<Vec<BTreeSet<usize>>>()
                 };
                 let now = sets(32, boxes);
@@ -57,11 +77,24 @@ mod tests {
     }
 
     #[test]
+    fn only_the_members_of_a_drained_box_move() {
+        for (boxes, drained) in (4..=9).flat_map(|boxes| (0..boxes).map(move |drained| (boxes, drained))) {
+            let usable: Vec<bool> = (0..boxes).map(|place| place != drained).collect();
+            for (before, after) in placement(16, 3, &vec![true; boxes]).iter().zip(placement(16, 3, &usable))
+            {
+                let after = BTreeSet::from_iter(after);
+                assert!(after.len() == 3 && !after.contains(&drained), "{after:?}");
+                assert!(before.iter().all(|place| *place == drained || after.contains(place)));
+            }
+        }
+    }
+
+    #[test]
     fn boxes_have_and_lead_about_as_many_members_each() {
         for replicas in [1, 3, 5] {
             for boxes in replicas..=12 {
                 for shards in [1, 2, 3, 4, 6, 8, 12] {
-                    let placement = placement(shards, replicas, boxes);
+                    let placement = placement(shards, replicas, &vec![true; boxes]);
                     let most = |of: &dyn Fn(&Vec<usize>) -> Vec<usize>| {
                         let places: Vec<usize> = placement.iter().flat_map(of).collect();
                         (0..boxes).map(|on| places.iter().filter(|place| **place == on).count()).max()

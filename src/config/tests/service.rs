@@ -13,7 +13,7 @@ fn entry<'c>(configuration: &'c Configuration, id: &str) -> &'c Entry {
 /// The members of each shard, the one that should lead first.
 fn shards(configuration: &Configuration) -> Vec<Vec<String>> {
     let mut shards: BTreeMap<u32, Vec<(bool, String)>> = BTreeMap::new();
-    for (id, entry) in &configuration.agents {
+    for (id, entry) in configuration.agents.iter().filter(|(id, entry)| !entry.is_standby(id)) {
         if let Some(Part { shard: Some(shard), leads, .. }) = Part::of(&entry.attrs).expect("a part") {
             shards.entry(shard).or_default().push((!leads, id.to_string()));
         }
@@ -37,16 +37,16 @@ fn a_service_becomes_members_on_all_boxes_and_fronts() {
             ["store-3.s4", "store-1.s4", "store-4.s4"],
         ]
     );
-    assert_eq!(configuration.agents.len(), 12 + 4);
+    assert_eq!(configuration.agents.len(), 12 + 4 + 4, "voters, standbys and fronts");
     let member = entry(&configuration, "store-1.s4");
     assert_eq!(member.on.to_string(), "127.0.0.1:4031");
-    let LogChoice::Replicated(log) = &member.log else { panic!("a shared log: {member:?}") };
-    let members: Vec<&str> = log.members.iter().map(AgentId::as_str).collect();
-    assert_eq!((members, &log.voters), (vec!["store-1.s4", "store-3.s4", "store-4.s4"], &log.members));
+    let goal = member.goal().expect("a shared log");
+    assert_eq!(goal.voters, ["store-1.s4", "store-3.s4", "store-4.s4"]);
+    assert_eq!(goal.standbys, ["store-2.s4"]);
     let front = entry(&configuration, "store@3");
     assert_eq!((front.kind.as_str(), front.on.to_string().as_str()), ("kvs/front", "127.0.0.1:4033"));
     let first = RouteTargets([("store-2.s2".parse().expect("an id"), Port(1))].into());
-    assert_eq!((front.routes.len(), &front.routes["1/2.1"]), (12, &first));
+    assert_eq!((front.routes.len(), &front.routes["1/2.1"]), (16, &first));
     // Running boxes get the agents and know no services.
     assert_eq!(right(&configuration.to_line(), Format::Json), configuration);
 }
@@ -134,6 +134,14 @@ fn what_cannot_be_is_said_at_its_place() {
     one(
         &format!(r#""type": "kvs", "replicas": 2, {boxes}, "attrs": {{"log": "local"}}"#),
         "the replicas share a log",
+    );
+    one(
+        &format!(r#""type": "kvs", "replicas": 1, {boxes}, "drain": ["127.0.0.1:3"]"#),
+        "s.drain: expected one of",
+    );
+    one(
+        &format!(r#""type": "kvs", "replicas": 2, {boxes}, "drain": "127.0.0.1:2""#),
+        "has 1 that are not drained",
     );
     // Once, though it concerns each of its agents.
     one(

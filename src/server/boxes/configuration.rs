@@ -6,15 +6,17 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use log::warn;
+use log::{info, warn};
 
 use super::directory::Home;
 use super::{BoxRole, ExperimentSetup, making};
 use crate::agent::{Epoch, Input, Peer, Why};
+use crate::agents::replicated::Goal;
 use crate::config::{AgentId, Configuration, Entry};
 use crate::grid::BoxAddress;
 use crate::server::core::{Core, SessionOutput};
 use crate::server::hosting::Waiting;
+use crate::server::outputs::Action;
 use crate::time::Time;
 
 /// The agents of this box that a new configuration has changed.
@@ -84,47 +86,70 @@ impl Core<BoxRole> {
 
     fn adopt_agents(&mut self, old: &Configuration, new: &Configuration, now: Time) -> Changes {
         let mut changes = Changes::default();
-        let role = &mut *self.role;
-        let own = role.address;
+        let own = self.role.address;
         let stays = |id: &AgentId, entry: &Entry| new.agents.get(id).is_some_and(|now| entry.can_become(now));
         for (id, _) in old.agents_on(own).filter(|(id, entry)| !stays(id, entry)) {
-            let Some(peer) = role.directory.find(id.as_str()) else { continue };
-            role.directory.unroute(peer);
+            let Some(peer) = self.role.directory.find(id.as_str()) else { continue };
+            self.role.directory.unroute(peer);
             let again = new.agents.get(id).is_some_and(|entry| entry.on == own);
-            let why =
-                if again { "was restarted before it answered" } else { "is gone, and has not answered" };
-            let answer = Bytes::from(format!("error agent {id} {why}"));
-            let owed = self.agents.remove(peer).into_iter();
-            self.session_outputs
-                .extend(owed.map(|request| SessionOutput::Answer(request, vec![answer.clone()])));
-            role.logs.close(peer, &mut self.outputs);
-            self.connections.forget(peer, &mut self.outputs);
+            self.remove_agent(peer, id, again);
             if again { changes.restarted.push(id.clone()) } else { changes.removed.push(id.clone()) }
         }
         for (id, entry) in new.agents_on(own) {
-            let Some(peer) = role.directory.find(id.as_str()) else { continue };
+            let Some(peer) = self.role.directory.find(id.as_str()) else { continue };
             let before = old.agents.get(id).filter(|before| before.on == own && stays(id, before));
-            role.directory.route(peer, entry);
+            self.role.directory.route(peer, entry);
             if let Some(before) = before {
-                if before.routes != entry.routes {
+                let goal = entry.goal();
+                if before.routes != entry.routes || before.goal() != goal {
                     changes.rerouted.push(id.clone());
-                    self.agents.post(peer, Waiting::Rerouted(role.directory.route_names(peer)));
+                    let mut routes = self.role.directory.route_names(peer);
+                    routes.extend(goal.iter().flat_map(Goal::routes));
+                    self.agents.post(peer, Waiting::Rerouted(routes));
                 }
-                continue;
-            }
-            let Some(agent) = role.make(id, entry) else { continue };
-            if !changes.restarted.contains(id) {
+            } else if self.add_agent(peer, id, entry) && !changes.restarted.contains(id) {
                 changes.added.push(id.clone());
-            }
-            role.directory.start(peer);
-            self.agents.insert(peer, agent);
-            let (kind, name) = making::log_of(&role.folder, id, entry);
-            if role.logs.open(peer, kind, &name, &mut self.outputs) {
-                self.agents.post(peer, Waiting::Start);
             }
         }
         self.refresh_links(Some(Why::Removed), now);
         changes
+    }
+
+    /// Deletes the store of an agent that has asked for it, and starts the agent anew.
+    pub(super) fn discard(&mut self, peer: Peer, now: Time) {
+        let Some(id) = self.role.directory.id(peer).cloned() else { return };
+        let Some(entry) = self.role.configuration.agents.get(&id).cloned() else { return };
+        let Some(log) = self.role.logs.own(peer) else {
+            return self.role.refuse(peer, "this agent has no disk of its own");
+        };
+        info!("server: deleting the copy of a log that has moved to other boxes agent={id}");
+        self.outputs.act(Action::DeleteStore(log));
+        self.remove_agent(peer, &id, true);
+        self.add_agent(peer, &id, &entry);
+        self.refresh_links(Some(Why::Closed), now);
+    }
+
+    /// Ends an agent of this box. `again` says whether another one takes its place.
+    fn remove_agent(&mut self, peer: Peer, id: &AgentId, again: bool) {
+        let why = if again { "was restarted before it answered" } else { "is gone, and has not answered" };
+        let answer = Bytes::from(format!("error agent {id} {why}"));
+        let owed = self.agents.remove(peer).into_iter();
+        self.session_outputs.extend(owed.map(|request| SessionOutput::Answer(request, vec![answer.clone()])));
+        self.role.logs.close(peer, &mut self.outputs);
+        self.connections.forget(peer, &mut self.outputs);
+    }
+
+    /// Makes an agent of this box and opens its log. `false` if it cannot be made.
+    fn add_agent(&mut self, peer: Peer, id: &AgentId, entry: &Entry) -> bool {
+        let role = &mut *self.role;
+        let Some(agent) = role.make(id, entry) else { return false };
+        role.directory.start(peer);
+        self.agents.insert(peer, agent);
+        let (kind, name) = making::log_of(&role.folder, id, entry);
+        if role.logs.open(peer, kind, &name, &mut self.outputs) {
+            self.agents.post(peer, Waiting::Start);
+        }
+        true
     }
 
     /// Notifies every agent of the neighbours that it can now reach, and of those that it can no longer reach; `why` says why not.

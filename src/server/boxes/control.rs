@@ -58,6 +58,12 @@ impl Core<BoxRole> {
     fn reload(&mut self, text: &str, now: Time) -> String {
         match config::read(text, Format::Json, &self.role.registry) {
             Ok(configuration) => {
+                let log_of = |id: &AgentId| {
+                    self.agents.get(self.role.directory.find(id.as_str())?)?.agent.log_status()
+                };
+                if let Err(what) = self.role.configuration.check_change(&configuration, log_of) {
+                    return format!("error {what}");
+                }
                 let changes = self.adopt(configuration, now);
                 format!("reloaded {changes}")
             }

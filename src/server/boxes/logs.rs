@@ -152,6 +152,11 @@ impl Logs {
         matches!(self.by_agent.get(&peer), Some(Log::Own { .. } | Log::OwnFailed { .. }))
     }
 
+    /// The store of such an agent.
+    pub(super) fn own(&self, peer: Peer) -> Option<LogId> {
+        self.by_agent.get(&peer)?.id().filter(|_| self.is_own(peer))
+    }
+
     /// Such an agent writes to its store. Returns an input for it if too many writes wait.
     pub(super) fn write(&mut self, peer: Peer, write: Write, out: &mut Outputs) -> Option<Waiting> {
         let Some(Log::Own { id, last, pending, pending_bytes }) = self.by_agent.get_mut(&peer) else {

@@ -12,10 +12,9 @@ use super::logs::LogKind;
 use crate::agent::{AnyAgent, ErasedAgent, Secret, Setup};
 use crate::agents::overlaid::Overlaid;
 use crate::agents::raft::Raft;
-use crate::agents::replicated::{Identity, LOG_ROUTE, Replicated};
+use crate::agents::replicated::{Goal, Identity, LOG_ROUTE, Replicated};
 use crate::config::{
-    AgentId, Entry, LOG_ATTR, LogChoice, OVERLAY_ATTR, OverlayChoice, PART_ATTR, Part, SharedLog,
-    file_name_of,
+    AgentId, Entry, LOG_ATTR, LogChoice, OVERLAY_ATTR, OverlayChoice, PART_ATTR, SharedLog, file_name_of,
 };
 
 impl BoxRole {
@@ -37,7 +36,10 @@ impl BoxRole {
         let secret = self.secret.as_ref().map(|secret| secret_of(secret, id));
         let setup = setup.with_secret(secret).with_calendar(self.calendar.clone());
         let setup = setup.with_log(entry.log.keeper());
-        let mut setup = setup.with_shard(part.as_ref().map_or(0, Part::index));
+        let mut setup = match &part {
+            Some(part) => setup.with_shard(part.index()),
+            None => setup,
+        };
         // Reading the configuration has made the agent once already, to check its attributes.
         let agent = match self.registry.make_any(&entry.kind, &mut setup) {
             Some(Ok(agent)) => agent,
@@ -58,9 +60,7 @@ impl BoxRole {
             None => agent,
         };
         Some(match &entry.log {
-            LogChoice::Replicated(log) => {
-                self.replicated(id, log, agent, part.is_some_and(|part| part.leads))
-            }
+            LogChoice::Replicated(log) => self.replicated(id, log, agent, entry.goal()),
             _ => agent,
         })
     }
@@ -78,19 +78,22 @@ impl BoxRole {
         }
     }
 
-    /// Puts a service on a replicated log. `leads` says whether this member should lead it.
+    /// Puts a service on a replicated log.
     fn replicated(
         &mut self,
         id: &AgentId,
         log: &SharedLog,
         service: Box<dyn ErasedAgent>,
-        leads: bool,
+        goal: Option<Goal>,
     ) -> Box<dyn ErasedAgent> {
         let identity = Identity { name: id.to_string(), life: self.seeds.number(), greets: None };
         let voters = log.voters.iter().map(AgentId::as_str);
         let raft = Raft::new(log.options.clone(), id.as_str(), voters, self.seeds.number()).with_identity();
         let member = Replicated::new(raft, AnyAgent::new(service), identity);
-        <dyn ErasedAgent>::of(if leads { member.preferring_to_lead() } else { member })
+        <dyn ErasedAgent>::of(match goal {
+            Some(goal) => member.with_goal(goal),
+            None => member,
+        })
     }
 }
 

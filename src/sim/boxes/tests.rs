@@ -15,7 +15,7 @@ fn plan(seed: u64) -> Plan {
 /// The checkers that fail in runs with these agents.
 fn caught(registry: &Registry, seeds: u64) -> Vec<&'static str> {
     let violations =
-        (0..seeds).filter_map(|seed| Run::new(&plan(seed), registry.clone(), None).run().violation);
+        (0..seeds).filter_map(|seed| Run::new(&plan(seed), registry.clone(), false, None).run().violation);
     let mut checkers: Vec<&str> = violations.map(|violation| violation.checker).collect();
     checkers.sort_unstable();
     checkers.dedup();
@@ -138,4 +138,12 @@ impl Agent for Echo {
 #[test]
 fn a_box_that_answers_twice_is_caught() {
     assert_eq!(caught(&registry().with::<Echo>("gate"), 4), ["answered"]);
+}
+
+#[test]
+fn a_store_keeps_its_promises_while_its_configuration_changes() {
+    for seed in 1..=4 {
+        let plan = Plan { seed, ..GrowingScenario.default_plan() };
+        assert_eq!(GrowingScenario.run(&plan, None).violation, None, "seed {seed}");
+    }
 }

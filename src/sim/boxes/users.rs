@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::gate::{HTTP_PORT, LINES_PORT};
-use super::{FIRST_USER, KEYS, STORES, address, client_name, ip};
+use super::{FIRST_USER, KEYS, address, client_name, ip};
 use crate::agent::HttpRequest;
 use crate::rng::{Probability, Rng};
 use crate::server::PortKind;
@@ -71,9 +71,9 @@ struct Pending {
 
 impl Users {
     /// Users of the clients, each with a machine of its own.
-    pub(super) fn new(world: &mut ServerWorld, clients: u16) -> Self {
+    pub(super) fn new(world: &mut ServerWorld, stores: u16, clients: u16) -> Self {
         let user = |number| User {
-            home: STORES + number,
+            home: stores + number,
             machine: world.add_machine(ip(FIRST_USER, number)),
             connection: None,
             pending: None,

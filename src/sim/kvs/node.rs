@@ -1,9 +1,12 @@
 //! Stores, fronts and clients as agents of one type, since a world hosts only one type.
 
-use crate::agent::{Agent, AgentBytes, Input, Outbox, Output, Port, Wire, WireError};
+use std::convert::Infallible;
+
+use crate::agent::{Agent, AgentBytes, Input, Outbox, Output, Port, Wire};
 use crate::agents::front::Front;
 use crate::agents::kvs::{Client, ClientMessage, KvsMessage};
 use crate::agents::replicated::ReplicatedMessage;
+use crate::agents::shard::ShardMessage;
 use crate::time::Time;
 
 /// A store, or an agent that replaces it in tests.
@@ -27,7 +30,7 @@ impl ServiceMessage for KvsMessage {
     }
 }
 
-impl<L: Wire> ServiceMessage for ReplicatedMessage<L, KvsMessage> {
+impl ServiceMessage for ShardMessage<KvsMessage> {
     fn of(message: KvsMessage) -> Self {
         Self::Service(message)
     }
@@ -35,6 +38,19 @@ impl<L: Wire> ServiceMessage for ReplicatedMessage<L, KvsMessage> {
     fn kvs(self) -> Option<KvsMessage> {
         match self {
             Self::Service(message) => Some(message),
+            Self::Control(_) => None,
+        }
+    }
+}
+
+impl<L: Wire, S: ServiceMessage> ServiceMessage for ReplicatedMessage<L, S> {
+    fn of(message: KvsMessage) -> Self {
+        Self::Service(S::of(message))
+    }
+
+    fn kvs(self) -> Option<KvsMessage> {
+        match self {
+            Self::Service(message) => message.kvs(),
             _ => None,
         }
     }
@@ -61,11 +77,7 @@ impl<M: ServiceMessage> Agent for Node<M> {
                 }
             }
             Self::Front(front) => {
-                let input = input.try_map(|_, message| match message.kvs() {
-                    Some(message) => Ok(bytes_of(&message)),
-                    None => Err(WireError::new("not for a front")),
-                });
-                let Ok(input) = input else { return };
+                let Ok(input) = input.try_map(|_, message| Ok::<_, Infallible>(bytes_of(&message)));
                 let mut outbox = Outbox::new(out.tracing());
                 front.handle(now, input, &mut outbox);
                 outbox.drain().for_each(|output| out.push(output.map(|message| of_bytes(&message))));
@@ -98,7 +110,7 @@ impl<M: ServiceMessage> Agent for Node<M> {
     }
 }
 
-fn bytes_of(message: &KvsMessage) -> AgentBytes {
+fn bytes_of(message: &impl Wire) -> AgentBytes {
     let mut bytes = Vec::new();
     message.encode(&mut bytes);
     AgentBytes { kind: Wire::kind(message), bytes: bytes.into() }
@@ -106,7 +118,7 @@ fn bytes_of(message: &KvsMessage) -> AgentBytes {
 
 /// A front passes on what clients and stores have sent.
 fn of_bytes<M: ServiceMessage>(message: &AgentBytes) -> M {
-    M::of(KvsMessage::decode(Port::ANSWERS, &message.bytes).expect("a message of a client or a store"))
+    M::decode(Port::ANSWERS, &message.bytes).expect("a message of a client or a store")
 }
 
 /// Converts an input for the client; `None` if the client would ignore it.

@@ -1,19 +1,23 @@
 //! The scenario `kvs-sharded`: a key-value store whose keys are divided among shards of three stores each, with fronts
 //! between them and the clients. Its rules are those of the other stores, for each key.
+//!
+//! The store begins with one shard. Each front gets routes to more of them at random steps, so keys move during all
+//! other faults. One more rule, *moved*: after all faults have ended, every move finishes.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
 use super::checkers::{Answered, Linearizable};
 use super::node::{Node, Store};
 use super::{KEYS, KvsScenario, REQUESTS, USER, Users, options};
-use crate::agent::{Attrs, ErasedDivision, Peer, Port, Setup};
+use crate::agent::{Agent, Attrs, LogKeeper, Peer, Port, Setup};
 use crate::agents::front::{Front, route};
 use crate::agents::kvs::{Client, Kvs, KvsMessage, Patience};
 use crate::agents::raft::{Message, Raft};
-use crate::agents::replicated::{Identity, LOG_ROUTE, Replicated, ReplicatedMessage};
+use crate::agents::replicated::{Goal, Identity, LOG_ROUTE, Replicated, ReplicatedMessage};
+use crate::agents::shard::{BatchSize, Divisible, Shard, ShardMessage, division};
 use crate::rng::{Probability, Rng};
 use crate::sim::{
     Carrier, Checker, Delay, Fault, Outcome, Plan, Scenario, Service, Settings, Severity, World, run_service,
@@ -30,7 +34,7 @@ impl Scenario for ShardedKvsScenario {
     }
 
     fn about(&self) -> &'static str {
-        "a key-value store of two shards with three replicas each (servers 0 to 5), two fronts that find the shard of a key (6 and 7), and clients"
+        "a key-value store that grows from one shard to four, with three replicas each (servers 0 to 11), two fronts that find the shard of a key (12 and 13), and clients"
     }
 
     fn default_plan(&self) -> Plan {
@@ -43,43 +47,45 @@ impl Scenario for ShardedKvsScenario {
     }
 
     fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
-        let division = ErasedDivision::of::<Kvs>().expect("stores can be divided");
-        run_service(&mut Sharded::new(plan, division), plan, trace)
+        run_service(&mut Sharded::new(plan, |kvs| kvs), plan, trace)
     }
 }
 
-type Msg = ReplicatedMessage<Message, KvsMessage>;
+type Msg = ReplicatedMessage<Message, ShardMessage<KvsMessage>>;
 
-const SHARDS: u32 = 2;
+const SHARDS: u32 = 4;
 const REPLICAS: u32 = 3;
 const FRONTS: u32 = 2;
 const FIRST_FRONT: u32 = SHARDS * REPLICAS;
 const FIRST_CLIENT: u32 = FIRST_FRONT + FRONTS;
 
 /// Stores, fronts and clients, in this order.
-pub(super) struct Sharded {
+pub(super) struct Sharded<A> {
     clients: u32,
     seed: u64,
     /// On carriers without links: as [`Identity::greets`].
     greets: Option<(Duration, usize)>,
-    /// What the fronts know about messages.
-    division: ErasedDivision,
+    /// The number of shards in the routes of each front.
+    shards: BTreeMap<Peer, u32>,
+    /// Tests break the stores by this.
+    wrap: fn(Kvs) -> A,
     users: Rc<RefCell<Users>>,
 }
 
-impl Sharded {
-    pub(super) fn new(plan: &Plan, division: ErasedDivision) -> Self {
+impl<A: Divisible<Msg = KvsMessage> + 'static> Sharded<A> {
+    pub(super) fn new(plan: &Plan, wrap: fn(Kvs) -> A) -> Self {
         Self {
             clients: plan.servers.saturating_sub(FIRST_CLIENT).max(1),
             seed: plan.seed,
             greets: (plan.carrier == Carrier::Datagram)
                 .then_some((Duration::from_millis(100), REPLICAS as usize - 1)),
-            division,
+            shards: BTreeMap::new(),
+            wrap,
             users: Rc::default(),
         }
     }
 
-    fn clients(&self) -> impl Iterator<Item = Peer> + use<> {
+    fn clients(&self) -> impl Iterator<Item = Peer> + use<A> {
         (FIRST_CLIENT..FIRST_CLIENT + self.clients).map(Peer)
     }
 
@@ -90,14 +96,31 @@ impl Sharded {
         // So few clients are remembered that restarts of clients make the store forget some.
         let kvs = Kvs::new(self.clients + 2);
         let kvs = if peer.0 < REPLICAS { kvs } else { kvs.of_later_shard() };
-        let member = Replicated::new(raft, kvs, Identity { name, life: seed, greets: self.greets });
-        Box::new(if peer.0.is_multiple_of(REPLICAS) { member.preferring_to_lead() } else { member })
+        let shard = Shard::new((self.wrap)(kvs), peer.0 / REPLICAS, LogKeeper::Members);
+        let shard = shard
+            .with_batch_size(BatchSize { keys: 1 + usize::from(self.seed.is_multiple_of(3)), bytes: 1000 });
+        let goal = Goal { voters: names, standbys: Vec::new(), leads: peer.0.is_multiple_of(REPLICAS) };
+        Box::new(
+            Replicated::new(raft, shard, Identity { name, life: seed, greets: self.greets }).with_goal(goal),
+        )
+    }
+
+    /// Gives a front routes to `more` further shards, as far as there are any.
+    fn grow(&mut self, world: &mut World<Node<Msg>>, front: Peer, more: u32) {
+        let shards = self.shards.entry(front).or_default();
+        let known = (*shards * REPLICAS) as usize;
+        *shards = (*shards + more).min(SHARDS);
+        for (name, store) in routes(*shards).skip(known) {
+            world.route(front, &name, &[(store, REQUESTS)]);
+        }
     }
 
     fn front(&self, peer: Peer, seed: u64) -> Front {
-        let routes: Vec<String> = routes().map(|(name, _)| name).collect();
+        let routes: Vec<String> =
+            routes(self.shards.get(&peer).copied().unwrap_or(1)).map(|(name, _)| name).collect();
         let (name, attrs) = (name_of(peer), Attrs::default());
-        Front::configure(&mut Setup::new(&name, &attrs, &routes, seed), self.division).expect("all routes")
+        Front::configure(&mut Setup::new(&name, &attrs, &routes, seed), division::<Kvs>())
+            .expect("all routes")
     }
 }
 
@@ -108,8 +131,8 @@ fn shard_of(store: Peer) -> impl Iterator<Item = Peer> + Clone {
 }
 
 /// The routes of a front, each with its store.
-fn routes() -> impl Iterator<Item = (String, Peer)> {
-    (0..FIRST_FRONT)
+fn routes(shards: u32) -> impl Iterator<Item = (String, Peer)> {
+    (0..shards * REPLICAS)
         .map(|store| (route(REQUESTS, (store / REPLICAS) as usize, store % REPLICAS), Peer(store)))
 }
 
@@ -121,7 +144,7 @@ fn name_of(peer: Peer) -> String {
     }
 }
 
-impl Service for Sharded {
+impl<A: Divisible<Msg = KvsMessage> + 'static> Service for Sharded<A> {
     type Agent = Node<Msg>;
 
     fn make(&mut self, peer: Peer, seed: u64) -> Node<Msg> {
@@ -132,7 +155,8 @@ impl Service for Sharded {
                 let patience = Patience {
                     first: Duration::from_millis(40),
                     longest: Duration::from_millis(300),
-                    give_up: Duration::from_millis(1500),
+                    // A read may have to wait for elections in two shards, and for a batch between them.
+                    give_up: Duration::from_secs(5),
                 };
                 Node::Client(Box::new(Client::new(Rng::new(seed), patience, &["kvs".to_owned()])))
             }
@@ -156,10 +180,8 @@ impl Service for Sharded {
                 .for_each(|(other, _)| world.link(*other, store));
         }
         for front in (FIRST_FRONT..FIRST_CLIENT).map(Peer) {
-            for (name, store) in routes() {
-                world.link(store, front);
-                world.route(front, &name, &[(store, REQUESTS)]);
-            }
+            (0..FIRST_FRONT).for_each(|store| world.link(Peer(store), front));
+            self.grow(world, front, 1);
         }
         for client in self.clients() {
             let front = Peer(FIRST_FRONT + client.0 % FRONTS);
@@ -170,10 +192,23 @@ impl Service for Sharded {
 
     fn act(&mut self, world: &mut World<Node<Msg>>, step: u64, rng: &mut Rng) {
         self.users.borrow_mut().act(world, self.clients(), step, rng);
+        let most = self.shards.values().copied().max().unwrap_or_default();
+        for (front, shards) in self.shards.clone() {
+            // A front soon gets the configuration that another one has.
+            if shards < most && rng.chance(Probability::percent(20)) {
+                self.grow(world, front, most - shards);
+            } else if rng.chance(Probability::percent(1)) {
+                self.grow(world, front, 1 + u32::from(rng.below(4) == 0));
+            }
+        }
     }
 
     fn last_act(&mut self, world: &mut World<Node<Msg>>) {
         self.users.borrow_mut().closing = true;
+        let most = self.shards.values().copied().max().unwrap_or_default();
+        for (front, shards) in self.shards.clone() {
+            self.grow(world, front, most - shards);
+        }
         for client in self.clients() {
             for key in 0..KEYS {
                 world.command(client, USER, &format!("get k{key}"));
@@ -185,6 +220,7 @@ impl Service for Sharded {
         vec![
             Box::new(Linearizable::new(Rc::clone(&self.users))),
             Box::new(Answered::new(Rc::clone(&self.users))),
+            Box::new(Moved),
         ]
     }
 
@@ -212,5 +248,23 @@ impl Service for Sharded {
             *usual_excess /= 20;
         }
         settings
+    }
+}
+
+/// In the end each front knows that the keys are divided among all of its shards.
+struct Moved;
+
+impl Checker<Node<Msg>> for Moved {
+    fn name(&self) -> &'static str {
+        "moved"
+    }
+
+    fn check(&mut self, _: &World<Node<Msg>>) -> Result<(), String> {
+        Ok(())
+    }
+
+    fn settled(&mut self, world: &World<Node<Msg>>) -> Result<(), String> {
+        let difference = (FIRST_FRONT..FIRST_CLIENT).find_map(|front| world.agent(Peer(front))?.about());
+        difference.map_or(Ok(()), Err)
     }
 }

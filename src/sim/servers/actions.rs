@@ -55,6 +55,7 @@ impl ServerWorld {
             Action::OpenStore { log, name, former: _ } => self.order_disk(id, Request::Open { log, name }),
             Action::Write { log, write } => self.order_disk(id, Request::Write { log, write }),
             Action::Read { log, read } => self.order_disk(id, Request::Read { log, read }),
+            Action::DeleteStore(log) => self.order_disk(id, Request::Delete(log)),
             Action::CloseLog(log) => self.order_disk(id, Request::Close(log)),
             Action::Listen { listener, at, carries } => {
                 self.open_port(id, listener, at, Accepts::of(carries));

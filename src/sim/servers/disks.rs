@@ -52,6 +52,7 @@ pub(super) enum Request {
     Write { log: LogId, write: Write },
     Read { log: LogId, read: Read },
     Close(LogId),
+    Delete(LogId),
 }
 
 /// The answer to a request.
@@ -119,6 +120,11 @@ impl Disks {
                     let Some(store) = work.open.get_mut(&log) else { continue };
                     let contents = self.folders.entry((id, store.name.clone())).or_default();
                     answers.extend(store.read(contents, &read).map(|found| (log, Answer::Found(found))));
+                }
+                Request::Delete(log) => {
+                    if let Some(store) = work.open.remove(&log) {
+                        self.folders.remove(&(id, store.name));
+                    }
                 }
                 Request::Close(log) => drop(work.open.remove(&log)),
             }

@@ -148,7 +148,7 @@ impl<A: Agent> World<A> {
                 Output::Compute { token, work } => self.start_work(peer, token, work),
                 Output::Write(write) => self.write(peer, write),
                 Output::Read(read) => self.read(peer, &read),
-                Output::Stop => {}
+                Output::Stop | Output::Discard => {}
                 Output::Note { text } => self.trace_event(peer, |_| What::Note { text }),
             }
         }

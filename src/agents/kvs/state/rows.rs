@@ -112,7 +112,7 @@ impl State {
     fn restore_client(&mut self, name: &[u8], value: &[u8]) -> Option<()> {
         let index = u64::from_be_bytes(name.try_into().ok()?);
         let client: super::Remembered = serde_json::from_slice(value).ok()?;
-        self.by_use.insert(client.used, index);
+        self.by_use.insert((client.used, index));
         self.clients.insert(index, client);
         Some(())
     }

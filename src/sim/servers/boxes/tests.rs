@@ -32,7 +32,7 @@ fn world(text: &str) -> ServerWorld {
 fn ask(world: &mut ServerWorld, id: u16, lines: &str) -> String {
     let session = world.connect(id, PortKind::Masters);
     world.send(session, lines.as_bytes());
-    world.run_for(Duration::from_secs(10));
+    world.run_for(Duration::from_secs(3));
     String::from_utf8(world.take(session)).expect("text")
 }
 
@@ -79,6 +79,7 @@ fn another_number_of_shards_in_the_file_loses_sight_of_no_key() {
     put_all(&mut world, 1, "store@2");
     reload(&mut world, 4, &SHARDED.replace("\"shards\": 4", "\"shards\": 7"));
     check_all(&mut world, 0, "store@1");
+    assert!(ask(&mut world, 0, "status\n").contains(r#""shards":7"#));
 }
 
 #[test]
@@ -88,4 +89,41 @@ fn stores_that_were_written_by_hand_become_one_entry_with_their_keys() {
     let text = SHARDED.replace("127.0.0.1:406", "127.0.0.1:403");
     reload(&mut world, 4, &text);
     check_all(&mut world, 3, "store@4");
+}
+
+/// A store with these fields, on three boxes that also run without it.
+fn store(fields: &str) -> String {
+    let boxes = [1, 2, 3].map(|port| format!(r#""b{port}": {{"type": "box", "box": "@{port}"}}"#)).join(", ");
+    format!(r#"{{"store": {{"type": "kvs", {fields}}}, {boxes}}}"#).replace('@', "127.0.0.1:")
+}
+
+#[test]
+fn a_store_leaves_its_only_box_even_if_the_new_ones_get_the_file_long_before() {
+    let mut world = world(&store(r#""replicas": 1, "boxes": ["@1"]"#));
+    put_all(&mut world, 0, "store@1");
+    let drained = store(r#""replicas": 2, "shards": 2, "boxes": ["@1", "@2", "@3"], "drain": ["@1"]"#);
+    for id in [2, 1, 0] {
+        ask(&mut world, id, &format!("reload {}\n", configuration(&drained).to_line()));
+        world.run_for(Duration::from_secs(15));
+    }
+    assert_eq!(ask(&mut world, 0, "status\n").matches(r#""keys":0"#).count(), 2, "it has given up its data");
+    reload(&mut world, 3, &store(r#""replicas": 2, "shards": 2, "boxes": [null, "@2", "@3"]"#));
+    world.kill(0);
+    check_all(&mut world, 2, "store@3");
+}
+
+#[test]
+fn a_reload_that_would_lose_sight_of_keys_is_refused() {
+    let mut world = world(&store(r#""replicas": 2, "shards": 2, "boxes": ["@1", "@2"]"#));
+    put_all(&mut world, 0, "store@1");
+    for (fields, why) in [
+        (r#""replicas": 2, "boxes": ["@1", "@2"]"#, "cannot have fewer"),
+        (r#""replicas": 2, "shards": 2, "boxes": ["@2", "@3"]"#, "has another place"),
+        (r#""replicas": 2, "shards": 2, "boxes": ["@1", null, "@3"]"#, "no majority"),
+        (r#""shards": 2, "boxes": ["@1", "@2"], "attrs": {"log": "local"}"#, "would begin empty"),
+    ] {
+        let answer = ask(&mut world, 0, &format!("reload {}\n", configuration(&store(fields)).to_line()));
+        assert!(answer.starts_with("error ") && answer.contains(why), "{answer}");
+    }
+    check_all(&mut world, 0, "store@1");
 }

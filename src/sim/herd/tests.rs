@@ -7,7 +7,8 @@ use crate::time::Time;
 
 #[test]
 fn correct_nodes_keep_all_rules_under_all_faults() {
-    for seed in 1..=3 {
+    // With 895 the only node that has a key loses its disk, and others write until the key is back.
+    for seed in [1, 2, 895] {
         let plan = Plan { seed, ..HerdScenario.default_plan() };
         assert_eq!(HerdScenario.run(&plan, None).violation, None, "{plan:?}");
     }

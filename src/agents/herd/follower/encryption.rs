@@ -110,21 +110,21 @@ impl Encryption {
 
     /// Finds the messages that a start before this one could not show. Those of this person were shown at once.
     pub(super) fn find_unread(&mut self, at: Moment, me: PersonId, history: &History) {
+        let waits_until = at.now + PATIENCE;
         for message in history.range(Unbounded, Unbounded) {
-            let is_behind = self.unread.is_behind(at.now, message);
+            // An older message may have been shown without the key. The others begin to wait anew.
+            let age = Duration::from_millis(at.unix_ms.saturating_sub(message.time_ms));
+            let is_behind = self.unread.is_behind(message, age < PATIENCE);
             match self.keys.read(message.id.stream.author, &message.body) {
-                Opened::Missing(key) => {
-                    let age = Duration::from_millis(at.unix_ms.saturating_sub(message.time_ms));
-                    let waits_until = at.now + PATIENCE.saturating_sub(age);
-                    self.unread.lock(Arc::clone(message), key, waits_until);
-                }
+                Opened::Missing(key) => self.unread.lock(Arc::clone(message), key, waits_until),
                 Opened::Content(content) if is_behind => {
                     self.unread.hold(
-                        at.now,
+                        waits_until,
                         message,
                         Some(content).filter(|_| message.id.stream.author != me),
                     );
                 }
+                _ if is_behind => _ = self.unread.hold(waits_until, message, None),
                 _ => {}
             }
         }
@@ -172,7 +172,7 @@ impl Follower {
     pub(super) fn settle(&mut self, at: Moment, me: &Me) {
         let mut has_learned = false;
         while let Some(message) = self.history.next_shown() {
-            let is_behind = self.encryption.unread.is_behind(at.now, &message);
+            let is_behind = self.encryption.unread.is_behind(&message, true);
             let opened = self.encryption.keys.open(&me.identity, message.id.stream.author, &message.body);
             has_learned |= matches!(opened, Opened::Learned(_));
             let content = match opened {
@@ -181,11 +181,11 @@ impl Follower {
                     None
                 }
                 Opened::Content(content) if is_behind && !self.is_fresh(me, message.id) => {
-                    self.encryption.unread.hold(at.now, &message, Some(content))
+                    self.encryption.unread.hold(at.now + PATIENCE, &message, Some(content))
                 }
                 opened => {
                     if is_behind {
-                        self.encryption.unread.hold(at.now, &message, None);
+                        self.encryption.unread.hold(at.now + PATIENCE, &message, None);
                     }
                     opened.content()
                 }
@@ -214,12 +214,12 @@ impl Follower {
         for (message, waits_until) in unread.take_locked() {
             match keys.open(&me.identity, message.id.stream.author, &message.body) {
                 Opened::Content(content) => {
-                    let no_room = unread.hold(now, &message, Some(content));
+                    let no_room = unread.hold(waits_until, &message, Some(content));
                     let shown = no_room.map(|content| FollowerEvent::Message(message, Some(content)));
                     self.events.extend(shown);
                 }
                 Opened::Missing(key) => unread.lock(message, key, waits_until),
-                Opened::Learned(_) | Opened::Damaged => {}
+                Opened::Learned(_) | Opened::Damaged => _ = unread.hold(waits_until, &message, None),
             }
         }
         if unread.is_unlocked() {
@@ -292,6 +292,16 @@ mod tests {
         (Follower::new(group, Limits::default(), rng, secrets, Time::ZERO), me)
     }
 
+    fn say(follower: &mut Follower, at: Moment, me: &Me, text: &str) -> Vec<Message> {
+        follower.introduce(at, me, None).expect("this is the founder");
+        let content = Content { kind: Kind::Text, nick: "ann".to_owned(), text: text.to_owned() };
+        let messages = follower.write(at, me, &content).expect("the founder may write");
+        for message in &messages {
+            follower.publish(at, me, message.clone());
+        }
+        messages
+    }
+
     /// The texts that the follower shows.
     fn shown(follower: &mut Follower) -> Vec<String> {
         let events = std::iter::from_fn(|| follower.next_event());
@@ -305,17 +315,8 @@ mod tests {
     #[test]
     fn an_answer_that_its_author_has_seen_is_not_shown_again_after_a_restart() {
         let at = Moment { now: Time::ZERO, unix_ms: 1_000, own_ms: 1_000 };
-        let say = |follower: &mut Follower, me: &Me, text: &str| {
-            follower.introduce(at, me, None).expect("this is the founder");
-            let content = Content { kind: Kind::Text, nick: "ann".to_owned(), text: text.to_owned() };
-            let messages = follower.write(at, me, &content).expect("the founder may write");
-            for message in &messages {
-                follower.publish(at, me, message.clone());
-            }
-            messages
-        };
         let (mut elsewhere, me) = follower();
-        let [key, question] = &say(&mut elsewhere, &me, "is it?")[..] else { panic!("a key and a text") };
+        let [key, question] = &say(&mut elsewhere, at, &me, "is it?")[..] else { panic!("a key and a text") };
         let (mut here, mut me) = follower();
         me.start = 2;
         // So that both do not make the same key.
@@ -323,7 +324,7 @@ mod tests {
         here.history.accept(at.now, at.unix_ms, question.clone()).expect("it is new");
         here.history.release();
         here.settle(at, &me);
-        let mut messages = say(&mut here, &me, "yes");
+        let mut messages = say(&mut here, at, &me, "yes");
         assert_eq!(shown(&mut here), ["yes"], "the key of the question is missing");
 
         let (mut again, _) = follower();
@@ -332,6 +333,44 @@ mod tests {
         again.history.accept(at.now, at.unix_ms, key.clone()).expect("it is new");
         again.settle(at, &me);
         assert_eq!(shown(&mut again), ["is it?"]);
+    }
+
+    #[test]
+    fn an_answer_waits_its_full_time_however_long_the_key_has_been_missing() {
+        let at = |seconds: u64| {
+            let unix_ms = 1_000 + seconds * 1_000;
+            Moment { now: Time::since_start(Duration::from_secs(seconds)), unix_ms, own_ms: unix_ms }
+        };
+        let (mut asker, ann) = follower();
+        let [key, question] = &say(&mut asker, at(0), &ann, "is it?")[..] else { panic!("a key and a text") };
+        let (mut answerer, mut me) = follower();
+        me.start = 2;
+        answerer.encryption.secrets.fresh();
+        answerer.restore(at(0), me.identity.id(), None, Vec::new(), vec![question.clone()]);
+        let answer = say(&mut answerer, at(100), &me, "yes");
+        me.start = 3;
+        for (restarts, key_at, wanted) in [
+            (false, 129, ["is it?", "yes"]),
+            (true, 129, ["is it?", "yes"]),
+            (false, 130, ["yes", "is it?"]),
+            (true, 140, ["yes", "is it?"]),
+        ] {
+            let (mut reader, _) = follower();
+            reader.restore(at(0), me.identity.id(), None, Vec::new(), vec![question.clone()]);
+            for message in &answer {
+                reader.publish(at(100), &me, message.clone());
+            }
+            if restarts {
+                let (keys, stored) = (reader.keys(), answer.iter().chain([question]).cloned().collect());
+                reader = follower().0;
+                // As somebody who has not written the answer.
+                reader.restore(at(110), Identity::of_seed([2; 32]).id(), Some(&keys), Vec::new(), stored);
+                reader.introduce(at(110), &me, None).expect("this is the founder");
+            }
+            reader.timeout(at(key_at), &me);
+            reader.publish(at(key_at), &me, key.clone());
+            assert_eq!(shown(&mut reader), wanted, "restarts: {restarts}, the key comes after {key_at} s");
+        }
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! Messages that cannot be shown yet because a key is missing, for them or for one before them.
 //!
 //! An answer is not shown before the message that it answers. So whatever follows an unread message waits for its key,
-//! but not for long: there are keys that nobody gives to this person.
+//! but not for long: there are keys that nobody gives to this person. Each message has its own time to wait, from
+//! its arrival on. How long the key has been missing before does not count.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,7 +26,7 @@ pub(super) struct Unread {
 struct Locked {
     message: Arc<Message>,
     key: KeyId,
-    /// Nothing waits for it any more after this time.
+    /// Once it can be read, it waits until then for the keys of messages before it.
     waits_until: Time,
 }
 
@@ -34,6 +35,7 @@ struct Behind {
     message: Arc<Message>,
     /// `None` if there is nothing to show: it has a key, or this person has written it. What follows it waits all the same.
     content: Option<Content>,
+    waits_until: Time,
 }
 
 /// How long messages wait for the key of one before them.
@@ -42,41 +44,39 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(30);
 const UNREAD_MAX: usize = 10_000;
 
 impl Unread {
-    /// A message cannot be read without this key. Others wait for it until `waits_until`.
+    /// A message cannot be read without this key.
     pub(super) fn lock(&mut self, message: Arc<Message>, key: KeyId, waits_until: Time) {
         if self.locked.len() < UNREAD_MAX {
             self.locked.insert(message.place(), Locked { message, key, waits_until });
         }
     }
 
-    /// Whether a message has to wait for one before it.
-    pub(super) fn is_behind(&self, now: Time, message: &Message) -> bool {
-        !self.is_empty() && message.after.iter().any(|before| self.holds_up(now, before))
-    }
-
-    fn holds_up(&self, now: Time, place: &Place) -> bool {
-        self.behind.contains_key(place)
-            || self.locked.get(place).is_some_and(|locked| locked.waits_until > now)
+    /// Whether a message has to wait for one before it. Only one that `is_patient` waits for a missing key.
+    pub(super) fn is_behind(&self, message: &Message, is_patient: bool) -> bool {
+        let holds_up =
+            |place| self.behind.contains_key(place) || (is_patient && self.locked.contains_key(place));
+        message.after.iter().any(holds_up)
     }
 
     /// Lets a message wait. Returns its content if there is no room.
     pub(super) fn hold(
         &mut self,
-        now: Time,
+        waits_until: Time,
         message: &Arc<Message>,
         content: Option<Content>,
     ) -> Option<Content> {
         if self.behind.len() >= UNREAD_MAX {
             return content;
         }
-        self.note_due(now, message);
-        self.behind.insert(message.place(), Behind { message: Arc::clone(message), content });
+        self.note_due(waits_until, message);
+        self.behind.insert(message.place(), Behind { message: Arc::clone(message), content, waits_until });
         None
     }
 
-    fn note_due(&mut self, now: Time, message: &Message) {
-        let ends = message.after.iter().filter_map(|before| Some(self.locked.get(before)?.waits_until));
-        self.due_at = ends.filter(|end| *end > now).chain(self.due_at).min();
+    fn note_due(&mut self, waits_until: Time, message: &Message) {
+        if message.after.iter().any(|before| self.locked.contains_key(before)) {
+            self.due_at = Some(self.due_at.map_or(waits_until, |due| due.min(waits_until)));
+        }
     }
 
     /// Whether a message can be read, but is not shown yet.
@@ -92,19 +92,18 @@ impl Unread {
 
     /// Takes what need not wait any longer, in order.
     pub(super) fn take_ready(&mut self, now: Time) -> Vec<(Arc<Message>, Content)> {
-        let (mut ready, mut left) = (Vec::new(), Vec::new());
+        let mut ready = Vec::new();
         self.due_at = None;
         // Those that a message names stand before it.
         for place in self.behind.keys().copied().collect::<Vec<_>>() {
-            let message = Arc::clone(&self.behind[&place].message);
-            if self.is_behind(now, &message) {
-                left.push(message);
-            } else if let Some(Behind { message, content: Some(content) }) = self.behind.remove(&place) {
-                ready.push((message, content));
+            let Behind { message, waits_until, .. } = &self.behind[&place];
+            let (message, waits_until) = (Arc::clone(message), *waits_until);
+            if !self.is_behind(&message, waits_until > now) {
+                let content = self.behind.remove(&place).and_then(|behind| behind.content);
+                ready.extend(content.map(|content| (message, content)));
+            } else if waits_until > now {
+                self.note_due(waits_until, &message);
             }
-        }
-        for message in left {
-            self.note_due(now, &message);
         }
         ready
     }
@@ -122,10 +121,6 @@ impl Unread {
     /// Whether all keys are there.
     pub(super) fn is_unlocked(&self) -> bool {
         self.locked.is_empty()
-    }
-
-    fn is_empty(&self) -> bool {
-        self.locked.is_empty() && self.behind.is_empty()
     }
 
     /// When [`Unread::take_ready`] is to be called, if no key comes before.
@@ -169,8 +164,8 @@ mod tests {
         let more = message(4, &[&answer]);
         unread.lock(Arc::clone(&question), KEY, Time::ZERO + PATIENCE);
         for (message, content) in [(&key, None), (&answer, Some(text("yes"))), (&more, Some(text("no")))] {
-            assert!(unread.is_behind(Time::ZERO, message));
-            assert_eq!(unread.hold(Time::ZERO, message, content), None);
+            assert!(unread.is_behind(message, true));
+            assert_eq!(unread.hold(Time::ZERO + PATIENCE, message, content), None);
         }
         (unread, [question, key, answer, more])
     }
@@ -196,7 +191,7 @@ mod tests {
         assert_eq!(unread.due_at(), Some(end));
         assert_eq!(ready(&mut unread, end), [3, 4]);
         assert_eq!((unread.due_at(), unread.missing_keys()), (None, [KEY].into()));
-        assert!(!unread.is_behind(end, &message(5, &[&more])));
+        assert!(!unread.is_behind(&message(5, &[&more]), true));
     }
 
     #[test]

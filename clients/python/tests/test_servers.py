@@ -10,6 +10,7 @@ import tempfile
 import threading
 import time
 import unittest
+from unittest import mock
 
 from fake import wait_for
 from program import ENVIRONMENT, command, run_program
@@ -50,6 +51,23 @@ class Real(unittest.TestCase):
         chat = self.client(user)
         chat.register(exist_ok=True)
         return chat
+
+
+class Backlog(Real):
+    def test_a_user_with_more_unread_messages_than_room_gets_answers_and_loses_nothing(self) -> None:
+        with Client("bob-full", "secret", self.servers.addresses, timeout=TIMEOUT_S) as away:
+            away.register()
+        ann, texts = self.user("ann-full"), [f"{number:4000}" for number in range(400)]
+        for pending in [ann.post("bob-full", text) for text in texts]:
+            pending.result(TIMEOUT_S)
+        with mock.patch("ovid_chat.blocking.MESSAGES_MAX", 20):
+            bob = self.client("bob-full")
+            bob.send("ann-full", "before reading")
+            messages = bob.messages(TIMEOUT_S)
+            for number, text in enumerate(texts):
+                self.assertEqual(next(messages).text, text)
+                if number % 100 == 0:
+                    self.assertEqual(len(bob.conversations()), 1)
 
 
 class Users(Real):

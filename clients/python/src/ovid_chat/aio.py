@@ -237,7 +237,7 @@ class AsyncClient:
             self._running().carry_out_soon()
 
     def pause(self, paused: bool) -> None:
-        """Stops to read from the server, or goes on: for an `on_message` that cannot keep up."""
+        """Stops to take messages, or goes on: for an `on_message` that cannot keep up."""
         self._running().pause(paused)
 
     async def history(

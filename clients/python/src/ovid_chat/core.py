@@ -79,6 +79,8 @@ class Core:
         self._group_tag: str | None = None
         # What has come, and what of it was read.
         self._inbox = Inbox()
+        # Whether the user has no room for messages, and whether some of this connection were dropped for that reason.
+        self._is_full = self._has_skipped = False
         # When to do something.
         self._acknowledge_at: float | None = None
         self._act_at: float | None = None
@@ -190,7 +192,7 @@ class Core:
         if self.phase is not Phase.CONNECTING:
             return
         self.phase, self._act_at = Phase.LOGGING_IN, None
-        self._frames = Frames()
+        self._frames, self._has_skipped = Frames(), False
         self._pulse.watch(now, True)
         self._send_log_in()
 
@@ -245,6 +247,14 @@ class Core:
     def watch(self, now: float, watched: bool) -> None:
         """Whether the host reads now; while it does not, a silent server is not taken for dead."""
         self._pulse.watch(now, watched)
+
+    def wants_bytes(self, now: float, is_full: bool) -> bool:
+        """Whether the host is to read. Answers come behind messages, so it reads for them even if the user has no room.
+        Those messages are dropped, and come again with a new connection when there is room."""
+        self._is_full = is_full
+        if self._has_skipped and not is_full and self.phase is Phase.READY and not self._requests:
+            self._lose(now, "connecting anew for the messages that had no room")
+        return not is_full or self.phase is not Phase.READY or bool(self._outbox or self._requests)
 
     def deadline(self) -> float | None:
         """When `timeout` is to be called next, if ever."""
@@ -509,7 +519,8 @@ class Core:
             self._pulse.pong(now, route.id)
 
     def _take_pushes(self, now: float, route: pb.Route) -> None:
-        for one in route.messagesResponse.messages:
+        self._has_skipped |= self._is_full
+        for one in () if self._has_skipped else route.messagesResponse.messages:
             message = message_of(one, self.cluster)
             if message.position is None or self._inbox.is_new(message.position, origin_of(one)):
                 self._events.append(Arrived(message))

@@ -57,6 +57,7 @@ class Driver:
         """Does what the core wants."""
         self._soon = False
         core = self._core
+        self._set_reading(core.wants_bytes(self.now(), self._paused))
         for action in core.take_actions():
             self._act(action)
         data = core.take_bytes()
@@ -111,8 +112,6 @@ class Driver:
             self._core.refused(self.now(), Unreachable(f"{server}: {error}"))
         else:
             self._connecting, self._link = None, link
-            if self._paused:
-                self._pause_link()
             self._core.connected(self.now())
         self.carry_out()
 
@@ -149,21 +148,21 @@ class Driver:
         self.carry_out()
 
     def pause(self, paused: bool) -> None:
-        """Stops to read from the server, or goes on."""
-        if paused == self._paused:
-            return
-        self._paused = paused
-        if self._link is not None:
-            self._pause_link()
-        self.carry_out_soon()
+        """Stops to take messages, or goes on."""
+        if paused != self._paused:
+            self._paused = paused
+            self.carry_out_soon()
 
-    def _pause_link(self) -> None:
-        assert self._link is not None, "there is a connection"
-        self._core.watch(self.now(), not self._paused)
-        if self._paused:
-            self._link.transport.pause_reading()
+    def _set_reading(self, reads: bool) -> None:
+        link = self._link
+        if link is None or link.is_read == reads:
+            return
+        link.is_read = reads
+        self._core.watch(self.now(), reads)
+        if reads:
+            link.transport.resume_reading()
         else:
-            self._link.transport.resume_reading()
+            link.transport.pause_reading()
 
     def _set_timer(self) -> None:
         at = self._core.deadline()
@@ -204,6 +203,7 @@ class _Link(asyncio.Protocol):
 
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
+        self.is_read = True
         self.gone = asyncio.Event()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:

@@ -27,6 +27,9 @@ class Requests:
     def __init__(self) -> None:
         self._requests: dict[int, _Request] = {}
 
+    def __len__(self) -> int:
+        return len(self._requests)
+
     def put(self, ticket: object, route: pb.Route, value: Callable[[pb.Route], Any], reads: bool) -> None:
         """Takes a request, whose id stays; what `reads` is asked again on another connection."""
         self._requests[route.id] = _Request(ticket, route, value, reads)

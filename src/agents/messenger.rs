@@ -30,6 +30,7 @@ mod archive;
 pub mod client;
 mod clusters;
 mod discovery;
+pub mod file_import;
 mod front;
 mod irc;
 mod key;
@@ -51,6 +52,7 @@ pub use self::clusters::{
     AccountAnswer, AccountQuery, CLUSTER_TOKENS_FROM, ClusterSettings, Clusters, ProposalResult, SharedSecret,
 };
 pub use self::discovery::{CLASS_PORT, DISCOVERY_PORT, Discovery, DiscoveryEvent, ServerLoad};
+use self::file_import::Operator;
 use self::front::{CLIENTS, Front, INDEX_TOKENS, Turn, Waiter};
 use self::irc::Interfaces;
 pub use self::key::{ClusterIdentity, ClusterKey};
@@ -85,6 +87,7 @@ pub struct Messenger {
     state: State,
     front: Front,
     interfaces: Interfaces,
+    operator: Operator,
     clusters: Clusters,
     archive: Option<Archive>,
     /// The other servers of this cluster with which there is a link.
@@ -113,6 +116,7 @@ impl Configure for Messenger {
             front: Front::new(Arc::clone(&settings), rng),
             interfaces: Interfaces::new(Arc::clone(&settings), setup.secret()),
             archive: settings.archive.clone().map(|archive| Archive::new(archive, setup.calendar())),
+            operator: Operator::new(setup, Arc::clone(&settings)),
             is_alone: setup.log() == LogKeeper::Disk,
             settings,
             state: State::new(),
@@ -236,14 +240,21 @@ impl Messenger {
             }
             Input::LinkDown { peer, .. } => {
                 self.links.remove(&peer);
+                self.operator.link_down(peer);
                 self.front.link_down(turn, peer);
             }
             Input::Message { message: MessengerMessage::Clusters { heard }, .. } => {
                 self.clusters.add_servers(now, heard, out);
             }
+            Input::Message { from, message: MessengerMessage::CanImport { id, answer }, .. } => {
+                self.operator.confirmed(from, id, answer, out);
+            }
             Input::Message { from, message, .. } => self.front.on_server_message(turn, from, message),
             Input::Leads { leads } => self.leads(now, leads, out),
             Input::Restore { rows, first, last } => self.restore(now, rows, (first, last), out),
+            Input::Commands { commands } if Operator::is_meant(&commands) => {
+                self.operator.obey(turn, &self.links, commands);
+            }
             Input::Commands { commands } => commands.obey(out, |line, _| Some(self.command(line))),
             _ => {}
         }
@@ -305,6 +316,7 @@ impl Messenger {
         let outcome = self.state.apply(at_ms, command);
         let turn = &mut Turn { now, unix_ms: self.unix_ms(now), state: &self.state, out };
         let waiter = self.front.applied(turn, (life, number), &outcome);
+        self.operator.settle((life, number), Ok(&outcome), out);
         if let Outcome::Done(effects) = &outcome {
             for effect in effects {
                 match effect {
@@ -332,6 +344,7 @@ impl Messenger {
         out: &mut Outbox<MessengerMessage>,
     ) {
         let Ok(Record { life, number, .. }) = Record::decode(record) else { return };
+        self.operator.settle((life, number), Err(why), out);
         let turn = &mut Turn { now, unix_ms: self.unix_ms(now), state: &self.state, out };
         if let Some(Waiter::Clusters(token)) = self.front.not_committed(turn, (life, number), why) {
             let result = if matches!(why, Refusal::Failed(_)) {

@@ -2,6 +2,7 @@
 
 mod demo;
 mod export;
+mod import;
 mod members;
 mod serve;
 
@@ -26,6 +27,8 @@ pub(super) enum ChatCommand {
     Remove(members::ChangeArgs),
     /// Write what is in a chat to a file, for programs of others: everything, or what one user has
     Export(export::ExportArgs),
+    /// Bring an export into a running chat: everything, or what one user has
+    Import(import::ImportArgs),
     /// Run five servers in two clusters, with two users who write to each other, until Ctrl-C
     Demo(demo::DemoArgs),
 }
@@ -38,6 +41,7 @@ pub(super) fn run(command: &ChatCommand, registry: &Registry) -> anyhow::Result<
         ChatCommand::Replace(args) => members::replace(args, registry),
         ChatCommand::Remove(args) => members::remove(args, registry),
         ChatCommand::Export(args) => export::run(args),
+        ChatCommand::Import(args) => import::run(args, registry),
         ChatCommand::Demo(args) => demo::run(args),
     }
 }

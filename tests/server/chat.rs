@@ -4,6 +4,7 @@ mod archive;
 mod cases;
 pub(crate) mod client;
 mod export;
+mod import;
 mod nodes;
 
 use std::fs;

@@ -31,6 +31,13 @@ pub enum MessengerMessage {
         /// The ids of users who have gone offline there.
         went: Vec<u64>,
     },
+    /// The sender can apply the parts of an import from a file.
+    CanImport {
+        /// The id of its agent.
+        id: String,
+        /// Whether this answers the same message of the other side.
+        answer: bool,
+    },
     /// From the leader: the known servers of other clusters.
     Clusters {
         /// The tag of each cluster, with the addresses of its servers for clients.
@@ -43,6 +50,7 @@ impl JsonMessage for MessengerMessage {
         match self {
             Self::Here { .. } => "here",
             Self::Changed { .. } => "changed",
+            Self::CanImport { .. } => "can_import",
             Self::Clusters { .. } => "clusters",
         }
     }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::file_import::Part;
 use super::{ClusterIdentity, ClusterKey, ConversationId, Home, Limits, Place, Refused, UserId};
 use crate::agent::WireError;
 use crate::agents::codec::{Encoded, Reader, encoded};
@@ -85,6 +86,8 @@ pub enum Command {
         /// The messages. Those of one conversation are in the order of their numbers.
         messages: Vec<Imported>,
     },
+    /// Imports users, conversations and messages of a file. Only the operator can propose it.
+    ImportPart { part: Part },
     /// Another cluster vouches for one of its users, who becomes a guest here.
     Vouch {
         name: String,
@@ -148,6 +151,7 @@ encoded! {
         12 => Refuse { from, client, number, why },
         13 => ChangePassword { user, was, hash },
         16 => Vouch { name, home, hash },
+        40 => ImportPart { part },
     }
 }
 

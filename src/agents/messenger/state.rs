@@ -25,6 +25,7 @@
 mod changes;
 mod clients;
 mod conversation;
+mod file_import;
 mod guests;
 mod imports;
 mod limits;
@@ -54,6 +55,7 @@ pub(super) use self::limits::{EMAIL_BYTES_MAX, TIMESTAMP_BYTES_MAX};
 pub use self::outcome::{Effect, GroupChange, Outcome, Refused};
 use self::pages::Pages;
 pub use self::reading::{Messages, ReadRequest, ReadResult};
+use super::file_import::SourceKey;
 use super::{ClientInstance, ClusterIdentity, ClusterKey, Command};
 use crate::agents::codec::encoded;
 use crate::wire::proto::Position;
@@ -99,7 +101,7 @@ impl From<Place> for Position {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stored {
     pub sequence: Sequence,
-    /// The sender, who may have unregistered since; 0 if it was imported from another cluster.
+    /// The sender, who may have unregistered since; 0 if it was imported and its author has no account here.
     pub sender: UserId,
     /// The sender's name when the message was written.
     pub sender_name: Arc<str>,
@@ -205,6 +207,7 @@ pub struct State {
     foreign: BTreeMap<ForeignName, ConversationId>,
     clients: Clients,
     imports: Imports,
+    from_files: BTreeMap<SourceKey, file_import::FromFile>,
     pages: Pages,
     dirty: rows::Dirty,
 }
@@ -241,6 +244,7 @@ impl State {
             Command::RemoveMember { group, by, user } => self.remove_member(group, by, user),
             Command::DeleteGroup { group, by } => self.delete_group(group, by),
             Command::Import { from, user, messages } => self.import(at_ms, &from, user, messages),
+            Command::ImportPart { part } => Ok(self.import_part(part)),
             Command::Vouch { name, home, hash } => self.vouch(&name, home, hash),
         };
         match done {

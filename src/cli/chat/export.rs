@@ -2,7 +2,7 @@
 
 mod everything;
 mod folder;
-mod lines;
+pub(super) mod lines;
 mod output;
 mod own;
 mod password;
@@ -49,7 +49,7 @@ pub(in crate::cli) struct ExportArgs {
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum Format {
+pub(super) enum Format {
     Jsonl,
 }
 
@@ -97,7 +97,7 @@ fn finish(out: Output, args: &ExportArgs, notes: &[String]) -> anyhow::Result<()
 }
 
 #[expect(clippy::print_stderr, reason = "standard output is for the export")]
-fn remark(text: &str) {
+pub(super) fn remark(text: &str) {
     eprintln!("{}", printable(text, ""));
 }
 

@@ -43,14 +43,14 @@ fn ask(client: &mut Client, payload: route::Payload) {
     assert!(is_done(&answer), "{answer:?}");
 }
 
-fn export(user: &str, arguments: &[&str]) -> Output {
+pub(super) fn export(user: &str, arguments: &[&str]) -> Output {
     let mut command = chat(&["export", "--format", "jsonl"]);
     command.args(arguments).env("OVID_CHAT_PASSWORD", format!("password of {user}"));
     command.output().expect("the binary runs")
 }
 
 /// The lines of a successful export, without the first one.
-fn lines(output: &Output) -> Vec<Value> {
+pub(super) fn lines(output: &Output) -> Vec<Value> {
     let text = std::str::from_utf8(&output.stdout).expect("UTF-8");
     assert!(output.status.success(), "{text}{}", String::from_utf8_lossy(&output.stderr));
     let mut lines = text.lines().map(|line| serde_json::from_str::<Value>(line).expect("an object a line"));

@@ -46,6 +46,7 @@ impl Front {
             }
             Effect::Registered(_)
             | Effect::Repeated
+            | Effect::StepRefused(_)
             | Effect::Group { .. }
             | Effect::Imported { .. }
             | Effect::ImportsRead { .. } => {}

@@ -40,6 +40,8 @@ pub enum Effect {
     Repeated,
     /// A user's read mark was moved to this place. Posting moves the sender's own mark without such an effect.
     Read { user: UserId, upto: Place },
+    /// A step of an import from a file was refused. The steps before it were applied, and the later ones were not.
+    StepRefused(Refused),
     /// A group was changed.
     Group { group: ConversationId, change: GroupChange },
     /// Messages of another cluster were imported, now or earlier; that cluster can be notified.

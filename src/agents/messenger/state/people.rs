@@ -169,7 +169,7 @@ impl State {
         id
     }
 
-    fn join(&mut self, id: ConversationId, user: UserId) {
+    pub(super) fn join(&mut self, id: ConversationId, user: UserId) {
         if let Some(conversation) = self.conversations.get_mut(&id)
             && conversation.add_member(user)
         {

@@ -2,6 +2,7 @@
 //!
 //! | key | value |
 //! |---|---|
+//! | `F` key in a file | the user or the conversation that an import has made of it, and how far that is imported |
 //! | `c` conversation | its kind, its last message and the time of that one, the number of its open page |
 //! | `h` user | of a guest: the tag and the identity of its home cluster, its user id there |
 //! | `i` user, client instance | the number of its next message, when it was last used, its refused messages, up to which number results are forgotten |
@@ -39,6 +40,7 @@ pub(super) struct Dirty {
     pub(super) users: DirtyUsers,
     pub(super) homes: BTreeSet<UserId>,
     pub(super) imports: BTreeSet<ImportKey>,
+    pub(super) from_files: BTreeSet<super::SourceKey>,
     conversations: Vec<ConversationId>,
     marks: Vec<(ConversationId, UserId)>,
     /// The conversations and members that have changed since changes were taken, if they are watched.
@@ -92,6 +94,9 @@ impl State {
         }
         for import in std::mem::take(&mut self.dirty.imports) {
             put(import_key(&import), self.imports.get(&import).map(Encoded::encoded));
+        }
+        for source in std::mem::take(&mut self.dirty.from_files) {
+            put((b'F', source).encoded(), self.from_files.get(&source).map(Encoded::encoded));
         }
         self.clients.take_dirty(|(user, instance), client| {
             let mut row_key = key(b'i', &[user.0]);
@@ -169,6 +174,7 @@ impl State {
     fn restore_row(&mut self, key: &Bytes, value: &Bytes) -> Result<(), WireError> {
         let (mut key, mut value) = (Reader::copying(key), Reader::new(value));
         match key.byte()? {
+            b'F' => _ = self.from_files.insert(key.read()?, value.read()?),
             b'c' => {
                 self.conversations.insert(ConversationId(key.word()?), read_conversation(&mut value)?);
             }

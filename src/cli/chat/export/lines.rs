@@ -7,12 +7,12 @@ use std::io::{self, Write};
 use serde::{Deserialize, Serialize};
 
 /// The name of the format, in its first line.
-pub(super) const FORMAT: &str = "ovid-chat";
-pub(super) const VERSION: u32 = 1;
+pub(in crate::cli::chat) const FORMAT: &str = "ovid-chat";
+pub(in crate::cli::chat) const VERSION: u32 = 1;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
-pub(super) enum Line {
+pub(in crate::cli::chat) enum Line {
     /// The first line.
     Export(Head),
     User(UserLine),
@@ -21,101 +21,104 @@ pub(super) enum Line {
     Message(MessageLine),
     /// The last line. A file without it is not complete.
     End(End),
+    /// A line of a later version.
+    #[serde(other)]
+    Unknown,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Head {
-    pub(super) format: String,
-    pub(super) version: u32,
+pub(in crate::cli::chat) struct Head {
+    pub format: String,
+    pub version: u32,
     /// When it was made.
-    pub(super) time: String,
+    pub time: String,
     /// The identity of the cluster: 32 hexadecimal digits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) cluster: Option<String>,
+    pub cluster: Option<String>,
     /// The user whose data it has, if it does not have everything.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) user: Option<String>,
+    pub user: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct UserLine {
+pub(in crate::cli::chat) struct UserLine {
     /// Tells the user from a later one with the same name. Running servers do not show it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) id: Option<u64>,
-    pub(super) name: String,
+    pub id: Option<u64>,
+    pub name: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) email: Option<String>,
+    pub email: Option<String>,
     /// Of a guest: the tag of the cluster where the account is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) home: Option<String>,
+    pub home: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Kind {
+pub(in crate::cli::chat) enum Kind {
     /// Between two people, or of one with themselves.
     Direct,
     Group,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct ConversationLine {
-    pub(super) id: u64,
-    pub(super) kind: Kind,
+pub(in crate::cli::chat) struct ConversationLine {
+    pub id: u64,
+    pub kind: Kind,
     /// The name of a group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) name: Option<String>,
+    pub name: Option<String>,
     /// Who created a group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) maker: Option<String>,
+    pub maker: Option<String>,
     /// The people of a direct conversation, also those who are no users any more.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) people: Vec<String>,
+    pub people: Vec<String>,
     /// The tag of the cluster of the group or of the other person, if it is another one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) cluster: Option<String>,
-    pub(super) members: Vec<MemberLine>,
+    pub cluster: Option<String>,
+    pub members: Vec<MemberLine>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct MemberLine {
-    pub(super) name: String,
+pub(in crate::cli::chat) struct MemberLine {
+    pub name: String,
     /// The number of the last message that the member has read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) read: Option<u64>,
+    pub read: Option<u64>,
     /// The number of the first message that the member may see, if there are earlier ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) first: Option<u64>,
+    pub first: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct MessageLine {
-    pub(super) conversation: u64,
-    pub(super) number: u64,
+pub(in crate::cli::chat) struct MessageLine {
+    pub conversation: u64,
+    pub number: u64,
     /// When the chat accepted it.
-    pub(super) time: String,
+    pub time: String,
     /// The name of its author.
-    pub(super) from: String,
+    pub from: String,
     /// Whether the author has been deleted since. A present user with that name is somebody else.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) deleted: bool,
+    pub deleted: bool,
     /// The time that the author's client gave, as it gave it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) client_time: Option<String>,
-    pub(super) text: String,
+    pub client_time: Option<String>,
+    pub text: String,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct End {
-    pub(super) users: u64,
-    pub(super) conversations: u64,
-    pub(super) messages: u64,
+pub(in crate::cli::chat) struct End {
+    pub users: u64,
+    pub conversations: u64,
+    pub messages: u64,
 }
 
 impl ConversationLine {
     /// The line as the member `user` may see it, who comes first in it: how far others have read is left out, and so is
     /// whether the other person of a direct conversation is still there.
-    pub(super) fn seen_by(mut self, user: &str) -> Self {
+    pub(in crate::cli::chat) fn seen_by(mut self, user: &str) -> Self {
         self.people.sort_by_key(|name| name != user);
         if self.kind == Kind::Direct {
             self.members.retain(|member| member.name == user);
@@ -131,7 +134,7 @@ impl ConversationLine {
 
 impl Line {
     /// Writes the line with its newline.
-    pub(super) fn write(&self, out: &mut impl Write) -> io::Result<()> {
+    pub(in crate::cli::chat) fn write(&self, out: &mut impl Write) -> io::Result<()> {
         let mut line = serde_json::to_string(self)?;
         // Valid in JSON, but some programs take them for the end of a line. They can occur in strings only.
         for (separator, escape) in [('\u{85}', "\\u0085"), ('\u{2028}', "\\u2028"), ('\u{2029}', "\\u2029")] {

@@ -55,7 +55,7 @@ impl Output {
                     self.progress.set_message(format!("{} messages", HumanCount(self.counts.messages)));
                 }
             }
-            Line::Export(_) | Line::End(_) => {}
+            Line::Export(_) | Line::End(_) | Line::Unknown => {}
         }
         Ok(())
     }

@@ -69,6 +69,7 @@ impl Model {
             Command::RemoveMember { group, by, user } => self.remove(group, by, user),
             Command::DeleteGroup { group, by } => self.delete(group, by),
             Command::Import { from, user, messages } => self.import(at_ms, &from, user, messages),
+            Command::ImportPart { .. } => unreachable!("imports from files have tests of their own"),
             Command::Vouch { name, home, .. } => self.vouch(name, home),
         };
         done.map_or_else(Outcome::Refused, Outcome::Done)

@@ -25,6 +25,8 @@ pub mod herd_original;
 #[cfg(feature = "full")]
 pub mod irc;
 #[cfg(feature = "full")]
+pub mod jetstream;
+#[cfg(feature = "full")]
 pub mod kvs;
 #[cfg(feature = "full")]
 pub mod ledger;

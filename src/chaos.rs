@@ -13,6 +13,7 @@
 
 pub mod chat;
 pub mod clients;
+pub mod engine;
 pub mod faults;
 pub mod gossip;
 pub mod grid;
@@ -29,6 +30,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 
 use self::clients::Clients;
+use self::engine::Engine;
 use self::faults::{FaultKind, FaultSchedule};
 use self::grid::Grid;
 use self::recorder::{Findings, Recorder};
@@ -69,15 +71,24 @@ pub type Progress<'a> = dyn Fn(Duration, &str) + Sync + 'a;
 
 /// Runs a store under faults. An error means that the run has no result.
 pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
+    run_on(&mut Engine::default(), options, progress)
+}
+
+/// As [`run`], with the log on this engine.
+pub fn run_on(engine: &mut Engine, options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
     let mut grid = Grid::new(options)?;
+    if let Some(nats) = engine.start(options)? {
+        nats.take_logs(&grid.configuration_path(), "kvs")?;
+    }
     grid.start_all()?;
     let begun = Instant::now();
     let (recorder, events) = Recorder::open()?;
     let clients = Clients::start(&grid, options, &events)?;
     drop(events);
     let mut faults = FaultSchedule::new(options.seed, options.servers, &options.kinds);
-    let faults =
-        grid.servers().inject_faults(&mut faults, options.duration, &AtomicBool::new(false), progress)?;
+    let faults = engine.inject_faults_during(options, progress, || {
+        grid.servers().inject_faults(&mut faults, options.duration, &AtomicBool::new(false), progress)
+    })?;
     progress(options.duration, "all servers run again; reading every key once more");
     let clients_result = clients.finish();
     let elapsed = begun.elapsed();

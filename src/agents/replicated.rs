@@ -34,7 +34,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 pub use self::log::{
-    Change, ChangeError, LogInput, LogOutbox, LogOutput, MemberId, MemberRole, ReplicatedLog, Status,
+    Change, ChangeError, HostEvent, HostRequest, LogInput, LogOutbox, LogOutput, MemberId, MemberRole,
+    ReplicatedLog, Status,
 };
 use self::members::{Greeting, Members};
 pub use self::message::ReplicatedMessage;
@@ -47,6 +48,9 @@ use crate::time::Time;
 
 /// The route from each member of a log to the others.
 pub const LOG_ROUTE: &str = "log";
+
+/// The state beside a log on JetStream, by which Raft knows that a folder is not its own.
+pub(crate) const JETSTREAM_STATE: &[u8] = b"jetstream 1";
 
 /// The identity of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -258,6 +262,9 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
             }
             Input::Found { found } => self.pass_to_log(now, LogInput::Found(found), out),
             Input::Lines { from, lines } => self.pass_to_service(now, Input::Lines { from, lines }, out),
+            Input::Outside(event) if self.offer_to_log(now, HostEvent::Network(&event), out) => {}
+            Input::Computed { token, done }
+                if self.offer_to_log(now, HostEvent::Computed { token, done: &done }, out) => {}
             Input::Outside(event) => self.pass_to_service(now, Input::Outside(event), out),
             Input::Stopping => self.pass_to_service(now, Input::Stopping, out),
             Input::Computed { token, done } => {

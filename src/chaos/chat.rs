@@ -21,6 +21,7 @@ use self::clusters::Clusters;
 use self::history::Findings;
 use self::plan::{Plan, Room, TAGS};
 use self::user::{Phase, SharedState, User};
+use super::engine::Engine;
 use super::faults::{FaultKind, FaultSchedule};
 use super::{Options, Progress};
 use crate::rng::Rng;
@@ -40,7 +41,15 @@ pub struct Report {
 
 /// Runs a chat under faults. An error means that the run has no result.
 pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
+    run_on(&mut Engine::default(), options, progress)
+}
+
+/// As [`run`], with the logs of both clusters on this engine.
+pub fn run_on(engine: &mut Engine, options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
     let mut clusters = Clusters::new(options)?;
+    if let Some(nats) = engine.start(options)? {
+        TAGS.iter().try_for_each(|tag| nats.take_chat(&options.folder.join(format!("{tag}.json")), tag))?;
+    }
     clusters.start_all()?;
     progress(Duration::ZERO, "users are registered");
     let plan = Arc::new(Plan::new(options.clients));
@@ -51,12 +60,13 @@ pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report>
     let users = start(&shared, &mut seeds)?;
     let record =
         Mutex::new(File::create(options.folder.join(FAULT_LOG)).context("cannot write the log of faults")?);
-    let faults = inject_faults(&mut clusters, options, &|at, what| {
+    let note = |at: Duration, what: &str| {
         let line = format!("{:.3} s: {what}\n", shared.at().as_secs_f64());
         // The result does not depend on this file, so errors are ignored.
         let _ = record.lock().unwrap_or_else(PoisonError::into_inner).write_all(line.as_bytes());
         progress(at, what);
-    });
+    };
+    let faults = engine.inject_faults_during(options, &note, || inject_faults(&mut clusters, options, &note));
     shared.set(Phase::Fetch);
     if faults.is_ok() {
         progress(options.duration, "all servers run again; users fetch their messages");

@@ -176,7 +176,7 @@ const KEYS: u64 = 4;
 const AGE_SECONDS: u64 = 2;
 const CONNECT_LIMIT: Duration = Duration::from_secs(10);
 /// The time limit for reading a key once all servers are healthy.
-const READ_LIMIT: Duration = Duration::from_secs(20);
+const READ_LIMIT: Duration = Duration::from_secs(60);
 const POLL_PAUSE: Duration = Duration::from_millis(5);
 /// Gives the clients other random numbers than the faults.
 const CLIENTS_SEED: u64 = 0x00c1_1e17;

@@ -113,7 +113,7 @@ impl Grid {
         arguments
     }
 
-    fn configuration_path(&self) -> PathBuf {
+    pub(super) fn configuration_path(&self) -> PathBuf {
         self.folder.join("grid.json")
     }
 

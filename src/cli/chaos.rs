@@ -1,5 +1,6 @@
 //! `ovid chaos`: injects faults into a service of real processes and checks what its clients observed.
 
+mod engine;
 mod figures;
 mod gossip;
 mod herd;
@@ -16,6 +17,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use self::outcome::Outcome;
 use crate::bench::groups::{self, Folder};
+use crate::chaos::engine::Engine;
 use crate::chaos::faults::FaultKind;
 use crate::chaos::{self, Options, Progress, chat, grid, network};
 
@@ -60,6 +62,8 @@ pub(super) struct ChaosArgs {
     /// The maximum number of operations per client and second, for a chat, gossip and herd the average number [default: 100, for a chat 10, for gossip and herd 1]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     rate: Option<u32>,
+    #[command(flatten)]
+    engine: engine::EngineArgs,
     /// The first port to use; control ports are 10,000 higher
     #[arg(long, default_value_t = 4500)]
     base_port: u16,
@@ -139,6 +143,7 @@ pub(super) fn run(args: &ChaosArgs) -> anyhow::Result<ExitCode> {
     kinds.sort_unstable();
     kinds.dedup();
     args.service.check(servers, args, &kinds)?;
+    let mut engine = args.engine.engine(args.service)?;
     if kinds.contains(&FaultKind::Cut) && !args.inside {
         let mut arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
         arguments.push("--inside".into());
@@ -165,7 +170,8 @@ pub(super) fn run(args: &ChaosArgs) -> anyhow::Result<ExitCode> {
         bar.set_position(at.as_secs());
         bar.set_message(what.to_owned());
     };
-    let outcome = attack(args.service, &options, &progress);
+    let outcome = attack(args.service, &mut engine, &options, &progress);
+    let engine = engine.finish();
     bar.finish_and_clear();
     let folder = options.folder.display();
     let outcome = match outcome {
@@ -178,7 +184,7 @@ pub(super) fn run(args: &ChaosArgs) -> anyhow::Result<ExitCode> {
     if args.json {
         println!("{}", outcome.json(&options));
     } else {
-        outcome.lines(&options).iter().for_each(|line| println!("{line}"));
+        engine.iter().chain(&outcome.lines(&options)).for_each(|line| println!("{line}"));
     }
     if outcome.is_clean() {
         return Ok(ExitCode::SUCCESS);
@@ -188,10 +194,15 @@ pub(super) fn run(args: &ChaosArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::from(EXIT_FAILED))
 }
 
-fn attack(service: Service, options: &Options, progress: &Progress<'_>) -> anyhow::Result<Outcome> {
+fn attack(
+    service: Service,
+    engine: &mut Engine,
+    options: &Options,
+    progress: &Progress<'_>,
+) -> anyhow::Result<Outcome> {
     Ok(match service {
-        Service::Kvs => Outcome::Kvs(chaos::run(options, progress)?),
-        Service::Chat => Outcome::Chat(chat::run(options, progress)?),
+        Service::Kvs => Outcome::Kvs(chaos::run_on(engine, options, progress)?),
+        Service::Chat => Outcome::Chat(chat::run_on(engine, options, progress)?),
         Service::Gossip => Outcome::Gossip(chaos::gossip::run(options, progress)?),
         Service::Herd => Outcome::Herd(chaos::herd::run(options, progress)?),
     })

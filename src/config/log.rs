@@ -1,5 +1,8 @@
 //! The log of an agent: its attribute `log`, and the rules for the members of one replicated log.
 
+#[cfg(feature = "full")]
+mod jetstream;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -87,15 +90,31 @@ fn plain(attrs: &Attrs) -> Attrs {
     attrs
 }
 
-const NAMES: [&str; 7] =
-    ["members", "voters", "election_ms", "heartbeat_ms", "reads", "compact_bytes", "keep_after_ms"];
+const JETSTREAM: &str = "jetstream";
+const NAMES: [&str; 8] = [
+    "members",
+    "voters",
+    "election_ms",
+    "heartbeat_ms",
+    "reads",
+    "compact_bytes",
+    "keep_after_ms",
+    JETSTREAM,
+];
 
 /// Parses the attribute in its form as an object.
 fn shared(log: &Map<String, Value>) -> Result<SharedLog, Mistake> {
     if let Some(name) = log.keys().find(|name| !NAMES.contains(&name.as_str())) {
         return Err(in_log(name, format!("unknown field; known are {}", NAMES.join(", "))));
     }
-    let members = ids(log, "members")?.ok_or_else(|| in_log("members", "is needed and missing"))?;
+    #[cfg(feature = "full")]
+    jetstream::JetStreamChoice::of(log)?;
+    if log.contains_key(JETSTREAM) && !cfg!(feature = "full") {
+        return Err(in_log(JETSTREAM, "needs a program that is built with the feature `full`"));
+    }
+    // The members of a log on JetStream can be found when all entries are read.
+    let members = ids(log, "members")?.or_else(|| log.contains_key(JETSTREAM).then(BTreeSet::new));
+    let members = members.ok_or_else(|| in_log("members", "is needed and missing"))?;
     let voters = ids(log, "voters")?.unwrap_or_else(|| members.clone());
     if let Some(stray) = voters.difference(&members).next() {
         return Err(in_log("voters", format!("{stray} has a vote and is none of the members")));
@@ -172,6 +191,8 @@ fn reads(log: &Map<String, Value>) -> Result<Reads, Mistake> {
 
 /// Checks each replicated log once all entries are read, and gives its members the routes to each other.
 pub(super) fn check_and_connect(mistakes: &mut Mistakes<'_>, configuration: &mut Configuration, root: &Node) {
+    #[cfg(feature = "full")]
+    jetstream::complete(mistakes, configuration, root);
     let agents = configuration.agents.iter();
     let shared =
         agents.filter_map(|(id, entry)| Some((id.clone(), entry.kind.clone(), shared_by(entry)?.clone())));

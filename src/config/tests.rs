@@ -129,7 +129,7 @@ fn mistakes_about_a_replicated_log_are_reported_with_advice() {
         ),
         (
             r#"{"member": ["a"]}"#,
-            "a.attrs.log.member: unknown field; known are members, voters, election_ms, heartbeat_ms, reads, compact_bytes, keep_after_ms",
+            "a.attrs.log.member: unknown field; known are members, voters, election_ms, heartbeat_ms, reads, compact_bytes, keep_after_ms, jetstream",
         ),
         ("{}", "a.attrs.log.members: is needed and missing"),
         (

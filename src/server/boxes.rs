@@ -8,6 +8,8 @@ mod control;
 mod directory;
 mod experiment;
 mod http;
+#[cfg(feature = "full")]
+mod jetstream;
 mod lab;
 mod local_log;
 mod logs;

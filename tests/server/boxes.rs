@@ -122,6 +122,11 @@ impl Boxes {
         self.spawn(id, command.args(flags));
     }
 
+    pub(crate) fn start_with_environment(&mut self, id: u16, variables: &[(&str, &str)]) {
+        let mut command = self.command(&["run", "grid.json", &self.address(id)]);
+        self.spawn(id, command.envs(variables.iter().copied()));
+    }
+
     fn spawn(&mut self, id: u16, command: &mut Command) {
         self.running.push((id, command.spawn().expect("the binary runs")));
     }

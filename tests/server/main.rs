@@ -18,6 +18,7 @@ mod grid;
 #[cfg(target_os = "linux")]
 mod herd_original;
 mod http;
+mod jetstream;
 mod labs;
 mod local_logs;
 mod messenger;

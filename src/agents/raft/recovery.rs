@@ -7,6 +7,7 @@ use super::message::Founding;
 use super::rows::Meta;
 use super::{Phase, Raft};
 use crate::agent::{Index, Recovered, Term, Write};
+use crate::agents::replicated::JETSTREAM_STATE;
 
 /// What has to be done before the member takes part in the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -35,6 +36,9 @@ impl Raft {
     }
 
     fn examine(&mut self, recovered: &Recovered) -> Result<RecoveryPlan, String> {
+        if recovered.state.as_deref() == Some(JETSTREAM_STATE) {
+            return Err("its folder has a log on JetStream, and its \"log\" has no \"jetstream\"".to_owned());
+        }
         let applied = &recovered.applied;
         let mut plan = RecoveryPlan { restore_service: applied.index > Index(0), ..RecoveryPlan::default() };
         let mut meta_members = None;

@@ -31,6 +31,13 @@ pub fn later_records(
     applied: &Applied,
     entries: &[Entry],
 ) -> Result<LaterRecords, WireError> {
+    #[cfg(feature = "full")]
+    if state.is_some_and(|state| state == crate::agents::replicated::JETSTREAM_STATE) {
+        return Ok(LaterRecords {
+            committed: crate::agents::jetstream::later_records(applied, entries)?,
+            unsure: 0,
+        });
+    }
     let state = state.map(HardState::decode).transpose()?.unwrap_or_default();
     let (mut memberships, mut sessions, mut since) = (Vec::new(), Sessions::default(), None);
     if applied.index.0 > 0 {

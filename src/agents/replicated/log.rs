@@ -7,7 +7,8 @@ use bytes::Bytes;
 use thiserror::Error;
 
 use crate::agent::{
-    Found, Index, Lsn, RangeRows, RangeScan, Read, Recovered, Refusal, Row, Term, Why, Wire, Write,
+    Done, Found, Index, Lsn, NetworkEvent, NetworkRequest, RangeRows, RangeScan, Read, Recovered, Refusal,
+    Row, Term, Why, Wire, Work, Write,
 };
 use crate::hash::fnv;
 use crate::time::Time;
@@ -28,6 +29,22 @@ pub trait ReplicatedLog {
     /// Handles one input and appends the outputs to `out`.
     fn handle(&mut self, now: Time, input: LogInput<'_, Self::Msg>, out: &mut LogOutbox<Self::Msg>);
 
+    /// For a log on servers outside of the grid: handles an event of the host, and returns whether it follows from a
+    /// [`HostRequest`] of the log. All other events go to the service.
+    fn handle_host_event(
+        &mut self,
+        _now: Time,
+        _event: HostEvent<'_>,
+        _out: &mut LogOutbox<Self::Msg>,
+    ) -> bool {
+        false
+    }
+
+    /// For a log on servers outside of the grid: takes its next request. All are taken after each input and each event.
+    fn next_host_request(&mut self) -> Option<HostRequest> {
+        None
+    }
+
     /// The time of the next [`LogInput::Timeout`].
     fn deadline(&self) -> Option<Time>;
 
@@ -41,6 +58,22 @@ pub trait ReplicatedLog {
 
     /// The counters, by name.
     fn counters(&self) -> Vec<(&'static str, u64)>;
+}
+
+/// A request of a log whose servers are outside of the grid. Its tokens have to differ from those of the service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum HostRequest {
+    Network(NetworkRequest),
+    Compute { token: u64, work: Work },
+}
+
+/// An event that may follow from a [`HostRequest`].
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub enum HostEvent<'a> {
+    Network(&'a NetworkEvent<'a>),
+    Computed { token: u64, done: &'a Done },
 }
 
 /// A member of a replicated log. The number is derived from the name, so it is the same on all servers and after every

@@ -5,8 +5,8 @@ use log::{info, warn};
 
 use super::commands;
 use super::{
-    LOG_ROUTE, LogInput, LogOutbox, LogOutput, LogRequest, Phase, Replicated, ReplicatedLog,
-    ReplicatedMessage,
+    HostEvent, HostRequest, LOG_ROUTE, LogInput, LogOutbox, LogOutput, LogRequest, Phase, Replicated,
+    ReplicatedLog, ReplicatedMessage,
 };
 use crate::agent::{Agent, Dest, Index, Input, Outbox, Output, Port, RangeRows, RangeScan, Row};
 use crate::time::Time;
@@ -20,6 +20,30 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
         out: &mut Outbox<<Self as Agent>::Msg>,
     ) {
         self.log.handle(now, input, &mut self.log_out);
+        self.carry_out_all(now, out);
+    }
+
+    /// Returns whether an event belongs to the log, which has then handled it.
+    pub(super) fn offer_to_log(
+        &mut self,
+        now: Time,
+        event: HostEvent<'_>,
+        out: &mut Outbox<<Self as Agent>::Msg>,
+    ) -> bool {
+        let is_handled = self.log.handle_host_event(now, event, &mut self.log_out);
+        if is_handled {
+            self.carry_out_all(now, out);
+        }
+        is_handled
+    }
+
+    fn carry_out_all(&mut self, now: Time, out: &mut Outbox<<Self as Agent>::Msg>) {
+        while let Some(request) = self.log.next_host_request() {
+            match request {
+                HostRequest::Network(request) => out.outside(request),
+                HostRequest::Compute { token, work } => out.compute(token, work),
+            }
+        }
         // Taken out while the outputs are carried out. The log gets no input meanwhile.
         let mut outputs = std::mem::replace(&mut self.log_out, LogOutbox::new(false));
         for output in outputs.drain() {

@@ -3,6 +3,7 @@
 
 use std::fmt::Write as _;
 use std::fs::File;
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::process::Stdio;
 use std::thread;
@@ -13,6 +14,7 @@ use rustix::process::Signal;
 
 use super::engine::Engine;
 use super::load::Client;
+use super::nats_cluster::NatsCluster;
 use super::place::{LogState, Place};
 use crate::bench::fleet::{self, scratch_file, tail};
 use crate::bench::groups::{Folder, Group};
@@ -37,6 +39,8 @@ pub(in crate::bench) struct Cluster {
     engine: Engine,
     places: Vec<Place>,
     servers: Vec<Option<Server>>,
+    /// The servers that keep the log, if the others do not.
+    nats: Option<NatsCluster>,
     connections: std::cell::Cell<u64>,
     folder: Folder,
 }
@@ -72,9 +76,15 @@ impl Cluster {
         };
         let places = (0..count).map(place).collect::<anyhow::Result<Vec<Place>>>()?;
         engine.prepare(&places, folder.path(), attrs)?;
+        let mut nats = None;
+        if let Engine::OnJetStream(program) = engine {
+            let started =
+                NatsCluster::start(program, Ipv4Addr::LOCALHOST.into(), ports.link_base, folder.path())?;
+            nats.insert(started).take_logs(&folder.path().join("ovid.json"), "ledger")?;
+        }
         let servers = places.iter().map(|_| None).collect();
         let connections = std::cell::Cell::default();
-        let mut cluster = Self { engine: engine.clone(), places, servers, connections, folder };
+        let mut cluster = Self { engine: engine.clone(), places, servers, nats, connections, folder };
         for id in 0..count {
             cluster.start_server(id)?;
         }
@@ -217,7 +227,8 @@ impl Cluster {
     }
 
     fn groups(&self) -> Vec<i32> {
-        self.servers.iter().flatten().map(|server| server.group.pgid()).collect()
+        let nats = self.nats.iter().flat_map(|nats| nats.running.iter().flatten());
+        self.servers.iter().flatten().map(|server| &server.group).chain(nats).map(Group::pgid).collect()
     }
 
     fn check_alive(&self) -> anyhow::Result<()> {

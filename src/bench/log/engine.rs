@@ -12,6 +12,7 @@ use super::messenger::{self, Chat, MessengerWire};
 use super::ours::{self, LineWire};
 use super::place::{LogState, Place};
 use super::wire::Wire;
+use crate::agents::jetstream::can_sync;
 
 /// An engine to measure.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,6 +31,8 @@ pub enum Engine {
     Etcd(PathBuf),
     /// An installed nats-server with `JetStream`.
     Nats(PathBuf),
+    /// As [`Engine::Rows`], with the log on three servers of an installed nats-server.
+    OnJetStream(PathBuf),
 }
 
 impl Engine {
@@ -43,6 +46,7 @@ impl Engine {
             Self::Messenger(_) => "messenger",
             Self::Etcd(_) => "etcd",
             Self::Nats(_) => "nats",
+            Self::OnJetStream(_) => "on-jetstream",
         }
     }
 
@@ -57,7 +61,7 @@ impl Engine {
         match self {
             Self::Ours => format!("ovid {ours}, log alone"),
             Self::Rows => format!("ovid {ours}, with rows"),
-            Self::Etcd(program) | Self::Nats(program) => versioned(program),
+            Self::Etcd(program) | Self::Nats(program) | Self::OnJetStream(program) => versioned(program),
             Self::Local | Self::Echo | Self::Messenger(_) => self.name().to_owned(),
         }
     }
@@ -89,6 +93,10 @@ impl Engine {
             }
             Self::Local => "local: one box of ovid, acknowledges after its own fdatasync".to_owned(),
             Self::Echo => "echo: answers at once, keeps nothing, claims nothing".to_owned(),
+            Self::OnJetStream(program) => {
+                let nats = Self::Nats(program.clone()).describe()?;
+                format!("on-jetstream: ovid with rows, whose log is on three more servers, which count for CPU, memory and disk and get no faults; {nats}")
+            }
             Self::Etcd(program) => {
                 let output = output_of(program, "--version", "etcd-server")?;
                 let version = output.lines().next().unwrap_or_default();
@@ -112,6 +120,7 @@ impl Engine {
             Self::Ours | Self::Rows | Self::Local => {
                 ours::write_configuration(places, folder, *self == Self::Local, *self == Self::Rows)
             }
+            Self::OnJetStream(_) => ours::write_configuration(places, folder, false, true),
             Self::Messenger(chat) => messenger::write_configuration(chat, places, folder, attrs),
             Self::Echo | Self::Etcd(_) | Self::Nats(_) => Ok(()),
         }
@@ -125,7 +134,9 @@ impl Engine {
         id: usize,
     ) -> anyhow::Result<Command> {
         match self {
-            Self::Ours | Self::Rows | Self::Local | Self::Messenger(_) => ours::command(places, folder, id),
+            Self::Ours | Self::Rows | Self::Local | Self::OnJetStream(_) | Self::Messenger(_) => {
+                ours::command(places, folder, id)
+            }
             Self::Echo => {
                 let mut command =
                     Command::new(std::env::current_exe().context("cannot find this executable")?);
@@ -154,7 +165,7 @@ impl Engine {
             places.iter().enumerate().map(|(id, place)| role(id, place)).collect()
         };
         match self {
-            Self::Ours | Self::Rows => each(&|id, place| ours::role(place, id)),
+            Self::Ours | Self::Rows | Self::OnJetStream(_) => each(&|id, place| ours::role(place, id)),
             Self::Messenger(_) => each(&|id, place| messenger::role(place, id)),
             // A single server leads as soon as it accepts a connection.
             Self::Local | Self::Echo => each(&|_, place| {
@@ -174,7 +185,7 @@ impl Engine {
     /// The protocol for a client of server `id`; `connection` has to be a unique number among these servers.
     pub(in crate::bench) fn wire(&self, place: &Place, id: usize, connection: u64) -> Box<dyn Wire> {
         match self {
-            Self::Ours | Self::Rows | Self::Local => Box::new(LineWire::of_member(id)),
+            Self::Ours | Self::Rows | Self::Local | Self::OnJetStream(_) => Box::new(LineWire::of_member(id)),
             Self::Echo => Box::new(LineWire::default()),
             Self::Messenger(_) => Box::new(MessengerWire::new(connection)),
             Self::Etcd(_) => Box::new(EtcdWire::new(place, connection)),
@@ -202,7 +213,7 @@ impl Syncing {
         let part = |part: &str| part.split(|letter: char| !letter.is_ascii_digit()).next()?.parse().ok();
         let parts: Vec<u32> = number.split('.').map(|text| part(text).unwrap_or(0)).collect();
         match parts.as_slice() {
-            [major, minor, patch, ..] if (*major, *minor, *patch) >= (2, 10, 23) => Self::Always,
+            _ if can_sync(number) => Self::Always,
             [major, minor, ..] if (*major, *minor) >= (2, 10) => Self::Messages,
             _ => Self::Seldom,
         }
@@ -222,7 +233,7 @@ impl Syncing {
 }
 
 /// The version in a program's output: the first word that begins with a digit, or with a `v` and a digit.
-fn version_in(output: &str) -> Option<&str> {
+pub(super) fn version_in(output: &str) -> Option<&str> {
     let mut words = output.split_ascii_whitespace().map(|word| word.strip_prefix('v').unwrap_or(word));
     words.find(|word| word.starts_with(|letter: char| letter.is_ascii_digit()))
 }

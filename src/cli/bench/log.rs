@@ -69,6 +69,7 @@ enum SystemName {
     Messenger,
     Etcd,
     Nats,
+    OnJetstream,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -139,6 +140,7 @@ impl LogArgs {
             SystemName::Echo => Ok(Engine::Echo),
             SystemName::Messenger => Ok(Engine::Messenger(Chat::default())),
             SystemName::Etcd => peer(Peer::Etcd),
+            SystemName::OnJetstream => self.program(Peer::Nats).map(Engine::OnJetStream),
             SystemName::Nats => peer(Peer::Nats),
         };
         names.iter().map(engine).collect()

@@ -110,6 +110,8 @@ fn services(configuration: &Configuration) -> Vec<String> {
                 }
                 _ => "not replicated".to_owned(),
             };
+            let stream = members.first().and_then(|(_, _, entry)| entry.jetstream());
+            let log = stream.map_or(log, |choice| format!("on JetStream, stream {}", choice.settings.stream));
             lines.push(format!("  shard {shard}: {}; {log}", names.join(", ")));
         }
     }

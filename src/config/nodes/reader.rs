@@ -40,6 +40,7 @@ const ID: [&str; 2] = ["id", "nodeid"];
 const HOST: [&str; 4] = ["host", "address", "nodeaddress", "ip"];
 const INTERNAL_PORT: [&str; 3] = ["internalport", "nodeport", "serverport"];
 const CLIENT_PORT: [&str; 2] = ["clientport", "publicport"];
+const LOG: [&str; 1] = ["log"];
 const TLS: [&str; 1] = ["tls"];
 const CERTIFICATE: [&str; 3] = ["certificate", "cert", "certificatefile"];
 const KEY: [&str; 3] = ["key", "privatekey", "keyfile"];
@@ -88,8 +89,18 @@ impl<'a> Reader<'a> {
                 empty
             }
         };
-        let known: [&[&str]; 9] =
-            [&GROUP_TAG, &SECRET, &CLUSTER_SECRET, &ARCHIVE, &DISCOVERY_PORT, &NODES, &CLUSTERS, &ASK, &TLS];
+        let known: [&[&str]; 10] = [
+            &GROUP_TAG,
+            &SECRET,
+            &CLUSTER_SECRET,
+            &ARCHIVE,
+            &DISCOVERY_PORT,
+            &NODES,
+            &CLUSTERS,
+            &ASK,
+            &TLS,
+            &LOG,
+        ];
         self.unknown(members, &[], &known);
         self.common(members, &[]);
         self.common.tls = find(members, &TLS).and_then(|member| self.tls(&[], member));
@@ -135,6 +146,17 @@ impl<'a> Reader<'a> {
             self.report(member.node.at, &[&member.name], what);
         }
         Some(url)
+    }
+
+    /// The field `log`, if it names an engine. Other programs may keep something else under that name.
+    pub(super) fn log(&mut self, root: &Node) -> serde_json::Map<String, serde_json::Value> {
+        let Some(log) = find(root.members().unwrap_or_default(), &LOG) else { return serde_json::Map::new() };
+        if log.node.member("jetstream").is_none() {
+            self.ignored.push(self.places.finding(log.at, &["log"], "expected {\"jetstream\": {...}}"));
+            return serde_json::Map::new();
+        }
+        let log = log.node.json(self.places, &mut vec!["log".to_owned()], &mut self.findings);
+        log.as_object().cloned().unwrap_or_default()
     }
 
     /// Parses `list`, the list of servers in the file `root`.

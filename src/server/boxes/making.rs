@@ -12,7 +12,7 @@ use super::logs::LogKind;
 use crate::agent::{AnyAgent, ErasedAgent, Secret, Setup};
 use crate::agents::overlaid::Overlaid;
 use crate::agents::raft::Raft;
-use crate::agents::replicated::{Identity, LOG_ROUTE, Replicated};
+use crate::agents::replicated::{Identity, LOG_ROUTE, Replicated, ReplicatedLog};
 use crate::config::{
     AgentId, Entry, LOG_ATTR, LogChoice, OVERLAY_ATTR, OverlayChoice, PART_ATTR, Part, SharedLog,
     file_name_of,
@@ -59,7 +59,7 @@ impl BoxRole {
         };
         Some(match &entry.log {
             LogChoice::Replicated(log) => {
-                self.replicated(id, log, agent, part.is_some_and(|part| part.leads))
+                self.replicated(id, entry, log, agent, part.is_some_and(|part| part.leads))
             }
             _ => agent,
         })
@@ -82,20 +82,35 @@ impl BoxRole {
     fn replicated(
         &mut self,
         id: &AgentId,
+        #[cfg_attr(not(feature = "full"), expect(unused_variables, reason = "it names the engine"))]
+        entry: &Entry,
         log: &SharedLog,
         service: Box<dyn ErasedAgent>,
         leads: bool,
     ) -> Box<dyn ErasedAgent> {
         let identity = Identity { name: id.to_string(), life: self.seeds.number(), greets: None };
+        #[cfg(feature = "full")]
+        if let Some(jetstream) = self.jetstream(id, entry, log) {
+            return member(jetstream, service, identity, leads);
+        }
         let voters = log.voters.iter().map(AgentId::as_str);
         let raft = Raft::new(log.options.clone(), id.as_str(), voters, self.seeds.number()).with_identity();
-        let member = Replicated::new(raft, AnyAgent::new(service), identity);
-        <dyn ErasedAgent>::of(if leads { member.preferring_to_lead() } else { member })
+        member(raft, service, identity, leads)
     }
 }
 
+fn member(
+    log: impl ReplicatedLog<Msg: Send> + Send + 'static,
+    service: Box<dyn ErasedAgent>,
+    identity: Identity,
+    leads: bool,
+) -> Box<dyn ErasedAgent> {
+    let member = Replicated::new(log, AnyAgent::new(service), identity);
+    <dyn ErasedAgent>::of(if leads { member.preferring_to_lead() } else { member })
+}
+
 /// Derives the secret of one agent from that of its box, so that no agent can compute the secret of another one.
-fn secret_of(Secret(secret): &Secret, id: &AgentId) -> [u8; 32] {
+pub(super) fn secret_of(Secret(secret): &Secret, id: &AgentId) -> [u8; 32] {
     let mut mac = Hmac::<Sha256>::new_from_slice(secret).expect("a key of any length will do");
     mac.update(b"ovid agent secret 1");
     mac.update(id.as_str().as_bytes());

@@ -13,6 +13,7 @@
 
 pub mod chat;
 pub mod clients;
+pub mod engine;
 pub mod faults;
 pub mod gossip;
 pub mod grid;
@@ -30,6 +31,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 
 use self::clients::Clients;
+use self::engine::Engine;
 use self::faults::{FaultKind, FaultSchedule};
 use self::grid::Grid;
 use self::growth::Growth;
@@ -71,18 +73,28 @@ pub type Progress<'a> = dyn Fn(Duration, &str) + Sync + 'a;
 
 /// Runs a store under faults. An error means that the run has no result.
 pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
-    attack(Grid::new(options)?, None, options, progress)
+    run_on(&mut Engine::default(), options, progress)
 }
 
-/// The same with a store that grows from one shard to `shards` meanwhile, and whose replicas move between the servers.
+/// As [`run`], with the log on this engine.
+pub fn run_on(engine: &mut Engine, options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
+    let grid = Grid::new(options)?;
+    if let Some(nats) = engine.start(options)? {
+        nats.take_logs(&grid.configuration_path(), "kvs")?;
+    }
+    attack(grid, engine, None, options, progress)
+}
+
+/// As [`run`], with a store that grows from one shard to `shards` meanwhile, and whose replicas move between the servers.
 pub fn run_sharded(options: &Options, shards: u32, progress: &Progress<'_>) -> anyhow::Result<Report> {
     let grid = Grid::new(options)?;
     let growth = grid.growth(options.clients, shards)?;
-    attack(grid, Some(growth), options, progress)
+    attack(grid, &mut Engine::default(), Some(growth), options, progress)
 }
 
 fn attack(
     mut grid: Grid,
+    engine: &mut Engine,
     growth: Option<Growth>,
     options: &Options,
     progress: &Progress<'_>,
@@ -96,7 +108,9 @@ fn attack(
     let ending = AtomicBool::new(false);
     let faults = std::thread::scope(|scope| {
         let operator = growth.map(|growth| scope.spawn(|| growth.run(options, &ending)));
-        let faults = grid.servers().inject_faults(&mut faults, options.duration, &ending, progress)?;
+        let faults = engine.inject_faults_during(options, progress, || {
+            grid.servers().inject_faults(&mut faults, options.duration, &ending, progress)
+        })?;
         ending.store(true, Ordering::Relaxed);
         operator
             .map_or(Ok(()), |operator| operator.join().expect("reloading does not panic"))

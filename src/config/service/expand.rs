@@ -7,6 +7,7 @@ use crate::agent::{Port, Registry};
 use crate::agents::front::{FRONT, route};
 use crate::config::LOG_ATTR;
 use crate::config::finding::Finding;
+use crate::config::log::JETSTREAM;
 use crate::config::mistakes::Mistakes;
 use crate::config::tree::{Member, Node, Value};
 use crate::grid::BoxAddress;
@@ -181,7 +182,10 @@ impl Service<'_> {
     /// The agents of a shard with their boxes: the one that should lead, the other voters, the standbys.
     fn agents(&self, shard: usize) -> Vec<(String, BoxAddress)> {
         let voters = &self.shards[shard];
-        let standbys = (0..self.boxes.len()).filter(|place| self.is_replicated && !voters.contains(place));
+        // Members on JetStream hand nothing over: new ones read the stream.
+        let log = self.entry.node.member("attrs").and_then(|attrs| attrs.node.member(LOG_ATTR));
+        let has_standbys = self.is_replicated && log.is_none_or(|log| log.node.member(JETSTREAM).is_none());
+        let standbys = (0..self.boxes.len()).filter(|place| has_standbys && !voters.contains(place));
         let places = voters.iter().copied().chain(standbys);
         places.filter_map(|place| Some((self.name(shard, place), self.boxes[place]?))).collect()
     }

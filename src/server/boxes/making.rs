@@ -12,7 +12,7 @@ use super::logs::LogKind;
 use crate::agent::{AnyAgent, ErasedAgent, Secret, Setup};
 use crate::agents::overlaid::Overlaid;
 use crate::agents::raft::Raft;
-use crate::agents::replicated::{Goal, Identity, LOG_ROUTE, Replicated};
+use crate::agents::replicated::{Goal, Identity, LOG_ROUTE, Replicated, ReplicatedLog};
 use crate::config::{
     AgentId, Entry, LOG_ATTR, LogChoice, OVERLAY_ATTR, OverlayChoice, PART_ATTR, SharedLog, file_name_of,
 };
@@ -60,7 +60,7 @@ impl BoxRole {
             None => agent,
         };
         Some(match &entry.log {
-            LogChoice::Replicated(log) => self.replicated(id, log, agent, entry.goal()),
+            LogChoice::Replicated(log) => self.replicated(id, entry, log, agent),
             _ => agent,
         })
     }
@@ -82,23 +82,36 @@ impl BoxRole {
     fn replicated(
         &mut self,
         id: &AgentId,
+        entry: &Entry,
         log: &SharedLog,
         service: Box<dyn ErasedAgent>,
-        goal: Option<Goal>,
     ) -> Box<dyn ErasedAgent> {
         let identity = Identity { name: id.to_string(), life: self.seeds.number(), greets: None };
+        #[cfg(feature = "full")]
+        if let Some(jetstream) = self.jetstream(id, entry, log) {
+            return member(jetstream, service, identity, entry.goal());
+        }
         let voters = log.voters.iter().map(AgentId::as_str);
         let raft = Raft::new(log.options.clone(), id.as_str(), voters, self.seeds.number()).with_identity();
-        let member = Replicated::new(raft, AnyAgent::new(service), identity);
-        <dyn ErasedAgent>::of(match goal {
-            Some(goal) => member.with_goal(goal),
-            None => member,
-        })
+        member(raft, service, identity, entry.goal())
     }
 }
 
+fn member(
+    log: impl ReplicatedLog<Msg: Send> + Send + 'static,
+    service: Box<dyn ErasedAgent>,
+    identity: Identity,
+    goal: Option<Goal>,
+) -> Box<dyn ErasedAgent> {
+    let member = Replicated::new(log, AnyAgent::new(service), identity);
+    <dyn ErasedAgent>::of(match goal {
+        Some(goal) => member.with_goal(goal),
+        None => member,
+    })
+}
+
 /// Derives the secret of one agent from that of its box, so that no agent can compute the secret of another one.
-fn secret_of(Secret(secret): &Secret, id: &AgentId) -> [u8; 32] {
+pub(super) fn secret_of(Secret(secret): &Secret, id: &AgentId) -> [u8; 32] {
     let mut mac = Hmac::<Sha256>::new_from_slice(secret).expect("a key of any length will do");
     mac.update(b"ovid agent secret 1");
     mac.update(id.as_str().as_bytes());

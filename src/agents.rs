@@ -46,6 +46,11 @@ pub mod web_chat;
 use self::front::{FRONT, Front};
 use crate::agent::{ErasedAgent, ErasedDivision, Mistake, Registry, Setup};
 
+/// The type of a chat's servers, and those of the agents of a chat with shards, which people do not write.
+pub(crate) const CHAT: &str = "messenger";
+pub(crate) const CHAT_FRONT: &str = "messenger/front";
+pub(crate) const CHAT_SHARD: &str = "messenger/shard";
+
 impl Registry {
     /// Makes an agent of the type `name`. Beside the registered types there is `<type>/front` for each type that can be divided.
     pub(crate) fn make_any(
@@ -55,13 +60,23 @@ impl Registry {
     ) -> Option<Result<Box<dyn ErasedAgent>, Mistake>> {
         match self.front_of(name) {
             Some(division) => Some(Front::configure(setup, division).map(<dyn ErasedAgent>::of)),
-            None => self.make(name, setup),
+            None => self.make(name, setup).or_else(|| Self::parts().make(name, setup)),
         }
     }
 
     /// Whether there is a type `name`, or it is that of a front.
     pub(crate) fn knows_any(&self, name: &str) -> bool {
-        self.knows(name) || self.front_of(name).is_some()
+        self.knows(name) || self.front_of(name).is_some() || Self::parts().knows(name)
+    }
+
+    /// The types that only the agents of services have.
+    fn parts() -> Self {
+        let parts = Self::empty();
+        #[cfg(feature = "full")]
+        let parts = parts
+            .with::<messenger::shards::ShardFront>(CHAT_FRONT)
+            .with::<messenger::shards::Member>(CHAT_SHARD);
+        parts
     }
 
     fn front_of(&self, name: &str) -> Option<ErasedDivision> {

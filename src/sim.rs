@@ -76,6 +76,7 @@ pub fn scenarios() -> Vec<Box<dyn Scenario>> {
         Box::new(kvs::ReplicatedKvsScenario),
         Box::new(kvs::ShardedKvsScenario),
         Box::new(messenger::MessengerScenario),
+        Box::new(messenger::sharded::ShardedScenario),
         Box::new(overlay::OverlayScenario::default()),
         Box::new(paxos::PaxosScenario),
         Box::new(raft::RaftScenario),

@@ -35,6 +35,7 @@ mod key;
 mod message;
 mod record;
 mod settings;
+pub mod shards;
 mod state;
 
 use std::collections::BTreeSet;
@@ -58,6 +59,7 @@ pub use self::state::{
     Progress, ReadRequest, ReadResult, Refused, RemotePlace, Sequence, State, Stored, User, UserId, is_name,
 };
 use self::state::{EMAIL_BYTES_MAX, TIMESTAMP_BYTES_MAX};
+pub use self::state::{MessageNumber, ShardCommand, ShardPost};
 use crate::agent::{
     Agent, Configure, Index, Input, LogKeeper, Mistake, NetworkEvent, Opening, Outbox, Peer, Refusal, Row,
     Setup, WireError,
@@ -97,10 +99,13 @@ pub struct Messenger {
 
 impl Configure for Messenger {
     fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
-        if !setup.log_keeps_rows() {
-            let what = "a chat needs a log on a disk: {\"members\": [...]}, or \"local\" for a server alone";
-            return Err(Mistake::in_attr("log", what));
-        }
+        settings::need_rows(setup)?;
+        Self::new(setup)
+    }
+}
+
+impl Messenger {
+    fn new(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
         let settings = Arc::new(Settings::configure(setup)?);
         let mut rng = setup.rng();
         let clusters = Clusters::new(settings.clusters.clone(), rng.fork());
@@ -162,6 +167,9 @@ impl Agent for Messenger {
     }
 
     fn about(&self) -> Option<String> {
+        if let Some(shards) = self.state.shards().filter(|_| !self.state.is_view()) {
+            return Some(format!("{}: it needs \"shards\": {shards}", front::TOO_FEW_SHARDS));
+        }
         let clients = match self.listening {
             _ if !self.rows_decoded => {
                 "the rows that were kept are not understood: nobody is let in".to_owned()

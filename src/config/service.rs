@@ -10,6 +10,7 @@
 //!
 //! Mistakes in the new entries are reported at the entry of the service, once.
 
+mod chat;
 mod expand;
 mod placement;
 
@@ -110,7 +111,7 @@ fn read_all<'a>(mistakes: &mut Mistakes<'_>, registry: &Registry, root: &'a Node
     let (mut services, mut wrong) = (BTreeMap::new(), BTreeSet::new());
     for entry in root.members().unwrap_or_default().iter().filter(|member| is_service(member)) {
         let before = mistakes.count();
-        let service = read(mistakes, registry, entry);
+        let service = read(mistakes, registry, entry).inspect(|service| service.check_chat(mistakes));
         match service.filter(|_| mistakes.count() == before) {
             Some(service) => drop(services.insert(entry.name.as_str(), service)),
             None => drop(wrong.insert(entry.name.clone())),
@@ -137,7 +138,9 @@ fn read<'a>(mistakes: &mut Mistakes<'_>, registry: &Registry, entry: &'a Member)
         mistakes.report(at, &[id, "replicas"], what);
     }
     let has_fronts = registry.division(kind).is_some();
-    if let Some((at, _)) = shards.filter(|(_, count)| *count > 1 && !has_fronts) {
+    if let Some((at, _)) =
+        shards.filter(|(_, count)| *count > 1 && !has_fronts && kind != crate::agents::CHAT)
+    {
         let what = format!("the messages of type {kind:?} name no key by which it could be divided");
         mistakes.report(at, &[id, "shards"], what);
     }

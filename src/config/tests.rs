@@ -1,5 +1,6 @@
 //! Reads and writes whole configurations.
 
+mod chat;
 mod service;
 mod size;
 

@@ -11,6 +11,7 @@
 mod checkers;
 mod journal;
 mod node;
+pub(super) mod sharded;
 #[cfg(test)]
 mod tests;
 mod user;

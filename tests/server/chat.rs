@@ -4,6 +4,7 @@ mod cases;
 pub(crate) mod client;
 mod export;
 mod nodes;
+mod shards;
 
 use std::fs;
 use std::process::{Command, Output, Stdio};

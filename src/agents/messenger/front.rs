@@ -27,6 +27,7 @@ mod people;
 mod presence;
 mod proposals;
 mod quirks;
+mod remote;
 mod requests;
 mod steps;
 mod throttle;
@@ -47,6 +48,7 @@ use self::marks::Marks;
 use self::presence::OtherServers;
 use self::proposals::{OnCommit, PendingRequest, Proposals};
 pub(super) use self::proposals::{PATIENCE, Waiter};
+pub(super) use self::remote::TOO_FEW_SHARDS;
 use self::steps::Step;
 use self::throttle::Throttle;
 use super::message::MessengerMessage;
@@ -92,6 +94,7 @@ pub(super) struct Front {
     failures_by_address: Throttle<IpAddr>,
     /// Range scans under way, by token.
     scans: BTreeMap<u64, PendingScan>,
+    remote: remote::Remote,
     tokens: u64,
     other_servers: OtherServers,
     leads: bool,
@@ -162,6 +165,7 @@ impl Front {
             failures_by_name: Throttle::new(FAILURES_FREE),
             failures_by_address: Throttle::new(FAILURES_FREE_PER_ADDRESS),
             scans: BTreeMap::new(),
+            remote: remote::Remote::default(),
             tokens: 0,
             other_servers: OtherServers::default(),
             leads: false,
@@ -541,7 +545,7 @@ fn refusal(id: i64, why: Refused) -> Route {
         Refused::OtherPassword => ErrorCode::WrongPassword,
         Refused::NoUser | Refused::NoGroup => ErrorCode::NotFound,
         Refused::Forbidden | Refused::Crowded => ErrorCode::Forbidden,
-        Refused::InboxFull | Refused::TooMany => ErrorCode::Busy,
+        Refused::InboxFull | Refused::TooMany | Refused::Changed => ErrorCode::Busy,
         Refused::TooLong => ErrorCode::TooLong,
         Refused::OutOfOrder { expected } => return wire::out_of_order(id, why.to_string(), expected),
         Refused::Forgotten => ErrorCode::ClientForgotten,

@@ -4,7 +4,9 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::agent::JsonMessage;
+use super::shards::ShardMessage;
+use crate::agent::{Port, Wire, WireError};
+use crate::agents::codec::{Encoded, Reader};
 
 /// A message from one server of a cluster to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,14 +38,36 @@ pub enum MessengerMessage {
         /// The tag of each cluster, with the addresses of its servers for clients.
         heard: Vec<(String, Vec<SocketAddr>)>,
     },
+    /// In a chat with shards. These carry all records, so they are not JSON.
+    #[serde(skip)]
+    Shard(ShardMessage),
 }
 
-impl JsonMessage for MessengerMessage {
+/// The first byte of a [`ShardMessage`], with which no JSON begins.
+const SHARD: u8 = 1;
+
+impl Wire for MessengerMessage {
+    fn encode(&self, bytes: &mut Vec<u8>) {
+        if let Self::Shard(message) = self {
+            bytes.push(SHARD);
+            return message.put(bytes);
+        }
+        serde_json::to_writer(bytes, self).expect("all other messages can be written as JSON");
+    }
+
+    fn decode(_: Port, bytes: &[u8]) -> Result<Self, WireError> {
+        match bytes {
+            [SHARD, rest @ ..] => Reader::copying(rest).read_all().map(Self::Shard),
+            _ => serde_json::from_slice(bytes).map_err(|error| WireError::new(error.to_string())),
+        }
+    }
+
     fn kind(&self) -> &'static str {
         match self {
             Self::Here { .. } => "here",
             Self::Changed { .. } => "changed",
             Self::Clusters { .. } => "clusters",
+            Self::Shard(message) => message.kind(),
         }
     }
 }

@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 
-use super::{ClusterIdentity, ClusterKey, ConversationId, Home, Limits, Place, Refused, UserId};
+use super::{
+    ClusterIdentity, ClusterKey, ConversationId, Home, Limits, Place, Refused, ShardCommand, UserId,
+};
 use crate::agent::WireError;
 use crate::agents::codec::{Encoded, Reader, encoded};
 
@@ -60,6 +62,8 @@ pub enum Command {
     /// Uses up the number of a message that its server has permanently refused, so that the next messages of the
     /// client instance can be accepted.
     Refuse { from: UserId, client: ClientInstance, number: u64, why: Refused },
+    /// A command of a chat with shards.
+    Shard(ShardCommand),
     /// Moves read marks.
     Read {
         /// Users, each with the last message that it has read.
@@ -148,6 +152,7 @@ encoded! {
         12 => Refuse { from, client, number, why },
         13 => ChangePassword { user, was, hash },
         16 => Vouch { name, home, hash },
+        60 => Shard(command),
     }
 }
 
@@ -189,6 +194,9 @@ impl Command {
     fn len_about(&self) -> usize {
         match self {
             Self::Post { timestamp, payload, .. } => timestamp.len() + payload.len(),
+            Self::Shard(ShardCommand::Post(post)) => {
+                post.name.len() + post.timestamp.len() + post.payload.len()
+            }
             Self::Read { marks } => marks.len() * 12,
             Self::Import { messages, .. } => {
                 messages.iter().map(|message| message.payload.len() + 64).sum::<usize>()

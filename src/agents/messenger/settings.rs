@@ -108,6 +108,17 @@ impl Settings {
     }
 }
 
+/// Fails unless the agent has a log that keeps rows.
+pub(super) fn need_rows(setup: &Setup<'_>) -> Result<(), Mistake> {
+    let what = "a chat needs a log on a disk: {\"members\": [...]}, or \"local\" for a server alone";
+    if setup.log_keeps_rows() { Ok(()) } else { Err(Mistake::in_attr("log", what)) }
+}
+
+/// The limits of the replicated state.
+pub(super) fn limits(setup: &mut Setup<'_>) -> Result<Limits, Mistake> {
+    setup.attr_or("limits", LimitsAttr::default())?.checked()
+}
+
 impl LimitsAttr {
     fn checked(&self) -> Result<Limits, Mistake> {
         let limits = Limits {

@@ -34,8 +34,10 @@ mod people;
 mod posts;
 mod reading;
 mod rows;
+mod sharding;
 #[cfg(test)]
 mod tests;
+mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -52,6 +54,8 @@ pub(super) use self::limits::{EMAIL_BYTES_MAX, TIMESTAMP_BYTES_MAX};
 pub use self::outcome::{Effect, GroupChange, Outcome, Refused};
 use self::pages::Pages;
 pub use self::reading::{Messages, ReadRequest, ReadResult};
+pub use self::sharding::{MessageNumber, ShardCommand, ShardPost};
+pub(super) use self::view::Receipt;
 use super::{ClientInstance, ClusterIdentity, ClusterKey, Command};
 use crate::agents::codec::encoded;
 use crate::wire::proto::Position;
@@ -204,6 +208,7 @@ pub struct State {
     clients: Clients,
     imports: Imports,
     pages: Pages,
+    sharding: sharding::Sharding,
     dirty: rows::Dirty,
 }
 
@@ -218,6 +223,8 @@ impl State {
         self.numbers.records += 1;
         self.pages.remove_some();
         let done = match command {
+            _ if self.bypasses_shards(&command) => Err(Refused::Changed),
+            Command::Shard(command) => self.apply_in_shard(at_ms, command),
             Command::Key { key } => {
                 self.set_key(key);
                 Ok(Vec::new())
@@ -355,7 +362,11 @@ impl State {
     /// The number that the next message of a client instance must have; `None` if the instance is not known, then it
     /// is 1.
     pub fn expected(&self, user: UserId, instance: ClientInstance) -> Option<u64> {
-        self.clients.expected(user, instance)
+        if self.is_view() {
+            self.expected_in_shards(user, instance)
+        } else {
+            self.clients.expected(user, instance)
+        }
     }
 
     /// Counters for operators. Bytes are those of pages in memory.

@@ -7,6 +7,7 @@ mod output;
 mod own;
 mod password;
 mod session;
+mod shards;
 
 use std::io;
 use std::path::PathBuf;
@@ -28,9 +29,9 @@ pub(in crate::cli) struct ExportArgs {
     /// The format of the export: jsonl has one JSON object a line
     #[arg(long, value_enum, default_value_t = Format::Jsonl, value_name = "FORMAT")]
     format: Format,
-    /// Export everything from the data folder of a stopped server, such as ovid-data/east-1
+    /// Export everything from the data folder of a stopped server, such as ovid-data/east-1; several times for a chat with shards
     #[arg(long, value_name = "DIR", required_unless_present = "server", conflicts_with_all = ["server", "ca"])]
-    folder: Option<PathBuf>,
+    folder: Vec<PathBuf>,
     /// Export what the user --user has, from a running server of the chat
     #[arg(long, value_name = "HOST:PORT", requires = "user")]
     server: Option<String>,
@@ -55,9 +56,9 @@ enum Format {
 
 pub(super) fn run(args: &ExportArgs) -> anyhow::Result<ExitCode> {
     let Format::Jsonl = args.format;
-    let exported = match (&args.folder, &args.server, &args.user) {
-        (Some(folder), ..) => everything::export(folder, args),
-        (None, Some(server), Some(user)) => own::export(server, user, args),
+    let exported = match (&args.folder[..], &args.server, &args.user) {
+        (folders @ [_, ..], ..) => everything::export(folders, args),
+        ([], Some(server), Some(user)) => own::export(server, user, args),
         _ => bail!("name the data folder of a stopped server with --folder, or a server and a user"),
     };
     match exported {

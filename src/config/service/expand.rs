@@ -50,7 +50,7 @@ pub(in crate::config) fn expand(
     let mut entries = Vec::new();
     for member in root.members().unwrap_or_default() {
         match services.get(member.name.as_str()) {
-            Some(service) => entries.extend(service.members()),
+            Some(service) => entries.extend(service.for_chat(service.members())),
             None => entries.push(member.clone()),
         }
     }
@@ -163,7 +163,7 @@ fn members_of<'n>(node: &'n mut Node, name: &str) -> impl Iterator<Item = &'n mu
     members.into_iter().flatten()
 }
 
-fn front_name(service: &str, place: usize) -> String {
+pub(super) fn front_name(service: &str, place: usize) -> String {
     format!("{service}@{}", place + 1)
 }
 
@@ -237,7 +237,7 @@ impl Service<'_> {
         self.new_member(&front_name(&self.entry.name, place), Value::Table(fields))
     }
 
-    fn part(&self, part: &Part) -> Member {
+    pub(super) fn part(&self, part: &Part) -> Member {
         let mut fields = vec![self.new_member("service", Value::Text(part.service.clone()))];
         if let Some(shard) = part.shard {
             fields.push(self.new_member("shard", Value::Number(shard.to_string())));
@@ -253,7 +253,7 @@ impl Service<'_> {
         Node::new(self.entry.at, value)
     }
 
-    fn new_member(&self, name: &str, value: Value) -> Member {
+    pub(super) fn new_member(&self, name: &str, value: Value) -> Member {
         Member { at: self.entry.at, name: name.to_owned(), node: self.new_node(value) }
     }
 }

@@ -66,3 +66,38 @@ impl Agent for Node {
         }
     }
 }
+
+impl Node {
+    /// A server that is no member of a log.
+    pub(super) fn without_log(agent: impl Agent<Msg = MessengerMessage> + 'static) -> Self {
+        Self::Server(Box::new(WithoutLog(agent)))
+    }
+}
+
+struct WithoutLog<A>(A);
+
+impl<A: Agent<Msg = MessengerMessage>> Agent for WithoutLog<A> {
+    type Msg = ServerMessage;
+
+    fn handle(&mut self, now: Time, input: Input<'_, ServerMessage>, out: &mut Outbox<ServerMessage>) {
+        let own = |_, message| if let ReplicatedMessage::Service(own) = message { Ok(own) } else { Err(()) };
+        let Ok(input) = input.try_map(own) else { return };
+        let mut outbox = Outbox::new(out.tracing());
+        self.0.handle(now, input, &mut outbox);
+        for output in outbox.drain() {
+            out.push(output.map(ReplicatedMessage::Service));
+        }
+    }
+
+    fn about(&self) -> Option<String> {
+        self.0.about()
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        self.0.deadline()
+    }
+
+    fn counters(&self) -> Vec<(&'static str, u64)> {
+        self.0.counters()
+    }
+}

@@ -312,3 +312,16 @@ fn the_same_plan_is_the_same_run() {
     assert_eq!(run(3), run(3));
     assert_ne!(run(3), run(4));
 }
+
+#[test]
+fn a_chat_with_shards_keeps_the_guarantees_while_it_grows() {
+    let mut beginnings = std::collections::BTreeSet::new();
+    for seed in 1..=6 {
+        let plan = Plan { servers: 19, ..plan(seed) };
+        let mut chat = super::sharded::ShardedChat::new(&plan);
+        let violation = run_service(&mut chat, &plan, None).violation;
+        assert!(violation.is_none(), "seed {seed}: {violation:?}");
+        beginnings.insert(chat.begins_with);
+    }
+    assert_eq!(beginnings, [1, 2, 3].into());
+}

@@ -84,6 +84,8 @@ pub(super) struct Session {
     pub(super) behind: BTreeMap<ConversationId, Sequence>,
     /// Whether a range scan for its backlog is under way.
     pub(super) is_scanning: bool,
+    /// The conversation with which the backlog continues.
+    pub(super) backlog_from: ConversationId,
     /// For clients that do not acknowledge: the last messages sent since the latest request, and those that
     /// are sent at the end of this turn.
     pub(super) pushed_upto: BTreeMap<ConversationId, Sequence>,
@@ -252,6 +254,7 @@ impl Session {
             echo,
             behind: BTreeMap::new(),
             is_scanning: false,
+            backlog_from: ConversationId(0),
             pushed_upto: BTreeMap::new(),
             outgoing_upto: BTreeMap::new(),
             outgoing_messages: Vec::new(),

@@ -25,6 +25,9 @@ impl Front {
 
     /// Makes room for another client, or says why there is none.
     pub(super) fn make_room(&mut self, turn: &mut Turn<'_>) -> Result<(), &'static str> {
+        if self.remote.lacks_shards || (turn.state.shards().is_some() && !turn.state.is_view()) {
+            return Err(super::TOO_FEW_SHARDS);
+        }
         if self.restoring {
             return Err("the server is catching up with the others");
         }

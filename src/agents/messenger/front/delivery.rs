@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use super::connection::{Client, Identity};
 use super::history::{PendingScan, receiver};
+use super::remote::Reading;
 use super::{Front, Turn, touch};
 use crate::agent::{Conn, RangeRows};
 use crate::agents::messenger::{
-    Conversation, ConversationId, Effect, GroupChange, Kind, Messages, Place, ReadRequest, ReadResult,
-    Sequence, Stored, UserId,
+    Conversation, ConversationId, Effect, GroupChange, Kind, Messages, Place, ReadRequest, Sequence, State,
+    Stored, UserId,
 };
 
 impl Front {
@@ -65,6 +66,10 @@ impl Front {
                 let Some(session) = client.session_mut() else { continue };
                 let is_own = message.sender == member && !is_with_itself(conversation.kind());
                 if Some(*conn) == from || (is_own && !session.echo) || session.behind.contains_key(&id) {
+                    continue;
+                }
+                // A shard may accept messages before it knows of a new member.
+                if turn.state.is_view() && conversation.since(member) >= Some(message.sequence) {
                     continue;
                 }
                 if is_congested {
@@ -129,22 +134,26 @@ impl Front {
             if session.is_scanning || client.is_congested() {
                 return;
             }
-            let Some((conversation, &behind)) = session.behind.first_key_value() else { return };
+            let next = session.behind.range(session.backlog_from..).next();
+            let Some((conversation, &behind)) = next.or(session.behind.first_key_value()) else { return };
             let wanted = ReadRequest {
                 from: Sequence(behind.0 + 1),
                 messages_max: BACKLOG_READ_MAX,
                 bytes_max: BACKLOG_READ_BYTES_MAX,
                 ..ReadRequest::all(session.user, *conversation)
             };
-            let token = self.token();
-            match turn.state.read(token, &wanted) {
-                ReadResult::Messages(messages) => self.send_backlog(turn, conn, &wanted, &messages),
-                ReadResult::Look { look, wanted } => {
+            match self.begin_read(turn, &wanted) {
+                Reading::Done(messages) => self.send_backlog(turn, conn, &wanted, &messages),
+                Reading::Later(token, wanted) => {
                     if let Some(session) = self.clients.get_mut(&conn).and_then(Client::session_mut) {
                         session.is_scanning = true;
+                        // A busy conversation grows during each read from its shard, so the others take turns with it.
+                        if turn.state.is_view() {
+                            session.backlog_from = ConversationId(wanted.conversation.0 + 1);
+                        }
                     }
                     self.scans.insert(token, PendingScan::CatchUp { conn, behind, wanted });
-                    return turn.out.look(look);
+                    return;
                 }
             }
         }
@@ -152,7 +161,17 @@ impl Front {
 
     /// A range scan has returned.
     pub(in super::super) fn on_rows(&mut self, turn: &mut Turn<'_>, found: &RangeRows) {
-        match self.scans.remove(&found.token) {
+        self.on_read(turn, found.token, |state, wanted| state.finish_read(wanted, &found.rows));
+    }
+
+    /// A read has ended. `finish` gives its messages.
+    pub(in super::super) fn on_read(
+        &mut self,
+        turn: &mut Turn<'_>,
+        token: u64,
+        finish: impl FnOnce(&State, &ReadRequest) -> Messages,
+    ) {
+        match self.scans.remove(&token) {
             Some(PendingScan::CatchUp { conn, behind, wanted }) => {
                 let Some(session) = self.clients.get_mut(&conn).and_then(Client::session_mut) else { return };
                 session.is_scanning = false;
@@ -160,13 +179,13 @@ impl Front {
                 // for all unread messages again.
                 if session.user == wanted.reader && session.behind.get(&wanted.conversation) == Some(&behind)
                 {
-                    let messages = turn.state.finish_read(&wanted, &found.rows);
+                    let messages = finish(turn.state, &wanted);
                     self.send_backlog(turn, conn, &wanted, &messages);
                 }
                 self.pump(turn, conn);
             }
             Some(PendingScan::History(query)) => {
-                let messages = turn.state.finish_read(&query.wanted, &found.rows);
+                let messages = finish(turn.state, &query.wanted);
                 self.answer_history(turn, query, messages);
             }
             None => {}

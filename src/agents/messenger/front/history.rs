@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use super::remote::Reading;
 use super::{Front, Turn, wire};
 use crate::agent::Conn;
 use crate::agents::messenger::{
-    Conversation, ConversationId, Kind, Messages, ReadRequest, ReadResult, Sequence, State, Stored, UserId,
+    Conversation, ConversationId, Kind, Messages, ReadRequest, Sequence, State, Stored, UserId,
 };
 use crate::wire::proto::{ErrorCode, History, HistoryEnd, MessagesRequest, messages_request};
 
@@ -26,8 +27,8 @@ pub(super) enum PendingScan {
 /// A client's request for a part of a conversation's history.
 #[derive(Debug)]
 pub(super) struct HistoryQuery {
-    conn: Conn,
-    id: i64,
+    pub(super) conn: Conn,
+    pub(super) id: i64,
     of: (messages_request::Type, String),
     pub(super) wanted: ReadRequest,
 }
@@ -97,13 +98,11 @@ impl Front {
     }
 
     pub(super) fn read_history(&mut self, turn: &mut Turn<'_>, mut query: Box<HistoryQuery>) {
-        let token = self.token();
-        match turn.state.read(token, &query.wanted) {
-            ReadResult::Messages(messages) => self.answer_history(turn, query, messages),
-            ReadResult::Look { look, wanted } => {
+        match self.begin_read(turn, &query.wanted) {
+            Reading::Done(messages) => self.answer_history(turn, query, messages),
+            Reading::Later(token, wanted) => {
                 query.wanted = wanted;
                 self.scans.insert(token, PendingScan::History(query));
-                turn.out.look(look);
             }
         }
     }

@@ -66,7 +66,7 @@ impl OtherServers {
                 }
                 came.into_iter().chain(went).map(UserId).collect()
             }
-            MessengerMessage::Clusters { .. } => Affected::new(),
+            MessengerMessage::Clusters { .. } | MessengerMessage::Shard(_) => Affected::new(),
         }
     }
 

@@ -10,7 +10,7 @@ use crate::time::Time;
 /// Proposals of this server, by their numbers.
 #[derive(Debug)]
 pub(super) struct Proposals {
-    life: u64,
+    pub(super) life: u64,
     /// The number of the first in `waiting`.
     first: u64,
     waiting: VecDeque<Option<Waiting>>,
@@ -91,6 +91,15 @@ impl Proposals {
         let waiting = self.waiting.get_mut(at)?.take()?;
         self.skip_settled();
         Some(waiting.waiter)
+    }
+
+    /// The client that waits for a proposal that is not overdue.
+    pub(super) fn client(&self, number: u64) -> Option<Conn> {
+        let at = usize::try_from(number.checked_sub(self.first)?).ok()?;
+        match self.waiting.get(at)?.as_ref()?.waiter {
+            Waiter::Client(conn, _) => Some(conn),
+            _ => None,
+        }
     }
 
     /// Takes a proposal that has waited for too long, with its number.

@@ -58,6 +58,10 @@ impl Front {
     /// Handles a request. If it names an unknown user or group, that is final only with `is_up_to_date`.
     /// Otherwise the request is retried once the state is up to date.
     pub(super) fn request(&mut self, turn: &mut Turn<'_>, conn: Conn, mut route: Route, is_up_to_date: bool) {
+        // The chat may have got its shards after this client connected.
+        if turn.state.shards().is_some() && !turn.state.is_view() {
+            return self.hang_up(turn, conn);
+        }
         self.record_read_marks(turn, conn, &route.acknowledged);
         let id = route.id;
         let logged_in = matches!(self.clients.get(&conn), Some(Client { identity: Identity::User(_), .. }));
@@ -322,8 +326,13 @@ impl Front {
 
     /// Proposes the read marks that are due.
     pub(super) fn propose_marks(&mut self, turn: &mut Turn<'_>) {
-        while let Some(marks) = self.marks.take(turn.now) {
-            self.propose(turn, Command::Read { marks: marks.clone() }, Waiter::Marks(marks));
+        let state = turn.state;
+        let shard = |(_, place): &(UserId, Place)| state.shard_of(place.conversation);
+        while let Some(mut marks) = self.marks.take(turn.now) {
+            marks.sort_by_key(shard);
+            for marks in marks.chunk_by(|one, other| shard(one) == shard(other)) {
+                self.propose(turn, Command::Read { marks: marks.to_vec() }, Waiter::Marks(marks.to_vec()));
+            }
         }
     }
 }

@@ -506,7 +506,7 @@ impl Server {
 }
 
 /// A cheap stand-in for password hashing.
-fn compute(work: Work) -> Done {
+pub(super) fn compute(work: Work) -> Done {
     match work {
         Work::HashPassword { password, .. } => {
             Done::Hash(format!("hash of {}", String::from_utf8_lossy(&password.0)))

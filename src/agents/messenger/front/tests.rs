@@ -9,5 +9,6 @@ mod log_in;
 mod messages;
 mod own;
 mod passwords;
+mod shards;
 mod trouble;
 mod web;

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::{ClientInstance, Refused, UserId};
+use super::{ClientInstance, MessageNumber, Refused, UserId};
 use crate::agent::WireError;
 use crate::agents::codec::{Encoded, Reader, encoded};
 
@@ -22,7 +22,8 @@ pub(super) struct Clients {
 pub(super) struct Client {
     /// The number that its next message must have.
     next: u64,
-    /// The record in which it was last used, or an earlier one if no other instance was used since.
+    /// The record in which it was last used, or an earlier one if no other instance was used since. In a shard it is
+    /// a Lamport time.
     used: u64,
     /// Its messages that were permanently refused, so that a repeated one is not reported as accepted. Ascending, and
     /// only the latest.
@@ -119,6 +120,51 @@ impl Clients {
             self.known.remove(&oldest);
             self.dirty.insert(oldest);
         }
+    }
+
+    /// In a shard: uses up a number, and those before it that went to other shards. Nothing changes if the number is
+    /// used up already, or if the message may be sent again.
+    pub(super) fn use_up(
+        &mut self,
+        user: UserId,
+        number: MessageNumber,
+        refused: Option<Refused>,
+        clients_max: usize,
+    ) {
+        let MessageNumber { instance, number, stamp, .. } = number;
+        let expected = self.expected(user, instance);
+        if expected > Some(number) || !refused.is_none_or(Refused::is_permanent) {
+            return;
+        }
+        let used = stamp.max(self.clock() + 1);
+        if expected.is_none() {
+            self.make_room(user);
+        }
+        let client = self.known.entry((user, instance)).or_insert_with(|| Client::new(used));
+        self.by_use.remove(&client.used);
+        (client.next, client.used) = (number, used);
+        self.by_use.insert(used, (user, instance));
+        self.note_number(user, instance, used, refused, clients_max);
+    }
+
+    /// When any instance was last used.
+    pub(super) fn clock(&self) -> u64 {
+        self.by_use.last_key_value().map_or(0, |(used, _)| *used)
+    }
+
+    /// When this instance was last used.
+    pub(super) fn used(&self, user: UserId, instance: ClientInstance) -> Option<u64> {
+        self.known.get(&(user, instance)).map(|client| client.used)
+    }
+
+    /// Whether an instance of `user` that was used here after `since` may have made room for others.
+    pub(super) fn may_have_forgotten(&self, user: UserId, since: u64, clients_max: usize) -> bool {
+        (self.known.len() >= clients_max && self.by_use.range(..=since).next().is_none())
+            || self.of(user).take_while(|(used, _)| *used > since).count() >= OF_USER_MAX
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = (&(UserId, ClientInstance), &Client)> {
+        self.known.iter()
     }
 
     /// Forgets the client instances of a removed user.

@@ -106,6 +106,9 @@ pub enum Refused {
     /// The password was changed by another request in the meantime.
     #[error("the password was changed in the meantime")]
     OtherPassword,
+    /// In a chat with shards: the receiver's name has to be looked up again. The number is not used up.
+    #[error("the receiver has just changed: send the message again")]
+    Changed,
 }
 
 encoded! {
@@ -122,12 +125,16 @@ encoded! {
         10 => Forgotten,
         11 => Crowded,
         12 => OtherPassword,
+        60 => Changed,
     }
 }
 
 impl Refused {
     /// Whether the refusal is permanent, so that it uses up the message's number.
     pub fn is_permanent(self) -> bool {
-        !matches!(self, Self::InboxFull | Self::TooMany | Self::OutOfOrder { .. } | Self::Forgotten)
+        !matches!(
+            self,
+            Self::InboxFull | Self::TooMany | Self::OutOfOrder { .. } | Self::Forgotten | Self::Changed
+        )
     }
 }

@@ -163,6 +163,7 @@ impl State {
             Kind::Former { .. } | Kind::Group { .. } => {}
         }
         self.conversations.insert(id, Conversation::new(kind));
+        self.place_conversation(id);
         for user in members {
             self.join(id, *user);
         }
@@ -179,6 +180,7 @@ impl State {
         if let Some(user) = self.users.get_mut(&user) {
             user.conversations.insert(id);
         }
+        self.update_roster(id, Some(user));
     }
 
     /// Removes a user from a conversation. For a group, returns what has changed.
@@ -204,10 +206,11 @@ impl State {
             Kind::Group { .. } | Kind::Former { .. } | Kind::Foreign { .. } => {}
         }
         self.dirty.conversation(id, Some(conversation));
+        self.update_roster(id, Some(user));
         is_group.then_some(GroupChange::Left(user))
     }
 
-    fn end_conversation(&mut self, id: ConversationId) {
+    pub(super) fn end_conversation(&mut self, id: ConversationId) {
         let Some(mut conversation) = self.conversations.remove(&id) else { return };
         for member in &conversation.members {
             self.dirty.mark(id, member.user, None);
@@ -226,6 +229,7 @@ impl State {
         }
         self.pages.remove_later(id, &mut conversation);
         self.dirty.conversation(id, None);
+        self.update_roster(id, None);
     }
 
     /// A group and its maker.

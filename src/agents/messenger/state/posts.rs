@@ -124,7 +124,7 @@ impl State {
     }
 
     /// The conversation of two users, if it has room for another message. It is begun if there is none.
-    fn direct_to(&mut self, from: UserId, to: UserId) -> Result<ConversationId, Refused> {
+    pub(super) fn direct_to(&mut self, from: UserId, to: UserId) -> Result<ConversationId, Refused> {
         let pair = (from.min(to), from.max(to));
         if let Some(id) = self.direct.get(&pair) {
             let conversation = self.conversations.get(id).ok_or(Refused::NoUser)?;
@@ -134,14 +134,20 @@ impl State {
                 Ok(*id)
             };
         }
+        self.may_begin(from, to)?;
+        let members = [from, to];
+        Ok(self.begin_conversation(Kind::Direct(pair.0, pair.1), &members[..if from == to { 1 } else { 2 }]))
+    }
+
+    /// Whether two users can begin a conversation.
+    pub(in super::super) fn may_begin(&self, from: UserId, to: UserId) -> Result<(), Refused> {
         for user in [from, to] {
             let user = self.users.get(&user).ok_or(Refused::NoUser)?;
             if user.conversations.len() >= self.limits.conversations_max {
                 return Err(Refused::Crowded);
             }
         }
-        let members = [from, to];
-        Ok(self.begin_conversation(Kind::Direct(pair.0, pair.1), &members[..if from == to { 1 } else { 2 }]))
+        Ok(())
     }
 
     /// Adds a message to the end of a conversation. If the sender has read everything before it, its own message

@@ -2,6 +2,9 @@
 //!
 //! | key | value |
 //! |---|---|
+//! | `Sc` conversation | in a shard but the first: the version of its copy |
+//! | `Sn` | in the first of several shards: their number, and the version of the directory |
+//! | `Sr` conversation | there, for a conversation of another shard: its roster |
 //! | `c` conversation | its kind, its last message and the time of that one, the number of its open page |
 //! | `h` user | of a guest: the tag and the identity of its home cluster, its user id there |
 //! | `i` user, client instance | the number of its next message, when it was last used, its refused messages, up to which number results are forgotten |
@@ -89,6 +92,7 @@ impl State {
             row_key.extend_from_slice(&instance.0);
             put(row_key, client.map(Encoded::encoded));
         });
+        self.sharding.take_rows(&mut put);
         self.take_marks(&mut put);
         self.take_conversations(&mut put);
         for ((id, first), bytes) in self.pages.take_closed() {
@@ -115,6 +119,50 @@ impl State {
             }
         }
         if last { self.restored() } else { Ok(()) }
+    }
+
+    /// The state without messages and imports, for the view of a front: keys and values of rows, one after the other.
+    pub(in super::super) fn summary(&self) -> Bytes {
+        let mut bytes = Vec::new();
+        let mut put = |key: Vec<u8>, value: Vec<u8>| (Bytes::from(key), Bytes::from(value)).put(&mut bytes);
+        put(vec![b'n'], self.numbers_row());
+        put(vec![b'l'], self.limits.encoded());
+        self.sharding.all_rows(&mut put);
+        for (id, conversation) in &self.conversations {
+            put(
+                key(b'c', &[id.0]),
+                (conversation.last, conversation.time_ms, 0_u64, conversation.kind.clone()).encoded(),
+            );
+            if let Some(page) = conversation.pages.front() {
+                put(page_key(*id, page.first), page.time_ms.encoded());
+            }
+            for member in &conversation.members {
+                put(key(b'r', &[id.0, member.user.0]), (member.mark, member.since).encoded());
+            }
+        }
+        for ((user, instance), client) in self.clients.all() {
+            put([&key(b'i', &[user.0])[..], &instance.0].concat(), client.encoded());
+        }
+        for (id, home) in &self.homes {
+            put(key(b'h', &[id.0]), home.encoded());
+        }
+        for (id, user) in &self.users {
+            put(key(b'u', &[id.0]), user_row(user));
+        }
+        if let Some(cluster_key) = &self.key {
+            put(vec![b'k'], cluster_key.encoded());
+        }
+        bytes.into()
+    }
+
+    pub(in super::super) fn of_summary(summary: &Bytes) -> Result<Self, WireError> {
+        let (mut state, mut reader) = (Self::new(), Reader::new(summary));
+        while !reader.is_empty() {
+            let (key, value) = reader.read()?;
+            state.restore_row(&key, &value)?;
+        }
+        state.restored()?;
+        Ok(state)
     }
 
     fn take_marks(&mut self, put: &mut impl FnMut(Vec<u8>, Option<Vec<u8>>)) {
@@ -160,6 +208,7 @@ impl State {
     fn restore_row(&mut self, key: &Bytes, value: &Bytes) -> Result<(), WireError> {
         let (mut key, mut value) = (Reader::copying(key), Reader::new(value));
         match key.byte()? {
+            super::sharding::ROW => self.sharding.restore_row(&mut key, &mut value)?,
             b'c' => {
                 self.conversations.insert(ConversationId(key.word()?), read_conversation(&mut value)?);
             }
@@ -232,7 +281,8 @@ impl State {
             self.names.insert(Arc::clone(&user.name), NameOwner::User(*id));
         }
         for (id, conversation) in &mut self.conversations {
-            for member in &conversation.members {
+            // A shard with copies has no users.
+            for member in conversation.members.iter().filter(|_| self.sharding.copies.is_empty()) {
                 let user = self.users.get_mut(&member.user);
                 user.ok_or_else(|| WireError::new("a member who is not a user"))?.conversations.insert(*id);
             }

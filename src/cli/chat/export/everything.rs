@@ -1,6 +1,6 @@
 //! Exports a chat from the data folder of a stopped server.
 
-use std::path::Path;
+use std::path::PathBuf;
 
 use anyhow::Context;
 
@@ -12,9 +12,9 @@ use crate::agents::messenger::{self, ConversationId, ReadRequest, Sequence, Stat
 use crate::wire::irc::time_of;
 
 /// Exports everything, or what one user has, from the folder of a stopped server.
-pub(super) fn export(folder: &Path, args: &ExportArgs) -> anyhow::Result<()> {
+pub(super) fn export(folders: &[PathBuf], args: &ExportArgs) -> anyhow::Result<()> {
     let mut out = Output::open(args.output.as_deref(), args.force)?;
-    let mut chat = StoppedChat::open(folder)?;
+    let mut chat = StoppedChat::open(folders)?;
     let only = match &args.user {
         None => None,
         Some(name) => Some(chat.state.find_user(name).with_context(|| format!("there is no user {name:?}"))?),
@@ -61,7 +61,7 @@ fn export_conversation(
         None => line,
     };
     out.line(&Line::Conversation(line))?;
-    let mut request = ReadRequest::all(reader, id);
+    let mut request = ReadRequest { from: first, ..ReadRequest::all(reader, id) };
     let mut written = 0;
     loop {
         let read = chat.read(&request)?;

@@ -1,5 +1,6 @@
 //! Reads a chat from the data folder of a stopped server.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -15,24 +16,25 @@ use crate::store::{StoppedStore, StoreError};
 pub(super) struct StoppedChat {
     pub(super) state: State,
     store: StoppedStore,
+    /// The shards behind the first one, counted from 0.
+    pub(super) shards: BTreeMap<usize, Self>,
     /// Notes for the user: what may be missing.
     pub(super) notes: Vec<String>,
 }
 
 impl StoppedChat {
-    /// Reads everything but the messages.
-    pub(super) fn open(folder: &Path) -> anyhow::Result<Self> {
-        let log = find_log(folder)?;
-        let store = StoppedStore::open(&log).map_err(|error| match error {
-            StoreError::InUse(_) => anyhow::anyhow!(
-                "a server uses {}: stop it first, or take the folder of a stopped one; the others go on meanwhile",
-                folder.display()
-            ),
-            error => error.into(),
-        })?;
-        let mut chat = Self { state: State::new(), store, notes: Vec::new() };
+    /// Reads everything of one log but the messages.
+    pub(super) fn open_log(log: &Path) -> anyhow::Result<Self> {
+        let mut chat =
+            Self { state: State::new(), store: open_store(log)?, shards: BTreeMap::new(), notes: Vec::new() };
         chat.restore().with_context(|| format!("{} does not hold a chat", log.display()))?;
-        chat.apply_later_records(&log)?;
+        chat.apply_later_records(log)?;
+        Ok(chat)
+    }
+
+    /// The same for the log that has the users.
+    pub(super) fn open_first(log: &Path) -> anyhow::Result<Self> {
+        let mut chat = Self::open_log(log)?;
         if chat.state.key().is_none() {
             let notes = std::mem::take(&mut chat.notes);
             bail!("{}", [vec![format!("{} holds no chat yet", log.display())], notes].concat().join("; "));
@@ -42,6 +44,9 @@ impl StoppedChat {
 
     /// Reads messages. Continue with [`Messages::next`].
     pub(super) fn read(&mut self, request: &ReadRequest) -> anyhow::Result<Messages> {
+        if let Some(shard) = self.shards.get_mut(&self.state.shard_of(request.conversation)) {
+            return shard.read(request);
+        }
         match self.state.read(0, request) {
             ReadResult::Messages(messages) => Ok(messages),
             ReadResult::Look { look, wanted } => match self.store.read(&Read::Look(look))? {
@@ -111,11 +116,21 @@ impl StoppedChat {
     }
 }
 
-/// The log of the chat in the data folder of a server, or the folder itself if it is that log.
-fn find_log(folder: &Path) -> anyhow::Result<PathBuf> {
+pub(super) fn open_store(log: &Path) -> anyhow::Result<StoppedStore> {
+    StoppedStore::open(log).map_err(|error| match error {
+        StoreError::InUse(_) => anyhow::anyhow!(
+            "a server uses {}: stop it first, or take the folder of a stopped one; the others go on meanwhile",
+            log.display()
+        ),
+        error => error.into(),
+    })
+}
+
+/// The logs in the data folder of a server, or the folder itself if it is a log.
+pub(super) fn find_logs(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let is_log = |path: &Path| path.extension().is_some_and(|end| end == SHARED || end == LOCAL);
     if is_log(folder) {
-        return Ok(folder.to_owned());
+        return Ok(vec![folder.to_owned()]);
     }
     let files = fs::read_dir(folder).with_context(|| format!("cannot read {}", folder.display()))?;
     let mut logs = Vec::new();
@@ -126,17 +141,13 @@ fn find_log(folder: &Path) -> anyhow::Result<PathBuf> {
         }
     }
     logs.sort();
-    match &logs[..] {
-        [log] => Ok(log.clone()),
-        [] => bail!(
+    if logs.is_empty() {
+        bail!(
             "{} is not the data folder of a server: expected a folder like ovid-data/east-1, which has a log like chat-1.store",
             folder.display()
-        ),
-        _ => {
-            let names: Vec<String> = logs.iter().map(|log| log.display().to_string()).collect();
-            bail!("{} has several logs; name one of them: {}", folder.display(), names.join(", "))
-        }
+        );
     }
+    Ok(logs)
 }
 
 /// The ends of the names of logs: of one that several servers share, and of one of a server alone.

@@ -1,0 +1,62 @@
+//! Reads a chat with shards from the data folders of stopped boxes.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail, ensure};
+
+use super::folder::{StoppedChat, find_logs, open_store};
+
+impl StoppedChat {
+    /// Reads everything but the messages. The folders together need a log of each shard.
+    pub(super) fn open(folders: &[PathBuf]) -> anyhow::Result<Self> {
+        let mut logs = Vec::new();
+        for folder in folders {
+            logs.extend(find_logs(folder)?);
+        }
+        let mut by_shard: BTreeMap<usize, Vec<&PathBuf>> = BTreeMap::new();
+        for log in &logs {
+            by_shard.entry(service_and_shard(log).1).or_default().push(log);
+        }
+        let is_one_service = logs.iter().all(|log| service_and_shard(log).0 == service_and_shard(&logs[0]).0);
+        if logs.len() > 1 && !(is_one_service && by_shard.len() > 1) {
+            let names: Vec<String> = logs.iter().map(|log| log.display().to_string()).collect();
+            bail!("there are several logs; name one of them, or one for each shard: {}", names.join(", "));
+        }
+        let log_of = |shard: usize| {
+            let missing = || {
+                format!("shard {shard} of the chat is missing: add --folder for a stopped box that has it")
+            };
+            longest(by_shard.get(&shard).with_context(missing)?)
+        };
+        let mut chat = Self::open_first(log_of(1)?)?;
+        let Some(shards) = chat.state.shards() else { return Ok(chat) };
+        chat.state = chat.state.into_view();
+        for shard in 1..shards {
+            let log = log_of(shard + 1)?;
+            let mut other = Self::open_log(log)?;
+            ensure!(other.state.key().is_none(), "{} is not shard {} of this chat", log.display(), shard + 1);
+            chat.state.merge(shard, &other.state);
+            chat.notes.extend(other.notes.drain(..).map(|note| format!("shard {}: {note}", shard + 1)));
+            chat.shards.insert(shard, other);
+        }
+        Ok(chat)
+    }
+}
+
+/// The log with the most entries. A box keeps the log of a member that has moved away.
+fn longest<'a>(logs: &[&'a PathBuf]) -> anyhow::Result<&'a Path> {
+    if let [only] = logs {
+        return Ok(only);
+    }
+    let lengths = logs.iter().map(|log| Ok((open_store(log)?.last(), log.as_path())));
+    let lengths: Vec<_> = lengths.collect::<anyhow::Result<_>>()?;
+    Ok(lengths.into_iter().max().context("there is no log")?.1)
+}
+
+/// The service of a log and its shard, counted from 1: `chat` and 3 for `chat-2.s3.store`.
+fn service_and_shard(log: &Path) -> (&str, usize) {
+    let member = log.file_stem().and_then(|name| name.to_str()).unwrap_or_default();
+    let (service, place) = member.rsplit_once('-').unwrap_or((member, ""));
+    (service, place.split_once(".s").and_then(|(_, shard)| shard.parse().ok()).unwrap_or(1))
+}

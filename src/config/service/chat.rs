@@ -1,0 +1,134 @@
+//! What is special about a service of the type `messenger`.
+//!
+//! Its addresses for clients can be lists, with one for each box. With several shards, its members have only the log, and
+//! the clients of each box connect to a front there.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use super::expand::front_name;
+use super::{PART_ATTR, Part, Service, text};
+use crate::agent::Port;
+use crate::agents::front::route;
+use crate::agents::{CHAT, CHAT_FRONT, CHAT_SHARD};
+use crate::config::LOG_ATTR;
+use crate::config::mistakes::Mistakes;
+use crate::config::tree::{Member, Node, Value};
+
+impl Service<'_> {
+    /// Checks the addresses of a chat.
+    pub(super) fn check_chat(&self, mistakes: &mut Mistakes<'_>) {
+        let boxes = self.boxes.len();
+        let hosts: BTreeSet<_> = self.boxes.iter().map(|on| on.ip()).collect();
+        for attr in
+            attrs(self.entry).filter(|attr| self.kind == CHAT && ADDRESSES.contains(&attr.name.as_str()))
+        {
+            let has_port = |text: &str| text.parse::<SocketAddr>().is_ok_and(|at| at.port() != 0);
+            let what = match &attr.node.value {
+                Value::List(all) if all.len() != boxes => {
+                    format!("expected one address for each of the {boxes} boxes, found {}", all.len())
+                }
+                Value::Text(one)
+                    if self.shards.len() > 1
+                        && hosts.len() < boxes
+                        && attr.name != "advertise"
+                        && has_port(one) =>
+                {
+                    "boxes on one machine cannot share a port; give a list with one address for each box"
+                        .to_owned()
+                }
+                _ => continue,
+            };
+            mistakes.report(attr.node.at, &[&self.entry.name, "attrs", &attr.name], what);
+        }
+    }
+
+    /// The entries of a chat, given those of its members. Those of another service stay as they are.
+    pub(super) fn for_chat(&self, members: Vec<Member>) -> Vec<Member> {
+        if self.kind != CHAT {
+            return members;
+        }
+        let is_divided = self.shards.len() > 1;
+        let fronts =
+            (0..self.boxes.len()).filter(|_| is_divided).map(|place| self.chat_front(place, &members));
+        let member = |member: &Member| {
+            let place = self.place_of(member).unwrap_or_default();
+            let is_kept = |name: &str| !is_divided || name == LIMITS || OF_LOG.contains(&name);
+            let own: Vec<Member> =
+                attrs(member).filter(|attr| is_kept(&attr.name)).map(|attr| on_box(attr, place)).collect();
+            let fields =
+                member.node.members().unwrap_or_default().iter().map(|field| match field.name.as_str() {
+                    "type" if is_divided => with_value(field, Value::Text(CHAT_SHARD.to_owned())),
+                    "attrs" if field.node.members().is_some() => with_value(field, Value::Table(own.clone())),
+                    _ => field.clone(),
+                });
+            with_value(member, Value::Table(fields.collect()))
+        };
+        members.iter().map(member).chain(fronts).collect()
+    }
+
+    fn chat_front(&self, place: usize, members: &[Member]) -> Member {
+        let target = |name: &str| self.new_member(name, Value::Number(PORT.to_string()));
+        let others = (0..self.boxes.len()).filter(|other| *other != place);
+        let others: Vec<Member> = others.map(|other| target(&front_name(&self.entry.name, other))).collect();
+        let mut routes = vec![self.new_member("fronts", Value::Table(others))];
+        for shard in 0..self.shards.len() {
+            let mut of_shard: Vec<&Member> =
+                members.iter().filter(|it| shard_of(it) == Some(shard + 1)).collect();
+            // A member on the same box comes first: it does not fail without the front.
+            of_shard.sort_by_key(|member| self.place_of(member) != Some(place));
+            for (rank, member) in (0..).zip(of_shard) {
+                routes.push(
+                    self.new_member(&route(PORT, shard, rank), Value::Table(vec![target(&member.name)])),
+                );
+            }
+        }
+        let part = self.part(&Part { service: self.entry.name.clone(), shard: None, leads: false });
+        let own = attrs(self.entry).filter(|attr| !OF_LOG.contains(&attr.name.as_str()));
+        let fields = vec![
+            self.new_member("type", Value::Text(CHAT_FRONT.to_owned())),
+            self.new_member("box", Value::Text(self.boxes[place].to_string())),
+            self.new_member(
+                "attrs",
+                Value::Table(own.map(|attr| on_box(attr, place)).chain([part]).collect()),
+            ),
+            self.new_member("routes", Value::Table(routes)),
+        ];
+        self.new_member(&front_name(&self.entry.name, place), Value::Table(fields))
+    }
+
+    /// The place of a member's box in `boxes`.
+    fn place_of(&self, member: &Member) -> Option<usize> {
+        let on = text(&member.node.member("box")?.node)?;
+        self.boxes.iter().position(|other| other.to_string() == on)
+    }
+}
+
+fn attrs(entry: &Member) -> impl Iterator<Item = &Member> {
+    entry.node.member("attrs").and_then(|attrs| attrs.node.members()).into_iter().flatten()
+}
+
+/// The shard of a member, counted from 1.
+fn shard_of(member: &Member) -> Option<usize> {
+    attrs(member).find(|attr| attr.name == PART_ATTR)?.node.member("shard")?.node.word()?.parse().ok()
+}
+
+/// An attribute as the agent on one box has it.
+fn on_box(attr: &Member, place: usize) -> Member {
+    match &attr.node.value {
+        Value::List(all) if ADDRESSES.contains(&attr.name.as_str()) => {
+            Member { node: all[place].clone(), ..attr.clone() }
+        }
+        _ => attr.clone(),
+    }
+}
+
+fn with_value(member: &Member, value: Value) -> Member {
+    Member { at: member.at, name: member.name.clone(), node: Node::new(member.node.at, value) }
+}
+
+const ADDRESSES: [&str; 4] = ["clients", "advertise", "irc", "http"];
+/// The attributes that only members have, and the one that fronts have as well.
+const OF_LOG: [&str; 2] = [LOG_ATTR, PART_ATTR];
+const LIMITS: &str = "limits";
+const PORT: Port = Port(1);

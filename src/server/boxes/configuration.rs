@@ -11,6 +11,7 @@ use log::warn;
 use super::directory::Home;
 use super::{BoxRole, ExperimentSetup, making};
 use crate::agent::{Epoch, Input, Peer, Why};
+use crate::agents::CHAT_FRONT;
 use crate::config::{AgentId, Configuration, Entry};
 use crate::grid::BoxAddress;
 use crate::server::core::{Core, SessionOutput};
@@ -58,6 +59,25 @@ impl Core<BoxRole> {
         self.role.configuration = configuration;
         self.adopt_status_port();
         changes
+    }
+
+    /// Why `new` is refused, if it gives a running chat fewer shards than have its conversations.
+    pub(super) fn lost_chat_shards(&self, new: &Configuration) -> Option<String> {
+        let role = &*self.role;
+        let mut fronts =
+            role.configuration.agents_on(role.address).filter(|(_, entry)| entry.kind == CHAT_FRONT);
+        fronts.find_map(|(id, entry)| {
+            let service = entry.part()?.service;
+            let counters = self.agents.get(role.directory.find(id.as_str())?)?.agent.counters();
+            let (_, used) = counters.into_iter().find(|(name, _)| *name == "shards")?;
+            let parts = new.agents.values().filter_map(Entry::part).filter(|part| part.service == service);
+            let shards = parts.filter_map(|part| part.shard).max()?;
+            (u64::from(shards) < used).then(|| {
+                format!(
+                    "{service}.shards: expected at least {used}, since conversations stay in their shards"
+                )
+            })
+        })
     }
 
     fn adopt_boxes(&mut self, configuration: &Configuration, now: Time) {

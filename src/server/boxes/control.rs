@@ -58,6 +58,9 @@ impl Core<BoxRole> {
     fn reload(&mut self, text: &str, now: Time) -> String {
         match config::read(text, Format::Json, &self.role.registry) {
             Ok(configuration) => {
+                if let Some(why) = self.lost_chat_shards(&configuration) {
+                    return format!("error {why}");
+                }
                 let changes = self.adopt(configuration, now);
                 format!("reloaded {changes}")
             }

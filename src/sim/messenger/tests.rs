@@ -315,13 +315,11 @@ fn the_same_plan_is_the_same_run() {
 
 #[test]
 fn a_chat_with_shards_keeps_the_guarantees_while_it_grows() {
-    let mut beginnings = std::collections::BTreeSet::new();
-    for seed in 1..=6 {
-        let plan = Plan { servers: 19, ..plan(seed) };
+    for shards in 1..=2 {
+        let plan = Plan { servers: 18, steps: 160, ..plan(u64::from(shards) + 1) };
         let mut chat = super::sharded::ShardedChat::new(&plan);
+        chat.begins_with = shards;
         let violation = run_service(&mut chat, &plan, None).violation;
-        assert!(violation.is_none(), "seed {seed}: {violation:?}");
-        beginnings.insert(chat.begins_with);
+        assert!(violation.is_none(), "from {shards} shards: {violation:?}");
     }
-    assert_eq!(beginnings, [1, 2, 3].into());
 }

@@ -29,6 +29,17 @@ fn a_chat_gets_shards_loses_a_box_and_is_exported_whole() {
     let mut ann = Client::log_in(&at[0], "ann", &[]);
     ann.post_all("bob", numbers(0));
     ann.post_all("cyd", numbers(1));
+    for server in &at {
+        Client::log_in(server, "bob", &[]);
+    }
+    boxes.write(4, &entry(2));
+    let refused = boxes.ovid(&["reload", "grid.json"]);
+    assert_eq!(
+        String::from_utf8_lossy(&refused.stdout).matches("expected at least 3").count(),
+        4,
+        "{refused:?}"
+    );
+    boxes.write(4, &entry(3));
     // A member takes part in elections only once it has everything.
     for id in 0..4 {
         let mut control = boxes.control_session(id);

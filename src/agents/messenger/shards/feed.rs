@@ -154,10 +154,10 @@ impl Feed {
     pub(super) fn ask(&self, out: &mut Outbox<MessengerMessage>) {
         match &self.stage {
             Stage::Loading(bytes, _) => {
-                self.send(Request::Summary { attempt: self.attempt, offset: bytes.len() }, out)
+                self.send(Request::Summary { attempt: self.attempt, offset: bytes.len() }, out);
             }
             Stage::Following if self.inbox.is_empty() => {
-                self.send(Request::Fetch { after: self.position }, out)
+                self.send(Request::Fetch { after: self.position }, out);
             }
             Stage::Following | Stage::Loaded(..) => {}
         }

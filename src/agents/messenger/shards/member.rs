@@ -111,7 +111,7 @@ impl Agent for Member {
                 message: MessengerMessage::Shard(ShardMessage::Request { life, shard, request }),
                 ..
             } if shard == self.shard && self.trouble.is_none() => {
-                self.on_request(now, (from, life), request, out)
+                self.on_request(now, (from, life), request, out);
             }
             Input::Barrier { .. } => self.on_barrier(out),
             Input::Looked { looked } => {
@@ -257,7 +257,7 @@ impl Member {
                 self.tokens += 1;
                 match self.state.read(self.tokens, &wanted) {
                     ReadResult::Messages(messages) => {
-                        reply(self.shard, from, Reply::Read { token, messages }, out)
+                        reply(self.shard, from, Reply::Read { token, messages }, out);
                     }
                     ReadResult::Look { look, wanted } => {
                         self.scans.insert(self.tokens, (peer, life, token, wanted));

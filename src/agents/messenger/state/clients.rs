@@ -136,15 +136,15 @@ impl Clients {
         if expected > Some(number) || !refused.is_none_or(Refused::is_permanent) {
             return;
         }
-        let used = stamp.max(self.clock() + 1);
+        let stamp = stamp.max(self.clock() + 1);
         if expected.is_none() {
             self.make_room(user);
         }
-        let client = self.known.entry((user, instance)).or_insert_with(|| Client::new(used));
+        let client = self.known.entry((user, instance)).or_insert_with(|| Client::new(stamp));
         self.by_use.remove(&client.used);
-        (client.next, client.used) = (number, used);
-        self.by_use.insert(used, (user, instance));
-        self.note_number(user, instance, used, refused, clients_max);
+        (client.next, client.used) = (number, stamp);
+        self.by_use.insert(stamp, (user, instance));
+        self.note_number(user, instance, stamp, refused, clients_max);
     }
 
     /// When any instance was last used.

@@ -216,9 +216,9 @@ impl State {
     /// The next number of a client instance over all shards. It is unknown if one of them may have forgotten a later
     /// message than the others remember.
     pub(super) fn expected_in_shards(&self, user: UserId, instance: ClientInstance) -> Option<u64> {
-        let used = self.all_clients().filter_map(|clients| clients.used(user, instance)).max()?;
+        let latest = self.all_clients().filter_map(|clients| clients.used(user, instance)).max()?;
         let clients_max = self.limits.clients_max;
-        if self.all_clients().any(|clients| clients.may_have_forgotten(user, used, clients_max)) {
+        if self.all_clients().any(|clients| clients.may_have_forgotten(user, latest, clients_max)) {
             return None;
         }
         self.all_clients().filter_map(|clients| clients.expected(user, instance)).max()

@@ -47,6 +47,7 @@ type Done = Result<Vec<Effect>, Refused>;
 impl Model {
     pub(super) fn apply(&mut self, at_ms: u64, command: Command) -> Outcome {
         let done = match command {
+            Command::Shard(_) => unreachable!("the model is that of a chat without shards"),
             Command::Key { .. } => Ok(Vec::new()),
             Command::Limits { limits } => {
                 self.limits = limits;

@@ -123,6 +123,9 @@ impl Router {
             self.copying.insert(number, (group, version));
             return false;
         }
+        if let Some(lane) = self.sent.get(&number).and_then(|sent| self.lanes.get_mut(&sent.lane?)) {
+            lane.new_instance.take_if(|(user, instance)| view.expected(*user, *instance).is_some());
+        }
         self.settle(number);
         true
     }

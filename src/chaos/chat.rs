@@ -30,6 +30,8 @@ use crate::wire::proto::{Group, Route, group, route};
 /// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
+    /// The number of shards, if the chat has some.
+    pub shards: Option<u32>,
     /// The number of injected faults of each kind.
     pub faults: Vec<(FaultKind, u64)>,
     /// How long users were active, with the time after the last fault.
@@ -38,12 +40,17 @@ pub struct Report {
     pub findings: Findings,
 }
 
-/// Runs a chat under faults. An error means that the run has no result.
-pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
-    let mut clusters = Clusters::new(options)?;
+/// Runs a chat under faults: two clusters, or one with `shards`. An error means that the run has no result.
+pub fn run(options: &Options, shards: Option<u32>, progress: &Progress<'_>) -> anyhow::Result<Report> {
+    ensure!(
+        shards.is_none() || options.servers > 1,
+        "--shards: a chat with shards needs --servers 2 or more"
+    );
+    let mut clusters = Clusters::new(options, shards)?;
     clusters.start_all()?;
     progress(Duration::ZERO, "users are registered");
-    let plan = Arc::new(Plan::new(options.clients));
+    let plan = Plan::new(options.clients);
+    let plan = Arc::new(if shards.is_some() { plan.in_one_cluster() } else { plan });
     let shared = Arc::new(SharedState::new(plan, clusters.clients_at.clone(), options.rate));
     let mut seeds = Rng::new(options.seed ^ USERS_SEED);
     register_all(&shared, &clusters, &mut seeds).map_err(|error| clusters.explain(error))?;
@@ -69,7 +76,7 @@ pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report>
     clusters.check()?;
     ensure!(ends.iter().all(Result::is_ok), "a user's thread has panicked");
     let shared = Arc::into_inner(shared).context("all users' threads have ended")?;
-    Ok(Report { faults, elapsed, findings: shared.into_history().into_findings() })
+    Ok(Report { shards, faults, elapsed, findings: shared.into_history().into_findings() })
 }
 
 /// Registers all users and creates the groups.

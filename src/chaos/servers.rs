@@ -184,7 +184,10 @@ impl Disk {
             std::io::Result::Ok(line)
         };
         ask().is_ok_and(|status| {
-            ["leader", "follower"].iter().any(|what| status.contains(&format!("standing={what} ")))
+            // A box has one member for each of its shards.
+            let mut roles = status.split("standing=").skip(1).peekable();
+            let is_active = |role: &str| role.starts_with("leader ") || role.starts_with("follower ");
+            roles.peek().is_some() && roles.all(is_active)
         })
     }
 }

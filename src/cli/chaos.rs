@@ -46,6 +46,9 @@ pub(super) struct ChaosArgs {
     /// The number of clients, at least 4 for a chat; each gossip daemon and each node of herd has one [default: 8, for a chat 16]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=64))]
     clients: Option<u8>,
+    /// The number of shards; a chat has one cluster then
+    #[arg(long, value_parser = clap::value_parser!(u32).range(2..=64))]
+    shards: Option<u32>,
     /// How long faults are injected, in seconds
     #[arg(long, default_value_t = 60)]
     seconds: u64,
@@ -95,6 +98,7 @@ impl Service {
     fn check(self, servers: u8, args: &ChaosArgs, kinds: &[FaultKind]) -> anyhow::Result<()> {
         let count = usize::from(servers);
         ensure!(!kinds.is_empty(), "--faults is empty: expected kill, freeze, cut, wipe or several of them");
+        ensure!(args.shards.is_none() || self == Self::Chat, "--shards: this service has none");
         if self == Self::Gossip {
             return gossip::check(count, args);
         }
@@ -165,7 +169,7 @@ pub(super) fn run(args: &ChaosArgs) -> anyhow::Result<ExitCode> {
         bar.set_position(at.as_secs());
         bar.set_message(what.to_owned());
     };
-    let outcome = attack(args.service, &options, &progress);
+    let outcome = attack(args, &options, &progress);
     bar.finish_and_clear();
     let folder = options.folder.display();
     let outcome = match outcome {
@@ -188,10 +192,10 @@ pub(super) fn run(args: &ChaosArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::from(EXIT_FAILED))
 }
 
-fn attack(service: Service, options: &Options, progress: &Progress<'_>) -> anyhow::Result<Outcome> {
-    Ok(match service {
+fn attack(args: &ChaosArgs, options: &Options, progress: &Progress<'_>) -> anyhow::Result<Outcome> {
+    Ok(match args.service {
         Service::Kvs => Outcome::Kvs(chaos::run(options, progress)?),
-        Service::Chat => Outcome::Chat(chat::run(options, progress)?),
+        Service::Chat => Outcome::Chat(chat::run(options, args.shards, progress)?),
         Service::Gossip => Outcome::Gossip(chaos::gossip::run(options, progress)?),
         Service::Herd => Outcome::Herd(chaos::herd::run(options, progress)?),
     })

@@ -1,4 +1,4 @@
-//! The server processes of two chat clusters that are connected to each other.
+//! The server processes of two chat clusters that are connected to each other, or of one chat with shards.
 
 use std::ffi::OsString;
 use std::fs;
@@ -24,19 +24,20 @@ struct AddressPlan {
     servers: usize,
     base_port: u16,
     has_namespaces: bool,
+    shards: Option<u32>,
 }
 
-/// Both clusters.
+/// All clusters.
 #[derive(Debug)]
 pub struct Clusters {
-    pub servers: [Servers; 2],
+    pub servers: Vec<Servers>,
     /// The addresses that clients connect to.
-    pub clients_at: [Vec<SocketAddr>; 2],
+    pub clients_at: Vec<Vec<SocketAddr>>,
 }
 
 impl Clusters {
-    /// Writes the nodes files. Starts nothing yet.
-    pub fn new(options: &Options) -> anyhow::Result<Self> {
+    /// Writes the nodes files, or with `shards` one configuration. Starts nothing yet.
+    pub fn new(options: &Options, shards: Option<u32>) -> anyhow::Result<Self> {
         let &Options { servers, base_port, .. } = options;
         check_ports(servers, base_port)?;
         let network = options
@@ -45,14 +46,14 @@ impl Clusters {
             .then(|| Network::create(TAGS.len() * servers))
             .transpose()?;
         let network = network.map(Arc::new);
-        let addresses = AddressPlan { servers, base_port, has_namespaces: network.is_some() };
+        let addresses = AddressPlan { servers, base_port, has_namespaces: network.is_some(), shards };
         fs::create_dir_all(&options.folder)
             .with_context(|| format!("cannot make the folder {}", options.folder.display()))?;
         let mut clusters = Vec::new();
-        for (cluster, tag) in TAGS.iter().enumerate() {
+        for (cluster, tag) in TAGS.iter().enumerate().take(if shards.is_some() { 1 } else { TAGS.len() }) {
             let path = options.folder.join(format!("{tag}.json"));
-            let text =
-                serde_json::to_string_pretty(&addresses.nodes(cluster)).context("cannot write JSON")?;
+            let file = shards.map_or_else(|| addresses.nodes(cluster), |shards| addresses.grid(shards));
+            let text = serde_json::to_string_pretty(&file).context("cannot write JSON")?;
             fs::write(&path, text + "\n").with_context(|| format!("cannot write {}", path.display()))?;
             let launches = (0..servers).map(|server| Launch {
                 name: format!("{tag}-{}", server + 1),
@@ -67,10 +68,8 @@ impl Clusters {
             let servers = Servers::new(&options.folder, launches.collect(), network_links);
             clusters.push(servers.with_disks(disks.collect()));
         }
-        let clients_at =
-            [0, 1].map(|cluster| (0..servers).map(|server| addresses.clients(cluster, server)).collect());
-        let servers = clusters.try_into().ok().context("there are two clusters")?;
-        Ok(Self { servers, clients_at })
+        let clients_of = |cluster| (0..servers).map(|server| addresses.clients(cluster, server)).collect();
+        Ok(Self { clients_at: (0..clusters.len()).map(clients_of).collect(), servers: clusters })
     }
 
     /// Starts all servers.
@@ -155,14 +154,39 @@ impl AddressPlan {
         })
     }
 
+    /// The configuration of a chat with shards.
+    fn grid(self, shards: u32) -> Value {
+        let boxes: Vec<SocketAddr> = (0..self.servers).map(|server| self.link(0, server)).collect();
+        let clients: Vec<SocketAddr> = (0..self.servers).map(|server| self.clients(0, server)).collect();
+        let mut grid = json!({"chat": {
+            "type": "messenger", "replicas": self.servers.min(3), "shards": shards, "boxes": boxes,
+            "attrs": {"clients": clients, "group_tag": TAGS[0]},
+        }});
+        for (number, on) in boxes.into_iter().enumerate() {
+            grid[format!("box-{number}")] =
+                json!({"type": "box", "box": on, "attrs": {"control": control_of(on)}});
+        }
+        grid
+    }
+
     /// The arguments that start a server.
     fn arguments(self, nodes: &Path, server: usize, data: &Path) -> Vec<OsString> {
-        let mut arguments: Vec<OsString> = ["chat", "serve", "--nodes"].map(OsString::from).into();
-        arguments.extend([nodes.into(), "--id".into(), (server + 1).to_string().into()]);
+        let mut arguments: Vec<OsString> = Vec::new();
+        if self.shards.is_some() {
+            arguments.extend([
+                "grid".into(),
+                "run".into(),
+                nodes.into(),
+                self.link(0, server).to_string().into(),
+            ]);
+        } else {
+            arguments.extend(["chat", "serve", "--nodes"].map(OsString::from));
+            arguments.extend([nodes.into(), "--id".into(), (server + 1).to_string().into()]);
+            // Only these servers are on that network.
+            arguments.extend(self.has_namespaces.then(|| "--plain".into()));
+        }
         arguments.extend(["--data".into(), data.into()]);
         arguments.extend(["-v", "--die-with-parent"].map(OsString::from));
-        // Only these servers are on that network.
-        arguments.extend(self.has_namespaces.then(|| "--plain".into()));
         arguments
     }
 }

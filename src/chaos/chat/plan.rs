@@ -66,6 +66,14 @@ impl Plan {
         Self { users, groups }
     }
 
+    /// The same users and groups, all in the first cluster.
+    #[must_use]
+    pub fn in_one_cluster(mut self) -> Self {
+        self.users.iter_mut().for_each(|user| user.clusters = vec![0]);
+        self.groups.iter_mut().for_each(|group| group.cluster = 0);
+        self
+    }
+
     /// The name of a receiver.
     pub fn name(&self, to: To) -> &str {
         match to {

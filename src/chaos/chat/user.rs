@@ -23,7 +23,7 @@ pub struct SharedState {
     fetching: AtomicUsize,
     begun: Instant,
     /// The addresses that the clients of each cluster connect to.
-    servers: [Vec<SocketAddr>; 2],
+    servers: Vec<Vec<SocketAddr>>,
     pub(super) plan: Arc<Plan>,
     /// The average time between two messages of a user.
     pace: Duration,
@@ -42,7 +42,7 @@ pub enum Phase {
 }
 
 impl SharedState {
-    pub fn new(plan: Arc<Plan>, servers: [Vec<SocketAddr>; 2], rate: u32) -> Self {
+    pub fn new(plan: Arc<Plan>, servers: Vec<Vec<SocketAddr>>, rate: u32) -> Self {
         Self {
             history: Mutex::new(History::new(Arc::clone(&plan))),
             phase: AtomicU8::new(Phase::Work as u8),

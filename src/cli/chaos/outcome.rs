@@ -112,7 +112,10 @@ fn chat_lines(report: &chat::Report, options: &Options) -> Vec<String> {
     let chat::history::Findings { counts, answers, absences, silence, violations } = &report.findings;
     let mut lines = vec![
         format!(
-            "two clusters of {} servers, {} users, seed {}: {}",
+            "{} {} servers, {} users, seed {}: {}",
+            report
+                .shards
+                .map_or_else(|| "two clusters of".to_owned(), |shards| format!("{shards} shards on")),
             options.servers,
             options.clients,
             options.seed,

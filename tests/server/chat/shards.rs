@@ -8,6 +8,7 @@ use crate::grid::{free_ports, wait_until};
 const FRIENDS: [&str; 4] = ["bob", "cyd", "dan", "eve"];
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "a box has to run for a while between two tries of the export")]
 fn a_chat_gets_shards_loses_a_box_and_is_exported_whole() {
     let (base, _) = free_ports(4);
     let at: Vec<String> = (0..4).map(|id| format!("127.0.0.1:{}", base + id)).collect();

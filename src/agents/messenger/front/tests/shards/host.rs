@@ -177,7 +177,7 @@ impl Host {
             }
             Output::Barrier { token } => self.input(agent, Input::Barrier { token }),
             Output::Compute { token, work } => {
-                self.input(agent, Input::Computed { token, done: compute(work) })
+                self.input(agent, Input::Computed { token, done: compute(work) });
             }
             Output::Outside(NetworkRequest::Frames { conn, bytes }) => {
                 let (frames, _) = LengthFrames::split(&bytes, usize::MAX).expect("short");

@@ -29,6 +29,7 @@ mod proposals;
 mod quirks;
 mod remote;
 mod requests;
+mod searches;
 mod steps;
 mod throttle;
 mod token;
@@ -49,6 +50,8 @@ use self::presence::OtherServers;
 use self::proposals::{OnCommit, PendingRequest, Proposals};
 pub(super) use self::proposals::{PATIENCE, Waiter};
 pub(super) use self::remote::TOO_FEW_SHARDS;
+pub(super) use self::searches::INDEX_TOKENS;
+use self::searches::Searches;
 use self::steps::Step;
 use self::throttle::Throttle;
 use super::message::MessengerMessage;
@@ -95,6 +98,7 @@ pub(super) struct Front {
     /// Range scans under way, by token.
     scans: BTreeMap<u64, PendingScan>,
     remote: remote::Remote,
+    searches: Searches,
     tokens: u64,
     other_servers: OtherServers,
     leads: bool,
@@ -166,6 +170,7 @@ impl Front {
             failures_by_address: Throttle::new(FAILURES_FREE_PER_ADDRESS),
             scans: BTreeMap::new(),
             remote: remote::Remote::default(),
+            searches: Searches::default(),
             tokens: 0,
             other_servers: OtherServers::default(),
             leads: false,
@@ -311,6 +316,7 @@ impl Front {
             self.flush_at,
             self.proposals.deadline(),
             self.marks.deadline(),
+            self.searches.deadline(),
             self.other_servers.deadline(),
             self.listen_retry_at,
             self.settings_retry_at,
@@ -341,6 +347,7 @@ impl Front {
         }
         self.steps_expired(turn);
         self.steps_due(turn);
+        self.searches_due(turn);
         self.propose_marks(turn);
         self.other_servers.send_changes(turn.now, self.session_count, turn.out);
     }

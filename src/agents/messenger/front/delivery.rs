@@ -188,7 +188,7 @@ impl Front {
                 let messages = finish(turn.state, &query.wanted);
                 self.answer_history(turn, query, messages);
             }
-            None => {}
+            None => self.on_search_read(turn, token, finish),
         }
     }
 

@@ -86,7 +86,7 @@ impl Front {
     }
 
     pub(in super::super) fn awaits_read(&self, token: u64) -> bool {
-        self.scans.contains_key(&token)
+        self.scans.contains_key(&token) || self.searches.awaits(token)
     }
 
     pub(in super::super) fn awaits_barrier(&self, token: u64) -> bool {

@@ -9,6 +9,7 @@ mod log_in;
 mod messages;
 mod own;
 mod passwords;
+mod search;
 mod shards;
 mod trouble;
 mod web;

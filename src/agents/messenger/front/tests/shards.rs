@@ -176,6 +176,17 @@ fn requests_for_a_silent_shard_are_answered_and_the_other_shards_go_on() {
 }
 
 #[test]
+fn a_search_reads_all_shards() {
+    let (mut host, [ann, ..]) = chat("{}");
+    for to in ["bob", "cyd", "ann"] {
+        host.done(ann, post(to, "green tea", None));
+        host.done(ann, post(to, "coffee", None));
+    }
+    let search = Some(proto::SearchRequest { words: "tea".into(), conversation: None, limit: None });
+    assert_eq!(messages_of(host.done(ann, Route { search, ..Route::default() })).len(), 3);
+}
+
+#[test]
 fn a_front_with_too_few_shards_says_so() {
     let (mut host, _) = chat("{}");
     host.start_front(NEAR, 2);

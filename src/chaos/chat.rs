@@ -31,6 +31,8 @@ use crate::wire::proto::{Group, Route, group, route};
 /// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
+    /// The number of shards, if the chat has some.
+    pub shards: Option<u32>,
     /// The number of injected faults of each kind.
     pub faults: Vec<(FaultKind, u64)>,
     /// How long users were active, with the time after the last fault.
@@ -46,13 +48,29 @@ pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report>
 
 /// As [`run`], with the logs of both clusters on this engine.
 pub fn run_on(engine: &mut Engine, options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
-    let mut clusters = Clusters::new(options)?;
+    attack(engine, None, options, progress)
+}
+
+/// As [`run`], with one cluster that has so many shards.
+pub fn run_sharded(options: &Options, shards: u32, progress: &Progress<'_>) -> anyhow::Result<Report> {
+    ensure!(options.servers > 1, "--shards: a chat with shards needs --servers 2 or more");
+    attack(&mut Engine::default(), Some(shards), options, progress)
+}
+
+fn attack(
+    engine: &mut Engine,
+    shards: Option<u32>,
+    options: &Options,
+    progress: &Progress<'_>,
+) -> anyhow::Result<Report> {
+    let mut clusters = Clusters::with_shards(options, shards)?;
     if let Some(nats) = engine.start(options)? {
         TAGS.iter().try_for_each(|tag| nats.take_chat(&options.folder.join(format!("{tag}.json")), tag))?;
     }
     clusters.start_all()?;
     progress(Duration::ZERO, "users are registered");
-    let plan = Arc::new(Plan::new(options.clients));
+    let plan = Plan::new(options.clients);
+    let plan = Arc::new(if shards.is_some() { plan.in_one_cluster() } else { plan });
     let shared = Arc::new(SharedState::new(plan, clusters.clients_at.clone(), options.rate));
     let mut seeds = Rng::new(options.seed ^ USERS_SEED);
     register_all(&shared, &clusters, &mut seeds).map_err(|error| clusters.explain(error))?;
@@ -79,7 +97,7 @@ pub fn run_on(engine: &mut Engine, options: &Options, progress: &Progress<'_>) -
     clusters.check()?;
     ensure!(ends.iter().all(Result::is_ok), "a user's thread has panicked");
     let shared = Arc::into_inner(shared).context("all users' threads have ended")?;
-    Ok(Report { faults, elapsed, findings: shared.into_history().into_findings() })
+    Ok(Report { shards, faults, elapsed, findings: shared.into_history().into_findings() })
 }
 
 /// Registers all users and creates the groups.

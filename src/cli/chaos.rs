@@ -102,7 +102,10 @@ impl Service {
     fn check(self, servers: u8, args: &ChaosArgs, kinds: &[FaultKind]) -> anyhow::Result<()> {
         let count = usize::from(servers);
         ensure!(!kinds.is_empty(), "--faults is empty: expected kill, freeze, cut, wipe or several of them");
-        ensure!(args.shards.is_none() || self == Self::Kvs, "--shards: expected --service kvs");
+        ensure!(
+            args.shards.is_none() || matches!(self, Self::Kvs | Self::Chat),
+            "--shards: this service has none"
+        );
         if self == Self::Gossip {
             return gossip::check(count, args);
         }
@@ -175,6 +178,9 @@ pub(super) fn run(args: &ChaosArgs) -> anyhow::Result<ExitCode> {
         bar.set_message(what.to_owned());
     };
     let outcome = match args.shards {
+        Some(shards) if args.service == Service::Chat => {
+            chat::run_sharded(&options, shards, &progress).map(Outcome::Chat)
+        }
         Some(shards) => chaos::run_sharded(&options, shards, &progress).map(Outcome::Kvs),
         None => attack(args.service, &mut engine, &options, &progress),
     };

@@ -3,7 +3,9 @@
 use bytes::Bytes;
 
 use super::file_import::Part;
-use super::{ClusterIdentity, ClusterKey, ConversationId, Home, Limits, Place, Refused, UserId};
+use super::{
+    ClusterIdentity, ClusterKey, ConversationId, Home, Limits, Place, Refused, ShardCommand, UserId,
+};
 use crate::agent::WireError;
 use crate::agents::codec::{Encoded, Reader, encoded};
 
@@ -61,6 +63,8 @@ pub enum Command {
     /// Uses up the number of a message that its server has permanently refused, so that the next messages of the
     /// client instance can be accepted.
     Refuse { from: UserId, client: ClientInstance, number: u64, why: Refused },
+    /// A command of a chat with shards.
+    Shard(ShardCommand),
     /// Moves read marks.
     Read {
         /// Users, each with the last message that it has read.
@@ -152,6 +156,7 @@ encoded! {
         13 => ChangePassword { user, was, hash },
         16 => Vouch { name, home, hash },
         40 => ImportPart { part },
+        60 => Shard(command),
     }
 }
 
@@ -193,6 +198,9 @@ impl Command {
     fn len_about(&self) -> usize {
         match self {
             Self::Post { timestamp, payload, .. } => timestamp.len() + payload.len(),
+            Self::Shard(ShardCommand::Post(post)) => {
+                post.name.len() + post.timestamp.len() + post.payload.len()
+            }
             Self::Read { marks } => marks.len() * 12,
             Self::Import { messages, .. } => {
                 messages.iter().map(|message| message.payload.len() + 64).sum::<usize>()

@@ -68,9 +68,9 @@ impl Configuration {
                 let moved = shards.values().filter_map(|members| {
                     members.iter().filter_map(|(id, _)| counter(id, "keys_moved")).max()
                 });
-                let (all, moved) = (shards.len(), moved.sum::<u64>());
-                lines
-                    .push(format!("{service}: keys move to {all} shards from {divided}; {moved} have moved"));
+                let (all, moved) = (shards.len(), moved.reduce(u64::saturating_add));
+                let moved = moved.map(|keys| format!("; {keys} keys have moved")).unwrap_or_default();
+                lines.push(format!("{service}: grows from {divided} to {all} shards{moved}"));
             }
             for (shard, members) in &shards {
                 lines.extend(

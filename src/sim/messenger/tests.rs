@@ -312,3 +312,14 @@ fn the_same_plan_is_the_same_run() {
     assert_eq!(run(3), run(3));
     assert_ne!(run(3), run(4));
 }
+
+#[test]
+fn a_chat_with_shards_keeps_the_guarantees_while_it_grows() {
+    for shards in 1..=2 {
+        let plan = Plan { servers: 18, steps: 160, ..plan(u64::from(shards) + 1) };
+        let mut chat = super::sharded::ShardedChat::new(&plan);
+        chat.begins_with = shards;
+        let violation = run_service(&mut chat, &plan, None).violation;
+        assert!(violation.is_none(), "from {shards} shards: {violation:?}");
+    }
+}

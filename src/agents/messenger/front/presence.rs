@@ -66,7 +66,9 @@ impl OtherServers {
                 }
                 came.into_iter().chain(went).map(UserId).collect()
             }
-            MessengerMessage::Clusters { .. } | MessengerMessage::CanImport { .. } => Affected::new(),
+            MessengerMessage::Clusters { .. }
+            | MessengerMessage::CanImport { .. }
+            | MessengerMessage::Shard(_) => Affected::new(),
         }
     }
 

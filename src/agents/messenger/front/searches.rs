@@ -7,10 +7,11 @@ use log::warn;
 
 use super::super::archive::index::{Candidates, INDEX_PATIENCE};
 use super::super::search::Search;
-use super::super::{ConversationId, ReadRequest, ReadResult};
+use super::super::{ConversationId, Messages, ReadRequest, State};
 use super::history::receiver;
+use super::remote::Reading;
 use super::{Front, Turn, wire};
-use crate::agent::{Conn, Done, RangeRows};
+use crate::agent::{Conn, Done};
 use crate::seldom;
 use crate::time::Time;
 use crate::wire::proto::{ErrorCode, HistoryEnd, SearchRequest, messages_request};
@@ -43,6 +44,10 @@ struct Running {
 }
 
 impl Searches {
+    pub(super) fn awaits(&self, token: u64) -> bool {
+        self.running.contains_key(&token)
+    }
+
     pub(super) fn deadline(&self) -> Option<Time> {
         self.running.values().map(|running| running.resume_at).min()
     }
@@ -103,10 +108,15 @@ impl Front {
         self.resume_search(turn, running);
     }
 
-    pub(super) fn on_search_rows(&mut self, turn: &mut Turn<'_>, found: &RangeRows) {
-        let Some(mut running) = self.searches.running.remove(&found.token) else { return };
+    pub(super) fn on_search_read(
+        &mut self,
+        turn: &mut Turn<'_>,
+        token: u64,
+        finish: impl FnOnce(&State, &ReadRequest) -> Messages,
+    ) {
+        let Some(mut running) = self.searches.running.remove(&token) else { return };
         if let Some(wanted) = running.reading.take() {
-            running.search.on_read(turn.state.finish_read(&wanted, &found.rows));
+            running.search.on_read(finish(turn.state, &wanted));
         }
         self.resume_search(turn, running);
     }
@@ -126,17 +136,17 @@ impl Front {
             let answer = wire::failed(running.id, ErrorCode::NotLoggedIn, "the session has ended");
             return self.answer(turn.now, running.conn, &answer);
         }
-        let token = self.token();
+        let mut token = self.token();
         running.resume_at = turn.now + PAUSE;
         for _ in 0..READS_IN_A_TURN {
             let Some(wanted) = running.search.next_read().filter(|_| turn.now < running.until) else {
                 return self.answer_search(turn, &running);
             };
-            match turn.state.read(token, &wanted) {
-                ReadResult::Messages(messages) => running.search.on_read(messages),
-                ReadResult::Look { look, wanted } => {
+            match self.begin_read(turn, &wanted) {
+                Reading::Done(messages) => running.search.on_read(messages),
+                Reading::Later(of_read, wanted) => {
                     (running.reading, running.resume_at) = (Some(wanted), running.until);
-                    turn.out.look(look);
+                    token = of_read;
                     break;
                 }
             }

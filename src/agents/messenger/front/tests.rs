@@ -10,5 +10,6 @@ mod messages;
 mod own;
 mod passwords;
 mod search;
+mod shards;
 mod trouble;
 mod web;

@@ -2,6 +2,8 @@
 //! on standard error and an exit status. It contains no protocol rule.
 
 #[cfg(feature = "full")]
+mod backup;
+#[cfg(feature = "full")]
 mod bench;
 #[cfg(feature = "full")]
 mod cert;

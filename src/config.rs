@@ -14,6 +14,7 @@
 //! **Parsing.** Both formats become one tree that records the position of each value. The tree is checked as a whole,
 //! so one run finds all mistakes, each with its line and its field.
 
+mod backup;
 mod control;
 mod document;
 mod finding;
@@ -31,6 +32,9 @@ mod toml;
 mod tree;
 mod write;
 
+#[cfg(feature = "full")]
+pub(crate) use self::backup::BackupPlace;
+pub(crate) use self::backup::{BACKUP_ATTR, Backup};
 pub use self::document::Document;
 pub use self::finding::Finding;
 pub use self::http::HttpPort;

@@ -39,6 +39,9 @@ pub mod store;
 pub mod trace;
 mod web;
 
+#[cfg(feature = "full")]
+mod backup;
+
 pub mod server;
 
 pub mod reactor;

@@ -11,6 +11,8 @@
 #[cfg(not(feature = "full"))]
 mod absent;
 #[cfg(feature = "full")]
+mod backups;
+#[cfg(feature = "full")]
 mod commands;
 mod console;
 mod dead_peers;
@@ -49,6 +51,8 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 
 #[cfg(not(feature = "full"))]
 use self::absent::{Threads, tls};
+#[cfg(feature = "full")]
+pub(crate) use self::backups::{check_backup, open_backup};
 use self::console::Console;
 use self::dead_peers::PeerProbe;
 pub use self::handle::Handle;
@@ -218,13 +222,14 @@ impl Reactor {
             {
                 return Err(error).context("cannot poll");
             }
-            self.read_calendar(server);
+            let unix_ms = self.read_calendar(server);
             for event in &events {
                 match event.token() {
                     LINKS_DOOR => self.note_ready_listener(PortKind::Links),
                     MASTERS_DOOR => self.note_ready_listener(PortKind::Masters),
                     SIGNALS => {
                         self.stop(server);
+                        self.threads.end_turn(server, unix_ms);
                         return Ok(End::Signal);
                     }
                     WAKER => {
@@ -252,6 +257,7 @@ impl Reactor {
             self.flush_outside(server);
             self.ready.extend(self.waiting.drain(..));
             self.set_aside_waiting(server);
+            self.threads.end_turn(server, unix_ms);
         }
     }
 
@@ -262,11 +268,11 @@ impl Reactor {
         self.flush_outside(server);
     }
 
-    /// Gives the server the time of day, which may have been set since.
-    fn read_calendar(&self, server: &Server) {
-        if let Some(calendar) = server.calendar() {
-            calendar.set(self.now(), unix_ms());
-        }
+    /// Gives the server the time of day, which may have been set since. Returns it if the server has a calendar.
+    fn read_calendar(&self, server: &Server) -> Option<u64> {
+        let (calendar, unix_ms) = (server.calendar()?, unix_ms());
+        calendar.set(self.now(), unix_ms);
+        Some(unix_ms)
     }
 
     /// Connections wait at a port.
@@ -293,7 +299,7 @@ impl Reactor {
         let listeners = self.listeners.iter().filter_map(Listener::retry_at);
         let ports = self.ports.retry_at().into_iter().chain(self.http_retry_at(server));
         let soonest = listeners.chain(ports).fold(server.deadline(), Time::min);
-        soonest.since(now)
+        soonest.since(now).min(self.threads.sleep_max())
     }
 
     /// Removes the masters that have to wait from the ready list.

@@ -32,6 +32,8 @@ mod tracing;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use self::boxes::BoxRole;
+#[cfg(feature = "full")]
+pub(crate) use self::boxes::backups::{BackedUp, BackupStatus, LogIndexes};
 pub use self::boxes::{BoxSetup, ExperimentSetup};
 use self::core::{Core, Role, SessionOutput};
 use self::lab::LabRole;

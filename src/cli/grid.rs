@@ -25,7 +25,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::{Args, Subcommand};
 
-pub(super) use self::file::read_as;
+pub(super) use self::file::{read_as, read_running};
 pub(super) use self::run::{RunArgs, by_chance, random_bytes, run_box};
 use crate::agent::Registry;
 use crate::text;

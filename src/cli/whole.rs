@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::Subcommand;
 
 use super::course::{self, File};
-use super::{bench, cert, chaos, chat, gossip, grid, herd, log, maelstrom, manual, sim};
+use super::{backup, bench, cert, chaos, chat, gossip, grid, herd, log, maelstrom, manual, sim};
 use crate::agent::Registry;
 use crate::sim::Scenario;
 
@@ -47,6 +47,9 @@ pub(super) enum Command {
     /// Inspect the logs on the disks of servers.
     #[command(subcommand)]
     Log(log::LogCommand),
+    /// List and check the backups of a grid or a chat, and restore lost servers from them.
+    #[command(subcommand)]
+    Backup(backup::BackupCommand),
     /// Test programs that speak Maelstrom's protocol, such as solutions of Gossip Glomers, without a JVM.
     #[command(subcommand)]
     Maelstrom(maelstrom::MaelstromCommand),
@@ -73,6 +76,7 @@ pub(super) fn run(command: Command, registry: &Registry, extras: Extras) -> anyh
         Command::Gossip(command) => gossip::run(&command, registry),
         Command::Herd(args) => herd::run(&args, registry),
         Command::Log(command) => log::run(&command),
+        Command::Backup(command) => backup::run(&command, registry),
         Command::Maelstrom(command) => maelstrom::run(&command),
         Command::Cert(args) => cert::run(&args),
         Command::Sim(args) => sim::run(&args, extras.scenarios),

@@ -77,9 +77,10 @@ impl Entry {
     }
 }
 
-/// The attributes without the possible members of a log.
+/// The attributes without the possible members of a log and its backup.
 fn plain(attrs: &Attrs) -> Attrs {
     let mut attrs = attrs.clone();
+    attrs.0.remove(super::BACKUP_ATTR);
     if let Some(Value::Object(log)) = attrs.0.get_mut(LOG_ATTR) {
         log.remove("members");
         log.remove("voters");

@@ -20,7 +20,7 @@
 //!
 //! Optional fields are `secret`, `clusterSecret` (a secret for other clusters only, not known to clients),
 //! `discoveryPort` (8888; with `tls` and without `ask` none), `clusters` (client addresses of other clusters'
-//! servers), `ask` (their discovery ports), `archive` (a database) and `tls`.
+//! servers), `ask` (their discovery ports), `archive` (a database), `backup` and `tls`.
 //! Case, `-` and `_` do not matter in names, and some have an
 //! alternative (`nodeId`, `address`, `group`, `servers`). `groupTag`, `secret` and `discoveryPort` may also be given
 //! in each node, with the same value everywhere. Then the whole file may be the list of nodes.
@@ -68,6 +68,7 @@ pub struct NodesFile {
     nodes: Nodes,
     /// The URL of the archive, which may have a password.
     archive: Option<String>,
+    backup: Option<serde_json::Value>,
 }
 
 /// One server.
@@ -102,10 +103,11 @@ pub fn read_nodes_file(text: &str, format: Format) -> Result<NodesFile, Vec<Find
     root.drop_repeated(&places, &mut Vec::new(), &mut reader.findings);
     let nodes = reader.nodes(&root);
     let archive = reader.archive(&root);
+    let backup = reader.backup(&root, &nodes.group_tag);
     if let Some(warning) = reader.mistakes()? {
         warn!("config: unknown fields in the file of chat servers: {warning}");
     }
-    Ok(NodesFile { nodes, archive })
+    Ok(NodesFile { nodes, archive, backup })
 }
 
 impl NodesFile {
@@ -120,6 +122,12 @@ impl NodesFile {
         if let Some(url) = &self.archive {
             for node in &self.nodes.nodes {
                 json[Nodes::agent(&node.id)]["attrs"]["archive"] = json!(url);
+            }
+        }
+        if let Some(backup) = &self.backup {
+            let entries = json.as_object_mut().into_iter().flat_map(Map::values_mut);
+            for entry in entries.filter(|entry| entry["type"] == "messenger") {
+                entry["attrs"][super::BACKUP_ATTR] = backup.clone();
             }
         }
         Ok(json)

@@ -63,6 +63,7 @@ pub fn read(text: &str, format: Format, registry: &Registry) -> Result<Configura
     reader.control_ports();
     let Reader { mut mistakes, mut configuration, .. } = reader;
     log::check_and_connect(&mut mistakes, &mut configuration, &root);
+    super::backup::check(&mut mistakes, &configuration, &root);
     let mut findings = mistakes.findings;
     if findings.is_empty() {
         return Ok(configuration);
@@ -357,6 +358,7 @@ impl<'a> Reader<'a> {
         own.0.remove(LOG_ATTR);
         own.0.remove(OVERLAY_ATTR);
         own.0.remove(PART_ATTR);
+        own.0.remove(super::BACKUP_ATTR);
         let part = Part::of(attrs).unwrap_or_else(|mistake| {
             self.mistakes.report_in(member, &mistake, true);
             None

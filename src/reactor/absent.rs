@@ -7,6 +7,8 @@
     reason = "called in the same way in both builds"
 )]
 
+use std::time::Duration;
+
 use super::Reactor;
 use crate::agent::Done;
 use crate::server::{Action, ListenerId, Server};
@@ -21,6 +23,12 @@ pub(super) struct Threads {}
 
 impl Threads {
     pub(super) fn flush(&mut self) {}
+
+    pub(super) fn end_turn(&mut self, _server: &mut Server, _unix_ms: Option<u64>) {}
+
+    pub(super) fn sleep_max(&self) -> Duration {
+        Duration::MAX
+    }
 
     pub(super) fn note_ready_http(&mut self, _listener: ListenerId) -> bool {
         false

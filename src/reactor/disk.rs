@@ -2,9 +2,10 @@
 //! a bounded channel. The loop never blocks on a channel, so the thread can always deliver its answers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle};
 
 use crossbeam_channel::{Receiver, Select, Sender, TrySendError, bounded};
@@ -31,6 +32,36 @@ pub(super) enum Request {
     Read { log: LogId, read: Read },
     /// Close a log. There is no answer.
     Close(LogId),
+    /// Do the work of another thread. The loop gets an answer only if the log fails.
+    Run { log: LogId, job: Job },
+}
+
+pub(super) struct Job(Box<Work>);
+
+type Work = dyn FnOnce(&mut LogStore) -> Result<(), StoreError> + Send;
+
+impl fmt::Debug for Job {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Job")
+    }
+}
+
+/// Lets another thread use the logs. It does not keep the disk thread alive.
+#[derive(Debug)]
+pub(super) struct DiskAccess(Weak<Sender<Vec<Request>>>);
+
+impl DiskAccess {
+    /// Waits for the result of `work`; `None` if the log is closed or has failed.
+    pub(super) fn run<T: Send + 'static>(
+        &self,
+        log: LogId,
+        work: impl FnOnce(&mut LogStore) -> Result<T, StoreError> + Send + 'static,
+    ) -> Option<T> {
+        let (answer, result) = bounded(1);
+        let job = Job(Box::new(move |store| work(store).map(|done| drop(answer.send(done)))));
+        self.0.upgrade()?.send(vec![Request::Run { log, job }]).ok()?;
+        result.recv().ok()
+    }
 }
 
 /// An answer of the thread.
@@ -58,7 +89,7 @@ pub(super) enum Answer {
 /// The loop's ends of the channels.
 #[derive(Debug)]
 pub(super) struct Disk {
-    requests: Option<Sender<Vec<Request>>>,
+    requests: Option<Arc<Sender<Vec<Request>>>>,
     /// Requests that have not been sent to the thread. The agents limit how many there can be.
     backlog: Vec<Request>,
     answers: Receiver<Answer>,
@@ -72,7 +103,11 @@ impl Disk {
         let thread = thread::Builder::new()
             .name("disk".into())
             .spawn(move || Logs::default().serve(&request_receiver, &answer_sender, &waker))?;
-        Ok(Self { requests: Some(requests), backlog: Vec::new(), answers, thread: Some(thread) })
+        Ok(Self { requests: Some(Arc::new(requests)), backlog: Vec::new(), answers, thread: Some(thread) })
+    }
+
+    pub(super) fn access(&self) -> DiskAccess {
+        DiskAccess(self.requests.as_ref().map_or_else(Weak::new, Arc::downgrade))
     }
 
     /// Adds a request. It is carried out after all earlier ones, once [`Self::flush`] has sent it.
@@ -156,6 +191,11 @@ impl Logs {
                 Request::Write { log, write } => self.write(log, &write, &mut answers),
                 Request::Read { log, read } => self.read(log, &read, &mut answers),
                 Request::Open { log, path, former } => answers.push(self.open(log, &path, former.as_deref())),
+                Request::Run { log, job: Job(work) } => {
+                    if let Some(Err(error)) = self.open.get_mut(&log).map(work) {
+                        self.fail(log, &error, &mut answers);
+                    }
+                }
                 Request::Close(log) => {
                     self.sync(&mut answers);
                     self.open.remove(&log);

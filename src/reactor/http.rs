@@ -14,6 +14,7 @@
 mod client;
 mod feed;
 mod fetch;
+mod objects;
 mod port;
 mod request;
 mod response;
@@ -33,6 +34,7 @@ use tokio::sync::{oneshot, watch};
 
 use self::feed::FeedWriter;
 pub(super) use self::fetch::{Fetches, client_tls};
+pub(super) use self::objects::ObjectConnector;
 use self::port::Port;
 use self::request::{Answer, Event, Passed};
 use self::thread::HttpThread;

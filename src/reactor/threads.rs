@@ -1,19 +1,25 @@
 //! Requests to the disk thread, to the worker thread, to those of commands and to that of HTTP, and their results. Each thread is started when it is first needed.
 
+use std::time::Duration;
+
 use anyhow::Context;
 
 use super::Reactor;
+use super::backups::Backups;
 use super::commands::Commands;
 use super::disk::{Answer, Disk, Request};
 use super::http::{Fetches, Http};
 use super::sql::SqlPools;
 use super::worker::Worker;
 use crate::agent::{Done, Fetch, HostCommand, Work};
+use crate::backup::Moment;
 use crate::server::{Action, LogId, Server, WorkId};
 
 /// The threads that have been started.
 #[derive(Debug, Default)]
 pub(super) struct Threads {
+    /// Dropped before the disk, which the last uploads read.
+    backups: Backups,
     disk: Option<Disk>,
     worker: Option<Worker>,
     commands: Option<Commands>,
@@ -23,6 +29,17 @@ pub(super) struct Threads {
 }
 
 impl Threads {
+    /// Tells the backups what was committed in the turn that began at this time of day.
+    pub(super) fn end_turn(&mut self, server: &mut Server, unix_ms: Option<u64>) {
+        if let (Some(disk), Some(unix_ms)) = (&self.disk, unix_ms) {
+            self.backups.watch(server, disk, Moment(unix_ms));
+        }
+    }
+
+    pub(super) fn sleep_max(&self) -> Duration {
+        self.backups.sleep_max()
+    }
+
     /// Sends the disk thread its requests since the last call.
     pub(super) fn flush(&mut self) {
         if let Some(disk) = &mut self.disk {

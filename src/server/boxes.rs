@@ -3,6 +3,7 @@
 //! This file has the state and what the core asks of the role. The rest is by subject: `configuration` (which agents and boxes there are), `messages`
 //! (frames between agents), `network` (clients and other servers), `stores` (logs), `control` (commands), `status_port` (the status page).
 
+pub(super) mod backups;
 mod configuration;
 mod control;
 mod directory;
@@ -26,6 +27,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use log::{debug, info, warn};
 
+use self::backups::{BackedUp, BackupStatus};
 use self::directory::{Directory, Home};
 use self::experiment::Experiment;
 use self::lab::LabMasters;
@@ -92,6 +94,8 @@ pub(super) struct BoxRole {
     /// What all masters are attached to, on a lab's server.
     lab: Option<LabMasters>,
     logs: Logs,
+    /// The logs that are backed up, each with its progress if this box uploads it.
+    backups: BTreeMap<Peer, (BackedUp, Option<BackupStatus>)>,
     status_port: StatusPort,
     experiment: Experiment,
     /// Settings of the experiment that override the configuration.
@@ -135,6 +139,7 @@ impl BoxSetup {
             attached: BTreeMap::new(),
             lab: None,
             logs: Logs::default(),
+            backups: BTreeMap::new(),
             status_port: StatusPort::default(),
             experiment: Experiment::new(seeds.number()),
             experiment_setup: experiment,

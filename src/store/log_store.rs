@@ -8,6 +8,8 @@
 //! **Losses** are described at the end of `Opened::faults`, with the way to recover: from the other servers, or from a
 //! copy. Unreadable rows cost nothing while the log still has all entries that they resulted from.
 
+mod backup;
+
 use std::path::{Path, PathBuf};
 
 use super::error::StoreError;
@@ -33,6 +35,8 @@ pub struct LogStore<F: Files = Folder> {
     slots_due: bool,
     /// The first error. After it the contents of the disk are unknown.
     failed: Option<String>,
+    /// The first entry that a backup still needs, and how many bytes may be kept for it.
+    held: Option<(Index, u64)>,
 }
 
 /// The result of opening a store.
@@ -75,7 +79,8 @@ impl<F: Files> LogStore<F> {
             }
         };
         let (last, slots_due, failed) = (Lsn(0), false, None);
-        let mut store = Self { path: path.to_owned(), files, log, slots, rows, last, slots_due, failed };
+        let mut store =
+            Self { path: path.to_owned(), files, log, slots, rows, last, slots_due, failed, held: None };
         let state_lost = store.recover_state(report.new, report.torn_bytes > 0, &mut faults)?;
         store.reopen_damaged_rows(&mut faults)?;
         store.align_log_with_rows(!report.faults.is_empty(), &mut faults)?;
@@ -296,7 +301,7 @@ impl<F: Files> LogStore<F> {
                 self.rows.install(applied, installs)?;
                 self.log.restart(Index(applied.index.0 + 1), installs, false)
             }
-            Write::Compact { upto } => self.log.compact(*upto),
+            Write::Compact { upto } => self.log.compact(self.compactable(*upto)),
         }
     }
 

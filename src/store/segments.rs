@@ -235,6 +235,13 @@ impl<F: Files> Segments<F> {
         Ok(())
     }
 
+    /// How many bytes [`Self::compact`] would remove.
+    pub(super) fn compactable_bytes(&self, upto: Index) -> u64 {
+        let pairs = self.all.iter().zip(self.all.iter().skip(1));
+        let removed = pairs.take_while(|(_, next)| self.map.first_from(next.number).0 <= upto.0 + 1);
+        removed.map(|(segment, _)| segment.len).sum()
+    }
+
     /// Treats the entries before this one as removed: the rows cover them, and not all of them can be read.
     pub(super) fn forget_before(&mut self, first: Index) {
         self.map.forget_before(first);

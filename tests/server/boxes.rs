@@ -19,6 +19,8 @@ pub(crate) struct Boxes {
     running: Vec<(u16, Child)>,
     /// Small file systems for the data of some boxes, if the test uses them.
     disks: Option<SmallDisks>,
+    /// Variables of the environment for all processes.
+    pub(crate) variables: Vec<(&'static str, String)>,
 }
 
 impl Boxes {
@@ -31,7 +33,8 @@ impl Boxes {
     pub(crate) fn with(n: u16, text: &str, more: impl Fn(u16) -> String) -> Self {
         let (link_base, master_base) = free_ports(n);
         let folder = tempfile::tempdir().expect("a scratch folder");
-        let boxes = Self { folder, link_base, master_base, running: Vec::new(), disks: None };
+        let boxes =
+            Self { folder, link_base, master_base, running: Vec::new(), disks: None, variables: Vec::new() };
         boxes.write_with(n, text, more);
         boxes
     }
@@ -65,7 +68,7 @@ impl Boxes {
         self.folder.path().join("grid.json")
     }
 
-    fn address(&self, id: u16) -> String {
+    pub(crate) fn address(&self, id: u16) -> String {
         format!("127.0.0.1:{}", self.link_base + id)
     }
 
@@ -102,7 +105,7 @@ impl Boxes {
             Some(disks) => disks.command(self.folder.path(), program),
             None => Command::new(program),
         };
-        command.current_dir(self.folder.path());
+        command.current_dir(self.folder.path()).envs(self.variables.clone());
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         command
     }

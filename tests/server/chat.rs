@@ -1,6 +1,7 @@
 //! Tests `ovid chat`: servers from a nodes file, and the demonstration with two clusters.
 
 mod archive;
+pub(crate) mod backup;
 mod cases;
 pub(crate) mod client;
 mod export;

@@ -1,6 +1,7 @@
 //! Tests server processes with real sockets, signals and standard input.
 
 mod agent_box;
+mod backups;
 mod boxes;
 #[path = "../trace/browser.rs"]
 #[expect(dead_code, reason = "the page of traces needs more of it")]

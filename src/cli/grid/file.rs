@@ -40,7 +40,7 @@ pub(super) fn read(path: &Path, registry: &Registry) -> Result<Configuration, Fi
 }
 
 /// Reads and checks the configuration of running boxes. It can also be the nodes file of a chat.
-pub(super) fn read_running(path: &Path, registry: &Registry) -> anyhow::Result<Configuration> {
+pub(in crate::cli) fn read_running(path: &Path, registry: &Registry) -> anyhow::Result<Configuration> {
     let as_grid = match read(path, registry) {
         Ok(configuration) => return Ok(configuration),
         Err(error) => error,

@@ -91,6 +91,7 @@ pub(in crate::cli) fn run_box(
     configuration.settings.insert(args.on, own);
     let place = own_place(args.on.socket());
     let settings = settings(args, place, &configuration)?;
+    crate::cli::backup::check_start(&data, &configuration, args.on)?;
 
     let mut reactor = Reactor::new(&ListenAddresses { links: place, masters: control })?;
     // This process holds the box's port now, so no other process can be the same box.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::AgentId;
+use super::super::backup::{BACKUP_ATTR, Backup};
 use super::super::finding::{Finding, Places};
 use super::super::tree::{Member, Node, Value};
 use super::{ChatNode, Nodes, TlsSettings};
@@ -88,8 +89,18 @@ impl<'a> Reader<'a> {
                 empty
             }
         };
-        let known: [&[&str]; 9] =
-            [&GROUP_TAG, &SECRET, &CLUSTER_SECRET, &ARCHIVE, &DISCOVERY_PORT, &NODES, &CLUSTERS, &ASK, &TLS];
+        let known: [&[&str]; 10] = [
+            &GROUP_TAG,
+            &SECRET,
+            &CLUSTER_SECRET,
+            &ARCHIVE,
+            &DISCOVERY_PORT,
+            &NODES,
+            &CLUSTERS,
+            &ASK,
+            &TLS,
+            &[BACKUP_ATTR],
+        ];
         self.unknown(members, &[], &known);
         self.common(members, &[]);
         self.common.tls = find(members, &TLS).and_then(|member| self.tls(&[], member));
@@ -135,6 +146,18 @@ impl<'a> Reader<'a> {
             self.report(member.node.at, &[&member.name], what);
         }
         Some(url)
+    }
+
+    /// The attribute `backup` of all servers. The log is named after the cluster, so that clusters can share a bucket.
+    pub(super) fn backup(&mut self, root: &Node, group_tag: &str) -> Option<serde_json::Value> {
+        let member = find(root.members()?, &[BACKUP_ATTR])?;
+        let value = member.node.json(self.places, &mut vec![member.name.clone()], &mut self.findings);
+        if let Err(what) = Backup::read(&value, "chat") {
+            self.report(member.node.at, &[&member.name], what);
+        }
+        let mut value = if value.is_object() { value } else { serde_json::json!({"to": value}) };
+        value.as_object_mut()?.entry("name").or_insert(group_tag.into());
+        Some(value)
     }
 
     /// Parses `list`, the list of servers in the file `root`.

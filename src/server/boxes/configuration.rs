@@ -56,6 +56,7 @@ impl Core<BoxRole> {
         }
         let changes = self.adopt_agents(&old, &configuration, now);
         self.role.configuration = configuration;
+        self.role.adopt_backups();
         self.adopt_status_port();
         changes
     }

@@ -120,7 +120,8 @@ impl BoxRole {
                 dialled: core.connections.connections_of(peer, None) as u64,
             })
         };
-        let mut agents: Vec<AgentStatus> = here.filter_map(status).collect();
+        let mut agents: Vec<AgentStatus> =
+            here.filter_map(|peer| Some(self.with_backup(peer, status(peer)?))).collect();
         agents.sort_by(|one, other| one.id.cmp(&other.id));
         agents
     }

@@ -231,6 +231,12 @@ impl LocalLog {
         unread.then(|| Waiting::StoreFailed { why: why.to_owned() }).into_iter().chain(refused).collect()
     }
 
+    /// The last record that is durable, while the log is open.
+    pub(super) fn committed(&self) -> Option<u64> {
+        let next = self.pending.front().map_or(self.next, |(_, index, _)| *index);
+        matches!(self.stage, Stage::Open).then(|| next.0 - 1)
+    }
+
     /// The error, if the log has failed.
     pub(super) fn trouble(&self) -> Option<Refusal> {
         match &self.stage {

@@ -91,6 +91,11 @@ impl Logs {
         self.by_agent.iter().find(|(_, state)| state.id() == Some(log)).map(|(peer, _)| *peer)
     }
 
+    /// The id by which the host knows the log of an agent.
+    pub(super) fn id_of(&self, peer: Peer) -> Option<LogId> {
+        self.by_agent.get(&peer)?.id()
+    }
+
     /// The log on disk of an agent that is no log itself.
     pub(super) fn local(&mut self, peer: Peer) -> Option<&mut LocalLog> {
         match self.by_agent.get_mut(&peer) {

@@ -31,6 +31,7 @@ impl BoxRole {
         attrs.0.remove(LOG_ATTR);
         attrs.0.remove(OVERLAY_ATTR);
         attrs.0.remove(PART_ATTR);
+        attrs.0.remove(crate::config::BACKUP_ATTR);
         let part = entry.part();
         attrs.0.values_mut().for_each(|value| self.put_place(value));
         let setup = Setup::new(id.as_str(), &attrs, &routes, self.seeds.number());

@@ -26,6 +26,8 @@ pub(crate) struct Nodes {
     discovery: SocketAddr,
     /// Further fields of the nodes file.
     more: Value,
+    /// Variables of the environment for the servers.
+    pub(crate) variables: Vec<(&'static str, String)>,
 }
 
 struct Server {
@@ -48,6 +50,7 @@ impl Nodes {
             servers: (0..count).map(server).collect(),
             discovery: discovery.expect("a port"),
             more: json!({}),
+            variables: Vec::new(),
         }
     }
 
@@ -89,7 +92,7 @@ impl Nodes {
         let stderr = File::options().create(true).append(true).open(self.log_path(number));
         let mut command = Command::new(env!("CARGO_BIN_EXE_ovid"));
         command.args(["chat", "serve", "-v", "--id", &number.to_string(), "--nodes"]).arg(nodes);
-        command.arg("--data").arg(self.folder.path().join("data"));
+        command.arg("--data").arg(self.folder.path().join("data")).envs(self.variables.clone());
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(stderr.expect("a file"));
         self.servers[number].running = Some(command.spawn().expect("the binary runs"));
     }

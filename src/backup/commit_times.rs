@@ -1,0 +1,67 @@
+//! When the entries of a log were committed. The log itself has no times.
+
+use std::collections::VecDeque;
+
+use super::Moment;
+
+/// The commit index over time. Where detail is given up, entries get a later time and never an earlier one.
+#[derive(Debug, Default)]
+pub(crate) struct CommitTimes {
+    /// Ascending by index.
+    marks: VecDeque<(u64, Moment)>,
+}
+
+impl CommitTimes {
+    /// All entries up to `index` are committed at `now`.
+    pub(crate) fn note(&mut self, index: u64, now: Moment) {
+        match self.marks.back_mut() {
+            Some((last, _)) if *last >= index => {}
+            Some((last, at)) if *at == now => *last = index,
+            _ => self.marks.push_back((index, now)),
+        }
+        if self.marks.len() >= MARKS_MAX {
+            self.thin();
+        }
+    }
+
+    /// The time of an entry; `None` if it is not committed.
+    pub(crate) fn of(&self, index: u64) -> Option<Moment> {
+        self.marks.get(self.marks.partition_point(|(last, _)| *last < index)).map(|(_, at)| *at)
+    }
+
+    /// Forgets the times of the entries before `index`.
+    pub(crate) fn forget_before(&mut self, index: u64) {
+        self.marks.drain(..self.marks.partition_point(|(last, _)| *last < index));
+    }
+
+    /// Divides the time of the older half into equal steps, and keeps the last mark of each step.
+    fn thin(&mut self) {
+        let older: Vec<_> = self.marks.drain(..MARKS_MAX / 2).collect();
+        // A sum, since the clock may have been set back.
+        let span_ms: u64 = older.windows(2).map(|pair| pair[1].1.since(pair[0].1)).sum();
+        let step_ms = (span_ms / (MARKS_MAX as u64 / 4) + 1).next_power_of_two();
+        let steps = older.chunk_by(|(_, one), (_, next)| one.0 / step_ms == next.0 / step_ms);
+        for mark in steps.rev().take(MARKS_MAX / 3).filter_map(<[_]>::last) {
+            self.marks.push_front(*mark);
+        }
+    }
+}
+
+const MARKS_MAX: usize = 16_384;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_outage_costs_precision_and_no_memory() {
+        let (mut times, last) = (CommitTimes::default(), 600_000);
+        (1..=last).for_each(|index| times.note(index, Moment(index)));
+        assert!(times.marks.len() < MARKS_MAX);
+        for index in (1..=last).step_by(97) {
+            let late_max = if index > last - 8000 { 0 } else { last / 2000 };
+            assert!((index..=index + late_max).contains(&times.of(index).unwrap().0), "{index}");
+        }
+        assert_eq!(times.of(last + 1), None);
+    }
+}

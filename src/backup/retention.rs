@@ -1,0 +1,38 @@
+//! Deletes what no moment needs that is still kept.
+
+use std::collections::BTreeSet;
+
+use super::history::{HistoryId, Snapshot};
+use super::{Bucket, History, Moment};
+
+/// Keeps all moments from `from` on. `current` is the history that the caller writes; its newest snapshot is complete.
+pub(super) fn expire(bucket: &Bucket, current: &History, from: Moment) -> anyhow::Result<()> {
+    let base =
+        current.snapshots.iter().rposition(|snapshot| snapshot.at <= from && current.has_parts(snapshot));
+    delete_before(bucket, current, base.unwrap_or(0))?;
+    for id in HistoryId::all(bucket)? {
+        if id.identity != current.id.identity || id >= current.id {
+            continue;
+        }
+        let older = History::list(bucket, id, true)?;
+        // The end of an older history stands for all moments until the next one begins.
+        if older.snapshots.is_empty() || base.is_some() && older.until() < from {
+            delete_before(bucket, &older, older.snapshots.len())?;
+            bucket.delete([id.head()])?;
+        }
+    }
+    Ok(())
+}
+
+/// Deletes the first `count` snapshots, and then all that the others do not need.
+fn delete_before(bucket: &Bucket, history: &History, count: usize) -> anyhow::Result<()> {
+    let (id, (expired, kept)) = (history.id, history.snapshots.split_at(count));
+    bucket.delete(expired.iter().map(|snapshot| id.snapshot(snapshot)))?;
+    let needed: BTreeSet<_> = kept.iter().map(Snapshot::key).collect();
+    // Another leader may be uploading the parts behind the newest snapshot.
+    let newest = kept.last().map_or(u64::MAX, |snapshot| snapshot.index);
+    let parts = history.parts.iter().filter(|part| part.of.0 <= newest && !needed.contains(&part.of));
+    bucket.delete(parts.map(|part| id.part(part.of, part.number)))?;
+    let chunks = id.chunks(bucket, None, kept.first().map(|snapshot| snapshot.index))?;
+    bucket.delete(chunks.iter().map(|chunk| id.chunk(chunk)))
+}

@@ -1,0 +1,173 @@
+//! Tests backups with real servers: all disks are lost, and `ovid backup restore` brings the service back.
+
+pub(crate) mod seaweed;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use jiff::Timestamp;
+use rustix::process::Signal;
+use serde_json::Value;
+
+use self::seaweed::Seaweed;
+use crate::boxes::Boxes;
+use crate::grid::wait_until;
+use crate::replicated::{MEMBERS, configuration_with, leader, start};
+
+/// Runs `ovid` in a folder. Returns all that it prints.
+pub(crate) fn ovid_in(
+    folder: &Path,
+    variables: &[(&str, String)],
+    arguments: &str,
+) -> Result<String, String> {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_ovid"));
+    command.current_dir(folder).envs(variables.to_vec()).args(arguments.split_whitespace());
+    let output = command.output().expect("the binary runs");
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("UTF-8");
+    if output.status.success() { Ok(text) } else { Err(text) }
+}
+
+fn ovid(boxes: &Boxes, arguments: &str) -> Result<String, String> {
+    ovid_in(boxes.folder(), &boxes.variables, arguments)
+}
+
+/// A moment after all that has happened, and before all that will.
+pub(crate) fn moment() -> Timestamp {
+    let now = Timestamp::now();
+    wait_until("time passes", || Timestamp::now().as_millisecond() > now.as_millisecond() + 1);
+    now
+}
+
+/// The counter `name` of all agents on these boxes that upload to a complete backup.
+fn counters(boxes: &Boxes, ids: &[u16], name: &str) -> Vec<u64> {
+    let agents = ids.iter().flat_map(|id| {
+        let status: Value = serde_json::from_str(&boxes.control_session(*id).ask("status")).expect("JSON");
+        status["agents"].as_array().expect("a list").clone()
+    });
+    let uploading = agents.filter(|agent| agent["counters"]["backup_entry"].as_u64() > Some(0));
+    uploading.filter_map(|agent| agent["counters"][name].as_u64()).collect()
+}
+
+fn wait_for_upload(boxes: &Boxes, ids: &[u16]) {
+    wait_until("all is uploaded", || counters(boxes, ids, "backup_lag_entries") == [0]);
+}
+
+fn lose(boxes: &mut Boxes, running: &[u16]) {
+    for id in running {
+        boxes.kill(*id);
+    }
+    fs::remove_dir_all(boxes.folder().join("data")).expect("removed");
+}
+
+/// One test for both, since the store delays writes for the first 15 seconds.
+#[test]
+fn services_come_back_from_a_real_store() {
+    let Some(store) = Seaweed::start() else { return };
+    std::thread::scope(|scope| {
+        scope.spawn(|| crate::chat::backup::a_chat_comes_back_as_it_was_at_a_chosen_moment(&store));
+        keys_come_back_at_a_chosen_moment_and_the_old_history_stays(&store);
+    });
+}
+
+fn keys_come_back_at_a_chosen_moment_and_the_old_history_stays(store: &Seaweed) {
+    let client = r#", "client": {"type": "client", "box": "{3}", "routes": {"kvs-1": {"s0": 1}, "kvs-2": {"s1": 1}, "kvs-3": {"s2": 1}}}"#;
+    let backup = r#", "backup": {"to": "s3://backups/grid", "every_ms": 50}"#;
+    let mut boxes = Boxes::new(4, &configuration_with("kvs", backup, client));
+    boxes.variables = store.variables();
+    start(&mut boxes, &[0, 1, 2, 3]);
+    let mut client = boxes.attach(3, "client");
+    assert_eq!(client.ask("put city Sulmo"), "ok");
+    wait_for_upload(&boxes, &MEMBERS);
+    let early = moment();
+
+    store.signal(Signal::STOP);
+    assert_eq!(client.ask("put city Rome"), "ok");
+    wait_until("the lag shows", || counters(&boxes, &MEMBERS, "backup_lag_ms").iter().any(|ms| *ms > 100));
+    let first = leader(&boxes, &MEMBERS);
+    boxes.kill(first);
+    assert_eq!(client.ask("put city Tomis"), "ok");
+    store.signal(Signal::CONT);
+    let mut running: Vec<u16> = (0..4).filter(|id| *id != first).collect();
+    wait_for_upload(&boxes, &running);
+    let late = moment();
+
+    for (at, city) in
+        [(format!("--at {early}"), "Sulmo"), (String::new(), "Athens"), (format!("--at {late}"), "Tomis")]
+    {
+        lose(&mut boxes, &running);
+        ovid(&boxes, &format!("backup restore grid.json {at}")).expect("restored");
+        running = vec![0, 1, 2, 3];
+        start(&mut boxes, &running);
+        let mut client = boxes.attach(3, "client");
+        assert_eq!(client.ask("get city"), format!("value {city}"));
+        assert_eq!(client.ask("put city Athens"), "ok");
+        wait_for_upload(&boxes, &MEMBERS);
+    }
+    let list = ovid(&boxes, "backup list grid.json").expect("listed");
+    let logs: BTreeSet<_> = list.lines().filter_map(|line| line.split_once('-')?.1.get(..16)).collect();
+    assert_eq!(logs.len(), 4, "each restore makes a new log: {list}");
+    boxes.variables.push(("AWS_SECRET_ACCESS_KEY", "wrong".to_owned()));
+    assert!(ovid(&boxes, "backup list grid.json").expect_err("refused").contains("SignatureDoesNotMatch"));
+}
+
+#[test]
+fn shards_are_restored_to_one_moment_box_by_box_and_with_more_replicas() {
+    let service = |replicas: u16| {
+        format!(
+            r#""store": {{"type": "kvs", "replicas": {replicas}, "shards": 2, "boxes": ["{{0}}", "{{1}}", "{{2}}"],
+                "attrs": {{"backup": {{"to": "copies", "every_ms": 50}}}}}}"#
+        )
+    };
+    let mut boxes = Boxes::new(3, &service(2));
+    start(&mut boxes, &MEMBERS);
+    let mut front = boxes.attach(0, "store@1");
+    (0..10).for_each(|key| assert_eq!(front.ask(&format!("put k{key} {key}")), "ok"));
+    let verify = format!("backup verify grid.json --at {}", moment());
+    wait_until("both shards have that moment", || {
+        ovid(&boxes, &verify).is_ok_and(|text| !text.contains("note:"))
+    });
+    lose(&mut boxes, &MEMBERS);
+    boxes.write(3, &service(3));
+    // The last box starts empty, and copies from the others.
+    for id in [0, 1] {
+        let text = ovid(&boxes, &format!("backup restore grid.json --box {}", boxes.address(id)));
+        assert!(text.expect("restored").contains("the last moment that all shards of store have"));
+    }
+    start(&mut boxes, &MEMBERS);
+    let mut front = boxes.attach(2, "store@3");
+    (0..10).for_each(|key| assert_eq!(front.ask(&format!("get k{key}")), format!("value {key}")));
+}
+
+#[test]
+fn a_restore_of_local_logs_replaces_nothing_and_can_be_repeated_after_a_kill() {
+    let ledgers = |more: &str| {
+        let ledger = |id| {
+            format!(r#""{id}": {{"type": "ledger", "box": "{{0}}", "attrs": {{"log": "local"{more}}}}}"#)
+        };
+        ["a", "b"].map(ledger).join(",")
+    };
+    let mut boxes = Boxes::new(1, &ledgers(""));
+    boxes.start(0, &[]);
+    assert_eq!(boxes.attach(0, "a").ask("append before the backup"), "ok 1");
+    boxes.write(1, &ledgers(r#", "backup": "copies""#));
+    ovid(&boxes, "grid reload grid.json").expect("reloaded");
+    wait_until("both have a backup", || ovid(&boxes, "backup list grid.json").is_ok());
+    let restore = "backup restore grid.json";
+    assert!(ovid(&boxes, restore).expect_err("refused").contains("a.local exists"));
+    lose(&mut boxes, &[0]);
+
+    // What a kill leaves while logs are written, and then while they get their names.
+    let folder = boxes.data_of(0);
+    fs::create_dir_all(folder.join("a.local.restoring")).expect("made");
+    fs::write(folder.join("a.local.restoring/rows.redb"), "half").expect("written");
+    let refused = ovid(&boxes, &format!("grid run grid.json {}", boxes.address(0))).expect_err("refused");
+    assert!(refused.contains("the restore of a has not ended"), "{refused}");
+    ovid(&boxes, restore).expect("restored");
+    fs::rename(folder.join("b.local"), folder.join("b.local.restoring")).expect("renamed");
+    assert!(ovid(&boxes, restore).expect("restored").contains("finishing"));
+    boxes.start(0, &[]);
+    assert_eq!(boxes.attach(0, "a").ask("read 1"), "ok before the backup");
+    assert_eq!(boxes.attach(0, "b").ask("append first"), "ok 1");
+}

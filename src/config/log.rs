@@ -80,9 +80,10 @@ impl Entry {
     }
 }
 
-/// The attributes without the members and the leader of a log.
+/// The attributes without the members, the leader and the backup of a log.
 fn plain(attrs: &Attrs) -> Attrs {
     let mut attrs = attrs.clone();
+    attrs.0.remove(super::BACKUP_ATTR);
     if let Some(Value::Object(log)) = attrs.0.get_mut(LOG_ATTR) {
         log.remove("members");
         log.remove("voters");

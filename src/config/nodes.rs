@@ -20,7 +20,7 @@
 //!
 //! Optional fields are `secret`, `clusterSecret` (a secret for other clusters only, not known to clients),
 //! `discoveryPort` (8888; with `tls` and without `ask` none), `clusters` (client addresses of other clusters'
-//! servers), `ask` (their discovery ports), `archive` (a database), `log` (another engine) and `tls`.
+//! servers), `ask` (their discovery ports), `archive` (a database), `log` (another engine), `backup` and `tls`.
 //! Case, `-` and `_` do not matter in names, and some have an
 //! alternative (`nodeId`, `address`, `group`, `servers`). `groupTag`, `secret` and `discoveryPort` may also be given
 //! in each node, with the same value everywhere. Then the whole file may be the list of nodes.
@@ -70,6 +70,7 @@ pub struct NodesFile {
     archive: Option<String>,
     /// The options of the servers' log. They are checked with the configuration.
     log: Map<String, serde_json::Value>,
+    backup: Option<serde_json::Value>,
 }
 
 /// One server.
@@ -105,10 +106,11 @@ pub fn read_nodes_file(text: &str, format: Format) -> Result<NodesFile, Vec<Find
     let nodes = reader.nodes(&root);
     let archive = reader.archive(&root);
     let log = reader.log(&root);
+    let backup = reader.backup(&root, &nodes.group_tag);
     if let Some(warning) = reader.mistakes()? {
         warn!("config: unknown fields in the file of chat servers: {warning}");
     }
-    Ok(NodesFile { nodes, archive, log })
+    Ok(NodesFile { nodes, archive, log, backup })
 }
 
 impl NodesFile {
@@ -128,6 +130,12 @@ impl NodesFile {
         for node in &self.nodes.nodes {
             for (name, value) in &self.log {
                 json[Nodes::agent(&node.id)]["attrs"]["log"][name] = value.clone();
+            }
+        }
+        if let Some(backup) = &self.backup {
+            let entries = json.as_object_mut().into_iter().flat_map(Map::values_mut);
+            for entry in entries.filter(|entry| entry["type"] == "messenger") {
+                entry["attrs"][super::BACKUP_ATTR] = backup.clone();
             }
         }
         Ok(json)

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::AgentId;
+use super::super::backup::{BACKUP_ATTR, Backup};
 use super::super::finding::{Finding, Places};
 use super::super::tree::{Member, Node, Value};
 use super::{ChatNode, Nodes, TlsSettings};
@@ -100,6 +101,7 @@ impl<'a> Reader<'a> {
             &ASK,
             &TLS,
             &LOG,
+            &[BACKUP_ATTR],
         ];
         self.unknown(members, &[], &known);
         self.common(members, &[]);
@@ -157,6 +159,18 @@ impl<'a> Reader<'a> {
         }
         let log = log.node.json(self.places, &mut vec!["log".to_owned()], &mut self.findings);
         log.as_object().cloned().unwrap_or_default()
+    }
+
+    /// The attribute `backup` of all servers. The log is named after the cluster, so that clusters can share a bucket.
+    pub(super) fn backup(&mut self, root: &Node, group_tag: &str) -> Option<serde_json::Value> {
+        let member = find(root.members()?, &[BACKUP_ATTR])?;
+        let value = member.node.json(self.places, &mut vec![member.name.clone()], &mut self.findings);
+        if let Err(what) = Backup::read(&value, "chat") {
+            self.report(member.node.at, &[&member.name], what);
+        }
+        let mut value = if value.is_object() { value } else { serde_json::json!({"to": value}) };
+        value.as_object_mut()?.entry("name").or_insert(group_tag.into());
+        Some(value)
     }
 
     /// Parses `list`, the list of servers in the file `root`.

@@ -11,9 +11,9 @@ use super::{PART_ATTR, Part, Service, text};
 use crate::agent::Port;
 use crate::agents::front::route;
 use crate::agents::{CHAT, CHAT_FRONT, CHAT_SHARD};
-use crate::config::LOG_ATTR;
 use crate::config::mistakes::Mistakes;
 use crate::config::tree::{Member, Node, Value};
+use crate::config::{BACKUP_ATTR, LOG_ATTR};
 use crate::grid::BoxAddress;
 
 impl Service<'_> {
@@ -133,6 +133,6 @@ fn with_value(member: &Member, value: Value) -> Member {
 
 const ADDRESSES: [&str; 4] = ["clients", "advertise", "irc", "http"];
 /// The attributes that only members have, and the one that fronts have as well.
-const OF_LOG: [&str; 2] = [LOG_ATTR, PART_ATTR];
+const OF_LOG: [&str; 3] = [BACKUP_ATTR, LOG_ATTR, PART_ATTR];
 const LIMITS: &str = "limits";
 const PORT: Port = Port(1);

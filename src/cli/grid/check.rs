@@ -100,7 +100,7 @@ fn services(configuration: &Configuration) -> Vec<String> {
                 }
                 _ => "not replicated".to_owned(),
             };
-            let stream = members.first().and_then(|(_, _, entry)| entry.jetstream());
+            let stream = members.first().and_then(|(_, entry)| entry.jetstream());
             let log = stream.map_or(log, |choice| format!("on JetStream, stream {}", choice.settings.stream));
             lines.push(format!("  shard {shard}: {}; {log}", names.join(", ")));
         }

@@ -90,7 +90,7 @@ impl<'a> Reader<'a> {
                 empty
             }
         };
-        let known: [&[&str]; 10] = [
+        let known: [&[&str]; 11] = [
             &GROUP_TAG,
             &SECRET,
             &CLUSTER_SECRET,

@@ -125,7 +125,7 @@ fn the_bytes_of_records_and_rows_stay_the_same() {
     for row in rows_after([&parts[..]].into_iter()).into_values().filter(|row| row.key[0] == b'F') {
         bytes.extend(row.key.into_iter().chain(row.value.expect("none is removed")));
     }
-    assert_eq!(HEXLOWER.encode(&Sha256::digest(bytes)[..8]), "DIGEST");
+    assert_eq!(HEXLOWER.encode(&Sha256::digest(bytes)[..8]), "12a7bd41ad5d5afd");
 }
 
 #[test]

@@ -127,7 +127,6 @@ impl Core<BoxRole> {
         self.outputs.act(Action::DeleteStore(log));
         self.remove_agent(peer, &id, true);
         self.add_agent(peer, &id, &entry);
-        #[cfg(feature = "full")]
         self.role.adopt_backups();
         self.refresh_links(Some(Why::Closed), now);
     }

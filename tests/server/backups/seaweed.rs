@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpStream};
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
@@ -43,7 +44,10 @@ impl Seaweed {
         };
         let store = Self { server, port: http, _folder: folder };
         // A bucket is a folder of the filer, which needs no signature.
-        wait_until("the bucket is made", || ask(http + 1, "POST /buckets/backups/").contains(" 201 "));
+        wait_until("the bucket is made", || {
+            let response = ask(http + 1, "POST /buckets/backups/");
+            response.contains(" 201 ") || response.contains(" 409 ")
+        });
         wait_until("the store answers", || !ask(http, "GET /status").is_empty());
         Some(store)
     }
@@ -74,6 +78,7 @@ impl Drop for Seaweed {
 fn ask(port: u16, request: &str) -> String {
     let mut response = String::new();
     if let Ok(mut stream) = TcpStream::connect((Ipv4Addr::LOCALHOST, port)) {
+        stream.set_read_timeout(Some(Duration::from_secs(2))).expect("a limit");
         let _ = write!(stream, "{request} HTTP/1.0\r\nContent-Length: 0\r\n\r\n");
         let _ = stream.read_to_string(&mut response);
     }

@@ -12,6 +12,7 @@ use anyhow::{Context, bail, ensure};
 use super::sending::Sender;
 use crate::agent::Registry;
 use crate::agents::messenger::file_import::{Destination, Finding, Part, Step};
+use crate::agents::{CHAT, CHAT_SHARD};
 use crate::cli::chat::export::remark;
 use crate::cli::grid::control::{Control, ControlError};
 use crate::cli::grid::read_running;
@@ -34,13 +35,17 @@ impl Server {
             settings.control.get_or_insert_with(|| control_on_loopback(on));
             configuration.settings.insert(on, settings);
         }
-        let all = configuration
-            .agents
-            .iter()
-            .filter(|(id, entry)| entry.kind == "messenger" && only.is_none_or(|only| only == id.as_str()));
+        let all = configuration.agents.iter().filter(|(id, entry)| {
+            entry.kind == CHAT && !entry.is_standby(id) && only.is_none_or(|only| only == id.as_str())
+        });
         let tags: BTreeSet<_> =
             all.clone().map(|(_, entry)| entry.attrs.0.get("group_tag").map(ToString::to_string)).collect();
         let file = file.display();
+        let has_shards = configuration.agents.values().any(|entry| entry.kind == CHAT_SHARD);
+        ensure!(
+            !tags.is_empty() || !has_shards,
+            "{file}: a chat with shards takes no import; import first, and add \"shards\" afterwards"
+        );
         ensure!(!tags.is_empty(), "{file} has no such server of a chat");
         ensure!(tags.len() == 1, "{file} has several clusters: name a server of one with --agent");
         let agents: VecDeque<AgentId> =

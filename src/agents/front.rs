@@ -155,7 +155,7 @@ impl Front {
     fn redirect(&mut self, number: u64, key: Key, shard: usize, out: &mut Outbox<AgentBytes>) {
         match self.calls.remove(number) {
             Some(call) if call.key == Some(key) && call.shard < shard => {
-                self.pass_on(Call { shard, ..call }, number, out)
+                self.pass_on(Call { shard, ..call }, number, out);
             }
             Some(call) => self.calls.insert(number, call),
             None => {}
@@ -264,7 +264,7 @@ impl Agent for Front {
             // Shards answer at this port, and clients send to others.
             Input::Message { from, port, message } => match Control::of_bytes(&message.bytes) {
                 Some(Ok(control)) if port == Port::ANSWERS => {
-                    self.on_control(now, from, &control, message, out)
+                    self.on_control(now, from, &control, message, out);
                 }
                 Some(_) => self.counts.dropped += 1,
                 None => self.message(now, Some(from), port, message, out),

@@ -47,7 +47,7 @@ impl Growth {
                 0 => layout.shards = (layout.shards + 1).min(SHARDS_MAX),
                 1 => {
                     layout.boxes =
-                        (0..BOXES).map(address).take(layout.boxes.len() + 1 + rng.index(3)).collect()
+                        (0..BOXES).map(address).take(layout.boxes.len() + 1 + rng.index(3)).collect();
                 }
                 _ => {}
             }

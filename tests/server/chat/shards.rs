@@ -35,9 +35,8 @@ fn a_chat_gets_shards_loses_a_box_and_is_exported_whole() {
     }
     boxes.write(4, &entry(2));
     let refused = boxes.ovid(&["reload", "grid.json"]);
-    assert_eq!(
-        String::from_utf8_lossy(&refused.stdout).matches("expected at least 3").count(),
-        4,
+    assert!(
+        String::from_utf8_lossy(&refused.stdout).contains("has 3 shards, and cannot have fewer"),
         "{refused:?}"
     );
     boxes.write(4, &entry(3));

@@ -27,9 +27,9 @@ impl StoppedChat {
             let missing = || {
                 format!("shard {shard} of the chat is missing: add --folder for a stopped box that has it")
             };
-            longest(by_shard.get(&shard).with_context(missing)?)
+            longest(by_shard.get(&shard).with_context(missing)?)?.with_context(missing)
         };
-        let mut chat = Self::open_first(log_of(1)?)?;
+        let mut chat = Self::open_first(if let [only] = &logs[..] { only } else { log_of(1)? })?;
         let Some(shards) = chat.state.shards() else { return Ok(chat) };
         chat.state = chat.state.into_view();
         for shard in 1..shards {
@@ -44,14 +44,11 @@ impl StoppedChat {
     }
 }
 
-/// The log with the most entries. A box keeps the log of a member that has moved away.
-fn longest<'a>(logs: &[&'a PathBuf]) -> anyhow::Result<&'a Path> {
-    if let [only] = logs {
-        return Ok(only);
-    }
+/// The log with the most entries. Empty ones do not count: a box has one for each shard of which it has no replica.
+fn longest<'a>(logs: &[&'a PathBuf]) -> anyhow::Result<Option<&'a Path>> {
     let lengths = logs.iter().map(|log| Ok((open_store(log)?.last(), log.as_path())));
     let lengths: Vec<_> = lengths.collect::<anyhow::Result<_>>()?;
-    Ok(lengths.into_iter().max().context("there is no log")?.1)
+    Ok(lengths.into_iter().filter(|(last, _)| last.0 > 0).max().map(|(_, log)| log))
 }
 
 /// The service of a log and its shard, counted from 1: `chat` and 3 for `chat-2.s3.store`.

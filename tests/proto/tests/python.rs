@@ -1,12 +1,18 @@
 //! Ours and Python's protobuf read each other's bytes: messages at random, as each of the two writes them.
 
+// The file itself: the library has it only with all features, which take minutes to build.
+#[allow(clippy::pedantic, clippy::all, dead_code, unreachable_pub, reason = "made by a program")]
+#[rustfmt::skip]
+#[path = "../../../src/wire/proto/chat.rs"]
+mod chat;
+
 use std::ffi::OsString;
 use std::io::{Read, Write};
 use std::process::{Command, Stdio};
 
+use self::chat::Route;
 use ovid::rng::Rng;
 use ovid::wire::LengthFrames;
-use ovid::wire::proto::Route;
 use ovid_proto::{Reach, descriptors, random};
 use prost::Message as _;
 

@@ -14,10 +14,7 @@ impl Commit {
         }
         // One that has restarted knows less, and waits first.
         let takes_part = |id: &u16| self.state.group.contains(id) && !self.failed.contains(id);
-        // If nobody has ever led, this server has started first: the others still wait.
-        let is_first = self.term == 0 && self.state.term == 0;
-        let others = self.frame.links.keys().filter(|id| !is_first && (!self.works || takes_part(id)));
-        let here = others.chain([&self.id]);
+        let here = self.frame.links.keys().filter(|id| !self.works || takes_part(id)).chain([&self.id]);
         let servers = u64::from(self.servers);
         let distance = |id: &u16| (u64::from(*id) + servers - self.term % servers) % servers;
         let Some((more, id)) = here.map(|id| (distance(id), *id)).min() else { return };

@@ -76,19 +76,6 @@ fn a_change_is_made_by_all_if_all_vote_yes() {
 }
 
 #[test]
-fn the_server_that_starts_first_leads_even_if_the_others_follow_at_once() {
-    let mut lab = Lab { world: World::new(Settings::new(1, Carrier::Stream)), servers: 3, said: Vec::new() };
-    for id in [2, 1, 0] {
-        let peer = lab.world.add(Commit::new(id, 3, None));
-        lab.world.give_log(peer);
-        (0..peer.0).for_each(|other| lab.world.link(peer, Peer(other)));
-        lab.wait(150);
-    }
-    assert_eq!(lab.tell(0, "add song URL"), ["ack commit"]);
-    assert_eq!(lab.said, ["coordinator 2"]);
-}
-
-#[test]
 fn a_change_is_made_by_nobody_if_one_votes_no() {
     let mut lab = Lab::new(3);
     assert!(lab.tell(2, "vote NO").is_empty());

@@ -17,6 +17,9 @@ pub(super) struct ShardView {
     /// Grows whenever requests go to another member.
     pub(super) generation: u64,
     progress: Option<Progress>,
+    /// The member that has sent the last parcel. It gets the receipts even while it is suspected: requests for frozen keys
+    /// are repeated until the receipts arrive.
+    sender: Option<Peer>,
 }
 
 impl Front {
@@ -65,8 +68,15 @@ impl Front {
                 self.on_progress(shard as usize, progress, out);
             }
             Control::Moved { call, key, shard } => self.redirect(call, key, shard as usize, out),
-            Control::Parcel(ref parcel) => self.send(self.own_port(), parcel.target as usize, bytes, out),
-            Control::Receipt { source, .. } => self.send(self.own_port(), source as usize, bytes, out),
+            Control::Parcel(ref parcel) if parcel.source < self.shard_count() => {
+                self.shards[parcel.source as usize].sender = Some(from);
+                self.send(self.own_port(), parcel.target as usize, bytes, out);
+            }
+            Control::Receipt { source, .. } => {
+                if let Some(sender) = self.shards.get(source as usize).and_then(|view| view.sender) {
+                    out.send((sender, self.own_port()), bytes);
+                }
+            }
             _ => self.counts.dropped += 1,
         }
     }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::agent::{Attrs, Dest, Key, Request, Session, Taken, Wire};
 use crate::agents::kvs::{Answer, Ask, ClientSession, Kvs, KvsMessage, Operation};
-use crate::agents::shard::{Divisible, Progress, division};
+use crate::agents::shard::{Divisible, Parcel, Progress, division};
 
 const CLIENT: Peer = Peer(1);
 const STORE: Peer = Peer(9);
@@ -156,4 +156,16 @@ fn commands_of_an_attached_session_are_requests_of_the_front_itself() {
     assert_eq!(sent[0].0, to("1/2.1"));
     desk.receive(STORE, &KvsMessage::Answer { session, number: *number, answer: Answer::Done });
     assert_eq!(desk.replies, ["ok"]);
+}
+
+#[test]
+fn a_receipt_goes_to_the_sender_of_its_parcel_even_if_no_leader_is_known() {
+    let (mut desk, mut out) = (Desk::new(), Outbox::default());
+    let parcel = Control::Parcel(Parcel { source: 0, target: 1, batch: 1, exported: "".into() });
+    let receipt = Control::Receipt { source: 0, target: 1, batch: 1 };
+    for (from, control) in [(STORE, parcel), (Peer(8), receipt)] {
+        let input = Input::Message { from, port: Port::ANSWERS, message: control.to_bytes() };
+        desk.front.handle(desk.now, input, &mut out);
+    }
+    assert!(matches!(out.drain().nth(1), Some(Output::Send { to: Dest::Peer(STORE, _), .. })));
 }

@@ -107,6 +107,8 @@ struct Session {
     missed: BTreeSet<(Place, GroupId)>,
     /// Messages that were sent and are not confirmed.
     sent: BTreeMap<GroupId, VecDeque<Place>>,
+    /// Of a page: what was unseen when it came. It reads that by itself, and is never sent it.
+    listed: BTreeSet<(Place, GroupId)>,
 }
 
 /// The node as a service for its clients, during one input.

@@ -81,6 +81,7 @@ impl Chat<'_> {
         for session in self.state.sessions.values_mut() {
             session.hidden.remove(&id);
             session.missed.retain(|(_, group)| *group != id);
+            session.listed.retain(|(_, group)| *group != id);
             session.sent.remove(&id);
         }
         self.state.readings.remove(&id);
@@ -233,7 +234,7 @@ impl Chat<'_> {
         if let (Some(reading), Some(session)) = (reading, self.state.sessions.get_mut(&conn)) {
             let sent: BTreeSet<Place> = session.sent.get(&id).into_iter().flatten().copied().collect();
             let missed = reading.unseen().filter(|place| !sent.contains(place));
-            session.missed.extend(missed.map(|place| (place, id)));
+            session.missed.extend(missed.map(|place| (place, id)).filter(|it| !session.listed.contains(it)));
         }
     }
 

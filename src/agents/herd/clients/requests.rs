@@ -113,6 +113,11 @@ impl Chat<'_> {
                 session.hidden.insert(*id);
             }
         }
+        if client >= WEB_CLIENTS_FROM {
+            for (id, reading) in &self.state.readings {
+                session.listed.extend(reading.unseen().map(|place| (place, *id)));
+            }
+        }
         self.state.sessions.insert(client, session);
         for id in groups {
             if self.state.viewers(id).contains(&client) {

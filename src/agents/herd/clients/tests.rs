@@ -415,3 +415,33 @@ fn a_port_for_others_needs_a_password() {
     let mistake = Herd::configure(&mut Setup::new("herd", &attrs, &[], 1)).expect_err("a mistake");
     assert!(format!("{mistake:?}").contains("password"), "{mistake:?}");
 }
+
+#[test]
+fn old_messages_that_come_late_do_not_send_a_page_what_it_has_read_by_itself() {
+    let mut lab = Lab::new(3);
+    lab.command(2, "follow mercury");
+    lab.command(2, "say mercury belated");
+    lab.world.crash(Peer(2));
+    lab.run(1_000);
+    for node in [0, 1] {
+        lab.command(node, "follow mercury");
+    }
+    lab.run(7_000);
+    lab.command(0, "say mercury question");
+    lab.run(3_000);
+    let enter = HttpRequest::new("POST", "/v1/session").with_json(&json!({"password": "x"}));
+    let session: serde_json::Value =
+        lab.world.fetch(Peer(1), 8080, enter).expect("an answer").read().expect("JSON");
+    let bearer = format!("Bearer {}", session["token"].as_str().expect("a token"));
+    lab.world.request(
+        Peer(1),
+        8080,
+        HttpRequest::new("GET", "/v1/events").with_header("authorization", bearer),
+    );
+    lab.run(500);
+    let again = lab.make(Peer(2));
+    lab.world.restart(Peer(2), again);
+    lab.world.run_until(lab.world.now() + Duration::from_secs(30));
+    let shown = format!("{:?}", lab.world.happened().replies);
+    assert!(shown.contains("belated") && !shown.contains("question"), "{shown}");
+}

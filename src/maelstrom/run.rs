@@ -265,6 +265,9 @@ impl Run {
             Phase::Starting if self.nodes.are_ready() => {
                 let Settings { nemesis_interval, faults, .. } = &self.settings;
                 self.nemesis = Nemesis::new(*nemesis_interval, self.rng.fork(), now, faults);
+                if self.nemesis.next_due().is_some_and(|due| due >= now + self.settings.time_limit) {
+                    self.remarks.insert("The run ended before its first fault: raise --time-limit, or lower --nemesis-interval.".to_owned());
+                }
                 self.clients.start(now);
                 Phase::Loading { until: now + self.settings.time_limit }
             }

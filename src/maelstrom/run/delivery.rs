@@ -78,7 +78,10 @@ impl Run {
                 return self.note_loss(now, &message, "the node does not run");
             }
             // Others may have started sooner, and a node that has no name yet cannot answer them.
-            if self.nodes.has_no_name(node) && message.from != Party::Client(self.clients.first) {
+            // Services only answer, and a node may wait for them before it confirms its name.
+            let is_awaited = matches!(message.from, Party::Service(_))
+                || message.from == Party::Client(self.clients.first);
+            if self.nodes.has_no_name(node) && !is_awaited {
                 return self.early.entry(node).or_default().push(message);
             }
         }

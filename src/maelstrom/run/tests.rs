@@ -309,3 +309,21 @@ fn a_client_gives_up_after_five_seconds_and_another_one_takes_its_place() {
     }
     assert_eq!(clients.len(), 5, "one for init, and one for each request: {clients:?}");
 }
+
+#[test]
+fn a_node_can_use_a_service_before_it_has_answered_init() {
+    let reads = |_: &mut Memory, message: &Value| {
+        let read = ("seq-kv".to_owned(), json!({"type": "read", "key": "k", "msg_id": 77}));
+        Vec::from_iter((message["body"]["type"] == "init").then_some(read))
+    };
+    let world = World::new(settings(1), Box::new(Recorder::new(Echo)), reads).finish();
+    assert_eq!(world.events(|what| matches!(what, What::Receive { from, .. } if from == "seq-kv")), 1);
+}
+
+#[test]
+fn a_run_that_ends_before_its_first_fault_says_so() {
+    let (faults, nemesis_interval) = ([Fault::Partition].into(), Duration::from_secs(100_000));
+    let world =
+        World::new(Settings { faults, nemesis_interval, ..settings(2) }, broadcast(), gossiping).finish();
+    assert!(world.run.remarks().iter().any(|remark| remark.contains("before its first fault")));
+}

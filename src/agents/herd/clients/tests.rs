@@ -429,7 +429,7 @@ fn old_messages_that_come_late_do_not_send_a_page_what_it_has_read_by_itself() {
     lab.run(7_000);
     lab.command(0, "say mercury question");
     lab.run(3_000);
-    let enter = HttpRequest::new("POST", "/v1/session").with_json(&json!({"password": "x"}));
+    let enter = HttpRequest::new("POST", "/v1/session").with_json(&json!({"server_password": "x"}));
     let session: serde_json::Value =
         lab.world.fetch(Peer(1), 8080, enter).expect("an answer").read().expect("JSON");
     let bearer = format!("Bearer {}", session["token"].as_str().expect("a token"));

@@ -124,7 +124,7 @@ impl Watched {
         if may_start {
             let ((finish, finished), (alive, ended)) = (bounded(1), bounded(0));
             let uploader =
-                Uploader { of: log.clone(), shared: Arc::clone(&self.shared), disk: disk.access() };
+                Uploader { of: log.clone(), shared: Arc::clone(&self.shared), disk: disk.access(log.log) };
             let started = thread::Builder::new().name("backup".into()).spawn(move || {
                 uploader.run(indexes.last, &finished);
                 drop::<Sender<()>>(alive);
@@ -244,7 +244,7 @@ impl Source for Uploader {
         &self,
         work: impl FnOnce(&mut LogStore) -> Result<T, StoreError> + Send + 'static,
     ) -> anyhow::Result<T> {
-        self.disk.run(self.of.log, work).ok_or_else(|| anyhow!("the log is closed, or its disk has failed"))
+        self.disk.run(work).ok_or_else(|| anyhow!("the log is closed, or its disk has failed"))
     }
 }
 

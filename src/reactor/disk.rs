@@ -1,27 +1,34 @@
-//! The disk thread: it writes the logs of agents, and syncs each log once for all writes that wait. The requests of one turn of the loop are one batch, sent through
-//! a bounded channel. The loop never blocks on a channel, so the thread can always deliver its answers.
+//! The disk threads, which read and write the logs of agents. Each log has its own thread, so that one shard does not wait for the sync of another.
+//!
+//! The requests of one turn of the loop are one batch for each thread, sent through a bounded channel. The loop never blocks on a channel, so the
+//! threads can always deliver their answers. A folder always has the same thread: a log is closed before the next one opens its folder.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod logs;
+
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle};
 
 use crossbeam_channel::{Receiver, Select, Sender, TrySendError, bounded};
-use log::{error, info, warn};
+use log::warn;
 use mio::Waker;
 
+use self::logs::Logs;
 use crate::agent::{Found, Lsn, Read, Recovered, Write};
 use crate::server::LogId;
-use crate::store::{LogStore, Opened, StoreError};
+use crate::store::{LogStore, StoreError};
 
 /// How many batches of requests may wait in the channel.
 const CHANNEL_BATCHES: usize = 64;
 /// How many answers may wait in the channel.
 const CHANNEL_ANSWERS: usize = 4096;
+/// With more logs than this, threads are shared.
+const THREADS_MAX: usize = 8;
 
-/// A request to the thread.
+/// A request to the thread of a log.
 #[derive(Debug)]
 pub(super) enum Request {
     /// Open the folder of a log, and move the records of the single file of older versions into it. The answer is `Opened`.
@@ -48,25 +55,24 @@ impl fmt::Debug for Job {
     }
 }
 
-/// Lets another thread use the logs. It does not keep the disk thread alive.
+/// Lets another thread use a log. It does not keep the disk thread alive.
 #[derive(Debug)]
-pub(super) struct DiskAccess(Weak<Sender<Vec<Request>>>);
+pub(super) struct DiskAccess(LogId, Weak<Sender<Vec<Request>>>);
 
 impl DiskAccess {
     /// Waits for the result of `work`; `None` if the log is closed or has failed.
     pub(super) fn run<T: Send + 'static>(
         &self,
-        log: LogId,
         work: impl FnOnce(&mut LogStore) -> Result<T, StoreError> + Send + 'static,
     ) -> Option<T> {
         let (answer, result) = bounded(1);
         let job = Job(Box::new(move |store| work(store).map(|done| drop(answer.send(done)))));
-        self.0.upgrade()?.send(vec![Request::Run { log, job }]).ok()?;
+        self.1.upgrade()?.send(vec![Request::Run { log: self.0, job }]).ok()?;
         result.recv().ok()
     }
 }
 
-/// An answer of the thread.
+/// An answer of a thread.
 #[derive(Debug)]
 pub(super) enum Answer {
     Opened {
@@ -91,40 +97,65 @@ pub(super) enum Answer {
 /// The loop's ends of the channels.
 #[derive(Debug)]
 pub(super) struct Disk {
-    requests: Option<Arc<Sender<Vec<Request>>>>,
+    threads: Vec<DiskThread>,
+    /// The place in `threads` for each folder that was ever opened, and for each open log.
+    by_folder: BTreeMap<PathBuf, usize>,
+    by_log: BTreeMap<LogId, usize>,
+    answers: Receiver<Answer>,
+    /// For further threads; `None` while the threads end.
+    answer_sender: Option<Sender<Answer>>,
+    waker: Arc<Waker>,
+}
+
+#[derive(Debug)]
+struct DiskThread {
+    requests: Arc<Sender<Vec<Request>>>,
     /// Requests that have not been sent to the thread. The agents limit how many there can be.
     backlog: Vec<Request>,
-    answers: Receiver<Answer>,
-    thread: Option<JoinHandle<()>>,
+    handle: JoinHandle<()>,
 }
 
 impl Disk {
     pub(super) fn start(waker: Arc<Waker>) -> io::Result<Self> {
-        let (requests, request_receiver) = bounded(CHANNEL_BATCHES);
-        let (answer_sender, answers) = bounded(CHANNEL_ANSWERS);
-        let thread = thread::Builder::new()
-            .name("disk".into())
-            .spawn(move || Logs::default().serve(&request_receiver, &answer_sender, &waker))?;
-        Ok(Self { requests: Some(Arc::new(requests)), backlog: Vec::new(), answers, thread: Some(thread) })
+        let (sender, answers) = bounded(CHANNEL_ANSWERS);
+        let threads = vec![DiskThread::start(sender.clone(), Arc::clone(&waker))?];
+        let (by_folder, by_log) = (BTreeMap::new(), BTreeMap::new());
+        Ok(Self { threads, by_folder, by_log, answers, answer_sender: Some(sender), waker })
     }
 
-    pub(super) fn access(&self) -> DiskAccess {
-        DiskAccess(self.requests.as_ref().map_or_else(Weak::new, Arc::downgrade))
+    pub(super) fn access(&self, log: LogId) -> DiskAccess {
+        let requests = self.by_log.get(&log).map(|place| Arc::downgrade(&self.threads[*place].requests));
+        DiskAccess(log, requests.unwrap_or_default())
     }
 
-    /// Adds a request. It is carried out after all earlier ones, once [`Self::flush`] has sent it.
+    /// Adds a request. It is carried out after all earlier ones for its folder, once [`Self::flush`] has sent it.
     pub(super) fn ask(&mut self, request: Request) {
-        self.backlog.push(request);
+        let place = match &request {
+            Request::Open { log, path, .. } => {
+                let place = self.by_folder.get(path).copied().unwrap_or_else(|| self.thread_for_new_folder());
+                self.by_folder.insert(path.clone(), place);
+                self.by_log.insert(*log, place);
+                Some(place)
+            }
+            Request::Close(log) | Request::Delete(log) => self.by_log.remove(log),
+            Request::Write { log, .. } | Request::Read { log, .. } | Request::Run { log, .. } => {
+                self.by_log.get(log).copied()
+            }
+        };
+        if let Some(place) = place {
+            self.threads[place].backlog.push(request);
+        }
     }
 
-    /// Sends all requests to the thread as one batch, so that they need one sync. If the channel is full, they wait for the next call, which the thread's next answer
-    /// causes.
+    /// Sends each thread its requests as one batch, so that they need one sync. If its channel is full, they wait for the next call, which the thread's
+    /// next answer causes.
     pub(super) fn flush(&mut self) {
-        let Some(requests) = self.requests.as_ref().filter(|_| !self.backlog.is_empty()) else { return };
-        match requests.try_send(std::mem::take(&mut self.backlog)) {
-            Err(TrySendError::Full(batch)) => self.backlog = batch,
-            // The thread ends only with the process, or by a panic that has been reported.
-            Ok(()) | Err(TrySendError::Disconnected(_)) => {}
+        for thread in self.threads.iter_mut().filter(|thread| !thread.backlog.is_empty()) {
+            match thread.requests.try_send(std::mem::take(&mut thread.backlog)) {
+                Err(TrySendError::Full(batch)) => thread.backlog = batch,
+                // A thread ends only with the process, or by a panic that has been reported.
+                Ok(()) | Err(TrySendError::Disconnected(_)) => {}
+            }
         }
     }
 
@@ -132,214 +163,107 @@ impl Disk {
     pub(super) fn next_answer(&mut self) -> Option<Answer> {
         self.answers.try_recv().ok()
     }
+
+    fn thread_for_new_folder(&mut self) -> usize {
+        let place = self.by_folder.len() % THREADS_MAX;
+        if let Some(answers) = self.answer_sender.clone().filter(|_| place == self.threads.len()) {
+            match DiskThread::start(answers, Arc::clone(&self.waker)) {
+                Ok(thread) => self.threads.push(thread),
+                Err(error) => warn!("disk: logs share a thread why=\"{error}\""),
+            }
+        }
+        place % self.threads.len()
+    }
 }
 
 impl Drop for Disk {
     /// Carries out all requests before the process ends in order.
     fn drop(&mut self) {
-        // The thread may be blocked on the channel of answers, so answers are taken while the last batch is sent.
-        while let (Some(requests), false) = (&self.requests, self.backlog.is_empty()) {
+        let threads = std::mem::take(&mut self.threads).into_iter();
+        let handles: Vec<JoinHandle<()>> = threads.map(|thread| thread.finish(&self.answers)).collect();
+        self.answer_sender = None;
+        while self.answers.recv().is_ok() {}
+        for handle in handles {
+            let _ = handle.join();
+        }
+    }
+}
+
+impl DiskThread {
+    fn start(answers: Sender<Answer>, waker: Arc<Waker>) -> io::Result<Self> {
+        let (requests, receiver) = bounded(CHANNEL_BATCHES);
+        let thread = thread::Builder::new().name("disk".into());
+        let handle = thread.spawn(move || Logs::default().serve(&receiver, &answers, &waker))?;
+        Ok(Self { requests: Arc::new(requests), backlog: Vec::new(), handle })
+    }
+
+    /// Sends the last batch, after which the thread ends. It may be blocked on the channel of answers, so answers are dropped meanwhile.
+    fn finish(self, answers: &Receiver<Answer>) -> JoinHandle<()> {
+        loop {
             let mut choice = Select::new();
-            let sending = choice.send(requests);
-            choice.recv(&self.answers);
+            let sending = choice.send(&self.requests);
+            choice.recv(answers);
             let chosen = choice.select();
             if chosen.index() == sending {
-                if chosen.send(requests, std::mem::take(&mut self.backlog)).is_err() {
-                    break;
-                }
-            } else if chosen.recv(&self.answers).is_err() {
-                break;
+                let _ = chosen.send(&self.requests, self.backlog);
+                return self.handle;
             }
-        }
-        self.requests = None;
-        while self.answers.recv().is_ok() {}
-        if let Some(thread) = self.thread.take() {
-            let _ = thread.join();
-        }
-    }
-}
-
-/// The thread's logs.
-#[derive(Debug, Default)]
-struct Logs {
-    open: BTreeMap<LogId, LogStore>,
-    /// Logs that were written since they were last synced.
-    unsynced: BTreeSet<LogId>,
-}
-
-impl Logs {
-    fn serve(mut self, requests: &Receiver<Vec<Request>>, answers: &Sender<Answer>, waker: &Waker) {
-        while let Ok(first) = requests.recv() {
-            let batch: Vec<Request> = first.into_iter().chain(requests.try_iter().flatten()).collect();
-            for answer in self.carry_out(batch) {
-                if let Err(TrySendError::Full(answer)) = answers.try_send(answer) {
-                    let _ = waker.wake();
-                    if answers.send(answer).is_err() {
-                        return;
-                    }
-                }
-            }
-            if waker.wake().is_err() {
-                return;
-            }
-        }
-    }
-
-    /// Carries out requests in order. Each log is synced once, at the end.
-    fn carry_out(&mut self, batch: Vec<Request>) -> Vec<Answer> {
-        let mut answers = Vec::new();
-        for request in batch {
-            match request {
-                Request::Write { log, write } => self.write(log, &write, &mut answers),
-                Request::Read { log, read } => self.read(log, &read, &mut answers),
-                Request::Open { log, path, former } => answers.push(self.open(log, &path, former.as_deref())),
-                Request::Delete(log) => self.delete(log),
-                Request::Run { log, job: Job(work) } => {
-                    if let Some(Err(error)) = self.open.get_mut(&log).map(work) {
-                        self.fail(log, &error, &mut answers);
-                    }
-                }
-                Request::Close(log) => {
-                    self.sync(&mut answers);
-                    self.open.remove(&log);
-                }
-            }
-        }
-        self.sync(&mut answers);
-        answers
-    }
-
-    fn delete(&mut self, log: LogId) {
-        let Some(path) = self.open.remove(&log).map(|store| store.path().to_owned()) else { return };
-        // The folder is renamed first, so that a crash leaves the whole log or none.
-        let aside = path.with_extension("deleted");
-        let _ = std::fs::remove_dir_all(&aside);
-        if let Err(error) = std::fs::rename(&path, &aside).and_then(|()| std::fs::remove_dir_all(&aside)) {
-            warn!("disk: cannot delete path={} why=\"{error}\"", path.display());
-        }
-    }
-
-    /// Makes all writes durable.
-    fn sync(&mut self, answers: &mut Vec<Answer>) {
-        for log in std::mem::take(&mut self.unsynced) {
-            let Some(store) = self.open.get_mut(&log) else { continue };
-            match store.sync() {
-                Ok(upto) => answers.push(Answer::Stored { log, upto }),
-                Err(error) => self.fail(log, &error, answers),
-            }
-        }
-    }
-
-    fn write(&mut self, log: LogId, write: &Write, answers: &mut Vec<Answer>) {
-        // A log that could not be opened has been reported.
-        let Some(store) = self.open.get_mut(&log) else { return };
-        match store.write(write) {
-            Ok(()) => drop(self.unsynced.insert(log)),
-            Err(error) => self.fail(log, &error, answers),
-        }
-    }
-
-    fn read(&mut self, log: LogId, read: &Read, answers: &mut Vec<Answer>) {
-        let Some(store) = self.open.get_mut(&log) else { return };
-        match store.read(read) {
-            Ok(Some(found)) => answers.push(Answer::Found { log, found }),
-            Ok(None) if matches!(read, Read::EndRows { .. }) => {}
-            Ok(None) => {
-                warn!("disk: request for a part of rows out of order path={}", store.path().display());
-            }
-            Err(error) => self.fail(log, &error, answers),
-        }
-    }
-
-    /// The store has failed. It stays open, since its folder is locked until the log is closed.
-    fn fail(&mut self, log: LogId, error: &StoreError, answers: &mut Vec<Answer>) {
-        self.unsynced.remove(&log);
-        if !matches!(error, StoreError::Failed { .. }) {
-            error!("disk: failed why=\"{error}\"");
-            answers.push(Answer::Failed { log, why: error.to_string() });
-        }
-    }
-
-    fn open(&mut self, log: LogId, path: &Path, former: Option<&Path>) -> Answer {
-        let opened = match former {
-            Some(former) => LogStore::open_importing_old_log(path, former),
-            None => LogStore::open(path),
-        };
-        match opened {
-            Ok(Opened { store, recovered, torn_bytes, faults }) => {
-                let (first, last) = (recovered.first, recovered.last);
-                info!(
-                    "disk: opened path={} first={first} last={last} torn_bytes={torn_bytes}",
-                    path.display()
-                );
-                for fault in &faults {
-                    warn!("disk: damaged path={} what=\"{fault}\"", path.display());
-                }
-                self.open.insert(log, store);
-                Answer::Opened { log, recovered }
-            }
-            Err(error) => Answer::Failed { log, why: error.to_string() },
+            let _ = chosen.recv(answers);
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::agent::{Entry, Index, Term};
+    use std::time::Duration;
 
-    #[test]
-    fn a_store_answers_writes_with_one_sync_and_reads_what_was_written_before() {
-        let folder = tempfile::tempdir().expect("a scratch folder");
-        let (log, path) = (LogId(1), folder.path().join("box/a.store"));
-        let append = |number: u64| {
-            let entry = Entry { index: Index(number), term: Term(1), record: vec![1; 3].into() };
-            Request::Write { log, write: Write::Append { entry } }
-        };
-        let read =
-            Request::Read { log, read: Read::Entries { from: Index(1), upto: Index(9), bytes_max: 1000 } };
-        let mut logs = Logs::default();
-        let answers = logs.carry_out(vec![
-            Request::Open { log, path: path.clone(), former: None },
-            append(1),
-            read,
-            append(2),
-        ]);
-        let [Answer::Opened { recovered, .. }, Answer::Found { found, .. }, Answer::Stored { upto, .. }] =
-            &answers[..]
-        else {
-            panic!("{answers:?}")
-        };
-        assert_eq!((recovered.last, *upto), (Index(0), Lsn(2)));
-        assert!(matches!(found, Found::Entries { entries, .. } if entries.len() == 1));
-        // An invalid write is the last request with an answer.
-        let answers = logs.carry_out(vec![append(7), append(3)]);
-        assert!(
-            matches!(&answers[..], [Answer::Failed { why, .. }] if why.contains("entry 7")),
-            "{answers:?}"
-        );
-        let busy = logs.carry_out(vec![Request::Open { log: LogId(2), path: path.clone(), former: None }]);
-        assert!(matches!(&busy[..], [Answer::Failed { why, .. }] if why.contains("in use")), "{busy:?}");
-        let again =
-            logs.carry_out(vec![Request::Close(log), Request::Open { log: LogId(3), path, former: None }]);
-        let [Answer::Opened { recovered, .. }] = &again[..] else { panic!("{again:?}") };
-        assert_eq!((recovered.first, recovered.last), (Index(1), Index(2)));
+    use super::*;
+
+    fn disk() -> (Disk, mio::Poll) {
+        let poll = mio::Poll::new().expect("a poll");
+        let waker = Arc::new(Waker::new(poll.registry(), mio::Token(0)).expect("a waker"));
+        (Disk::start(waker).expect("a thread"), poll)
+    }
+
+    fn open(disk: &mut Disk, log: u64, path: PathBuf) {
+        disk.ask(Request::Open { log: LogId(log), path, former: None });
+        disk.flush();
+    }
+
+    fn opened(disk: &Disk) -> u64 {
+        match disk.answers.recv_timeout(Duration::from_secs(60)).expect("an answer") {
+            Answer::Opened { log, .. } => log.0,
+            other => panic!("{other:?}"),
+        }
     }
 
     #[test]
-    fn the_thread_ends_even_if_many_answers_were_not_taken() {
-        let poll = mio::Poll::new().expect("a poll");
-        let waker = Arc::new(Waker::new(poll.registry(), mio::Token(0)).expect("a waker"));
-        let mut disk = Disk::start(waker).expect("a thread");
+    fn a_slow_log_delays_only_the_next_log_of_its_folder() {
+        let (folder, (mut disk, _poll)) = (tempfile::tempdir().expect("a folder"), disk());
+        open(&mut disk, 1, folder.path().join("a"));
+        assert_eq!(opened(&disk), 1);
+        let (release, released) = bounded::<()>(0);
+        let job = Job(Box::new(move |_| {
+            let _ = released.recv();
+            Ok(())
+        }));
+        disk.ask(Request::Run { log: LogId(1), job });
+        disk.ask(Request::Close(LogId(1)));
+        open(&mut disk, 2, folder.path().join("a"));
+        open(&mut disk, 3, folder.path().join("b"));
+        assert_eq!(opened(&disk), 3);
+        drop(release);
+        assert_eq!(opened(&disk), 2);
+    }
+
+    #[test]
+    fn the_threads_end_even_if_many_answers_were_not_taken() {
+        let (mut disk, _poll) = disk();
         for number in 0..20 * CHANNEL_ANSWERS as u64 {
             // A file is no folder, so each of them is answered.
-            disk.ask(Request::Open {
-                log: LogId(number),
-                path: "/dev/null/box/a.store".into(),
-                former: None,
-            });
-            disk.flush();
+            open(&mut disk, number, format!("/dev/null/box/{}.store", number % 20).into());
         }
+        assert_eq!(disk.threads.len(), THREADS_MAX);
         for number in 0..2 * CHANNEL_ANSWERS as u64 {
             disk.ask(Request::Close(LogId(number)));
         }

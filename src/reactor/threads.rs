@@ -1,4 +1,4 @@
-//! Requests to the disk thread, to the worker thread, to those of commands and to that of HTTP, and their results. Each thread is started when it is first needed.
+//! Requests to the disk threads, to the worker thread, to those of commands and to that of HTTP, and their results. Each thread is started when it is first needed.
 
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ impl Threads {
         self.backups.sleep_max()
     }
 
-    /// Sends the disk thread its requests since the last call.
+    /// Sends the disk threads their requests since the last call.
     pub(super) fn flush(&mut self) {
         if let Some(disk) = &mut self.disk {
             disk.flush();

@@ -159,7 +159,7 @@ impl Logs {
 
     /// The store of such an agent.
     pub(super) fn own(&self, peer: Peer) -> Option<LogId> {
-        self.by_agent.get(&peer)?.id().filter(|_| self.is_own(peer))
+        self.id_of(peer).filter(|_| self.is_own(peer))
     }
 
     /// Such an agent writes to its store. Returns an input for it if too many writes wait.

@@ -8,6 +8,8 @@
 
 mod operator;
 
+use std::collections::BTreeMap;
+
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
@@ -76,12 +78,21 @@ pub struct Text {
 }
 
 /// What the state knows of the user or the conversation of a step. `import check` answers with one for each step.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Finding {
     New,
-    /// It was imported before; a conversation up to this message.
-    Known(u64),
+    /// It was imported before; a conversation up to the message `upto`, and with so many of its members.
+    Known {
+        upto: u64,
+        joined: usize,
+    },
+    /// The user who is said to be there already has so many `conversations`. Those with one other person, or in another
+    /// cluster, have these `messages`, by their names.
+    Present {
+        conversations: usize,
+        messages: BTreeMap<String, u64>,
+    },
     NameTaken,
     /// The user who is said to be there already is not.
     NoUser,

@@ -3,6 +3,7 @@
 //! The file is read twice. The first time all of it is checked, and the servers are asked about its names. The second
 //! time its messages are sent.
 
+mod missing;
 mod passwords;
 mod plan;
 mod reading;
@@ -11,7 +12,6 @@ mod server;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Seek as _;
 use std::path::PathBuf;
@@ -22,13 +22,12 @@ use clap::Args;
 use data_encoding::HEXLOWER;
 use indicatif::{HumanCount, ProgressBar, ProgressFinish, ProgressStyle};
 
+use self::missing::Missing;
 use self::plan::{Choices, Plan};
-use self::reading::Mistakes;
 use self::sending::Sender;
 use self::server::Server;
 use super::export::{Format, remark};
 use crate::agent::Registry;
-use crate::agents::messenger::file_import::{Account, Finding, Step};
 use crate::cli::grid::show;
 
 #[derive(Debug, Args)]
@@ -54,14 +53,6 @@ pub(in crate::cli) struct ImportArgs {
     dry_run: bool,
 }
 
-/// What the chat lacks of a file.
-#[derive(Default)]
-struct Missing {
-    accounts: Vec<Account>,
-    /// The conversations that were imported before, by their ids in the file, each with its last imported message.
-    known: BTreeMap<u64, u64>,
-}
-
 pub(super) fn run(args: &ImportArgs, registry: &Registry) -> anyhow::Result<ExitCode> {
     let Format::Jsonl = args.format;
     let name = args.file.display().to_string();
@@ -77,7 +68,7 @@ pub(super) fn run(args: &ImportArgs, registry: &Registry) -> anyhow::Result<Exit
         args.choices.merge.is_empty() || plan.source != HEXLOWER.encode(&destination.cluster),
         "{name} is an export of this very chat: with --merge its messages would be there twice"
     );
-    let mut missing = find_missing(&plan, &name, &mut server)?;
+    let mut missing = Missing::find(&plan, &name, &destination, |steps| server.check(steps))?;
     let users = missing.accounts.iter().filter(|account| account.hash.is_some()).count();
     ensure!(
         users <= destination.users_left,
@@ -112,42 +103,6 @@ pub(super) fn run(args: &ImportArgs, registry: &Registry) -> anyhow::Result<Exit
         ));
     }
     show(&lines).map(|()| ExitCode::SUCCESS)
-}
-
-/// Asks the chat about all users and conversations. Fails if some of them cannot be imported.
-fn find_missing(plan: &Plan, file: &str, server: &mut Server) -> anyhow::Result<Missing> {
-    let (mut missing, mut mistakes) = (Missing::default(), Mistakes::new(file));
-    let findings = server.check(plan.users.iter().map(|user| Step::User(user.account.clone())))?;
-    for (user, finding) in plan.users.iter().zip(findings) {
-        let (old, new) = (&user.name, &user.account.name);
-        match finding {
-            Finding::New => missing.accounts.push(user.account.clone()),
-            Finding::Known(_) => {}
-            Finding::NoUser => mistakes.add(user.line, &format!("--merge {old}: the chat has no user {new}")),
-            Finding::NameTaken | Finding::OtherMembers => {
-                let cure = format!("use --rename {old}=NEW, or --merge {old} if that is the same person");
-                mistakes.add(user.line, &format!("the name {new} is taken: {cure}"));
-            }
-        }
-    }
-    let steps = plan.conversations.values().map(|it| Step::Conversation(it.header.clone(), Vec::new()));
-    for ((id, conversation), finding) in plan.conversations.iter().zip(server.check(steps)?) {
-        match finding {
-            Finding::New => {}
-            Finding::Known(upto) => _ = missing.known.insert(*id, upto),
-            Finding::NameTaken => {
-                let old = conversation.name.as_deref().unwrap_or_default();
-                mistakes.add(
-                    conversation.line,
-                    &format!("the name of this group is taken: use --rename {old}=NEW"),
-                );
-            }
-            Finding::OtherMembers | Finding::NoUser => {
-                mistakes.add(conversation.line, "this conversation was imported before with other members");
-            }
-        }
-    }
-    mistakes.into_result().map(|()| missing)
 }
 
 /// A bar that is shown if standard error is a terminal.

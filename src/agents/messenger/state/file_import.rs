@@ -3,6 +3,8 @@
 //! What was imported stays noted for good. So a repeated import does not bring back users and groups that were deleted
 //! since, or members who have left.
 
+use std::collections::BTreeMap;
+
 use super::posts::NewMessage;
 use super::{
     ClusterIdentity, ConversationId, Effect, GroupChange, Kind, Place, Refused, RemotePlace, Sequence, State,
@@ -46,19 +48,34 @@ impl State {
         let of_name =
             |name: &str| if self.names.contains_key(name) { Finding::NameTaken } else { Finding::New };
         let check = |step: &Step| match step {
-            Step::User(account) if self.from_files.contains_key(&account.key) => Finding::Known(0),
+            Step::User(account) if self.from_files.contains_key(&account.key) => {
+                Finding::Known { upto: 0, joined: 0 }
+            }
             Step::User(Account { name, hash: Some(_), .. }) => of_name(name),
             Step::User(Account { name, .. }) => {
-                self.find_user(name).map_or(Finding::NoUser, |_| Finding::New)
+                self.find_user(name).map_or(Finding::NoUser, |user| self.present_user(user))
             }
             Step::Conversation(header, _) => match (self.cursor(header), &header.form) {
                 (Err(_), _) => Finding::OtherMembers,
-                (Ok(Some(cursor)), _) => Finding::Known(cursor.upto),
+                (Ok(Some(Cursor { upto, joined, .. })), _) => Finding::Known { upto, joined },
                 (Ok(None), Form::Group { name, .. }) => of_name(name),
                 (Ok(None), _) => Finding::New,
             },
         };
         part.0.iter().map(check).collect()
+    }
+
+    fn present_user(&self, user: UserId) -> Finding {
+        let mut messages = BTreeMap::new();
+        for conversation in self.conversations_of(user).filter_map(|id| self.conversation(id)) {
+            if let Kind::Direct(..) | Kind::Foreign { .. } = conversation.kind()
+                && let Some(name) = conversation.name(user, |id| Some(self.user(id)?.name.clone()))
+            {
+                *messages.entry(name.to_string()).or_default() +=
+                    conversation.last().0 + 1 - conversation.first().0;
+            }
+        }
+        Finding::Present { conversations: self.conversations_of(user).count(), messages }
     }
 
     pub(super) fn import_part(&mut self, part: Part) -> Vec<Effect> {

@@ -72,7 +72,16 @@ pub(super) struct Conversation {
     people: Vec<String>,
     /// The number of its last message, and how many are imported.
     last: u64,
-    messages: u64,
+    pub(super) messages: u64,
+}
+
+impl Conversation {
+    /// Whether one of the first `joined` members has left and come back since the message `upto`. In the chat it is still
+    /// a member, and would see what was written meanwhile.
+    pub(super) fn has_rejoined(&self, upto: u64, joined: usize) -> bool {
+        let next = upto.max(self.header.start) + 1;
+        self.last >= next && self.firsts.iter().take(joined).any(|first| *first > next)
+    }
 }
 
 impl Plan {
@@ -280,6 +289,9 @@ impl Plan {
         conversation.messages += 1;
         if conversation.messages == 1 {
             conversation.header.start = number - 1;
+        } else if number > last + 1 {
+            self.notes
+                .insert("gaps between the numbers of messages are closed, so later ones get lower numbers");
         }
         // A chat removes old messages by pages, so an export may have some more than its limit.
         ensure!(

@@ -84,14 +84,14 @@ impl Server {
     }
 
     /// What the chat knows of the user or the conversation of each step.
-    pub(super) fn check(&mut self, mut steps: impl Iterator<Item = Step>) -> anyhow::Result<Vec<Finding>> {
+    pub(super) fn check(&mut self, steps: Vec<Step>) -> anyhow::Result<Vec<Finding>> {
         let mut findings = Vec::new();
         let mut sender = Sender::new(|part: Part| {
             let answer = self.ask(&format!("import check {}", part.to_word()))?;
             findings.extend(serde_json::from_str::<Vec<Finding>>(&answer).context(NOT_UNDERSTOOD)?);
             Ok(())
         });
-        steps.try_for_each(|step| sender.push(step))?;
+        steps.into_iter().try_for_each(|step| sender.push(step))?;
         sender.flush()?;
         Ok(findings)
     }

@@ -1,5 +1,6 @@
 //! Imports into the state of a chat, without servers.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use bytes::Bytes;
@@ -10,12 +11,12 @@ use sha2::{Digest as _, Sha256};
 use super::*;
 use crate::agent::Row;
 use crate::agents::messenger::file_import::{Destination, Part};
-use crate::agents::messenger::{Command, Effect, Outcome, Record, Refused, State, UserId};
+use crate::agents::messenger::{Command, Effect, Outcome, Record, Refused, State, Target, UserId};
 
 const EXPORT: &str = include_str!("../../../../tests/server/chat/export.jsonl");
 
-fn parts(text: &str, choices: &Choices) -> anyhow::Result<Vec<Part>> {
-    let to = Destination {
+fn destination() -> Destination {
+    Destination {
         cluster: [0; 16],
         is_alone: true,
         capable: Vec::new(),
@@ -26,8 +27,18 @@ fn parts(text: &str, choices: &Choices) -> anyhow::Result<Vec<Part>> {
         payload_bytes_max: 65_536,
         password_memory_kib: 8,
         password_passes: 1,
-    };
-    let plan = Plan::read(text.as_bytes(), "file", choices, &to)?;
+    }
+}
+
+/// Why the chat cannot take the file.
+fn refusal(state: &State, text: &str, choices: &Choices, to: &Destination) -> Option<String> {
+    let plan = Plan::read(text.as_bytes(), "file", choices, to).expect("no mistakes");
+    let missing = Missing::find(&plan, "file", to, |steps| Ok(state.check_part(&Part(steps))));
+    missing.err().map(|error| error.to_string())
+}
+
+fn parts(text: &str, choices: &Choices) -> anyhow::Result<Vec<Part>> {
+    let plan = Plan::read(text.as_bytes(), "file", choices, &destination())?;
     let accounts = plan.users.iter().map(|user| user.account.clone()).collect();
     let mut parts = Vec::new();
     let sender = Sender::new(|part| {
@@ -138,6 +149,42 @@ fn a_later_export_adds_its_new_messages_unless_the_members_differ() {
 }
 
 #[test]
+fn a_later_export_is_refused_if_a_member_was_away_meanwhile() {
+    let (mut state, choices) = (State::new(), Choices::default());
+    apply(&mut state, &all(EXPORT));
+    let with_first = |first: u64| longer(&[1, 2]).replace("\"first\":8", &format!("\"first\":{first}"));
+    assert_eq!(refusal(&state, &with_first(10), &choices, &destination()), None, "she has missed nothing");
+    let refused = refusal(&state, &with_first(11), &choices, &destination()).expect("refused");
+    assert!(
+        refused.contains("file:7: this conversation was imported before with other members"),
+        "{refused}"
+    );
+}
+
+#[test]
+fn limits_count_what_merged_users_have_already() {
+    let mut state = chat_with("ann");
+    state.apply(1, Command::Register { name: "bob".to_owned(), email: None, hash: "own".to_owned() });
+    let (from, to) = (UserId(1), Target::User(UserId(2)));
+    for _ in 0..5 {
+        state.apply(
+            1,
+            Command::Post { from, to, client: None, timestamp: String::new(), payload: "new".into() },
+        );
+    }
+    for name in ["one", "two", "three"] {
+        state.apply(1, Command::CreateGroup { by: from, name: name.to_owned() });
+    }
+    let choices = Choices { merge: vec!["ann".to_owned(), "bob".to_owned()], ..Choices::default() };
+    let refusal = |history_max, conversations_max| {
+        refusal(&state, EXPORT, &choices, &Destination { conversations_max, history_max, ..destination() })
+    };
+    assert_eq!(refusal(7, 6), None);
+    assert!(refusal(6, 6).is_some_and(|it| it.contains("this needs 7 as its limit history_max")));
+    assert!(refusal(7, 5).is_some_and(|it| it.contains("ann has too many conversations")));
+}
+
+#[test]
 fn a_repeated_import_brings_back_nothing_that_was_removed() {
     let mut state = State::new();
     apply(&mut state, &all(EXPORT));
@@ -194,6 +241,16 @@ fn bad_lines_are_named() {
         let error = parts(&EXPORT.replacen(good, bad, 1), &Choices::default()).expect_err(wanted);
         assert!(format!("{error:#}").contains(wanted), "{wanted}: {error:#}");
     }
+}
+
+#[test]
+fn a_gap_between_numbers_gets_a_note() {
+    let notes = |text: &str| {
+        let plan =
+            Plan::read(text.as_bytes(), "file", &Choices::default(), &destination()).expect("no mistakes");
+        plan.notes.iter().filter(|note| note.starts_with("gaps")).count()
+    };
+    assert_eq!((notes(EXPORT), notes(&EXPORT.replacen("\"number\":2", "\"number\":20", 1))), (0, 1));
 }
 
 #[test]

@@ -180,10 +180,7 @@ impl Agent for Messenger {
         counters.extend(self.clusters.counters());
         counters.push(("records_not_understood", self.not_understood));
         counters.extend(self.interfaces.counters());
-        if let Some(archive) = &self.archive {
-            counters.extend(archive.counters());
-            counters.extend(self.front.search_counters());
-        }
+        counters.extend(self.archive_counters());
         counters
     }
 
@@ -266,6 +263,12 @@ impl Messenger {
             Input::Commands { commands } => commands.obey(out, |line, _| Some(self.command(line))),
             _ => {}
         }
+    }
+
+    fn archive_counters(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        self.archive
+            .iter()
+            .flat_map(|archive| archive.counters().into_iter().chain(self.front.search_counters()))
     }
 
     fn leads(&mut self, now: Time, leads: bool, out: &mut Outbox<MessengerMessage>) {

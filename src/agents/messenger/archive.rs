@@ -1,4 +1,5 @@
-//! The archive: a copy of the chat in Postgres, which the leader of each log writes.
+//! The archive: a copy of the chat in Postgres, which the leader of its log writes. With [shards](super::shards) one
+//! front writes it, from its view of the whole chat.
 //!
 //! **Problem.** The database may be down, slow, emptied or set back to a backup. Leaders change, and a deposed one may
 //! not know it. The chat must never wait for the database.
@@ -17,6 +18,7 @@
 
 mod batch;
 mod copier;
+mod fresh;
 pub(super) mod index;
 mod sql;
 mod sweep;
@@ -27,7 +29,7 @@ use log::{info, warn};
 
 use self::copier::{Copier, Next};
 use self::sql::{Lease, Reply};
-use super::{CLUSTER_TOKENS_FROM, State};
+use super::{CLUSTER_TOKENS_FROM, Effect, Messages, Outcome, ReadRequest, State};
 use crate::agent::{Database, Done, Input, Mistake, Outbox, Setup, SqlStatement, SqlTransaction, Work};
 use crate::seldom;
 use crate::text::printable;
@@ -36,17 +38,15 @@ use crate::time::{Calendar, Time};
 /// The part of a leader's status line before the state of the archive, which ends the line.
 pub const ARCHIVE_STATUS: &str = ", archive ";
 
-/// Where one log is archived.
+/// Where a chat is archived.
 #[derive(Clone, Debug)]
 pub(super) struct ArchiveSettings {
     pub database: Database,
     /// The tag of the cluster.
     pub tag: String,
-    /// Tells apart the logs that have one cluster key.
-    pub shard: u32,
 }
 
-/// The writer of one log's archive.
+/// The writer of the archive.
 #[derive(Debug)]
 pub(super) struct Archive {
     settings: ArchiveSettings,
@@ -56,6 +56,8 @@ pub(super) struct Archive {
     token: u64,
     /// When the answer with that token is given up, if one is awaited.
     awaited_until: Option<Time>,
+    /// A read with that token, until the front has passed it to its shard.
+    read: Option<ReadRequest>,
     next_step_at: Time,
     /// The time of the last input.
     now: Time,
@@ -87,7 +89,7 @@ impl ArchiveSettings {
     pub(super) fn configure(setup: &mut Setup<'_>, tag: &str) -> Result<Option<Self>, Mistake> {
         let Some(url) = setup.attr::<String>("archive")? else { return Ok(None) };
         let database = url.parse().map_err(|what: &str| Mistake::in_attr("archive", what))?;
-        Ok(Some(Self { database, tag: tag.to_owned(), shard: 0 }))
+        Ok(Some(Self { database, tag: tag.to_owned() }))
     }
 }
 
@@ -99,6 +101,7 @@ impl Archive {
             phase: Phase::Following,
             token: TOKENS.start,
             awaited_until: None,
+            read: None,
             next_step_at: Time::from_nanos(0),
             now: Time::from_nanos(0),
             changed_at: None,
@@ -119,6 +122,10 @@ impl Archive {
         }
     }
 
+    pub(super) fn is_leading(&self) -> bool {
+        !matches!(self.phase, Phase::Following)
+    }
+
     /// Sees each input of the log's agent before the agent does. Returns whether it was for the archive alone.
     pub(super) fn handle<M>(
         &mut self,
@@ -134,15 +141,11 @@ impl Archive {
             _ => 0,
         };
         match input {
-            _ if matches!(self.phase, Phase::Following) => {}
-            Input::Committed { .. } if self.changed_at.is_none() => {
-                self.changed_at = Some(now);
-                self.behind_since.get_or_insert(now);
-                self.next_step_at = self.next_step_at.min(now + BATCH_DELAY);
-            }
+            _ if !self.is_leading() => {}
+            Input::Committed { .. } => self.changed(now),
             Input::Restore { .. } => self.begin_again(Duration::ZERO, state),
             Input::Timeout if self.next_step_at <= now => self.timeout(state, out),
-            _ if token == self.token && self.awaited_until.is_some() => {
+            _ if self.awaits(token) => {
                 self.awaited_until = None;
                 self.on_answer(input, state, out);
             }
@@ -151,8 +154,37 @@ impl Archive {
         TOKENS.contains(&token)
     }
 
+    /// Whether the answer with this token is still needed.
+    pub(super) fn awaits(&self, token: u64) -> bool {
+        token == self.token && self.awaited_until.is_some()
+    }
+
+    /// A view has applied a record of one of its shards.
+    pub(super) fn followed(&mut self, now: Time, outcome: &Outcome) {
+        self.changed(now);
+        if let (Phase::Copying(_, copier), Outcome::Done(effects)) = (&mut self.phase, outcome)
+            && let Some(Effect::Posted { conversation, message }) = effects.first()
+        {
+            copier.fresh.add(*conversation, message);
+        }
+    }
+
+    /// The messages that a view lacks, with the token for [`Self::on_read`].
+    pub(super) fn take_read(&mut self) -> Option<(u64, ReadRequest)> {
+        self.read.take().map(|wanted| (self.token, wanted))
+    }
+
+    /// A shard has answered the read that is awaited.
+    pub(super) fn on_read<M>(&mut self, now: Time, read: Messages, state: &mut State, out: &mut Outbox<M>) {
+        (self.now, self.awaited_until) = (now, None);
+        if let Phase::Copying(_, copier) = &mut self.phase {
+            copier.on_read(|_| read);
+            self.copy(state, out);
+        }
+    }
+
     pub(super) fn deadline(&self) -> Option<Time> {
-        (!matches!(self.phase, Phase::Following)).then_some(self.next_step_at)
+        self.is_leading().then_some(self.next_step_at)
     }
 
     pub(super) fn counters(&self) -> [(&'static str, u64); 4] {
@@ -177,8 +209,16 @@ impl Archive {
     }
 
     fn lag_ms(&self) -> u64 {
-        let since = self.behind_since.filter(|_| !matches!(self.phase, Phase::Following));
+        let since = self.behind_since.filter(|_| self.is_leading());
         since.map_or(0, |since| self.now.since(since).as_millis().try_into().unwrap_or(u64::MAX))
+    }
+
+    fn changed(&mut self, now: Time) {
+        if self.changed_at.is_none() {
+            self.changed_at = Some(now);
+            self.behind_since.get_or_insert(now);
+            self.next_step_at = self.next_step_at.min(now + BATCH_DELAY);
+        }
     }
 
     fn timeout<M>(&mut self, state: &mut State, out: &mut Outbox<M>) {
@@ -187,6 +227,9 @@ impl Archive {
         match (self.awaited_until, &self.phase, state.key()) {
             (Some(until), ..) if self.now < until => {}
             (Some(_), Phase::Confirming(_), _) => self.fail("the servers of the chat do not agree", state),
+            (Some(_), Phase::Copying(_, copier), _) if copier.is_reading() => {
+                self.fail("the messages of a conversation cannot be read", state);
+            }
             (Some(_), ..) => self.fail("the database does not answer", state),
             (None, Phase::Opening, Some(key)) => self.send(sql::open(&self.settings, key.identity()), out),
             (None, Phase::Opening, None) => self.next_step_at = self.now + RETRY_DELAY,
@@ -215,7 +258,7 @@ impl Archive {
                 self.copy(state, out);
             }
             (Input::Looked { looked }, Phase::Copying(_, copier)) => {
-                copier.on_rows(state, &looked.rows);
+                copier.on_read(|wanted| state.finish_read(wanted, &looked.rows));
                 self.copy(state, out);
             }
             _ => self.fail("the host has given an unexpected answer", state),
@@ -267,6 +310,10 @@ impl Archive {
                 scan.token = self.await_answer();
                 out.look(scan);
             }
+            Next::Read(wanted) => {
+                self.await_answer();
+                self.read = Some(wanted);
+            }
             Next::Write(batch) => self.send(sql::write(&lease, state.records_applied(), *batch), out),
             Next::Diverged => self.retire(&lease, out),
             Next::Overloaded => self.fail("the database does not keep up", state),
@@ -304,7 +351,7 @@ impl Archive {
     fn begin_again(&mut self, delay: Duration, state: &mut State) {
         state.ignore_changes();
         (self.phase, self.awaited_until, self.next_step_at) = (Phase::Opening, None, self.now + delay);
-        self.changed_at = Some(self.now);
+        (self.changed_at, self.read) = (Some(self.now), None);
         self.behind_since.get_or_insert(self.now);
     }
 }

@@ -18,6 +18,7 @@
 //! - A repeated message goes to the same shard. If its receiver's name has a new owner, the front waits until the old
 //!   conversation is closed in its shard, and so knows whether the message was accepted there.
 //! - A log-in waits until the view has everything that any shard had committed before.
+//! - The leader of the directory chooses one front to write the archive. The database refuses any other writer.
 //! - The number of shards grows only after all new ones have answered.
 
 mod feed;

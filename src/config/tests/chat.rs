@@ -25,7 +25,6 @@ fn what_cannot_work_with_shards_is_reported_once() {
         (r#"["127.0.0.1:11", "127.0.0.1:12"]"#, r#""127.0.0.1:11""#, "cannot share a port"),
         (r#""limits""#, r#""quirks": true, "limits""#, "cannot serve the client of the class"),
         (r#""limits""#, r#""clusters": {}, "limits""#, "cannot know other clusters"),
-        (r#""limits""#, r#""archive": "postgres://db/chat", "limits""#, "cannot have an archive"),
     ] {
         let wrong = wrong(&CHAT.replace(from, to));
         assert!(wrong.len() == 1 && wrong[0].contains(expected), "{wrong:?}");

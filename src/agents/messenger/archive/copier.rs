@@ -11,9 +11,10 @@ use std::time::Duration;
 use super::super::state::Changes;
 use super::super::{ConversationId, Messages, ReadRequest, ReadResult, Sequence, State, UserId};
 use super::batch::{Batch, archived_ms};
+use super::fresh::Fresh;
 use super::sql::Reply;
 use super::sweep::{Item, PART_IDS, Sweep};
-use crate::agent::{RangeScan, Row};
+use crate::agent::RangeScan;
 use crate::time::Time;
 
 /// What one writer knows, from its barrier to its first failure.
@@ -27,14 +28,17 @@ pub(super) struct Copier {
     begun_at: Time,
     batch: Batch,
     current: Current,
-    /// The read that waits for the disk.
+    /// The read that waits for the disk or for a shard.
     reading: Option<ReadRequest>,
+    pub(super) fresh: Fresh,
     has_diverged: bool,
 }
 
 /// What the writer does next.
 pub(super) enum Next {
     Scan(RangeScan),
+    /// The state is a view, and the shard of this conversation has the messages.
+    Read(ReadRequest),
     Write(Box<Batch>),
     /// The database has a message that the chat has not.
     Diverged,
@@ -78,12 +82,17 @@ impl Copier {
             batch: Batch::default(),
             current: Current::default(),
             reading: None,
+            fresh: Fresh::default(),
             has_diverged: false,
         }
     }
 
     pub(super) fn has_work(&self) -> bool {
         !self.queue.is_empty() || !self.sweep.is_done()
+    }
+
+    pub(super) fn is_reading(&self) -> bool {
+        self.reading.is_some()
     }
 
     /// The time of the oldest change that is not committed.
@@ -108,7 +117,7 @@ impl Copier {
         }
     }
 
-    /// Adds to the next transaction until it is full, or the disk is needed.
+    /// Adds to the next transaction until it is full, or messages have to be read.
     pub(super) fn fill(&mut self, state: &State) -> Next {
         if self.queue.len() > QUEUE_MAX {
             return Next::Overloaded;
@@ -120,8 +129,8 @@ impl Copier {
             match item {
                 Item::User(id) => self.batch.add_user(state, id),
                 Item::Conversation(id) => {
-                    if let Some(scan) = self.add_conversation(state, id, change) {
-                        return Next::Scan(scan);
+                    if let Some(next) = self.add_conversation(state, id, change) {
+                        return next;
                     }
                 }
             }
@@ -137,10 +146,10 @@ impl Copier {
         Next::Write(Box::new(take(&mut self.batch)))
     }
 
-    /// Takes the result of [`Next::Scan`].
-    pub(super) fn on_rows(&mut self, state: &State, rows: &[Row]) {
+    /// Takes the result of [`Next::Scan`] or [`Next::Read`].
+    pub(super) fn on_read(&mut self, finish: impl FnOnce(&ReadRequest) -> Messages) {
         if let Some(wanted) = self.reading.take() {
-            self.add_messages(&wanted, &state.finish_read(&wanted, rows));
+            self.add_messages(&wanted, &finish(&wanted));
         }
     }
 
@@ -181,8 +190,9 @@ impl Copier {
         })
     }
 
-    fn add_conversation(&mut self, state: &State, id: ConversationId, change: Change) -> Option<RangeScan> {
+    fn add_conversation(&mut self, state: &State, id: ConversationId, change: Change) -> Option<Next> {
         self.current.since.insert(id, change.since);
+        let fresh = self.fresh.take(id);
         let Some(conversation) = state.conversation(id) else {
             self.ends.remove(&id);
             self.batch.delete_conversation(id);
@@ -200,6 +210,15 @@ impl Copier {
             bytes_max: TURN_BYTES_MAX,
             ..ReadRequest::all(UserId::ARCHIVE, id)
         };
+        if state.is_view() {
+            let sequences = fresh.iter().map(|message| message.sequence.0);
+            if sequences.eq(wanted.from.0..=wanted.upto.0) {
+                self.add_messages(&wanted, &Messages { messages: fresh, next: None });
+                return None;
+            }
+            self.reading = Some(wanted);
+            return Some(Next::Read(wanted));
+        }
         match state.read(0, &wanted) {
             ReadResult::Messages(messages) => {
                 self.add_messages(&wanted, &messages);
@@ -207,7 +226,7 @@ impl Copier {
             }
             ReadResult::Look { look, wanted } => {
                 self.reading = Some(wanted);
-                Some(look)
+                Some(Next::Scan(look))
             }
         }
     }
@@ -231,6 +250,6 @@ impl Copier {
 }
 
 /// About the most bytes of messages in one turn of a conversation.
-const TURN_BYTES_MAX: usize = 256 * 1024;
+pub(super) const TURN_BYTES_MAX: usize = 256 * 1024;
 /// With more users and conversations in the queue, the writer drops it and begins again.
 const QUEUE_MAX: usize = 200_000;

@@ -35,9 +35,8 @@ impl Candidates {
         let query = terms.map(|term| format!("'{term}':*")).reduce(|all, term| all + " & " + &term)?;
         let (ids, firsts) =
             firsts.map(|at| (at.conversation.0.cast_signed(), at.sequence.0.cast_signed())).unzip();
-        let [cluster, shard] = log_key(settings, state.key()?.identity());
-        let parameters =
-            [cluster, shard, Numbers(ids), Numbers(firsts), Text(query), Number(HITS_MAX.into())];
+        let cluster = log_key(state.key()?.identity());
+        let parameters = [cluster, Numbers(ids), Numbers(firsts), Text(query), Number(HITS_MAX.into())];
         let (database, statements) = (settings.database.clone(), vec![SqlStatement::new(SEARCH, parameters)]);
         Some(Work::Sql(Box::new(SqlTransaction {
             database,
@@ -104,16 +103,16 @@ const QUERY_TERMS_MAX: usize = 32;
 
 /// One statement, so that the ends and the hits are those of one moment.
 const SEARCH: &str = "
-    WITH own AS (SELECT id FROM ovid_chat.logs WHERE cluster = $1 AND shard = $2 AND retired_at IS NULL)
+    WITH own AS (SELECT id FROM ovid_chat.logs WHERE cluster = $1 AND retired_at IS NULL)
     SELECT 'end', c.id, (
         SELECT coalesce(max(number), 0) FROM ovid_chat.messages WHERE log = (TABLE own) AND conversation = c.id
-    ), 0::bigint FROM unnest($3::bigint[]) c (id)
+    ), 0::bigint FROM unnest($2::bigint[]) c (id)
     UNION ALL
     SELECT 'hit', conversation, number, (extract(epoch FROM time) * 1000)::bigint FROM (
         SELECT conversation, number, time
-        FROM ovid_chat.messages JOIN unnest($3::bigint[], $4::bigint[]) c (id, first) ON conversation = c.id
-        WHERE log = (TABLE own) AND conversation = ANY($3) AND number >= c.first AND words @@ $5::text::tsquery
-        ORDER BY time DESC, conversation DESC, number DESC LIMIT $6) hits";
+        FROM ovid_chat.messages JOIN unnest($2::bigint[], $3::bigint[]) c (id, first) ON conversation = c.id
+        WHERE log = (TABLE own) AND conversation = ANY($2) AND number >= c.first AND words @@ $4::text::tsquery
+        ORDER BY time DESC, conversation DESC, number DESC LIMIT $5) hits";
 
 #[cfg(test)]
 mod tests {

@@ -62,18 +62,17 @@ pub(super) fn place_and_time(columns: &[SqlValue]) -> Option<(Place, u64)> {
     Some((Place { conversation, sequence }, time_ms.cast_unsigned()))
 }
 
-/// The parameters by which the row of a log is found.
-pub(super) fn log_key(settings: &ArchiveSettings, cluster: ClusterIdentity) -> [SqlValue; 2] {
-    [Text(HEXLOWER.encode(&cluster.0)), Number(settings.shard.into())]
+/// The parameter by which the row of a log is found.
+pub(super) fn log_key(cluster: ClusterIdentity) -> SqlValue {
+    Text(HEXLOWER.encode(&cluster.0))
 }
 
 /// Creates what is missing, and returns the lease.
 pub(super) fn open(settings: &ArchiveSettings, cluster: ClusterIdentity) -> Vec<SqlStatement> {
-    let [cluster, shard] = log_key(settings, cluster);
     vec![
         SqlStatement::new(YIELD, []),
         SqlStatement::new(include_str!("schema.sql"), []),
-        SqlStatement::new(OPEN, [cluster, shard, Text(without_nul(&settings.tag).into())]),
+        SqlStatement::new(OPEN, [log_key(cluster), Text(without_nul(&settings.tag).into())]),
         SqlStatement::new(FILES, [Text(String::new())]),
     ]
 }
@@ -136,8 +135,8 @@ const FILES: &str = "
     WHERE $1::text IN ('', files)";
 
 const OPEN: &str = "
-    INSERT INTO ovid_chat.logs (cluster, shard, tag) VALUES ($1, $2, $3)
-    ON CONFLICT (cluster, shard) WHERE retired_at IS NULL DO UPDATE SET tag = excluded.tag
+    INSERT INTO ovid_chat.logs (cluster, tag) VALUES ($1, $2)
+    ON CONFLICT (cluster) WHERE retired_at IS NULL DO UPDATE SET tag = excluded.tag
     RETURNING 'lease', id, records, token";
 
 const RENEW: &str = "
@@ -149,7 +148,7 @@ const RENEW: &str = "
 const RETIRE: &str = "
     UPDATE ovid_chat.logs l SET retired_at = now() WHERE id = $1 AND NOT EXISTS (
         SELECT FROM ovid_chat.logs
-        WHERE (cluster, shard) = (l.cluster, l.shard) AND retired_at > now() - interval '1 hour')
+        WHERE cluster = l.cluster AND retired_at > now() - interval '1 hour')
     RETURNING 'retired'";
 
 const RETIRED_TWICE: &str = "the archive has data that the chat lacks, for the second time in an hour; \

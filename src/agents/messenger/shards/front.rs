@@ -10,12 +10,14 @@ use std::time::Duration;
 use log::{info, warn};
 
 use super::feed::{Feed, Stage};
+use super::member::ARCHIVER_SILENCE_MAX;
 use super::router::Router;
 use super::wire::{Reply, ShardMessage};
 use crate::agent::{
     Agent, Configure, Epoch, Input, Mistake, Outbox, Output, Peer, Refusal, Setup, WireError,
 };
 use crate::agents::front::SHARDS_MAX;
+use crate::agents::messenger::archive::Archive;
 use crate::agents::messenger::front::{Front, TOO_FEW_SHARDS, Turn};
 use crate::agents::messenger::{Command, Messenger, MessengerMessage, Record, ShardCommand, State};
 use crate::seldom;
@@ -42,6 +44,8 @@ pub struct ShardFront {
     round: u64,
     barriers: VecDeque<(u64, u64)>,
     tick_at: Time,
+    /// Until when the leader of the directory lets this front write the archive.
+    archives_until: Time,
     /// The shards that did not answer at the last tick, counted from 1.
     silent: Vec<usize>,
     loads: u64,
@@ -72,6 +76,7 @@ impl Configure for ShardFront {
             round: 0,
             barriers: VecDeque::new(),
             tick_at: Time::ZERO,
+            archives_until: Time::ZERO,
             silent: Vec::new(),
             loads: 0,
             warnings: 0,
@@ -120,6 +125,7 @@ impl Agent for ShardFront {
     fn counters(&self) -> Vec<(&'static str, u64)> {
         let mut counters = self.chat.front.counters();
         counters.extend(self.chat.interfaces.counters());
+        counters.extend(self.chat.archive_counters());
         counters.extend([("shards", self.divided as u64), ("views_loaded", self.loads)]);
         counters
     }
@@ -163,11 +169,15 @@ impl ShardFront {
         self.tick_at = now + if self.is_loaded { TICK } else { TICK_LOADING };
         self.probe(out);
         self.in_turn(now, out, Front::expire_reads);
-        let Messenger { front, state, .. } = &mut self.chat;
+        self.follow_archiver(now);
+        let Messenger { front, state, archive, .. } = &mut self.chat;
+        let archive_awaits = |token| archive.as_ref().is_some_and(|archive| archive.awaits(token));
         state.discard_rows();
         self.router.tick(now, state, |conn| front.peer(conn).is_some());
-        self.barriers.retain(|(_, token)| front.awaits_barrier(*token));
-        self.feeds.iter_mut().for_each(|feed| feed.tick(now, |token| front.awaits_read(token)));
+        self.barriers.retain(|(_, token)| front.awaits_barrier(*token) || archive_awaits(*token));
+        for feed in &mut self.feeds {
+            feed.tick(now, |token| front.awaits_read(token) || archive_awaits(token));
+        }
         front.set_lacks_shards(self.configured < self.divided);
         self.has_changed = true;
         for shard in 0..self.feeds.len() {
@@ -179,6 +189,14 @@ impl ShardFront {
         }
         if self.configured < self.divided && seldom::should_log(&mut self.warnings) {
             warn!("messenger: {TOO_FEW_SHARDS} shards={} configured={}", self.divided, self.configured);
+        }
+    }
+
+    /// Begins or stops to write the archive. Half a view must not reach it, which would delete the rest.
+    fn follow_archiver(&mut self, now: Time) {
+        let should = self.is_loaded && now < self.archives_until;
+        if let Some(archive) = self.chat.archive.as_mut().filter(|archive| archive.is_leading() != should) {
+            archive.leads(now, should, &mut self.chat.state);
         }
     }
 
@@ -236,11 +254,15 @@ impl ShardFront {
     ) -> Result<(), WireError> {
         let feed = &mut self.feeds[shard];
         match reply {
-            Reply::Probed { round, rank, position, shards } => {
+            Reply::Probed { round, rank, position, shards, archives } => {
                 self.divided = self.divided.max(shards);
                 feed.on_probed(now, (member, rank), round, position);
                 if !feed.has_member() {
                     self.choose_member(now, shard, out);
+                }
+                if let Some(archives) = archives {
+                    self.archives_until = if archives { now + ARCHIVER_SILENCE_MAX } else { now };
+                    self.follow_archiver(now);
                 }
             }
             Reply::Busy { number } => self.router.finish(number, Err(Refusal::Busy)),
@@ -255,7 +277,10 @@ impl ShardFront {
             }
             Reply::Read { token, messages } => {
                 feed.end_read(token);
-                self.in_turn(now, out, |front, turn| front.on_read(turn, token, |_, _| messages));
+                match self.chat.archive.as_mut().filter(|archive| archive.awaits(token)) {
+                    Some(archive) => archive.on_read(now, messages, &mut self.chat.state, &mut self.outputs),
+                    None => self.in_turn(now, out, |front, turn| front.on_read(turn, token, |_, _| messages)),
+                }
             }
         }
         Ok(())
@@ -266,6 +291,7 @@ impl ShardFront {
         self.chat.front.restore_begins(&mut self.outputs, now);
         (self.chat.state, self.router, self.is_loaded) = (State::new(), Router::default(), false);
         self.barriers.clear();
+        self.follow_archiver(now);
         self.feeds.iter_mut().for_each(|feed| feed.reload(now));
         self.feeds[0].ask(out);
         self.chat.handle(now, Input::Timeout, &mut self.outputs);
@@ -324,6 +350,9 @@ impl ShardFront {
         }
         self.has_changed |= !matches!(command, Command::Shard(ShardCommand::Post(_)) | Command::Read { .. });
         let outcome = self.chat.state.follow(shard, at_ms, command, receipt);
+        if let Some(archive) = &mut self.chat.archive {
+            archive.followed(now, &outcome);
+        }
         // New shards are followed from their first record on, so that no session misses a message.
         for new in shards..self.shards() {
             self.add_feeds(new + 1);
@@ -383,7 +412,7 @@ impl ShardFront {
 
     /// Takes the outputs of the messenger. This happens before the view changes, in which it has looked names up.
     fn carry_out(&mut self, now: Time, out: &mut Outbox<MessengerMessage>) {
-        let Messenger { front, state: view, .. } = &mut self.chat;
+        let Messenger { front, state: view, archive, .. } = &mut self.chat;
         for output in self.outputs.drain() {
             match output {
                 Output::Propose { record: bytes } => {
@@ -401,7 +430,9 @@ impl ShardFront {
                 output => out.push(output),
             }
         }
-        for (token, wanted) in front.take_reads() {
+        for (token, wanted) in
+            front.take_reads().into_iter().chain(archive.as_mut().and_then(Archive::take_read))
+        {
             self.feeds[view.shard_of(wanted.conversation)].add_read(token, wanted);
         }
     }
@@ -415,14 +446,13 @@ fn parse(route: &str) -> Option<(usize, usize)> {
 }
 
 /// The attributes that need the whole chat in one log.
-const UNSUPPORTED: [(&str, &str); 7] = [
+const UNSUPPORTED: [(&str, &str); 6] = [
     ("clusters", "know other clusters"),
     ("ask", "know other clusters"),
     ("cluster_secret", "know other clusters"),
     ("discovery", "be found by discovery"),
     ("secret", "be found by discovery or know other clusters"),
     ("quirks", "serve the client of the class of 2017"),
-    ("archive", "have an archive"),
 ];
 const TICK: Duration = Duration::from_millis(500);
 const TICK_LOADING: Duration = Duration::from_millis(100);

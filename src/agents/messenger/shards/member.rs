@@ -50,9 +50,11 @@ pub struct Member {
 struct Follower {
     life: u64,
     heard_at: Time,
-    /// The round and rank of the probes for the present barrier and for the next one.
-    probe: Option<(u64, usize)>,
-    next_probe: Option<(u64, usize)>,
+    /// The rank of this member among the front's routes, once it has probed.
+    rank: Option<usize>,
+    /// The rounds of the probes for the present barrier and for the next one.
+    probe: Option<u64>,
+    next_probe: Option<u64>,
     fetch: Option<u64>,
     /// The summary that it reads, with its attempt and when it has last asked for a part.
     summary: Option<(u64, Bytes, Time)>,
@@ -113,7 +115,7 @@ impl Agent for Member {
             } if shard == self.shard && self.trouble.is_none() => {
                 self.on_request(now, (from, life), request, out);
             }
-            Input::Barrier { .. } => self.on_barrier(out),
+            Input::Barrier { .. } => self.on_barrier(now, out),
             Input::Looked { looked } => {
                 if let Some((front, life, token, wanted)) = self.scans.remove(&looked.token) {
                     let messages = self.state.finish_read(&wanted, &looked.rows);
@@ -221,8 +223,15 @@ impl Member {
         out: &mut Outbox<MessengerMessage>,
     ) {
         let (peer, life) = from;
-        let new =
-            || Follower { life, heard_at: now, probe: None, next_probe: None, fetch: None, summary: None };
+        let new = || Follower {
+            life,
+            heard_at: now,
+            rank: None,
+            probe: None,
+            next_probe: None,
+            fetch: None,
+            summary: None,
+        };
         let front = self.fronts.entry(peer).or_insert_with(new);
         if front.life != life {
             *front = new();
@@ -230,7 +239,7 @@ impl Member {
         front.heard_at = now;
         match request {
             Request::Probe { round, rank } => {
-                front.next_probe = Some((round, rank));
+                (front.rank, front.next_probe) = (Some(rank), Some(round));
                 self.ask_barrier(out);
             }
             Request::Propose { record } => out.propose(record.into()),
@@ -278,15 +287,26 @@ impl Member {
         }
     }
 
-    fn on_barrier(&mut self, out: &mut Outbox<MessengerMessage>) {
+    fn on_barrier(&mut self, now: Time, out: &mut Outbox<MessengerMessage>) {
         self.awaits_barrier = false;
         let (position, shards) = (self.state.position(), self.state.shards().unwrap_or_default());
+        let writer = self.archiver(now);
         for (peer, front) in &mut self.fronts {
-            if let Some((round, rank)) = front.probe.take().filter(|_| self.trouble.is_none()) {
-                reply(self.shard, (*peer, front.life), Reply::Probed { round, rank, position, shards }, out);
+            if let Some((round, rank)) = front.probe.take().zip(front.rank).filter(|_| self.trouble.is_none())
+            {
+                let archives = writer.map(|writer| writer == *peer);
+                let probed = Reply::Probed { round, rank, position, shards, archives };
+                reply(self.shard, (*peer, front.life), probed, out);
             }
         }
         self.ask_barrier(out);
+    }
+
+    /// The front that should write the archive, if this member leads the directory: the nearest one that is alive.
+    fn archiver(&self, now: Time) -> Option<Peer> {
+        let alive = self.fronts.iter().filter(|(_, front)| now <= front.heard_at + ARCHIVER_SILENCE_MAX);
+        let nearest = alive.filter_map(|(peer, front)| Some((front.rank?, *peer))).min();
+        nearest.map(|(_, peer)| peer).filter(|_| self.leads && self.shard == 0)
     }
 
     /// Sends new records to the fronts that wait for them.
@@ -319,6 +339,8 @@ fn reply(shard: usize, (front, life): (Peer, u64), reply: Reply, out: &mut Outbo
 const TICK: Duration = Duration::from_secs(1);
 /// A front that has asked nothing for so long is forgotten.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// After so long without a message between the archiving front and the directory's leader, another front takes over.
+pub(super) const ARCHIVER_SILENCE_MAX: Duration = Duration::from_secs(3);
 /// A front that is further behind begins again with summaries.
 const RECENT_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// About the memory of a recent record without its bytes.

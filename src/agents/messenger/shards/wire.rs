@@ -58,12 +58,14 @@ pub enum Request {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// `shards` is the number of shards that the directory has, or 0.
+    /// `shards` is the number of shards that the directory has, or 0. Only the leader of the directory says whether this
+    /// front `archives` the chat.
     Probed {
         round: u64,
         rank: usize,
         position: u64,
         shards: usize,
+        archives: Option<bool>,
     },
     /// The log has not taken the record with this number, and never will.
     Busy {
@@ -109,7 +111,7 @@ encoded! {
 
 encoded! {
     enum Reply {
-        1 "probed" => Probed { round, rank, position, shards },
+        1 "probed" => Probed { round, rank, position, shards, archives },
         2 "busy" => Busy { number },
         3 "records" => Records { after, records },
         4 "gone" => Gone { after },

@@ -51,11 +51,16 @@ pub(super) struct Dirty {
 }
 
 impl Dirty {
+    /// Notes a change of a conversation or of one of its members, if changes are watched.
+    pub(super) fn notify_archive(&mut self, id: ConversationId, member: Option<UserId>) {
+        if let Some(watched) = &mut self.watched {
+            watched.entry(id).or_default().extend(member);
+        }
+    }
+
     /// Notes that a conversation has changed, or was removed if it is `None`.
     pub(super) fn conversation(&mut self, id: ConversationId, conversation: Option<&mut Conversation>) {
-        if let Some(watched) = &mut self.watched {
-            watched.entry(id).or_default();
-        }
+        self.notify_archive(id, None);
         if !conversation.is_some_and(|conversation| std::mem::replace(&mut conversation.dirty, true)) {
             self.conversations.push(id);
         }
@@ -63,9 +68,7 @@ impl Dirty {
 
     /// Notes that a member's mark has changed, or that the member has left if it is `None`.
     pub(super) fn mark(&mut self, id: ConversationId, user: UserId, member: Option<&mut Member>) {
-        if let Some(watched) = &mut self.watched {
-            watched.entry(id).or_default().insert(user);
-        }
+        self.notify_archive(id, Some(user));
         if !member.is_some_and(|member| std::mem::replace(&mut member.dirty, true)) {
             self.marks.push((id, user));
         }

@@ -78,6 +78,7 @@ impl State {
             }
         }
         *self.clients_in(shard) = other.clients.clone();
+        self.numbers.records += other.numbers.records;
     }
 
     pub(in super::super) fn is_view(&self) -> bool {
@@ -122,6 +123,14 @@ impl State {
         command: Command,
         receipt: Receipt,
     ) -> Outcome {
+        // A view counts the records of all shards, each once.
+        let records = self.numbers.records + 1;
+        let outcome = self.follow_command(shard, at_ms, command, receipt);
+        self.numbers.records = records;
+        outcome
+    }
+
+    fn follow_command(&mut self, shard: usize, at_ms: u64, command: Command, receipt: Receipt) -> Outcome {
         match command {
             Command::Shard(ShardCommand::Post(post)) => {
                 let outcome = self.follow_number(shard, post.from, post.number, receipt);
@@ -259,12 +268,14 @@ impl State {
         if let Some(conversation) = self.conversations.get_mut(&id) {
             if let Some(sender) = conversation.member_mut(from).filter(|it| it.mark.0 + 1 == sequence.0) {
                 sender.mark = sequence;
+                self.dirty.notify_archive(id, Some(from));
             }
             let copied = self.sharding.copied(id);
             let stale = self.sharding.rosters.get(&id).filter(|roster| roster.version > copied);
             for (user, _) in stale.iter().flat_map(|roster| &roster.joined).filter(|(_, at)| **at > copied) {
                 if let Some(member) = conversation.member_mut(*user) {
                     (member.mark, member.since) = (sequence, sequence);
+                    self.dirty.notify_archive(id, Some(*user));
                 }
             }
         }
@@ -277,6 +288,7 @@ impl State {
     fn move_end(&mut self, id: ConversationId, last: Sequence, time_ms: u64, first: Sequence) {
         let Some(conversation) = self.conversations.get_mut(&id) else { return };
         (conversation.last, conversation.time_ms) = (last, time_ms);
+        self.dirty.notify_archive(id, None);
         self.pages.kept += usize::from(conversation.pages.pop_front().is_none());
         conversation.pages.push_front(PageStart { first, time_ms });
     }

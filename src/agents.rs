@@ -54,6 +54,12 @@ pub(crate) const CHAT: &str = "messenger";
 pub(crate) const CHAT_FRONT: &str = "messenger/front";
 pub(crate) const CHAT_SHARD: &str = "messenger/shard";
 
+/// Whether agents of these types can go on with each other's logs. The log of a chat becomes that of its first shard.
+#[cfg(feature = "full")]
+pub(crate) fn have_same_records(one: &str, other: &str) -> bool {
+    one == other || [one, other].iter().all(|kind| [CHAT, CHAT_SHARD].contains(kind))
+}
+
 impl Registry {
     /// Makes an agent of the type `name`. Beside the registered types there is `<type>/front` for each type that can be divided.
     pub(crate) fn make_any(

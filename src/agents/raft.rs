@@ -77,13 +77,13 @@ pub use self::options::{Options, OptionsError, Reads};
 use self::proposals::Proposals;
 use self::reads::PendingReads;
 use self::repair::Repair;
-pub use self::restored::{found_restored, log_number};
+pub use self::restored::{FromLocal, found_restored, log_number};
 use self::rows::Rows;
 pub use self::rules::RuleSwitches;
 use self::sessions::Sessions;
 use self::snapshot::Incoming;
 use self::status::Counters;
-pub use self::stopped::{LaterRecords, later_records};
+pub use self::stopped::{LaterRecords, RecordReader, later_records};
 use crate::agent::{Entry, Found, Index, Lsn, Read, Refusal, Term};
 use crate::agents::codec;
 use crate::agents::replicated::{

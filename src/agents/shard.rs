@@ -19,6 +19,7 @@
 //! - The first shard decides on each move, and only after the last one has finished. The number of shards never falls.
 //! - Every step may be repeated. Only records change the state, so any leader and any front can continue a move.
 
+mod history;
 mod message;
 mod ownership;
 mod sending;
@@ -28,6 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use log::warn;
 
+pub use self::history::{Misfit, MoveHistory};
 pub use self::message::{BatchSize, Control, Parcel, Progress, ShardMessage};
 use self::message::{MARK, Record, marked, unmarked};
 use self::ownership::{Ownership, Whereabouts};

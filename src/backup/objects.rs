@@ -8,6 +8,8 @@ use bytes::Bytes;
 use prost::Message;
 use thiserror::Error;
 
+use crate::agents::have_same_records;
+
 /// Consecutive entries. The name of the object has their indexes.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Entries {
@@ -53,6 +55,13 @@ pub(crate) struct LogType {
     pub(crate) agent: String,
     #[prost(bool, tag = "2")]
     pub(crate) is_replicated: bool,
+}
+
+impl LogType {
+    /// Whether an agent of this type can go on with such a log.
+    pub(super) fn continues(&self, stored: &Self) -> bool {
+        self.is_replicated == stored.is_replicated && have_same_records(&self.agent, &stored.agent)
+    }
 }
 
 /// The history has the entries up to `index`, and no later one was committed until `unix_ms`.

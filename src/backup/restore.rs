@@ -35,6 +35,8 @@ pub(crate) struct Restore<'a> {
     pub(crate) disks: &'a mut [LogStore],
     /// Is told the length of each object that was read.
     pub(crate) progress: &'a dyn Fn(u64),
+    /// Sees each write.
+    pub(crate) observer: &'a mut dyn FnMut(&Write),
 }
 
 /// The last entry that was restored.
@@ -67,7 +69,7 @@ impl Restore<'_> {
         let name = id.snapshot(snapshot);
         let Manifest { term, meta, log_type } = objects::decode(&name, bucket.get(&name)?)?;
         ensure!(
-            log_type == *self.log_type,
+            self.log_type.continues(&log_type),
             "the backup is of {log_type}, and the configuration has {}",
             self.log_type
         );
@@ -123,6 +125,7 @@ impl Restore<'_> {
     }
 
     fn write(&mut self, write: &Write) -> anyhow::Result<()> {
+        (self.observer)(write);
         Ok(self.disks.iter_mut().try_for_each(|disk| disk.write(write))?)
     }
 }

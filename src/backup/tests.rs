@@ -100,7 +100,16 @@ fn bucket() -> Bucket {
 fn restore_into(bucket: &Bucket, at: Moment, disks: &mut [LogStore]) -> anyhow::Result<Restored> {
     let histories = History::all(bucket)?;
     let history = choose(&histories, at)?;
-    Restore { bucket, history, at, log_type: &LogType::default(), disks, progress: &drop }.run()
+    Restore {
+        bucket,
+        history,
+        at,
+        log_type: &LogType::default(),
+        disks,
+        progress: &drop,
+        observer: &mut |_| {},
+    }
+    .run()
 }
 
 /// The records in the rows and the entries of a restored disk.

@@ -1,5 +1,6 @@
 //! `ovid backup`: lists, checks and restores the backups that a configuration names.
 
+mod fit;
 mod folders;
 mod restore;
 

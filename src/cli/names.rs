@@ -45,6 +45,12 @@ pub(super) fn is_of_this_machine(ip: IpAddr) -> bool {
     ip.is_loopback() || UdpSocket::bind((ip, 0)).is_ok()
 }
 
+/// Whether one of the addresses of a host belongs to this machine.
+#[cfg(feature = "full")]
+pub(super) fn is_host_here(host: IpAddr) -> bool {
+    places_of(host).into_iter().any(is_of_this_machine)
+}
+
 /// All addresses of a host, or the host itself if it is an address. Empty if the name cannot be resolved now.
 pub(super) fn places_of(host: IpAddr) -> Vec<IpAddr> {
     match hosts::name_of(host) {

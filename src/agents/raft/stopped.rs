@@ -39,35 +39,50 @@ pub fn later_records(
         });
     }
     let state = state.map(HardState::decode).transpose()?.unwrap_or_default();
-    let (mut memberships, mut sessions, mut since) = (Vec::new(), Sessions::default(), None);
+    let (mut memberships, mut since) = (Vec::new(), None);
     if applied.index.0 > 0 {
         let meta = Meta::decode(&applied.meta)?;
         memberships.push(meta.members);
-        (sessions, since) = (meta.sessions, Some(meta.members_index));
+        since = Some(meta.members_index);
     }
     let newer = state.members.into_iter().filter(|(index, _)| Some(*index) > since);
     memberships.extend(newer.map(|(_, members)| members));
-    let mut records = Vec::new();
-    for entry in entries {
-        match Payload::decode(&entry.record) {
-            Ok(Payload::Record { session, number, record }) => {
-                if sessions.take(session, number, entry.index) {
-                    records.push(record);
-                }
-            }
-            // Only the latest sessions matter here, so none has to be evicted.
-            Ok(Payload::Open { .. }) => sessions.open(entry.index, usize::MAX),
-            Ok(Payload::Members(members)) => memberships.push(members),
-            // Members skip an entry that they cannot decode.
-            Ok(Payload::Nothing | Payload::Log(_)) | Err(_) => {}
-        }
-    }
+    memberships.extend(entries.iter().filter_map(|entry| Payload::members(&entry.record)));
+    let mut reader = RecordReader::behind(applied)?;
+    let records: Vec<Bytes> = entries.iter().filter_map(|entry| reader.read(entry)).collect();
     let only_voter = BTreeSet::from([MemberId::of(member)]);
     let is_alone = |members: &Membership| members.all_voters() == only_voter;
     if !state.repairing && !memberships.is_empty() && memberships.iter().all(is_alone) {
         Ok(LaterRecords { committed: records, unsure: 0 })
     } else {
         Ok(LaterRecords { committed: Vec::new(), unsure: records.len() })
+    }
+}
+
+/// Finds the records that a service gets from consecutive entries.
+#[derive(Debug, Default)]
+pub struct RecordReader(Sessions);
+
+impl RecordReader {
+    /// For the entries behind those that rows cover.
+    pub fn behind(applied: &Applied) -> Result<Self, WireError> {
+        Ok(if applied.index.0 > 0 { Self(Meta::decode(&applied.meta)?.sessions) } else { Self::default() })
+    }
+
+    /// The record of the next entry, unless it has none or repeats one.
+    pub fn read(&mut self, entry: &Entry) -> Option<Bytes> {
+        // Members skip an entry that they cannot decode.
+        match Payload::decode(&entry.record).ok()? {
+            Payload::Record { session, number, record } => {
+                self.0.take(session, number, entry.index).then_some(record)
+            }
+            Payload::Open { .. } => {
+                // Only the latest sessions matter here, so none has to be evicted.
+                self.0.open(entry.index, usize::MAX);
+                None
+            }
+            Payload::Nothing | Payload::Members(_) | Payload::Log(_) => None,
+        }
     }
 }
 

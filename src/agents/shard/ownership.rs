@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{BatchSize, Divisible, Parcel, Progress};
+use super::{BatchSize, Divisible, MoveHistory, Parcel, Progress};
 use crate::agent::Key;
 use crate::agents::codec::encoded;
 
@@ -44,6 +44,15 @@ impl Ownership {
         match &self.last {
             Some(last) => Progress { from: last.from, to: last.to, finished: last.first.is_none() },
             None => Progress { from: first_shards, to: first_shards, finished: true },
+        }
+    }
+
+    pub(super) fn history(&self) -> MoveHistory {
+        MoveHistory {
+            last: self.last.as_ref().map(|last| (last.to, last.from)),
+            has_advanced: self.last.as_ref().is_some_and(|last| last.first.as_deref() != Some("")),
+            removed: self.batches - u64::from(self.batch().is_some()),
+            imported: self.imported.clone(),
         }
     }
 

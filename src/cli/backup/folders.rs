@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 
+use crate::agents::front::SHARDS_MAX;
 use crate::config::{AgentId, Configuration, Entry, file_name_of};
 use crate::grid::BoxAddress;
 use crate::reactor::check_backup;
@@ -63,6 +64,16 @@ impl LogFolder {
         [self.path.clone(), self.path.with_extension("log")]
             .into_iter()
             .find(|path| path.symlink_metadata().is_ok())
+    }
+
+    /// The log of a later shard of the same service beside this one.
+    pub(super) fn later_shard(&self, entry: &Entry) -> Option<PathBuf> {
+        let (shard, end) = (entry.part()?.shard?, self.path.extension()?.to_str()?);
+        let name = self.path.file_stem()?.to_str()?;
+        let first = name.strip_suffix(&format!(".s{shard}")).unwrap_or(name);
+        let later =
+            (shard + 1..=SHARDS_MAX).map(|later| self.path.with_file_name(format!("{first}.s{later}.{end}")));
+        later.into_iter().find(|path| path.exists())
     }
 
     /// Whether the log lacks only its name.

@@ -8,12 +8,14 @@ use jiff::tz::TimeZone;
 use jiff::{Timestamp, civil};
 use sha2::{Digest as _, Sha256};
 
+use super::fit::{self, ShardFacts};
 use super::folders::LogFolder;
 use super::{Log, LogsArgs, spinner};
+use crate::agent::Write;
 use crate::agents::raft;
 use crate::backup::{History, LogType, Moment, Restore, Restored, choose};
 use crate::cli::grid::show;
-use crate::cli::names::{is_of_this_machine, places_of};
+use crate::cli::names::is_host_here;
 use crate::config::{AgentId, Backup, Configuration, LogChoice};
 use crate::grid::BoxAddress;
 use crate::reactor::open_backup;
@@ -52,8 +54,9 @@ struct Plan<'a> {
 
 pub(super) fn verify(args: &MomentArgs, configuration: &Configuration) -> anyhow::Result<()> {
     let logs = args.logs.logs(configuration)?;
-    for plan in args.plans(&logs)? {
-        plan.run(&mut [])?;
+    for shards in args.plans(&logs)?.chunk_by(|one, next| one.log.is_followed_by(next.log)) {
+        let facts = shards.iter().map(|plan| Ok(plan.run(&mut [])?.1));
+        check_fit(shards, facts.collect::<anyhow::Result<_>>()?)?;
     }
     show(&["all of this can be restored".to_owned()])
 }
@@ -68,6 +71,15 @@ pub(super) fn restore(args: &RestoreArgs, configuration: &Configuration) -> anyh
         here.map(|(id, entry)| LogFolder::of(args.data.as_deref(), configuration, id, entry)).collect()
     };
     let folders: Vec<Vec<LogFolder>> = logs.iter().map(folders_of).collect();
+    // A later growth would take the log of a shard that the configuration lacks for its own.
+    let last_shards = logs.chunk_by(Log::is_followed_by).filter_map(<[Log<'_>]>::last);
+    for (id, entry) in last_shards.flat_map(|log| &log.members).filter(|(_, entry)| boxes.contains(&entry.on))
+    {
+        if let Some(other) = LogFolder::of(args.data.as_deref(), configuration, id, entry).later_shard(entry)
+        {
+            bail!("{} is left of a shard that the configuration lacks: move it away", other.display());
+        }
+    }
     let missing: Vec<&LogFolder> =
         folders.iter().flatten().filter(|folder| folder.existing().is_none()).collect();
     if let Some(existing) = folders.iter().flatten().find_map(LogFolder::existing) {
@@ -91,22 +103,29 @@ pub(super) fn restore(args: &RestoreArgs, configuration: &Configuration) -> anyh
 }
 
 /// Writes each log into its unfinished folders.
-fn write(plans: &[Plan<'_>], folders: &[Vec<LogFolder>]) -> anyhow::Result<()> {
+fn write(plans: &[Plan<'_>], mut folders: &[Vec<LogFolder>]) -> anyhow::Result<()> {
     folders.iter().flatten().try_for_each(LogFolder::clear)?;
     let mut receipts = Vec::new();
-    for (plan, folders) in plans.iter().zip(folders).filter(|(_, folders)| !folders.is_empty()) {
-        let mut disks: Vec<LogStore> = folders.iter().map(LogFolder::open).collect::<anyhow::Result<_>>()?;
-        let last = plan.run(&mut disks)?;
-        let found =
-            |voters: Vec<&str>| raft::found_restored(last.index, last.term, &voters, plan.number(last));
-        let writes = plan.log.voters().map(found);
-        for disk in &mut disks {
-            writes.iter().flatten().try_for_each(|write| disk.write(write))?;
-            disk.sync()?;
+    for shards in plans.chunk_by(|one, next| one.log.is_followed_by(next.log)) {
+        let own;
+        (own, folders) = folders.split_at(shards.len());
+        if own.iter().all(Vec::is_empty) {
+            continue;
         }
-        receipts.extend(folders.iter().map(|folder| (folder, plan.describe(last))));
+        // Shards on other machines are read too: all have to fit together.
+        let mut facts = Vec::new();
+        for (plan, folders) in shards.iter().zip(own) {
+            let (last, of_shard) = plan.write(folders)?;
+            facts.push(of_shard);
+            receipts.extend(folders.iter().map(|folder| (folder, plan.describe(last))));
+        }
+        check_fit(shards, facts)?;
     }
     receipts.iter().try_for_each(|(folder, text)| folder.write_receipt(text))
+}
+
+fn check_fit(shards: &[Plan<'_>], facts: Vec<Option<ShardFacts>>) -> anyhow::Result<()> {
+    fit::check(&shards[0].log.backup.name, shards[0].at, facts.into_iter().flatten().collect())
 }
 
 impl RestoreArgs {
@@ -115,7 +134,7 @@ impl RestoreArgs {
         if let Some(unknown) = self.boxes.iter().find(|on| !all.contains(on)) {
             bail!("--box: {} names no box {unknown}", self.moment.logs.file.display());
         }
-        let is_local = |on: &BoxAddress| places_of(on.ip()).into_iter().any(is_of_this_machine);
+        let is_local = |on: &BoxAddress| is_host_here(on.ip());
         Ok(if self.boxes.is_empty() {
             all.into_iter().filter(is_local).collect()
         } else {
@@ -133,9 +152,7 @@ impl MomentArgs {
             ensure!(is_known, "--history: there is no history {name:?}; `ovid backup list` shows all");
         }
         let mut plans = Vec::new();
-        for shards in logs
-            .chunk_by(|one, next| one.backup.name == next.backup.name && one.backup.shard < next.backup.shard)
-        {
+        for shards in logs.chunk_by(Log::is_followed_by) {
             let plans_at =
                 |at| shards.iter().map(|log| self.plan(log, at)).collect::<anyhow::Result<Vec<_>>>();
             let mut chosen = plans_at(self.at.unwrap_or(Moment::END))?;
@@ -173,10 +190,7 @@ impl MomentArgs {
         }
         let Some(Plan { log: Log { backup, .. }, at, .. }) = shards.last() else { return Ok(notes) };
         if shards.len() > 1 && shards.iter().any(|plan| plan.history.until() < *at) {
-            notes.push(format!(
-                "the shards of {} end at different moments: keys that moved between them then may be lost",
-                backup.name
-            ));
+            notes.push(format!("the shards of {} end at different moments", backup.name));
         } else if shards.len() > 1 && self.at.is_none() {
             notes.push(format!("{at} is the last moment that all shards of {} have", backup.name));
         }
@@ -192,6 +206,11 @@ impl MomentArgs {
 }
 
 impl Log<'_> {
+    /// Whether `next` is a later shard of the same service.
+    fn is_followed_by(&self, next: &Self) -> bool {
+        self.backup.name == next.backup.name && self.backup.shard < next.backup.shard
+    }
+
     /// The voters of a replicated log.
     fn voters(&self) -> Option<Vec<&str>> {
         let LogChoice::Replicated(log) = &self.members[0].1.log else { return None };
@@ -200,17 +219,32 @@ impl Log<'_> {
 }
 
 impl Plan<'_> {
-    fn run(&self, disks: &mut [LogStore]) -> anyhow::Result<Restored> {
+    fn write(&self, folders: &[LogFolder]) -> anyhow::Result<(Restored, Option<ShardFacts>)> {
+        let mut disks: Vec<LogStore> = folders.iter().map(LogFolder::open).collect::<anyhow::Result<_>>()?;
+        let (last, facts) = self.run(&mut disks)?;
+        let found =
+            |voters: Vec<&str>| raft::found_restored(last.index, last.term, &voters, self.number(last));
+        let writes = self.log.voters().map(found);
+        for disk in &mut disks {
+            writes.iter().flatten().try_for_each(|write| disk.write(write))?;
+            disk.sync()?;
+        }
+        Ok((last, facts))
+    }
+
+    fn run(&self, disks: &mut [LogStore]) -> anyhow::Result<(Restored, Option<ShardFacts>)> {
         let (Self { log, history, at }, entry) = (self, self.log.members[0].1);
         let log_type = &LogType { agent: entry.kind.clone(), is_replicated: entry.is_replicated() };
         let spinner = spinner("reading {msg}: {bytes} in {elapsed}", &log.backup);
         let (bucket, progress) = (&open_backup(&log.backup)?, &|bytes| spinner.inc(bytes));
-        let last = Restore { bucket, history, at: *at, log_type, disks, progress }
+        let mut facts = ShardFacts::of(entry);
+        let observer = &mut |write: &Write| facts.iter_mut().for_each(|facts| facts.observe(write));
+        let last = Restore { bucket, history, at: *at, log_type, disks, progress, observer }
             .run()
             .with_context(|| log.title())?;
         spinner.finish_and_clear();
         show(&[self.describe(last)])?;
-        Ok(last)
+        Ok((last, facts))
     }
 
     fn describe(&self, last: Restored) -> String {

@@ -134,6 +134,21 @@ impl State {
         self.sharding.rosters.get(&conversation).map_or(0, |roster| roster.shard)
     }
 
+    /// Whether this directory lacks a change that another shard has copied from it. No front could follow both.
+    pub(crate) fn is_behind(&self, shard: &Self) -> bool {
+        self.lacks_directory(shard.newest_copy())
+    }
+
+    /// Applies a record as far as [`Self::is_behind`] needs it, so that memory does not grow with the messages.
+    pub(crate) fn apply_without_messages(&mut self, at_ms: u64, command: Command) {
+        if !matches!(command, Command::Shard(ShardCommand::Post(_)) | Command::Read { .. }) {
+            self.apply(at_ms, command);
+            if self.position().is_multiple_of(1024) {
+                self.take_rows();
+            }
+        }
+    }
+
     /// The number of applied records. It is the same on all members of a log.
     pub(in super::super) fn position(&self) -> u64 {
         self.numbers.records

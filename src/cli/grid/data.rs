@@ -6,6 +6,8 @@
 //! A box with a name keeps its logs in a folder of that name, other boxes in a folder named after their address. A file in the folder names its owner.
 //! Older releases always named folders after addresses and wrote no such file.
 
+mod growing;
+
 use std::fs;
 use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
@@ -63,21 +65,23 @@ pub(super) fn prepare(data: &Path, configuration: &Configuration, on: BoxAddress
             Some(format!("{}.{end}", file_name_of(id.as_str())))
         })
         .collect();
-    if logs.is_empty() {
-        return Ok(());
-    }
     let settings = configuration.settings_of(on);
     let folder = DataFolder {
         path: data.join(settings.folder_of(on)),
         owner: Owner { name: settings.name, at: on.to_string() },
         on,
     };
+    if logs.is_empty() {
+        return growing::take_over(&folder.path, configuration, on);
+    }
     folder.check()?;
     for log in &logs {
         if !folder.path.join(log).exists() {
             folder.adopt(log, data)?;
         }
     }
+    folder.check_no_local_log_is_left(data, configuration)?;
+    growing::take_over(&folder.path, configuration, on)?;
     if let Err(error) = folder.write_owner() {
         // The logs themselves report a full disk.
         warn!(
@@ -102,6 +106,35 @@ impl DataFolder {
              and {own} is to go on with its data, remove {}",
             file.display()
         )
+    }
+
+    /// Fails if this box has a local log under its former address or name, and a service would begin without it. It is not moved: several boxes
+    /// of the service may take it for their own.
+    fn check_no_local_log_is_left(&self, data: &Path, configuration: &Configuration) -> anyhow::Result<()> {
+        let folder_of = |on| data.join(configuration.settings_of(on).folder_of(on));
+        let in_use: Vec<PathBuf> = configuration.boxes().into_iter().map(folder_of).collect();
+        let former = data.join(file_name_of(&self.on.to_string()));
+        for (id, entry) in configuration.agents_on(self.on) {
+            let Some(part) = entry.part().filter(|part| part.shard.is_some()) else { continue };
+            let agents =
+                [(part.shard == Some(1), part.service.as_str()), (entry.is_replicated(), id.as_str())];
+            for (_, agent) in agents.into_iter().filter(|(may_have_one, _)| *may_have_one) {
+                let log = format!("{}.local", file_name_of(agent));
+                let mut found = self.others_with(&log, data).into_iter();
+                if let Some(left) =
+                    found.find(|found| self.is_own(found, &former) && !in_use.contains(&found.path))
+                {
+                    bail!(
+                        "{} has records of {}: move it into {} to go on with them, or out of {} to begin without them",
+                        left.path.join(log).display(),
+                        part.service,
+                        self.path.display(),
+                        data.display()
+                    );
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Takes over a log that this box has written under another address. Logs a warning if it may have missed one.
@@ -301,6 +334,20 @@ mod tests {
         );
         fs::remove_file(data.join("west-1/owner.json")).expect("removed");
         assert_eq!(prepared(data, "10.0.0.1:4101", Some("west-1")).as_deref(), Ok("old"));
+    }
+
+    #[test]
+    fn a_box_that_moves_and_gets_replicas_does_not_leave_its_local_log_behind() {
+        let scratch = tempfile::tempdir().expect("a folder");
+        write(&scratch.path().join("127.0.0.1-4061"), "store.local", "old");
+        let prepare_on = |on: &str| {
+            let text = format!(r#"{{"store": {{"type": "kvs", "replicas": 1, "boxes": ["{on}"]}}}}"#);
+            let configuration = read(&text, Format::Json, &Registry::builtin()).expect("right");
+            prepare(scratch.path(), &configuration, on.parse().expect("an address"))
+        };
+        let refused = prepare_on("127.0.0.2:4061").expect_err("refused").to_string();
+        assert!(refused.contains("store.local has records of store: move it into"), "{refused}");
+        prepare_on("127.0.0.2:4062").expect("another box");
     }
 
     #[test]

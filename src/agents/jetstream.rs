@@ -44,7 +44,7 @@ use self::reading::Reading;
 pub use self::settings::{Server, Settings};
 use self::state::State;
 use super::replicated::{
-    HostEvent, HostRequest, LogInput, LogOutbox, LogOutput, MemberId, MemberRole, ReplicatedLog, Status,
+    Goal, HostEvent, HostRequest, LogInput, LogOutbox, LogOutput, MemberId, MemberRole, ReplicatedLog, Status,
 };
 use crate::agent::{Read, Refusal};
 use crate::rng::Rng;
@@ -240,7 +240,7 @@ impl JetStream {
         let out = &mut self.out;
         self.state.apply(message, |index, record| out.push(LogOutput::Committed { index, record }));
         self.disk.count_applied(message.len(), self.clock + self.settings.keep_after);
-        if self.state.log != 0 && self.state.service != self.settings.service {
+        if self.state.log != 0 && !super::have_same_records(&self.state.service, &self.settings.service) {
             let (stream, service) = (&self.settings.stream, &self.state.service);
             self.fail(format!(
                 "the stream {stream} is the log of another service, {service:?}: choose another \"stream\""
@@ -347,6 +347,10 @@ impl ReplicatedLog for JetStream {
             trouble: failure.or(self.lasting_obstacle().map(Obstacle::text)).map(str::to_owned),
             ..Status::default()
         }
+    }
+
+    fn set_goal(&mut self, goal: &Goal) {
+        self.peers.members.clone_from(&goal.voters);
     }
 
     fn number(&self) -> Option<u64> {

@@ -212,15 +212,12 @@ pub(in crate::cli) fn ask_all(
     })
 }
 
-/// What the services of `configuration` still have to move, according to the boxes that have answered.
-pub(super) fn pending_moves(
-    configuration: &Configuration,
-    asked: &[(BoxAddress, Result<Status, ControlError>)],
-) -> Vec<String> {
+/// The agents of the boxes that have answered, by their ids.
+pub(super) fn reports(asked: &[(BoxAddress, Result<Status, ControlError>)]) -> BTreeMap<&str, Reported<'_>> {
     let agents = asked.iter().flat_map(|(_, status)| status).flat_map(|status| &status.agents);
     let reports = agents
         .map(|agent| (agent.id.as_str(), Reported { counters: &agent.counters, log: agent.log.as_ref() }));
-    configuration.pending_moves(&reports.collect())
+    reports.collect()
 }
 
 #[cfg(test)]

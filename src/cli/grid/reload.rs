@@ -11,6 +11,7 @@ use clap::Args;
 use super::control::{self, Control, ControlError};
 use super::{file, show};
 use crate::agent::Registry;
+use crate::cli::names::is_host_here;
 use crate::config::Configuration;
 use crate::grid::BoxAddress;
 
@@ -42,9 +43,13 @@ fn wait(configuration: &Configuration) -> anyhow::Result<()> {
         let asked = control::ask_all(configuration);
         let answered = asked.iter().filter(|(_, status)| status.is_ok()).count();
         ensure!(answered > 0, "no box answers");
-        let pending = control::pending_moves(configuration, &asked);
+        let reports = control::reports(&asked);
+        let pending = configuration.pending_moves(&reports);
         if pending.is_empty() {
-            return show(&[format!("all data is in its place, say {answered} of {} boxes", asked.len())]);
+            let mut lines = configuration.unseen_shards(&reports);
+            let which = if lines.is_empty() { "all data" } else { "all other data" };
+            lines.push(format!("{which} is in its place, say {answered} of {} boxes", asked.len()));
+            return show(&lines);
         }
         show(&pending.iter().filter(|line| !shown.contains(*line)).cloned().collect::<Vec<_>>())?;
         shown = pending;
@@ -79,6 +84,11 @@ fn reload(configuration: &Configuration, file: &str) -> (Vec<String>, bool) {
             }
             Err(ControlError::Unreachable(..)) if !known.is_empty() && !known.contains(&on) => {
                 format!("{on} is new; start it with: ovid grid run {file} {on}")
+            }
+            Err(ControlError::Unreachable(port, _) | ControlError::Nonsense(port, _))
+                if !known.is_empty() && port.ip().is_loopback() && !is_host_here(on.ip()) =>
+            {
+                format!("{on} is on another machine, and its control port on loopback; reload there too")
             }
             Err(error) => {
                 all_well = false;
@@ -154,6 +164,16 @@ mod tests {
         let (lines, all_well) = reload(&configuration, "f");
         assert!(lines[1].starts_with("127.0.0.1:4001 cannot be reached at "), "{lines:?}");
         assert!(!all_well);
+    }
+
+    #[test]
+    fn a_box_of_another_machine_is_left_to_a_reload_there() {
+        // An address for documentation. Only its control port on loopback is dialled.
+        const FAR: &str = "192.0.2.1:4000";
+        let (control, _) = running(&[FAR], "reloaded added= removed= rerouted= restarted=");
+        let configuration = fake::configuration(&[(ONE, Some(control)), (FAR, Some(unused_port()))]);
+        let (lines, all_well) = reload(&configuration, "f");
+        assert!(all_well && lines[1].ends_with("reload there too"), "{lines:?}");
     }
 
     #[test]

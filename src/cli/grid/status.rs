@@ -20,7 +20,7 @@ pub(super) fn run(args: &StatusArgs, registry: &Registry) -> anyhow::Result<Exit
     let configuration = file::read_running(&args.file, registry)?;
     let asked = control::ask_all(&configuration);
     show(&describe(&asked))?;
-    let pending = control::pending_moves(&configuration, &asked);
+    let pending = configuration.pending_moves(&control::reports(&asked));
     if !pending.is_empty() {
         show(&[String::new(), pending.join("\n")])?;
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::agent::LogStatus;
 use crate::config::{AgentId, Configuration, Entry, LogChoice, Part};
+use crate::grid::BoxAddress;
 
 /// What a running agent reports about itself.
 #[derive(Clone, Copy, Debug)]
@@ -28,20 +29,27 @@ impl Configuration {
     }
 
     /// Fails if a service would lose sight of its data under the configuration `new`. `log_of` gives the state of a
-    /// running member's log, as far as it is known.
+    /// running member's log, as far as it is known, and `runs` whether a box is known to run.
     pub fn check_change(
         &self,
         new: &Self,
         log_of: impl Fn(&AgentId) -> Option<LogStatus>,
+        runs: impl Fn(BoxAddress) -> bool,
     ) -> Result<(), String> {
-        let before = self.services();
+        let mut before = self.services();
+        if let Some(service) = before.keys().find(|service| new.has_local_log(service)) {
+            return Err(format!("{service}: {OTHER_LOG}"));
+        }
         for (service, after) in new.services() {
-            let is_local =
-                |(id, entry): (&AgentId, &Entry)| id.as_str() == service && entry.log == LogChoice::Local;
-            if self.agents.iter().any(is_local) {
+            if self.has_local_log(&service) {
                 return Err(format!("{service}: {LOCAL_LOG}"));
             }
-            let Some(before) = before.get(&service) else { continue };
+            // Members that were written by hand have the names of those of the first shard.
+            let by_hand = || {
+                let members = after.values().take(1).flatten();
+                Shards::from([(1, members.filter_map(|(id, _)| self.agents.get_key_value(*id)).collect())])
+            };
+            let before = before.remove(&service).unwrap_or_else(by_hand);
             if after.len() < before.len() {
                 let count = before.len();
                 return Err(format!(
@@ -49,11 +57,29 @@ impl Configuration {
                 ));
             }
             for ((shard, before), after) in before.iter().zip(after.values()) {
-                check_shard(before, after, &log_of)
+                check_places(before, after)
+                    .and_then(|()| check_holders(before, after, &log_of, &runs))
                     .map_err(|what| format!("{service}, shard {shard}: {what}"))?;
             }
         }
         Ok(())
+    }
+
+    fn has_local_log(&self, agent: &str) -> bool {
+        self.agents.iter().any(|(id, entry)| id.as_str() == agent && entry.log == LogChoice::Local)
+    }
+
+    /// One line for each service with shards of which no member is among `reports`.
+    pub fn unseen_shards(&self, reports: &BTreeMap<&str, Reported<'_>>) -> Vec<String> {
+        let is_seen =
+            |(id, entry): &(&AgentId, &Entry)| !entry.is_standby(id) && reports.contains_key(id.as_str());
+        let line = |(service, shards): (String, Shards<'_>)| {
+            let unseen = shards.iter().filter(|(_, members)| !members.iter().any(is_seen));
+            let unseen: Vec<String> = unseen.map(|(shard, _)| shard.to_string()).collect();
+            (!unseen.is_empty())
+                .then(|| format!("{service}: no box that answers has shard {}", unseen.join(", ")))
+        };
+        self.services().into_iter().filter_map(line).collect()
     }
 
     /// One line for each thing that the running services still have to do until they are as configured. `reports` has
@@ -82,14 +108,11 @@ impl Configuration {
     }
 }
 
-fn check_shard(
-    before: &[(&AgentId, &Entry)],
-    after: &[(&AgentId, &Entry)],
-    log_of: impl Fn(&AgentId) -> Option<LogStatus>,
-) -> Result<(), String> {
+fn check_places(before: &[(&AgentId, &Entry)], after: &[(&AgentId, &Entry)]) -> Result<(), String> {
     for (id, entry) in before {
-        if after.iter().any(|(_, new)| new.log.keeper() != entry.log.keeper()) {
-            return Err(LOCAL_LOG.to_owned());
+        if let Some((_, new)) = after.iter().find(|(_, new)| new.log.keeper() != entry.log.keeper()) {
+            let gets_replicas = entry.log == LogChoice::Local && new.is_replicated();
+            return Err(if gets_replicas { LOCAL_LOG } else { OTHER_LOG }.to_owned());
         }
         if after.iter().any(|(other, new)| new.on == entry.on && other != id) {
             return Err(format!(
@@ -97,19 +120,49 @@ fn check_shard(
                 entry.on
             ));
         }
-        let Some(log) = log_of(id).filter(|log| log.leader.is_some() && entry.goal().is_some()) else {
-            continue;
-        };
-        let voters = voters_of(&log);
-        let staying = after.iter().filter(|(id, _)| voters.contains(id.as_str())).count();
-        if !voters.is_empty() && staying <= voters.len() / 2 {
-            let names = Vec::from_iter(voters).join(", ");
-            return Err(format!(
-                "its data is at {names}, and no majority of them would be left; \"drain\" their boxes first"
-            ));
-        }
     }
     Ok(())
+}
+
+/// Fails unless enough of the members that have the data of a shard keep it.
+fn check_holders(
+    before: &[(&AgentId, &Entry)],
+    after: &[(&AgentId, &Entry)],
+    log_of: impl Fn(&AgentId) -> Option<LogStatus>,
+    runs: impl Fn(BoxAddress) -> bool,
+) -> Result<(), String> {
+    let Some((first_id, first)) = before.first() else { return Ok(()) };
+    let log = before.iter().find_map(|(id, _)| log_of(id));
+    let goal = first.goal();
+    let is_on_jetstream = first.jetstream().is_some();
+    let holders: BTreeSet<&str> = match (&log, &goal) {
+        _ if first.log == LogChoice::Local => BTreeSet::from([first_id.as_str()]),
+        (_, Some(goal)) if is_on_jetstream || log.is_none() => {
+            goal.voters.iter().map(String::as_str).collect()
+        }
+        (Some(log), Some(_)) if log.leader.is_some() => voters_of(log),
+        _ => return Ok(()),
+    };
+    // A box with a standby knows only what was configured, and a voter whose box does not run may never have got the log.
+    let is_guessed = goal.is_some() && log.is_none() && !is_on_jetstream;
+    let is_lost = |(id, old): &&(&AgentId, &Entry)| match after.iter().find(|(other, _)| other == id) {
+        // A box that was stopped may have taken its data folder to the new address.
+        Some((_, new)) => new.on != old.on && runs(old.on),
+        None => !is_guessed || runs(old.on),
+    };
+    let left = before.iter().filter(|member| holders.contains(member.0.as_str()) && !is_lost(member)).count();
+    let (needed, what) = match goal {
+        _ if is_on_jetstream => (
+            1,
+            "none of them would be left, while the stream may have dropped old messages; raise \"replicas\" first",
+        ),
+        Some(_) => (holders.len() / 2 + 1, "no majority of them would be left; \"drain\" their boxes first"),
+        None => (1, "it would stay there; stop its box, and take the data folder along"),
+    };
+    if holders.is_empty() || left >= needed {
+        return Ok(());
+    }
+    Err(format!("its data is at {}, and {what}", Vec::from_iter(holders).join(", ")))
 }
 
 fn pending_voters(members: &[(&AgentId, &Entry)], reports: &BTreeMap<&str, Reported<'_>>) -> Option<String> {
@@ -130,6 +183,11 @@ fn pending_voters(members: &[(&AgentId, &Entry)], reports: &BTreeMap<&str, Repor
             goal.voters.join(", ")
         ));
     }
+    // Members on JetStream count before they have read the stream.
+    let is_behind = |log: &LogStatus| ["waiting", "repairing"].contains(&log.role.as_str());
+    if let Some((id, _)) = logs.clone().find(|(id, log)| goal.is_voter(id) && is_behind(log)) {
+        return Some(format!("{id} does not have the log yet"));
+    }
     logs.find(|(id, _)| !goal.is_voter(id)).map(|(id, _)| format!("{id} has not deleted its copy yet"))
 }
 
@@ -137,5 +195,6 @@ fn voters_of(log: &LogStatus) -> BTreeSet<&str> {
     log.members.iter().filter(|member| member.votes).map(|member| member.name.as_str()).collect()
 }
 
-const LOCAL_LOG: &str = "records do not move between a local log and replicas, so the service would begin empty; \
+const LOCAL_LOG: &str = "a local log is taken over only at the start of its box: stop the boxes, and start them with the new file";
+const OTHER_LOG: &str = "records do not move to this kind of log, so it would begin empty; \
                          stop its boxes and start them with the new file if that is meant";

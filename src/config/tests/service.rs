@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::config::Part;
+use crate::grid::BoxAddress;
 
 const STORE: &str = r#""store": {"type": "kvs", "replicas": 3, "shards": 4, "boxes":
     ["127.0.0.1:4031", "127.0.0.1:4032", "127.0.0.1:4033", "127.0.0.1:4034"]}"#;
@@ -160,4 +161,61 @@ fn names_that_are_taken_and_routes_that_lead_nowhere_are_mistakes() {
             "d": {"type": "dummy", "box": "127.0.0.1:1", "routes": {"all": {"log": 1}}}}"#,
     );
     assert!(found[0].contains("d.routes.all.log: \"log\" stands for several agents"), "{found:?}");
+}
+
+/// Why a box without members refuses to change the entries `old` to `new`. The boxes `running` answer it.
+fn refusal(old: &str, new: &str, running: &[&str]) -> Option<String> {
+    let read = |entries: &str| {
+        let text = ["A", "B", "C"].iter().zip(1..).fold(format!("{{{entries}}}"), |text, (name, port)| {
+            text.replace(name, &format!("\"127.0.0.1:{port}\""))
+        });
+        right(&text, Format::Json)
+    };
+    let runs = |on: BoxAddress| running.contains(&["A", "B", "C"][usize::from(on.port()) - 1]);
+    read(old).check_change(&read(new), |_| None, runs).err()
+}
+
+#[test]
+fn changes_that_would_leave_data_behind_are_refused() {
+    let store = |fields: &str| format!(r#""s": {{"type": "kvs", {fields}}}"#);
+    let replicated = |boxes: &str| store(&format!(r#""replicas": 1, "shards": 2, "boxes": [{boxes}]"#));
+    let local =
+        |boxes: &str| store(&format!(r#""shards": 2, "boxes": [{boxes}], "attrs": {{"log": "local"}}"#));
+    let streamed = |replicas: u32, boxes: &str| {
+        let log = r#"{"jetstream": {"servers": ["nats://127.0.0.1:4222"], "stream": "s"}}"#;
+        store(&format!(
+            r#""replicas": {replicas}, "shards": 2, "boxes": [{boxes}], "attrs": {{"log": {log}}}"#
+        ))
+    };
+    let single = store(r#""box": A, "attrs": {"log": "local"}"#);
+    let by_hand = [("s-1", "A"), ("s-2", "B")].map(|(id, on)| {
+        format!(
+            r#""{id}": {{"type": "kvs", "box": {on}, "attrs": {{"log": {{"members": ["s-1", "s-2"]}}}}}}"#
+        )
+    });
+    for (old, new, running, expected) in [
+        (replicated("A, B"), replicated("A, B, C"), &["A", "B"][..], None),
+        (replicated("A, B"), replicated("A, null"), &["A", "B"], Some("shard 2: its data is at s-2.s2")),
+        (replicated("A, B"), replicated("A, null"), &["A"], None),
+        (streamed(1, "A"), streamed(1, "A, B"), &["A"], Some("shard 2: its data is at s-1.s2, and none")),
+        (streamed(1, "A"), streamed(2, "A, B"), &["A"], None),
+        (streamed(2, "A, B"), streamed(1, "A, B"), &["A", "B"], None),
+        (replicated("A, B"), replicated("A, C"), &["A", "B"], Some("\"drain\" their boxes first")),
+        (replicated("A, B"), replicated("A, C"), &["A"], None),
+        (local("A, B"), local("A, C"), &["A", "B"], Some("take the data folder along")),
+        (local("A, B"), local("A, C"), &["A"], None),
+        (local("A, B"), replicated("A, B"), &[], Some("only at the start of its box")),
+        (replicated("A, B"), local("A, B"), &[], Some("would begin empty")),
+        (single.clone(), replicated("A, B"), &[], Some("only at the start of its box")),
+        (replicated("A, B"), single, &[], Some("would begin empty")),
+        (by_hand.join(","), replicated("A, B"), &["A", "B"], None),
+        (by_hand.join(","), replicated("B, A"), &["A", "B"], Some("has another place")),
+    ] {
+        let refusal = refusal(&old, &new, running);
+        let is_right = match (&refusal, expected) {
+            (Some(refusal), Some(expected)) => refusal.contains(expected),
+            (refusal, expected) => refusal.is_none() && expected.is_none(),
+        };
+        assert!(is_right, "{old} to {new}: {refusal:?}");
+    }
 }

@@ -7,6 +7,8 @@ use super::configuration::Changes;
 use super::directory::Home;
 use crate::agent::{Framing, Peer, Stream};
 use crate::config::{self, AgentId, Format};
+use crate::grid::BoxAddress;
+use crate::server::PeerState;
 use crate::server::connections::{Connections, Port, Traffic};
 use crate::server::core::{Core, Role};
 use crate::server::master::Batch;
@@ -61,7 +63,8 @@ impl Core<BoxRole> {
                 let log_of = |id: &AgentId| {
                     self.agents.get(self.role.directory.find(id.as_str())?)?.agent.log_status()
                 };
-                if let Err(what) = self.role.configuration.check_change(&configuration, log_of) {
+                let runs = |on| self.is_running(on, now);
+                if let Err(what) = self.role.configuration.check_change(&configuration, log_of, runs) {
                     return format!("error {what}");
                 }
                 let changes = self.adopt(configuration, now);
@@ -72,6 +75,13 @@ impl Core<BoxRole> {
                 format!("error {}", findings.join("; ").replace('\n', " "))
             }
         }
+    }
+
+    /// Whether `on` is this box, or one that answers it.
+    fn is_running(&self, on: BoxAddress, now: Time) -> bool {
+        let (roster, name) = (self.links.roster(), on.to_string());
+        let is_alive = |peer| self.links.peer_state(peer, now).0 == PeerState::Alive;
+        on == self.role.address || roster.others().any(|peer| roster.name(peer) == name && is_alive(peer))
     }
 
     pub(super) fn box_status(&self, now: Time) -> BoxStatus {

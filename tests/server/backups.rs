@@ -54,7 +54,7 @@ fn wait_for_upload(boxes: &Boxes, ids: &[u16]) {
     wait_until("all is uploaded", || counters(boxes, ids, "backup_lag_entries") == [0]);
 }
 
-fn lose(boxes: &mut Boxes, running: &[u16]) {
+pub(crate) fn lose(boxes: &mut Boxes, running: &[u16]) {
     for id in running {
         boxes.kill(*id);
     }
@@ -129,7 +129,14 @@ fn shards_are_restored_to_one_moment_box_by_box_and_with_more_replicas() {
         ovid(&boxes, &verify).is_ok_and(|text| !text.contains("note:"))
     });
     lose(&mut boxes, &MEMBERS);
+    boxes.write(3, &service(3).replace(r#""shards": 2"#, r#""shards": 1"#));
+    let refused = ovid(&boxes, "backup verify grid.json").expect_err("refused");
+    assert!(refused.contains("it had 2 shards then"), "{refused}");
     boxes.write(3, &service(3));
+    let left = boxes.data_of(0).join("store-1.s3.store");
+    fs::create_dir_all(&left).expect("made");
+    assert!(ovid(&boxes, "backup restore grid.json").expect_err("refused").contains("s3.store is left"));
+    fs::remove_dir(left).expect("removed");
     // The last box starts empty, and copies from the others.
     for id in [0, 1] {
         let text = ovid(&boxes, &format!("backup restore grid.json --box {}", boxes.address(id)));

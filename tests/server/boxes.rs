@@ -163,6 +163,25 @@ impl Boxes {
         command.stdout(Stdio::piped()).stderr(Stdio::piped()).output().expect("the binary runs")
     }
 
+    /// Applies the file to the running boxes, and waits until all data is in its place.
+    pub(crate) fn reload_and_wait(&self) {
+        wait_until("the file is applied", || self.ovid(&["reload", "grid.json"]).status.success());
+        let mut waiting = self.command(&["reload", "--wait", "grid.json"]).spawn().expect("the binary runs");
+        wait_until("all data is in its place", || waiting.try_wait().expect("a process").is_some());
+        assert!(waiting.wait().expect("it has ended").success());
+    }
+
+    /// Waits until all members on the first `n` boxes have their logs. Only then they take part in elections.
+    pub(crate) fn wait_for_all_members(&self, n: u16) {
+        for id in 0..n {
+            let mut control = self.control_session(id);
+            wait_until("all members take part", || {
+                let status = control.ask("status");
+                !status.contains("standing=waiting") && !status.contains("standing=repairing")
+            });
+        }
+    }
+
     /// Runs `ovid log` for a folder in the data of box `id`.
     pub(crate) fn log(&self, verb: &str, id: u16, folder: &str) -> Output {
         let mut command = self.program();
@@ -203,6 +222,32 @@ fn acknowledged_writes_of_a_store_survive_a_kill() {
     boxes.start(0, &[]);
     assert_eq!(client.ask("get city"), "nothing");
     assert_eq!(client.ask("get river"), "value Hister");
+}
+
+#[test]
+fn a_store_with_a_local_log_gets_replicas_and_shards_and_outlives_its_box() {
+    let mut boxes = Boxes::new(3, KVS);
+    boxes.start(0, &[]);
+    boxes.start(1, &[]);
+    // So much that the first keys are in rows, and the last ones only in records.
+    let value = |key: u32| key.to_string().repeat(30_000);
+    let mut client = boxes.attach(1, "client");
+    (10..99).for_each(|key| assert_eq!(client.ask(&format!("put k{key} {}", value(key))), "ok"));
+    boxes.write(3, r#""store": {"type": "kvs", "replicas": 3, "shards": 2, "boxes": ["{1}", "{0}", "{2}"]}"#);
+    let refused = boxes.ovid(&["reload", "grid.json"]);
+    assert!(String::from_utf8_lossy(&refused.stdout).contains("start them with the new file"), "{refused:?}");
+    boxes.kill(0);
+    boxes.kill(1);
+    let log = String::from_utf8(boxes.log("inspect", 0, "store.local").stdout).expect("UTF-8");
+    assert!(log.contains("rows: ") && !log.contains("up to entry 0 "), "{log}");
+    [1, 2, 0].into_iter().for_each(|id| boxes.start(id, &[]));
+    boxes.reload_and_wait();
+    boxes.wait_for_all_members(3);
+    boxes.kill(0);
+    let mut front = boxes.attach(2, "store@3");
+    (10..99).for_each(|key| {
+        assert!(front.ask(&format!("get k{key}")) == format!("value {}", value(key)), "k{key}")
+    });
 }
 
 #[test]

@@ -7,7 +7,7 @@ pub(crate) mod client;
 mod export;
 mod import;
 mod nodes;
-mod shards;
+pub(crate) mod shards;
 
 use std::fs;
 use std::process::{Command, Output, Stdio};

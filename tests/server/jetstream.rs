@@ -9,6 +9,8 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::boxes::Boxes;
+use crate::chat::client::{Client, Received, texts};
+use crate::chat::shards::Chat;
 use crate::grid::{Master, connect, free_ports, wait_until};
 
 const SYNCS: &str = "jetstream { store_dir: data, sync_interval: always }";
@@ -179,3 +181,20 @@ fn tls_settings(folder: &Path) -> String {
 /// The nkey whose seed is 32 zeros.
 const SEED: &str = "SUAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAEQ";
 const PUBLIC_KEY: &str = "UA5WUJ54Z23KILLCUOUNAKTPBVZWKMQVO4O6EQ5GHLAERIMLLHNCTYM5";
+
+#[test]
+fn a_chat_gets_shards_and_drains_a_box() {
+    let Some(mut nats) = Nats::find() else { return };
+    nats.start(SYNCS);
+    let chat = Chat::start(&format!(r#", "log": {}"#, nats.log("chat", &json!({}))));
+    let [mut ann, ..] = ["ann", "bob", "cyd"].map(|name| Client::log_in(&chat.at[0], name, &[]));
+    ann.post_all("bob", 1..=5);
+    chat.reload(r#""shards": 2"#);
+    Client::log_in(&chat.at[3], "ann", &[]).post_all("cyd", 6..=10);
+    chat.reload(r#""shards": 2, "drain": ["{0}"]"#);
+    for (name, numbers) in [("bob", 1..=5), ("cyd", 6..=10)] {
+        let mut received = Received::default();
+        Client::log_in(&chat.at[3], name, &[]).receive_upto(&mut received, 5);
+        assert_eq!(received.texts(), texts(numbers));
+    }
+}

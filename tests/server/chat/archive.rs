@@ -9,8 +9,9 @@ use ovid::wire::proto::{Route, SearchRequest};
 use serde_json::json;
 
 use self::database::{PASSWORD, Postgres};
-use super::client::{Client, messages_of, texts};
+use super::client::{Client, Received, messages_of, texts};
 use super::nodes::Nodes;
+use super::shards::Chat;
 use crate::grid::{LIMIT, wait_until};
 
 const MESSAGES: &str = "SELECT count(*), max(number), bool_and(text = 'message ' || number) FROM messages";
@@ -72,4 +73,46 @@ fn the_archive_follows_a_chat_through_crashes_and_serves_its_searches() {
     postgres.start();
     postgres.wait_for(MESSAGES, "2500|2500|t");
     assert!((0..3).all(|number| !nodes.log_of(number).contains(PASSWORD)));
+}
+
+#[test]
+fn the_archive_goes_on_when_a_chat_gets_shards_and_loses_the_front_that_writes() {
+    const COUNTS: &str = "
+        SELECT string_agg(concat_ws(' ', u.name, count, last, read_upto), ', ' ORDER BY u.name)
+        FROM read_marks r JOIN users u ON (u.log, u.id) = (r.log, r.user_id) JOIN (
+            SELECT log, conversation, count(*), max(number) AS last FROM messages GROUP BY 1, 2
+        ) m ON (m.log, m.conversation) = (r.log, r.conversation) WHERE u.name <> 'ann'";
+    let Some(mut postgres) = Postgres::new() else { return };
+    let mut chat = Chat::start(&format!(r#", "archive": "{}""#, postgres.url()));
+    let at = chat.at.clone();
+    let [mut ann, ..] = ["ann", "bob", "cyd", "dan"].map(|name| Client::log_in(&at[0], name, &[]));
+    ann.post_many("bob", 1..=10);
+    postgres.wait_for(COUNTS, "bob 10 10 0");
+
+    chat.reload(r#""shards": 3"#);
+    let mut ann = Client::log_in(&at[3], "ann", &[]);
+    ann.post_many("bob", 11..=20);
+    ann.post_many("cyd", 21..=1520);
+    ann.post_many("dan", 1521..=1530);
+    let (mut dan, mut received) = (Client::log_in(&at[3], "dan", &[]), Received::default());
+    dan.receive_upto(&mut received, 10);
+    dan.acknowledge(&received);
+    postgres.wait_for(COUNTS, "bob 20 20 0, cyd 1500 1500 0, dan 10 10 10");
+    wait_until("the index answers", || search(&mut ann, "MESS 52") == texts((520..=529).rev().chain([52])));
+
+    // The next writer reads from the shards what it has not seen.
+    chat.boxes.wait_for_all_members(4);
+    let writes = |id: &u16| chat.boxes.control_session(*id).ask("status").contains(", archive ");
+    let mut writer = None;
+    wait_until("a front writes", || {
+        writer = (0..4).find(writes);
+        writer.is_some()
+    });
+    let writer = writer.expect("just found");
+    postgres.crash();
+    chat.boxes.kill(writer);
+    Client::log_in(&at[usize::from(writer + 1) % 4], "ann", &[]).post_many("dan", 1531..=3000);
+    postgres.start();
+    postgres.wait_for(COUNTS, "bob 20 20 0, cyd 1500 1500 0, dan 1480 1480 10");
+    assert_eq!(postgres.rows("SELECT count(*) FROM logs"), ["1"], "nothing was retired");
 }

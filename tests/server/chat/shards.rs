@@ -1,31 +1,61 @@
 //! Tests a chat with shards on real boxes.
 
+use std::path::PathBuf;
+use std::time::Duration;
+
 use super::chat;
 use super::client::{Client, Received, post, texts};
+use crate::backups::{lose, moment, ovid_in};
 use crate::boxes::Boxes;
 use crate::grid::{free_ports, wait_until};
 
 const FRIENDS: [&str; 4] = ["bob", "cyd", "dan", "eve"];
 
+/// A chat with three replicas on four boxes.
+pub(crate) struct Chat {
+    pub(crate) boxes: Boxes,
+    /// The addresses for clients.
+    pub(crate) at: Vec<String>,
+    attrs: String,
+}
+
+impl Chat {
+    /// Starts it with one shard. `attrs` are further attributes, each behind a comma.
+    pub(crate) fn start(attrs: &str) -> Self {
+        let (base, _) = free_ports(4);
+        let at = (0..4).map(|id| format!("127.0.0.1:{}", base + id)).collect();
+        let mut chat = Self { boxes: Boxes::new(4, ""), at, attrs: attrs.to_owned() };
+        chat.write(r#""shards": 1"#);
+        (0..4).for_each(|id| chat.boxes.start(id, &[]));
+        chat
+    }
+
+    fn write(&self, fields: &str) {
+        let Self { boxes, at, attrs } = self;
+        let entry = format!(
+            r#""chat": {{"type": "messenger", "replicas": 3, {fields}, "boxes": ["{{0}}", "{{1}}", "{{2}}", "{{3}}"],
+            "attrs": {{"clients": {at:?}, "password": {{"memory_kib": 64, "passes": 1}}{attrs}}}}}"#
+        );
+        boxes.write(4, &entry);
+    }
+
+    /// Changes the entry, and waits until all data is in its place.
+    pub(crate) fn reload(&self, fields: &str) {
+        self.write(fields);
+        self.boxes.reload_and_wait();
+    }
+}
+
 #[test]
 #[expect(clippy::disallowed_methods, reason = "a box has to run for a while between two tries of the export")]
 fn a_chat_gets_shards_loses_a_box_and_is_exported_whole() {
-    let (base, _) = free_ports(4);
-    let at: Vec<String> = (0..4).map(|id| format!("127.0.0.1:{}", base + id)).collect();
-    let entry = |shards: u32| {
-        format!(
-            r#""chat": {{"type": "messenger", "replicas": 3, "shards": {shards}, "boxes": ["{{0}}", "{{1}}", "{{2}}", "{{3}}"],
-            "attrs": {{"clients": {at:?}, "password": {{"memory_kib": 64, "passes": 1}}}}}}"#
-        )
-    };
-    let mut boxes = Boxes::new(4, &entry(1));
-    (0..4).for_each(|id| boxes.start(id, &[]));
+    let mut grown = Chat::start("");
+    let at = grown.at.clone();
     for name in FRIENDS {
         Client::log_in(&at[1], name, &[]);
     }
     Client::log_in(&at[0], "ann", &[]).post_all("bob", 1..=10);
-    boxes.write(4, &entry(3));
-    assert!(boxes.ovid(&["reload", "grid.json"]).status.success());
+    grown.reload(r#""shards": 3"#);
     let numbers = |friend: u64| friend * 20 + 1..=friend * 20 + 20;
     let mut ann = Client::log_in(&at[0], "ann", &[]);
     ann.post_all("bob", numbers(0));
@@ -33,21 +63,15 @@ fn a_chat_gets_shards_loses_a_box_and_is_exported_whole() {
     for server in &at {
         Client::log_in(server, "bob", &[]);
     }
-    boxes.write(4, &entry(2));
-    let refused = boxes.ovid(&["reload", "grid.json"]);
+    grown.write(r#""shards": 2"#);
+    let refused = grown.boxes.ovid(&["reload", "grid.json"]);
     assert!(
         String::from_utf8_lossy(&refused.stdout).contains("has 3 shards, and cannot have fewer"),
         "{refused:?}"
     );
-    boxes.write(4, &entry(3));
-    // A member takes part in elections only once it has everything.
-    for id in 0..4 {
-        let mut control = boxes.control_session(id);
-        wait_until("all members take part", || {
-            let status = control.ask("status");
-            !status.contains("standing=waiting") && !status.contains("standing=repairing")
-        });
-    }
+    grown.write(r#""shards": 3"#);
+    let boxes = &mut grown.boxes;
+    boxes.wait_for_all_members(4);
     ann.send_all(numbers(2).map(|number| post("dan", number)));
     boxes.kill(0);
     let mut ann = Client::log_in(&at[3], "ann", &[]);
@@ -58,22 +82,63 @@ fn a_chat_gets_shards_loses_a_box_and_is_exported_whole() {
         assert_eq!(received.texts(), texts(numbers(friend)));
         assert_eq!(client.unread(), 20);
     }
-    let export = |boxes: &Boxes, ids: &[u16]| {
-        let folders = ids.iter().map(|id| format!("--folder={}", boxes.data_of(*id).display()));
+    let export = |folders: &[PathBuf]| {
+        let folders = folders.iter().map(|folder| format!("--folder={}", folder.display()));
         chat(&["export"]).args(folders).output().expect("the binary runs")
     };
-    let partial = export(&boxes, &[0]);
+    // An export leaves out the last changes before a box has stopped: on a slow machine, even all of them.
+    let mut pause = Duration::ZERO;
+    wait_until("the export has all messages", || {
+        if !pause.is_zero() {
+            boxes.start(1, &[]);
+        }
+        pause += Duration::from_millis(1500);
+        std::thread::sleep(pause);
+        boxes.kill(1);
+        let whole = export(&[boxes.data_of(0), boxes.data_of(1)]);
+        String::from_utf8_lossy(&whole.stdout).matches(r#""type":"message""#).count() == 80
+    });
+    let logs = ["chat-1.store", "chat-1.s2.store"].map(|log| boxes.data_of(0).join(log));
+    let partial = export(&[&logs[..], &[boxes.data_of(1).join("chat-2.store")]].concat());
     assert!(
         String::from_utf8_lossy(&partial.stderr).contains("shard 3 of the chat is missing"),
         "{partial:?}"
     );
-    // An export leaves out the last changes before a box has stopped.
-    wait_until("the export has all messages", || {
-        std::thread::sleep(std::time::Duration::from_millis(1500));
-        boxes.kill(1);
-        let whole = export(&boxes, &[0, 1]);
-        assert!(whole.status.success(), "{whole:?}");
-        boxes.start(1, &[]);
-        String::from_utf8_lossy(&whole.stdout).matches(r#""type":"message""#).count() == 80
+}
+
+#[test]
+fn a_chat_that_got_shards_and_drained_a_box_comes_back_from_its_backup() {
+    let mut grown = Chat::start(r#", "backup": {"to": "copies", "every_ms": 50}"#);
+    let at = grown.at.clone();
+    let ovid = |boxes: &Boxes, arguments: &str| ovid_in(boxes.folder(), &[], arguments);
+    for name in FRIENDS {
+        Client::log_in(&at[1], name, &[]);
+    }
+    Client::log_in(&at[0], "ann", &[]).post_all("bob", 1..=5);
+    wait_until("there is a backup", || ovid(&grown.boxes, "backup list grid.json").is_ok());
+    grown.reload(r#""shards": 3"#);
+    let mut ann = Client::log_in(&at[0], "ann", &[]);
+    ann.post_all("cyd", 6..=10);
+    ann.post_all("dan", 11..=15);
+    grown.reload(r#""shards": 3, "drain": ["{0}"]"#);
+    Client::log_in(&at[0], "ann", &[]).post_all("eve", 16..=20);
+    let verify = format!("backup verify grid.json --at {}", moment());
+    wait_until("all shards have that moment", || {
+        ovid(&grown.boxes, &verify).is_ok_and(|text| !text.contains("note:"))
     });
+    lose(&mut grown.boxes, &[0, 1, 2, 3]);
+
+    for fewer in [1, 2] {
+        grown.write(&format!(r#""shards": {fewer}"#));
+        let refused = ovid(&grown.boxes, "backup verify grid.json").expect_err("refused");
+        assert!(refused.contains("it had 3 shards then"), "{refused}");
+    }
+    grown.write(r#""shards": 3"#);
+    ovid(&grown.boxes, "backup restore grid.json").expect("restored");
+    (0..4).for_each(|id| grown.boxes.start(id, &[]));
+    for (friend, name) in (0..).zip(FRIENDS) {
+        let (mut client, mut received) = (Client::log_in(&at[2], name, &[]), Received::default());
+        client.receive_upto(&mut received, 5);
+        assert_eq!(received.texts(), texts(friend * 5 + 1..=friend * 5 + 5));
+    }
 }

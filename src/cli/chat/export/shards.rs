@@ -27,7 +27,7 @@ impl StoppedChat {
             let missing = || {
                 format!("shard {shard} of the chat is missing: add --folder for a stopped box that has it")
             };
-            longest(by_shard.get(&shard).with_context(missing)?)?.with_context(missing)
+            most_complete(by_shard.get(&shard).with_context(missing)?)?.with_context(missing)
         };
         let mut chat = Self::open_first(if let [only] = &logs[..] { only } else { log_of(1)? })?;
         let Some(shards) = chat.state.shards() else { return Ok(chat) };
@@ -44,11 +44,13 @@ impl StoppedChat {
     }
 }
 
-/// The log with the most entries. Empty ones do not count: a box has one for each shard of which it has no replica.
-fn longest<'a>(logs: &[&'a PathBuf]) -> anyhow::Result<Option<&'a Path>> {
-    let lengths = logs.iter().map(|log| Ok((open_store(log)?.last(), log.as_path())));
-    let lengths: Vec<_> = lengths.collect::<anyhow::Result<_>>()?;
-    Ok(lengths.into_iter().filter(|(last, _)| last.0 > 0).max().map(|(_, log)| log))
+/// The log whose rows cover the most: later entries may never have been committed. Empty logs do not count: a box has one
+/// for each shard of which it has no replica.
+fn most_complete<'a>(logs: &[&'a PathBuf]) -> anyhow::Result<Option<&'a Path>> {
+    let ends =
+        logs.iter().map(|log| open_store(log).map(|it| (it.applied().index, it.last(), log.as_path())));
+    let ends: Vec<_> = ends.collect::<anyhow::Result<_>>()?;
+    Ok(ends.into_iter().filter(|(_, last, _)| last.0 > 0).max().map(|(.., log)| log))
 }
 
 /// The service of a log and its shard, counted from 1: `chat` and 3 for `chat-2.s3.store`.

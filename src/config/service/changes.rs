@@ -145,12 +145,16 @@ fn check_holders(
     };
     // A box with a standby knows only what was configured, and a voter whose box does not run may never have got the log.
     let is_guessed = goal.is_some() && log.is_none() && !is_on_jetstream;
-    let is_lost = |(id, old): &&(&AgentId, &Entry)| match after.iter().find(|(other, _)| other == id) {
-        // A box that was stopped may have taken its data folder to the new address.
-        Some((_, new)) => new.on != old.on && runs(old.on),
-        None => !is_guessed || runs(old.on),
+    let box_of = |members: &[(&AgentId, &Entry)], name: &str| {
+        members.iter().find(|(id, _)| id.as_str() == name).map(|(_, entry)| entry.on)
     };
-    let left = before.iter().filter(|member| holders.contains(member.0.as_str()) && !is_lost(member)).count();
+    // This box may have missed a configuration, and then `before` lacks some voters.
+    let stays = |name: &&&str| match (box_of(before, name), box_of(after, name)) {
+        // A box that was stopped may have taken its data folder to the new address.
+        (old, Some(new)) => old.is_none_or(|old| old == new || !runs(old)),
+        (old, None) => is_guessed && !old.is_some_and(&runs),
+    };
+    let left = holders.iter().filter(stays).count();
     let (needed, what) = match goal {
         _ if is_on_jetstream => (
             1,

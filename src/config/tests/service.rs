@@ -1,6 +1,7 @@
 //! Entries that stand for several agents.
 
 use super::*;
+use crate::agent::{LogMember, LogStatus};
 use crate::config::Part;
 use crate::grid::BoxAddress;
 
@@ -218,4 +219,17 @@ fn changes_that_would_leave_data_behind_are_refused() {
         };
         assert!(is_right, "{old} to {new}: {refusal:?}");
     }
+}
+
+#[test]
+fn a_box_that_has_missed_a_configuration_accepts_the_voters_of_the_next_one() {
+    let read = |boxes: &str| {
+        right(&format!(r#"{{"s": {{"type": "kvs", "replicas": 1, "boxes": [{boxes}]}}}}"#), Format::Json)
+    };
+    let voter = LogMember { name: "s-2".to_owned(), votes: true, ..LogMember::default() };
+    let log = LogStatus { leader: Some(voter.name.clone()), members: vec![voter], ..LogStatus::default() };
+    let old = read(r#""127.0.0.1:1""#);
+    let check = |new: &Configuration| old.check_change(new, |_| Some(log.clone()), |_| true);
+    assert_eq!(check(&read(r#""127.0.0.1:1", "127.0.0.1:2""#)), Ok(()));
+    assert!(check(&old).is_err_and(|why| why.contains("its data is at s-2")));
 }

@@ -50,6 +50,11 @@ pub trait Divisible: Agent {
     /// Whether a message is a request or an answer, and its key. It has to depend on the message only.
     fn route(message: &Self::Msg) -> Routed<&str>;
 
+    /// The same for an encoded message, if that is faster than to decode it. Fronts read each request and each answer.
+    fn route_bytes(_bytes: &[u8]) -> Option<Routed<&str>> {
+        None
+    }
+
     /// The stored keys from `first` on, ascending, each with the bytes of its data.
     fn keys_from(&self, first: &str) -> impl Iterator<Item = (&str, usize)>;
 
@@ -77,11 +82,24 @@ pub trait Divisible: Agent {
 }
 
 /// How a service of the type `A` is divided.
+#[expect(clippy::redundant_closure_for_method_calls, reason = "the method takes keys of one lifetime only")]
 pub fn division<A: Divisible + Configure<Msg: Send>>() -> Division {
     Division {
-        read: |port, bytes| Ok(A::route(&A::Msg::decode(port, bytes)?).hashed()),
+        read: |port, bytes| with_route::<A, _>(port, bytes, |routed| routed.hashed()),
         console: A::console,
         make: |setup| Ok(<dyn ErasedAgent>::of(Shard::new(A::configure(setup)?, setup.shard(), setup.log()))),
+    }
+}
+
+/// Passes the route of an encoded message to `then`.
+fn with_route<A: Divisible, T>(
+    port: Port,
+    bytes: &[u8],
+    then: impl FnOnce(Routed<&str>) -> T,
+) -> Result<T, WireError> {
+    match A::route_bytes(bytes) {
+        Some(routed) => Ok(then(routed)),
+        None => Ok(then(A::route(&A::Msg::decode(port, bytes)?))),
     }
 }
 
@@ -151,8 +169,8 @@ impl<A: Divisible> Shard<A> {
 
     /// Whether the service may have this message. If not, the fronts learn where it belongs, now or after this batch.
     /// `from` is the sender of a message that has just arrived.
-    fn admits(&mut self, message: &A::Msg, from: Option<Peer>, out: &mut Out<A>) -> bool {
-        let Routed::Request { key: Some(text), call } = A::route(message) else { return true };
+    fn admits(&mut self, routed: Routed<&str>, from: Option<Peer>, out: &mut Out<A>) -> bool {
+        let Routed::Request { key: Some(text), call } = routed else { return true };
         match self.ownership.find(text, self.number, self.progress()) {
             Whereabouts::Here => return true,
             Whereabouts::Frozen if self.leads && self.held.len() < HELD_MAX => {
@@ -216,8 +234,9 @@ impl<A: Divisible> Shard<A> {
             return;
         }
         // A shard that has never given keys away need not look at its records.
-        let request = (self.progress().to > 1).then(|| A::Msg::decode(Port::ANSWERS, record));
-        if matches!(request, Some(Ok(request)) if !self.admits(&request, None, out)) {
+        if self.progress().to > 1
+            && with_route::<A, _>(Port::ANSWERS, record, |routed| self.admits(routed, None, out)) == Ok(false)
+        {
             self.pass(now, Input::NotCommitted { record, why: &Refusal::Busy }, out);
             return self.pass(now, Input::Committed { index, record: &[] }, out);
         }
@@ -288,7 +307,7 @@ impl<A: Divisible> Agent for Shard<A> {
                 return self.on_control(now, from, control, out);
             }
             Input::Message { from, port, message: ShardMessage::Service(message) } => {
-                if self.progress().to == 1 || self.admits(&message, Some(from), out) {
+                if self.progress().to == 1 || self.admits(A::route(&message), Some(from), out) {
                     self.pass(now, Input::Message { from, port, message }, out);
                 }
                 return;

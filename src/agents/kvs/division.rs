@@ -14,6 +14,10 @@ impl Divisible for Kvs {
         route(message)
     }
 
+    fn route_bytes(bytes: &[u8]) -> Option<Routed<&str>> {
+        route_of_beginning(bytes)
+    }
+
     fn keys_from(&self, first: &str) -> impl Iterator<Item = (&str, usize)> {
         self.state.keys_from(first)
     }
@@ -61,6 +65,36 @@ fn route(message: &KvsMessage) -> Routed<&str> {
     }
 }
 
+/// Reads the beginning of a request or of a final answer, as this program writes them. Any other JSON has to be decoded,
+/// which costs a front more than all else that it does.
+fn route_of_beginning(bytes: &[u8]) -> Option<Routed<&str>> {
+    if let Some(rest) = bytes.strip_prefix(br#"{"ask":"#) {
+        let (call, rest) = take_call(rest)?;
+        let rest = rest.strip_prefix(br#","operation":{""#)?;
+        let rest = ["put", "get", "delete"].iter().find_map(|verb| rest.strip_prefix(verb.as_bytes()))?;
+        let rest = rest.strip_prefix(br#"":{"key":""#)?;
+        let end = memchr::memchr2(b'"', b'\\', rest).filter(|end| rest[*end] == b'"')?;
+        return Some(Routed::Request { key: Some(str::from_utf8(&rest[..end]).ok()?), call });
+    }
+    let (call, rest) = take_call(bytes.strip_prefix(br#"{"answer":"#)?)?;
+    let rest = rest.strip_prefix(br#","answer":"#)?;
+    let is_final =
+        [r#""done""#, r#""nothing""#, r#"{"value":"#].iter().any(|it| rest.starts_with(it.as_bytes()));
+    is_final.then_some(Routed::Answer { call, outcome: Outcome::Final })
+}
+
+fn take_call(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    let (index, rest) = take_number(bytes.strip_prefix(br#"{"session":{"index":"#)?)?;
+    let (nonce, rest) = take_number(rest.strip_prefix(br#","nonce":"#)?)?;
+    let (number, rest) = take_number(rest.strip_prefix(br#"},"number":"#)?)?;
+    Some((call(ClientSession { index, nonce }, number), rest))
+}
+
+fn take_number(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    let (digits, rest) = bytes.split_at(bytes.iter().position(|byte| !byte.is_ascii_digit())?);
+    Some((str::from_utf8(digits).ok()?.parse().ok()?, rest))
+}
+
 /// The number of a request to open a session. If it is refused, the answer has these numbers.
 fn opening(nonce: u64) -> u64 {
     call(ClientSession { index: 0, nonce }, 0)
@@ -72,12 +106,40 @@ fn call(session: ClientSession, number: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
     use crate::agent::Key;
     use crate::agents::kvs::Operation;
 
     fn read(message: &KvsMessage) -> Routed<Key> {
         route(message).hashed()
+    }
+
+    proptest! {
+        #[test]
+        fn the_beginning_of_a_message_has_the_route_of_the_whole(index: u64, nonce: u64, number: u64, key in "(?s).{0,12}", cut: prop::sample::Index) {
+            let (session, text) = (ClientSession { index, nonce }, || key.clone());
+            let is_plain = !key.contains(|letter: char| letter < ' ' || letter == '"' || letter == '\\');
+            let ask = |operation| (KvsMessage::Ask(Ask { session, number, operation }), is_plain);
+            let answer = |answer, is_quick| (KvsMessage::Answer { session, number, answer }, is_quick);
+            for (message, is_quick) in [
+                ask(Operation::Put { key: text(), value: text() }),
+                ask(Operation::Get { key: text() }),
+                ask(Operation::Delete { key: text() }),
+                answer(Answer::Done, true),
+                answer(Answer::Nothing, true),
+                answer(Answer::Value(text()), true),
+                answer(Answer::Refused(text()), false),
+                answer(Answer::Unknown(text()), false),
+                (KvsMessage::Opened { session }, false),
+            ] {
+                let bytes = serde_json::to_vec(&message).expect("JSON");
+                prop_assert_eq!(route_of_beginning(&bytes), is_quick.then(|| route(&message)));
+                let of_part = route_of_beginning(&bytes[..cut.index(bytes.len())]);
+                prop_assert!(of_part.is_none_or(|routed| routed == route(&message)));
+            }
+        }
     }
 
     #[test]

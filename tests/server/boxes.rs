@@ -240,13 +240,15 @@ fn a_store_with_a_local_log_gets_replicas_and_shards_and_outlives_its_box() {
     boxes.kill(1);
     let log = String::from_utf8(boxes.log("inspect", 0, "store.local").stdout).expect("UTF-8");
     assert!(log.contains("rows: ") && !log.contains("up to entry 0 "), "{log}");
-    [1, 2, 0].into_iter().for_each(|id| boxes.start(id, &[]));
+    for id in [1, 2, 0] {
+        boxes.start(id, &[]);
+    }
     boxes.reload_and_wait();
     boxes.wait_for_all_members(3);
     boxes.kill(0);
     let mut front = boxes.attach(2, "store@3");
     (10..99).for_each(|key| {
-        assert!(front.ask(&format!("get k{key}")) == format!("value {}", value(key)), "k{key}")
+        assert!(front.ask(&format!("get k{key}")) == format!("value {}", value(key)), "k{key}");
     });
 }
 

@@ -102,10 +102,10 @@ fn the_archive_goes_on_when_a_chat_gets_shards_and_loses_the_front_that_writes()
 
     // The next writer reads from the shards what it has not seen.
     chat.boxes.wait_for_all_members(4);
-    let writes = |id: &u16| chat.boxes.control_session(*id).ask("status").contains(", archive ");
+    let shows_archive = |id: &u16| chat.boxes.control_session(*id).ask("status").contains(", archive ");
     let mut writer = None;
     wait_until("a front writes", || {
-        writer = (0..4).find(writes);
+        writer = (0..4).find(shows_archive);
         writer.is_some()
     });
     let writer = writer.expect("just found");

@@ -471,7 +471,7 @@ impl Front {
                     | OnCommit::MessageRefused => {}
                 }
                 match code {
-                    ErrorCode::Unknown => self.answer_unknown(turn.now, conn, request.id, why),
+                    ErrorCode::Unknown => self.answer_unknown(turn, conn, request.id, why),
                     code => self.answer(turn.now, conn, &wire::failed(request.id, code, why)),
                 }
                 self.process_held(turn, conn);

@@ -133,14 +133,13 @@ impl Front {
         }
     }
 
-    /// Answers a request whose outcome is unknown. Clients of the class of 2017 understand only "yes" and
-    /// "no", so they get no answer.
-    pub(super) fn answer_unknown(&mut self, now: Time, conn: Conn, id: i64, why: &str) {
-        match self.clients.get_mut(&conn) {
-            Some(client) if client.is_class_client() => {
-                client.unanswered = client.unanswered.saturating_sub(1);
-            }
-            _ => self.answer(now, conn, &wire::unknown(id, why)),
+    /// Answers a request whose outcome this server will not learn. Clients of the class of 2017 understand only
+    /// "yes" and "no", and would wait for ever: their connection is closed, as if the server had crashed.
+    pub(super) fn answer_unknown(&mut self, turn: &mut Turn<'_>, conn: Conn, id: i64, why: &str) {
+        if self.clients.get(&conn).is_some_and(Client::is_class_client) {
+            self.hang_up(turn, conn);
+        } else {
+            self.answer(turn.now, conn, &wire::unknown(id, why));
         }
     }
 

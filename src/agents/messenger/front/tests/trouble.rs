@@ -49,6 +49,17 @@ fn refusals_of_the_log_map_to_error_codes() {
 }
 
 #[test]
+fn a_client_of_the_class_is_disconnected_if_no_answer_can_come() {
+    let mut cluster = TestCluster::new(1);
+    let ann = cluster.connect(0);
+    assert_eq!(code(&cluster.ask(ann, registration("ann", None))), ErrorCode::None);
+    cluster.is_up = false;
+    cluster.send(ann, &post("ann", "hello", None));
+    cluster.refuse_proposals(&Refusal::Failed("a shard does not answer".into()));
+    assert!(cluster.routes(ann).is_empty() && cluster.is_hung_up(ann));
+}
+
+#[test]
 fn read_marks_survive_a_busy_log() {
     let mut cluster = TestCluster::new(1);
     let (ann, bob) = (cluster.user(0, "ann"), cluster.user(0, "bob"));

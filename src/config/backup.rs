@@ -111,7 +111,7 @@ impl Entry {
 
     /// The backup that the agent would have with this attribute.
     pub(crate) fn read_backup(&self, id: &AgentId, value: &Value) -> Result<Backup, String> {
-        if self.attrs.0.get(super::LOG_ATTR).is_some_and(|log| log.get("jetstream").is_some()) {
+        if self.is_on_jetstream() {
             return Err("a log on JetStream is kept by NATS: back up its streams there".to_owned());
         }
         let name = match &self.log {

@@ -80,6 +80,10 @@ impl Entry {
         Some(Goal { voters, standbys, leads })
     }
 
+    pub(crate) fn is_on_jetstream(&self) -> bool {
+        self.attrs.0.get(LOG_ATTR).is_some_and(|log| log.get(super::log::JETSTREAM).is_some())
+    }
+
     /// Whether the agent `id` with this entry belongs to a service and should have none of its data.
     pub fn is_standby(&self, id: &AgentId) -> bool {
         self.goal().is_some_and(|goal| !goal.is_voter(id.as_str()))

@@ -134,7 +134,7 @@ fn check_holders(
     let Some((first_id, first)) = before.first() else { return Ok(()) };
     let log = before.iter().find_map(|(id, _)| log_of(id));
     let goal = first.goal();
-    let is_on_jetstream = first.jetstream().is_some();
+    let is_on_jetstream = first.is_on_jetstream();
     let holders: BTreeSet<&str> = match (&log, &goal) {
         _ if first.log == LogChoice::Local => BTreeSet::from([first_id.as_str()]),
         (_, Some(goal)) if is_on_jetstream || log.is_none() => {

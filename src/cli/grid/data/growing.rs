@@ -63,7 +63,7 @@ fn give(sources: &[&LocalLog], folder: &Path, (id, entry): (&AgentId, &Entry)) -
         );
     }
     ensure!(
-        entry.jetstream().is_none(),
+        !entry.is_on_jetstream(),
         "the records of {from} cannot move to JetStream: move that folder away to begin without them"
     );
     // It stays locked until it is renamed.

@@ -46,6 +46,8 @@ pub use self::model::{
 pub use self::nodes::{ChatNode, Nodes, NodesFile, read_nodes, read_nodes_file};
 pub use self::overlay::OverlayChoice;
 pub use self::read::{Format, read};
+#[cfg(feature = "full")]
+pub(crate) use self::service::member_name;
 pub use self::service::{PART_ATTR, Part, Reported, Shards};
 
 /// The type of an entry that holds the settings of a box.

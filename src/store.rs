@@ -44,6 +44,7 @@ mod stuffing;
 mod testing;
 
 pub use self::error::StoreError;
+pub(crate) use self::files::make_folder;
 pub use self::files::{Files, Folder};
 pub use self::inspect::{Inspection, RowsView, SegmentView, SlotView, StateView, TermRun};
 pub use self::item::STATE_BYTES_MAX;

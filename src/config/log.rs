@@ -78,6 +78,17 @@ impl Entry {
     pub fn is_replicated(&self) -> bool {
         matches!(self.log, LogChoice::Replicated(_))
     }
+
+    /// The name of the folder with the log of the agent `id`, if that is on a disk.
+    #[cfg(feature = "full")]
+    pub(crate) fn log_folder(&self, id: &AgentId) -> Option<String> {
+        let end = match self.log {
+            LogChoice::Local => "local",
+            LogChoice::Replicated(_) => "store",
+            LogChoice::None | LogChoice::Memory => return None,
+        };
+        Some(format!("{}.{end}", super::file_name_of(id.as_str())))
+    }
 }
 
 /// The attributes without the members, the leader and the backup of a log.

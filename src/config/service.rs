@@ -65,6 +65,11 @@ impl Part {
     }
 }
 
+/// The id of the member of a shard on the box at `place` in `boxes`, both counted from 1.
+pub(crate) fn member_name(service: &str, shard: usize, place: usize) -> String {
+    if shard == 1 { format!("{service}-{place}") } else { format!("{service}-{place}.s{shard}") }
+}
+
 impl Entry {
     /// What the agent is in its service, if it is part of one.
     pub fn part(&self) -> Option<Part> {

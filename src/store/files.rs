@@ -165,7 +165,7 @@ impl Files for Folder {
 }
 
 /// Creates `folder` and its parents, each so that it survives a crash of the machine.
-fn make_folder(folder: &Path) -> Result<(), StoreError> {
+pub(crate) fn make_folder(folder: &Path) -> Result<(), StoreError> {
     if folder.is_dir() {
         return Ok(());
     }

@@ -233,7 +233,7 @@ fn a_store_with_a_local_log_gets_replicas_and_shards_and_outlives_its_box() {
     let value = |key: u32| key.to_string().repeat(30_000);
     let mut client = boxes.attach(1, "client");
     (10..99).for_each(|key| assert_eq!(client.ask(&format!("put k{key} {}", value(key))), "ok"));
-    boxes.write(3, r#""store": {"type": "kvs", "replicas": 3, "shards": 2, "boxes": ["{1}", "{0}", "{2}"]}"#);
+    boxes.write(3, r#""store": {"type": "kvs", "replicas": 3, "shards": 2, "boxes": ["{0}", "{1}", "{2}"]}"#);
     let refused = boxes.ovid(&["reload", "grid.json"]);
     assert!(String::from_utf8_lossy(&refused.stdout).contains("start them with the new file"), "{refused:?}");
     boxes.kill(0);

@@ -105,9 +105,7 @@ pub(super) fn check(service: &str, at: Moment, shards: Vec<ShardFacts>) -> anyho
         Ok(()) => {
             let Some((directory, others)) = chats.split_first() else { return Ok(()) };
             if let Some(count) = directory.shards().filter(|count| *count > chats.len()) {
-                bail!(
-                    "{service} cannot be restored: it had {count} shards then, and the configuration has fewer"
-                );
+                bail!("{service} cannot be restored: {}", Misfit::Shards(count.try_into()?));
             }
             let Some(place) = others.iter().position(|other| directory.is_behind(other)) else {
                 return Ok(());

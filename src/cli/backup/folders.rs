@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 
 use crate::agents::front::SHARDS_MAX;
-use crate::config::{AgentId, Configuration, Entry, file_name_of};
+use crate::config::{AgentId, Configuration, Entry};
 use crate::grid::BoxAddress;
 use crate::reactor::check_backup;
 use crate::store::{Folder, LogStore};
@@ -31,7 +31,9 @@ pub(in crate::cli) fn check_start(
         if let Some(backup) = entry.backup(id) {
             check_backup(&backup).with_context(|| format!("the backup of {id}"))?;
         }
-        let LogFolder { unfinished, .. } = LogFolder::of(Some(data), configuration, id, entry);
+        let Some(LogFolder { unfinished, .. }) = LogFolder::of(Some(data), configuration, id, entry) else {
+            continue;
+        };
         ensure!(
             !unfinished.exists(),
             "the restore of {id} has not ended: run `ovid backup restore` again, or remove {} to start without it",
@@ -42,21 +44,17 @@ pub(in crate::cli) fn check_start(
 }
 
 impl LogFolder {
-    /// `data` replaces the configured data folder.
+    /// `data` replaces the configured data folder. `None` if the agent has no log on a disk.
     pub(super) fn of(
         data: Option<&Path>,
         configuration: &Configuration,
         id: &AgentId,
         entry: &Entry,
-    ) -> Self {
+    ) -> Option<Self> {
         let settings = configuration.settings_of(entry.on);
         let of_box = data.unwrap_or(Path::new(&settings.data)).join(settings.folder_of(entry.on));
-        let name = format!(
-            "{}.{}",
-            file_name_of(id.as_str()),
-            if entry.is_replicated() { "store" } else { "local" }
-        );
-        Self { unfinished: of_box.join(format!("{name}.restoring")), path: of_box.join(name) }
+        let name = entry.log_folder(id)?;
+        Some(Self { unfinished: of_box.join(format!("{name}.restoring")), path: of_box.join(name) })
     }
 
     /// The log that the agent has already, in today's format or in that of one file.
@@ -66,14 +64,14 @@ impl LogFolder {
             .find(|path| path.symlink_metadata().is_ok())
     }
 
-    /// The log of a later shard of the same service beside this one.
+    /// The log of a later shard of the same service beside this one, or what a refused restore has left of it.
     pub(super) fn later_shard(&self, entry: &Entry) -> Option<PathBuf> {
         let (shard, end) = (entry.part()?.shard?, self.path.extension()?.to_str()?);
         let name = self.path.file_stem()?.to_str()?;
         let first = name.strip_suffix(&format!(".s{shard}")).unwrap_or(name);
-        let later =
-            (shard + 1..=SHARDS_MAX).map(|later| self.path.with_file_name(format!("{first}.s{later}.{end}")));
-        later.into_iter().find(|path| path.exists())
+        let names = (shard + 1..=SHARDS_MAX)
+            .flat_map(|later| ["", ".restoring"].map(|more| format!("{first}.s{later}.{end}{more}")));
+        names.map(|name| self.path.with_file_name(name)).find(|path| path.exists())
     }
 
     /// Whether the log lacks only its name.

@@ -68,15 +68,15 @@ pub(super) fn restore(args: &RestoreArgs, configuration: &Configuration) -> anyh
         let voters = log.voters();
         let is_voter = |id: &AgentId| voters.as_ref().is_none_or(|voters| voters.contains(&id.as_str()));
         let here = log.members.iter().filter(|(id, entry)| boxes.contains(&entry.on) && is_voter(id));
-        here.map(|(id, entry)| LogFolder::of(args.data.as_deref(), configuration, id, entry)).collect()
+        here.filter_map(|(id, entry)| LogFolder::of(args.data.as_deref(), configuration, id, entry)).collect()
     };
     let folders: Vec<Vec<LogFolder>> = logs.iter().map(folders_of).collect();
     // A later growth would take the log of a shard that the configuration lacks for its own.
     let last_shards = logs.chunk_by(Log::is_followed_by).filter_map(<[Log<'_>]>::last);
     for (id, entry) in last_shards.flat_map(|log| &log.members).filter(|(_, entry)| boxes.contains(&entry.on))
     {
-        if let Some(other) = LogFolder::of(args.data.as_deref(), configuration, id, entry).later_shard(entry)
-        {
+        let folder = LogFolder::of(args.data.as_deref(), configuration, id, entry);
+        if let Some(other) = folder.and_then(|folder| folder.later_shard(entry)) {
             bail!("{} is left of a shard that the configuration lacks: move it away", other.display());
         }
     }

@@ -16,9 +16,9 @@ use anyhow::{Context, bail};
 use log::{info, warn};
 use serde::{Deserialize, Serialize};
 
-use crate::config::{Configuration, LogChoice, file_name_of};
+use crate::config::{Configuration, file_name_of};
 use crate::grid::BoxAddress;
-use crate::store::Folder;
+use crate::store::{Folder, make_folder};
 
 /// The file that names the owner of a folder. The folder of a log never has this name.
 const OWNER: &str = "owner.json";
@@ -54,17 +54,8 @@ struct Found {
 /// Prepares the folder of the box `on` below `data`, and moves logs there that this box has written under another address. Fails if the folder belongs
 /// to another box.
 pub(super) fn prepare(data: &Path, configuration: &Configuration, on: BoxAddress) -> anyhow::Result<()> {
-    let logs: Vec<String> = configuration
-        .agents_on(on)
-        .filter_map(|(id, entry)| {
-            let end = match entry.log {
-                LogChoice::Local => "local",
-                LogChoice::Replicated(_) => "store",
-                LogChoice::None | LogChoice::Memory => return None,
-            };
-            Some(format!("{}.{end}", file_name_of(id.as_str())))
-        })
-        .collect();
+    let logs: Vec<String> =
+        configuration.agents_on(on).filter_map(|(id, entry)| entry.log_folder(id)).collect();
     let settings = configuration.settings_of(on);
     let folder = DataFolder {
         path: data.join(settings.folder_of(on)),
@@ -115,19 +106,15 @@ impl DataFolder {
         let in_use: Vec<PathBuf> = configuration.boxes().into_iter().map(folder_of).collect();
         let former = data.join(file_name_of(&self.on.to_string()));
         for (id, entry) in configuration.agents_on(self.on) {
-            let Some(part) = entry.part().filter(|part| part.shard.is_some()) else { continue };
-            let agents =
-                [(part.shard == Some(1), part.service.as_str()), (entry.is_replicated(), id.as_str())];
-            for (_, agent) in agents.into_iter().filter(|(may_have_one, _)| *may_have_one) {
-                let log = format!("{}.local", file_name_of(agent));
+            for agent in growing::predecessors(id, entry) {
+                let log = format!("{}.local", file_name_of(&agent));
                 let mut found = self.others_with(&log, data).into_iter();
                 if let Some(left) =
                     found.find(|found| self.is_own(found, &former) && !in_use.contains(&found.path))
                 {
                     bail!(
-                        "{} has records of {}: move it into {} to go on with them, or out of {} to begin without them",
+                        "{} has records of {agent}: move it into {} to go on with them, or out of {} to begin without them",
                         left.path.join(log).display(),
-                        part.service,
                         self.path.display(),
                         data.display()
                     );
@@ -207,8 +194,8 @@ impl DataFolder {
                 self.path.display()
             );
         }
+        make_folder(&self.path)?;
         let moved = || -> io::Result<()> {
-            fs::create_dir_all(&self.path)?;
             let former =
                 log.strip_suffix(".local").map(|id| [format!("{id}.log.taken"), format!("{id}.log")]);
             for name in former.iter().flatten().map(String::as_str).chain([log]) {
@@ -235,7 +222,7 @@ impl DataFolder {
         if owner_of(&self.path).as_ref() == Some(&self.owner) {
             return Ok(());
         }
-        fs::create_dir_all(&self.path)?;
+        make_folder(&self.path)?;
         let unfinished = self.path.join("owner.json.new");
         let mut file = fs::File::create(&unfinished)?;
         file.write_all((serde_json::to_string(&self.owner)? + "\n").as_bytes())?;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{PART_ATTR, Part, SERVICE_FIELDS, Service, read_all, text};
+use super::{PART_ATTR, Part, SERVICE_FIELDS, Service, member_name, read_all, text};
 use crate::agent::{Port, Registry};
 use crate::agents::front::{FRONT, route};
 use crate::config::LOG_ATTR;
@@ -175,8 +175,7 @@ pub(super) fn front_name(service: &str, place: usize) -> String {
 impl Service<'_> {
     /// The name of the member of a shard on a box, both counted from 0.
     fn name(&self, shard: usize, place: usize) -> String {
-        let name = format!("{}-{}", self.entry.name, place + 1);
-        if shard == 0 { name } else { format!("{name}.s{}", shard + 1) }
+        member_name(&self.entry.name, shard + 1, place + 1)
     }
 
     /// The agents of a shard with their boxes: the one that should lead, the other voters, the standbys.

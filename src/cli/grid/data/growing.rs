@@ -3,6 +3,9 @@
 //! The log is copied into that of the member on the same box, which becomes the only voter. The other replicas then join as in any change of
 //! `replicas`. They cannot begin an empty log meanwhile, since that needs all boxes of the service.
 //!
+//! Only the box at the shard's place in `boxes` takes a log over: the first one for the first shard, and so on. Shards with local logs are
+//! there. Otherwise two boxes could each begin the shard with their own records.
+//!
 //! The copy is written to `<log>.growing`. Then the local log is renamed to `<log>.taken`, and then the copy gets its name. So a copy is complete
 //! only beside a log that is taken.
 
@@ -16,38 +19,69 @@ use super::sync;
 use crate::agent::{Found, Index, Read, Recovered, Write};
 use crate::agents::raft::FromLocal;
 use crate::cli::grid::run::by_chance;
-use crate::config::{AgentId, Configuration, Entry, LogChoice, file_name_of};
+use crate::config::{AgentId, Configuration, Entry, Part, file_name_of, member_name};
 use crate::grid::BoxAddress;
 use crate::store::{LogStore, Opened};
 
 /// Takes over the local logs in the data folder of the box `on`. Fails if a service would begin without the records of one.
 pub(super) fn take_over(folder: &Path, configuration: &Configuration, on: BoxAddress) -> anyhow::Result<()> {
-    for (service, shards) in configuration.services() {
-        let whole = LocalLog::of(folder, &service);
+    let services = configuration.services();
+    for (service, shards) in &services {
         for (shard, members) in shards {
-            for (id, entry) in members.into_iter().filter(|(_, entry)| entry.on == on) {
-                let own = LocalLog::of(folder, id.as_str());
-                let sources = [entry.is_replicated().then_some(&own), (shard == 1).then_some(&whole)];
-                give(&sources.into_iter().flatten().collect::<Vec<_>>(), folder, (id, entry))?;
+            let heir = heir(service, *shard);
+            for (id, entry) in members.iter().filter(|(id, entry)| id.as_str() == heir && entry.on == on) {
+                give(folder, id, entry)?;
             }
         }
-        ensure!(
-            !whole.exists(),
-            "{} has records of {service}, and this box has no log of its first shard: put {on} first in \"boxes\", or move that folder away",
-            whole.path.display()
+    }
+    let used: Vec<String> =
+        configuration.agents_on(on).filter_map(|(id, entry)| entry.log_folder(id)).collect();
+    for file in fs::read_dir(folder).into_iter().flatten().flatten() {
+        let name = file.file_name().to_string_lossy().into_owned();
+        let agent = name.strip_suffix(".local").or_else(|| name.strip_suffix(".log"));
+        let Some(agent) = agent.filter(|agent| !used.contains(&format!("{agent}.local"))) else { continue };
+        let Some((service, shard)) = services.keys().find_map(|it| Some((it, shard_of(agent, it)?))) else {
+            continue;
+        };
+        let may_be_taken =
+            [service, &heir(service, shard)].map(|id| file_name_of(id)).contains(&agent.to_owned());
+        let cure = format!("give {on} place {shard} in \"boxes\" and that shard a log on a disk, or ");
+        bail!(
+            "{} has records of {service} that no agent would get: {}move them away",
+            file.path().display(),
+            if may_be_taken { &cure } else { "" }
         );
     }
     Ok(())
 }
 
-/// Gives a member the first of `sources` that exists, or finishes what an earlier start has begun.
-fn give(sources: &[&LocalLog], folder: &Path, (id, entry): (&AgentId, &Entry)) -> anyhow::Result<()> {
-    let end = match entry.log {
-        LogChoice::Local => "local",
-        LogChoice::Replicated(_) => "store",
-        LogChoice::None | LogChoice::Memory => return Ok(()),
-    };
-    let target = folder.join(format!("{}.{end}", file_name_of(id.as_str())));
+/// The only member that may take a local log over for a shard.
+fn heir(service: &str, shard: u32) -> String {
+    member_name(service, shard as usize, shard as usize)
+}
+
+/// The shard that has the records of an agent, if that is `service` or one of its members. `agent` is as in a file name.
+fn shard_of(agent: &str, service: &str) -> Option<u32> {
+    let member = agent.strip_prefix(&file_name_of(service))?;
+    if member.is_empty() {
+        return Some(1);
+    }
+    let member = member.strip_prefix('-')?;
+    let (place, shard) = member.split_once(".s").unwrap_or((member, "1"));
+    place.parse::<u32>().and(shard.parse()).ok()
+}
+
+/// The agents whose local log the member of a shard may take over: itself before it got replicas, and the whole service.
+pub(super) fn predecessors(id: &AgentId, entry: &Entry) -> Vec<String> {
+    let Some(Part { service, shard: Some(shard), .. }) = entry.part() else { return Vec::new() };
+    let own = entry.is_replicated().then(|| id.to_string());
+    own.into_iter().chain((shard == 1).then_some(service)).collect()
+}
+
+/// Gives a member the log of its first predecessor that has one, or finishes what an earlier start has begun.
+fn give(folder: &Path, id: &AgentId, entry: &Entry) -> anyhow::Result<()> {
+    let Some(target) = entry.log_folder(id).map(|name| folder.join(name)) else { return Ok(()) };
+    let sources: Vec<_> = predecessors(id, entry).iter().map(|agent| LocalLog::of(folder, agent)).collect();
     let copy = with_end(&target, "growing");
     let Some(source) = sources.iter().find(|source| source.exists()) else {
         let is_complete =
@@ -190,11 +224,11 @@ mod tests {
     }
 
     fn assert_replicated(folder: &Path, covered: u64) {
-        let mut store = StoppedStore::open(&folder.join("store-2.store")).expect("opened");
+        let mut store = StoppedStore::open(&folder.join("store-1.store")).expect("opened");
         let (applied, upto) = (store.applied().clone(), store.last());
         let read = Read::Entries { from: Index(covered + 1), upto, bytes_max: PART_BYTES };
         let Ok(Some(Found::Entries { entries, .. })) = store.read(&read) else { panic!("no entries") };
-        let later = later_records("store-2", store.state().as_ref(), &applied, &entries).expect("readable");
+        let later = later_records("store-1", store.state().as_ref(), &applied, &entries).expect("readable");
         assert_eq!(later.committed, (covered + 1..=5).map(|index| index.to_string()).collect::<Vec<_>>());
         if covered > 0 {
             let rows = store.read(&Read::Rows { token: 0, part: 0, bytes_max: PART_BYTES });
@@ -204,11 +238,11 @@ mod tests {
 
     #[test]
     fn rows_and_later_records_become_the_log_of_the_member_on_the_same_box() {
-        for (name, covered) in [("store.local", 0), ("store.local", 3), ("store-2.local", 5)] {
+        for (name, covered) in [("store.local", 0), ("store.local", 3), ("store-1.local", 5)] {
             let folder = tempfile::tempdir().expect("a folder");
             write_local(&folder.path().join(name), covered);
             for _ in 0..2 {
-                assert_eq!(start(folder.path(), REPLICAS, "127.0.0.1:2"), Ok(()));
+                assert_eq!(start(folder.path(), REPLICAS, "127.0.0.1:1"), Ok(()));
                 assert_replicated(folder.path(), covered);
             }
             assert!(folder.path().join(format!("{name}.taken")).exists());
@@ -218,16 +252,39 @@ mod tests {
     #[test]
     fn a_start_that_was_killed_is_finished_by_the_next_one() {
         let scratch = tempfile::tempdir().expect("a folder");
-        let (folder, copy) = (scratch.path(), scratch.path().join("store-2.store.growing"));
+        let (folder, copy) = (scratch.path(), scratch.path().join("store-1.store.growing"));
         write_local(&copy, 1);
-        assert_eq!(start(folder, REPLICAS, "127.0.0.1:2"), Ok(()));
-        assert!(!folder.join("store-2.store").exists(), "half a copy is no log, even without its source");
+        assert_eq!(start(folder, REPLICAS, "127.0.0.1:1"), Ok(()));
+        assert!(!folder.join("store-1.store").exists(), "half a copy is no log, even without its source");
         write_local(&folder.join("store.local"), 3);
-        assert_eq!(start(folder, REPLICAS, "127.0.0.1:2"), Ok(()), "killed while it copied");
+        assert_eq!(start(folder, REPLICAS, "127.0.0.1:1"), Ok(()), "killed while it copied");
         assert_replicated(folder, 3);
-        fs::rename(folder.join("store-2.store"), &copy).expect("renamed");
-        assert_eq!(start(folder, REPLICAS, "127.0.0.1:2"), Ok(()), "killed between the renamings");
+        fs::rename(folder.join("store-1.store"), &copy).expect("renamed");
+        assert_eq!(start(folder, REPLICAS, "127.0.0.1:1"), Ok(()), "killed between the renamings");
         assert_replicated(folder, 3);
+    }
+
+    #[test]
+    fn only_the_box_at_the_place_of_a_shard_takes_its_log_over() {
+        let fields = r#""replicas": 2, "shards": 2"#;
+        for (name, on, cure) in [
+            ("store", 2, "get: give 127.0.0.1:2 place 1"),
+            ("store-1", 2, "get: give 127.0.0.1:2 place 1"),
+            ("store-2", 2, "get: move them away"),
+            ("store-2.s2", 1, "get: give 127.0.0.1:1 place 2"),
+        ] {
+            let folder = tempfile::tempdir().expect("a folder");
+            write_local(&folder.path().join(format!("{name}.local")), 3);
+            let refused = start(folder.path(), fields, &format!("127.0.0.1:{on}")).expect_err("refused");
+            assert!(refused.contains(cure), "{refused}");
+            assert_eq!(fs::read_dir(folder.path()).expect("listed").count(), 1, "{name}");
+        }
+        let folder = tempfile::tempdir().expect("a folder");
+        for name in ["store-2.s2.local", "store-room.local"] {
+            write_local(&folder.path().join(name), 3);
+        }
+        assert_eq!(start(folder.path(), fields, "127.0.0.1:2"), Ok(()));
+        assert!(folder.path().join("store-2.s2.store").exists());
     }
 
     #[test]
@@ -236,9 +293,9 @@ mod tests {
         let (folder, local) = (scratch.path(), scratch.path().join("store.local"));
         write_local(&local, 3);
         let refused = |fields, on| start(folder, fields, on).expect_err("refused");
-        assert!(refused(SHARDS, "127.0.0.1:2").contains("put 127.0.0.1:2 first"));
-        write_local(&folder.join("store-2.store"), 0);
-        assert!(refused(REPLICAS, "127.0.0.1:2").contains("store-2.store exists"));
+        assert!(refused(SHARDS, "127.0.0.1:2").contains("give 127.0.0.1:2 place 1"));
+        write_local(&folder.join("store-1.store"), 0);
+        assert!(refused(REPLICAS, "127.0.0.1:1").contains("store-1.store exists"));
         let running = LogStore::open(&local).expect("it is still there");
         assert!(refused(SHARDS, "127.0.0.1:1").contains("in use"));
         drop(running);

@@ -40,14 +40,23 @@ pub(crate) fn moment() -> Timestamp {
     now
 }
 
-/// The counter `name` of all agents on these boxes that upload to a complete backup.
+/// Waits until a restore without `--at` has all that has happened. A fixed moment would not do: the backup of a new shard may begin after it.
+pub(crate) fn wait_for_all_shards(boxes: &Boxes) {
+    let now = moment();
+    wait_until("the backups of all shards reach the present", || {
+        let text = ovid(boxes, "backup verify grid.json").unwrap_or_default();
+        let common = text.lines().find_map(|line| line.strip_prefix("note: ")?.split_once(" is the last"));
+        common.is_some_and(|(at, _)| at.parse::<Timestamp>().expect("a time") >= now)
+    });
+}
+
+/// The counter `name` of all agents on these boxes that lead a log with a backup.
 fn counters(boxes: &Boxes, ids: &[u16], name: &str) -> Vec<u64> {
     let agents = ids.iter().flat_map(|id| {
         let status: Value = serde_json::from_str(&boxes.control_session(*id).ask("status")).expect("JSON");
         status["agents"].as_array().expect("a list").clone()
     });
-    let uploading = agents.filter(|agent| agent["counters"]["backup_entry"].as_u64() > Some(0));
-    uploading.filter_map(|agent| agent["counters"][name].as_u64()).collect()
+    agents.filter_map(|agent| agent["counters"][name].as_u64()).collect()
 }
 
 fn wait_for_upload(boxes: &Boxes, ids: &[u16]) {
@@ -83,8 +92,11 @@ fn keys_come_back_at_a_chosen_moment_and_the_old_history_stays(store: &Seaweed) 
     let early = moment();
 
     store.signal(Signal::STOP);
-    assert_eq!(client.ask("put city Rome"), "ok");
-    wait_until("the lag shows", || counters(&boxes, &MEMBERS, "backup_lag_ms").iter().any(|ms| *ms > 100));
+    // The store may take an upload before the signal has stopped it.
+    wait_until("the lag shows", || {
+        assert_eq!(client.ask("put city Rome"), "ok");
+        counters(&boxes, &MEMBERS, "backup_lag_ms").iter().any(|ms| *ms > 100)
+    });
     let first = leader(&boxes, &MEMBERS);
     boxes.kill(first);
     assert_eq!(client.ask("put city Tomis"), "ok");
@@ -124,19 +136,21 @@ fn shards_are_restored_to_one_moment_box_by_box_and_with_more_replicas() {
     start(&mut boxes, &MEMBERS);
     let mut front = boxes.attach(0, "store@1");
     (0..10).for_each(|key| assert_eq!(front.ask(&format!("put k{key} {key}")), "ok"));
-    let verify = format!("backup verify grid.json --at {}", moment());
-    wait_until("both shards have that moment", || {
-        ovid(&boxes, &verify).is_ok_and(|text| !text.contains("note:"))
-    });
+    // A new service begins with one shard.
+    boxes.reload_and_wait();
+    wait_for_all_shards(&boxes);
     lose(&mut boxes, &MEMBERS);
     boxes.write(3, &service(3).replace(r#""shards": 2"#, r#""shards": 1"#));
     let refused = ovid(&boxes, "backup verify grid.json").expect_err("refused");
     assert!(refused.contains("it had 2 shards then"), "{refused}");
     boxes.write(3, &service(3));
-    let left = boxes.data_of(0).join("store-1.s3.store");
-    fs::create_dir_all(&left).expect("made");
-    assert!(ovid(&boxes, "backup restore grid.json").expect_err("refused").contains("s3.store is left"));
-    fs::remove_dir(left).expect("removed");
+    for name in ["store-1.s3.store", "store-1.s3.store.restoring"] {
+        let left = boxes.data_of(0).join(name);
+        fs::create_dir_all(&left).expect("made");
+        let refused = ovid(&boxes, "backup restore grid.json").expect_err("refused");
+        assert!(refused.contains(&format!("{name} is left")), "{refused}");
+        fs::remove_dir(left).expect("removed");
+    }
     // The last box starts empty, and copies from the others.
     for id in [0, 1] {
         let text = ovid(&boxes, &format!("backup restore grid.json --box {}", boxes.address(id)));

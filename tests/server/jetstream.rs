@@ -112,7 +112,8 @@ fn records_survive_kills_an_emptied_disk_and_a_purged_and_a_deleted_stream() {
     boxes.kill(1);
     fs::remove_dir_all(boxes.data_of(1)).expect("it has data");
     // After a transfer and a read, no message is on its way that the purge would take from all members.
-    assert_eq!(first.ask("log transfer m0"), "ok");
+    // All answers may have come before the restart, and then the member is still connecting.
+    wait_until("m0 leads", || first.ask("log transfer m0") == "ok");
     let count = first.ask("count");
     nats.administer("STREAM.PURGE.s");
     boxes.start(1, &[]);

@@ -19,6 +19,10 @@ pub(crate) fn a_chat_comes_back_as_it_was_at_a_chosen_moment(store: &Seaweed) {
     let mut ann = Client::log_in(&nodes.at(0), "ann", &[]);
     wait_until("there is a backup", || ovid("backup list nodes.conf").is_ok());
     ann.post_all("bob", 1..=3);
+    // A later leader dates a message by when it has learnt of its commit. A log-in waits for that.
+    for number in 0..3 {
+        Client::log_in(&nodes.at(number), "bob", &[]);
+    }
     let at = moment();
     ann.post_all("bob", 4..=6);
     let verify = format!("backup verify nodes.conf --at {at}");

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::chat;
 use super::client::{Client, Received, post, texts};
-use crate::backups::{lose, moment, ovid_in};
+use crate::backups::{lose, ovid_in, wait_for_all_shards};
 use crate::boxes::Boxes;
 use crate::grid::{free_ports, wait_until};
 
@@ -122,10 +122,7 @@ fn a_chat_that_got_shards_and_drained_a_box_comes_back_from_its_backup() {
     ann.post_all("dan", 11..=15);
     grown.reload(r#""shards": 3, "drain": ["{0}"]"#);
     Client::log_in(&at[0], "ann", &[]).post_all("eve", 16..=20);
-    let verify = format!("backup verify grid.json --at {}", moment());
-    wait_until("all shards have that moment", || {
-        ovid(&grown.boxes, &verify).is_ok_and(|text| !text.contains("note:"))
-    });
+    wait_for_all_shards(&grown.boxes);
     lose(&mut grown.boxes, &[0, 1, 2, 3]);
 
     for fewer in [1, 2] {

@@ -67,6 +67,13 @@ fn reload(configuration: &Configuration, file: &str) -> (Vec<String>, bool) {
         .flat_map(|status| status.boxes.iter().map(|peer| peer.address).chain([status.on]))
         .collect();
     let line = configuration.to_line();
+    let running = asked.iter().filter(|(_, status)| status.is_ok());
+    let mut refusals: Vec<String> =
+        running.filter_map(|(on, _)| refusal(configuration, *on, &line)).collect();
+    if !refusals.is_empty() {
+        refusals.push("no box was changed".to_owned());
+        return (refusals, false);
+    }
     for (on, asked) in asked {
         let answer = asked.and_then(|_| {
             let mut control = Control::connect(configuration, on)?;
@@ -74,7 +81,7 @@ fn reload(configuration: &Configuration, file: &str) -> (Vec<String>, bool) {
         });
         lines.push(match answer {
             Ok(answer) => format!("{on} {answer}"),
-            // The other boxes may not know the reason, and would accept it.
+            // Something has changed since the check. The other boxes may not know it, and would accept the file.
             Err(error @ ControlError::Refused(_)) if !configuration.services().is_empty() => {
                 lines.push(format!("{on} {error}"));
                 return (lines, false);
@@ -105,6 +112,15 @@ fn reload(configuration: &Configuration, file: &str) -> (Vec<String>, bool) {
     (lines, all_well)
 }
 
+/// Why the box `on` would refuse the configuration. Older boxes cannot be asked before.
+fn refusal(configuration: &Configuration, on: BoxAddress, line: &str) -> Option<String> {
+    match Control::connect(configuration, on).and_then(|mut control| control.ask(&format!("check {line}"))) {
+        Err(ControlError::Refused(why)) if why.starts_with("unknown command") => None,
+        Err(error @ ControlError::Refused(_)) => Some(format!("{on} {error}")),
+        _ => None,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::net::{SocketAddr, TcpListener};
@@ -118,13 +134,28 @@ mod tests {
     const TWO: &str = "127.0.0.1:4001";
     const GONE: &str = "127.0.0.1:4002";
 
-    /// Starts a box `ONE` that knows `others` and answers `reload` with `answer`. Returns its control port and the lines that it receives.
-    fn running(others: &'static [&str], answer: &'static str) -> (SocketAddr, Arc<Mutex<Vec<String>>>) {
+    /// The control port of a box, and the reloads that it has received.
+    type Running = (SocketAddr, Arc<Mutex<Vec<String>>>);
+
+    /// Starts a box `ONE` of a version without `check`. It knows `others` and answers `reload` with `answer`.
+    fn running(others: &'static [&str], answer: &'static str) -> Running {
+        checking(ONE, others, r#"error unknown command "check"; known are status"#, answer)
+    }
+
+    fn checking(
+        on: &'static str,
+        others: &'static [&str],
+        checked: &'static str,
+        answer: &'static str,
+    ) -> Running {
         let sent = Arc::new(Mutex::new(Vec::new()));
         let kept = Arc::clone(&sent);
         let control = fake::start(move |line| {
             if line == "status" {
-                return Some(fake::status(ONE, others));
+                return Some(fake::status(on, others));
+            }
+            if line.starts_with("check ") {
+                return Some(format!("{checked}\n"));
             }
             kept.lock().unwrap().push(line.to_owned());
             Some(format!("{answer}\n"))
@@ -146,6 +177,15 @@ mod tests {
         let sent = sent.lock().unwrap();
         let text = sent[0].strip_prefix("reload ").expect("the command");
         assert_eq!(read(text, Format::Json, &Registry::builtin()), Ok(configuration));
+    }
+
+    #[test]
+    fn no_box_changes_if_the_last_one_would_refuse() {
+        let (one, first) = checking(ONE, &[TWO], "acceptable", "reloaded");
+        let (two, second) = checking(TWO, &[ONE], "error its data would stay", "reloaded");
+        let (lines, all_well) = reload(&fake::configuration(&[(ONE, Some(one)), (TWO, Some(two))]), "f");
+        assert_eq!(lines, ["127.0.0.1:4001 refused: its data would stay", "no box was changed"]);
+        assert!(!all_well && first.lock().unwrap().is_empty() && second.lock().unwrap().is_empty());
     }
 
     #[test]

@@ -109,9 +109,11 @@ impl Configuration {
 }
 
 fn check_places(before: &[(&AgentId, &Entry)], after: &[(&AgentId, &Entry)]) -> Result<(), String> {
+    let kind = |entry: &Entry| (entry.log.keeper(), entry.is_on_jetstream());
     for (id, entry) in before {
-        if let Some((_, new)) = after.iter().find(|(_, new)| new.log.keeper() != entry.log.keeper()) {
-            let gets_replicas = entry.log == LogChoice::Local && new.is_replicated();
+        if let Some((_, new)) = after.iter().find(|(_, new)| kind(new) != kind(entry)) {
+            let gets_replicas =
+                entry.log == LogChoice::Local && new.is_replicated() && !new.is_on_jetstream();
             return Err(if gets_replicas { LOCAL_LOG } else { OTHER_LOG }.to_owned());
         }
         if after.iter().any(|(other, new)| new.on == entry.on && other != id) {
@@ -133,13 +135,11 @@ fn check_holders(
 ) -> Result<(), String> {
     let Some((first_id, first)) = before.first() else { return Ok(()) };
     let log = before.iter().find_map(|(id, _)| log_of(id));
-    let goal = first.goal();
+    let goal = if let LogChoice::Replicated(log) = &first.log { Some(&log.voters) } else { None };
     let is_on_jetstream = first.is_on_jetstream();
     let holders: BTreeSet<&str> = match (&log, &goal) {
         _ if first.log == LogChoice::Local => BTreeSet::from([first_id.as_str()]),
-        (_, Some(goal)) if is_on_jetstream || log.is_none() => {
-            goal.voters.iter().map(String::as_str).collect()
-        }
+        (_, Some(goal)) if is_on_jetstream || log.is_none() => goal.iter().map(AgentId::as_str).collect(),
         (Some(log), Some(_)) if log.leader.is_some() => voters_of(log),
         _ => return Ok(()),
     };

@@ -210,6 +210,10 @@ fn changes_that_would_leave_data_behind_are_refused() {
         (single.clone(), replicated("A, B"), &[], Some("only at the start of its box")),
         (replicated("A, B"), single, &[], Some("would begin empty")),
         (by_hand.join(","), replicated("A, B"), &["A", "B"], None),
+        (by_hand.join(","), replicated("A, C"), &["A", "B"], Some("\"drain\" their boxes first")),
+        (replicated("A, B"), streamed(1, "A, B"), &[], Some("would begin empty")),
+        (streamed(1, "A, B"), replicated("A, B"), &[], Some("would begin empty")),
+        (local("A, B"), streamed(1, "A, B"), &[], Some("would begin empty")),
         (by_hand.join(","), replicated("B, A"), &["A", "B"], Some("has another place")),
     ] {
         let refusal = refusal(&old, &new, running);

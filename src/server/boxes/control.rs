@@ -6,7 +6,7 @@ use super::BoxRole;
 use super::configuration::Changes;
 use super::directory::Home;
 use crate::agent::{Framing, Peer, Stream};
-use crate::config::{self, AgentId, Format};
+use crate::config::{self, AgentId, Configuration, Format};
 use crate::grid::BoxAddress;
 use crate::server::PeerState;
 use crate::server::connections::{Connections, Port, Traffic};
@@ -17,7 +17,8 @@ use crate::server::status::{AgentStatus, BoxStatus, NeighbourStatus, PortStatus,
 use crate::time::Time;
 
 /// The commands, as an error lists them.
-const COMMANDS: &str = "status, attach <agent>, reload <configuration as one line of JSON>, stop";
+const COMMANDS: &str =
+    "status, attach <agent>, reload <configuration as one line of JSON>, check <the same>, stop";
 
 impl Core<BoxRole> {
     /// Answers a command that the session's agent did not take.
@@ -43,10 +44,11 @@ impl Core<BoxRole> {
             ("status", "") => return batch.answer(self.box_status(now).line()),
             ("attach", name) if self.attach(batch.conn(), name) => batch.answer(format!("attached {name}")),
             ("attach", name) => batch.answer(format!("error no agent {name:?} lives on this box")),
-            ("reload", text) => {
-                let answer = self.reload(text, now);
-                batch.answer(answer);
-            }
+            ("reload" | "check", text) => batch.answer(match self.check_change(text, now) {
+                Ok(_) if verb == "check" => "acceptable".to_owned(),
+                Ok(configuration) => format!("reloaded {}", self.adopt(configuration, now)),
+                Err(why) => format!("error {why}"),
+            }),
             ("stop", "") => {
                 batch.answer("stopping");
                 self.end(Action::Stop, now);
@@ -56,25 +58,15 @@ impl Core<BoxRole> {
         info!("control: command conn={} verb={verb}", batch.conn().0);
     }
 
-    /// Applies a new configuration. Returns the answer to the command.
-    fn reload(&mut self, text: &str, now: Time) -> String {
-        match config::read(text, Format::Json, &self.role.registry) {
-            Ok(configuration) => {
-                let log_of = |id: &AgentId| {
-                    self.agents.get(self.role.directory.find(id.as_str())?)?.agent.log_status()
-                };
-                let runs = |on| self.is_running(on, now);
-                if let Err(what) = self.role.configuration.check_change(&configuration, log_of, runs) {
-                    return format!("error {what}");
-                }
-                let changes = self.adopt(configuration, now);
-                format!("reloaded {changes}")
-            }
-            Err(findings) => {
-                let findings: Vec<String> = findings.iter().map(ToString::to_string).collect();
-                format!("error {}", findings.join("; ").replace('\n', " "))
-            }
-        }
+    /// Reads a new configuration. An error says why this box cannot change to it.
+    fn check_change(&self, text: &str, now: Time) -> Result<Configuration, String> {
+        let configuration = config::read(text, Format::Json, &self.role.registry).map_err(|findings| {
+            findings.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ").replace('\n', " ")
+        })?;
+        let log_of =
+            |id: &AgentId| self.agents.get(self.role.directory.find(id.as_str())?)?.agent.log_status();
+        self.role.configuration.check_change(&configuration, log_of, |on| self.is_running(on, now))?;
+        Ok(configuration)
     }
 
     /// Whether `on` is this box, or one that answers it.

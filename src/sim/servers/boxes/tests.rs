@@ -122,8 +122,15 @@ fn a_reload_that_would_lose_sight_of_keys_is_refused() {
         (r#""replicas": 2, "shards": 2, "boxes": ["@1", null, "@3"]"#, "no majority"),
         (r#""shards": 2, "boxes": ["@1", "@2"], "attrs": {"log": "local"}"#, "would begin empty"),
     ] {
-        let answer = ask(&mut world, 0, &format!("reload {}\n", configuration(&store(fields)).to_line()));
-        assert!(answer.starts_with("error ") && answer.contains(why), "{answer}");
+        for verb in ["check", "reload"] {
+            let answer = ask(&mut world, 0, &format!("{verb} {}\n", configuration(&store(fields)).to_line()));
+            assert!(answer.starts_with("error ") && answer.contains(why), "{answer}");
+        }
+    }
+    let check = |fields: &str| format!("check {}\n", configuration(&store(fields)).to_line());
+    for shards in [3, 2] {
+        let fields = format!(r#""replicas": 2, "shards": {shards}, "boxes": ["@1", "@2"]"#);
+        assert_eq!(ask(&mut world, 0, &check(&fields)).trim_end(), "acceptable", "a check changes nothing");
     }
     check_all(&mut world, 0, "store@1");
 }

@@ -139,8 +139,8 @@ impl Agent for Messenger {
     type Msg = MessengerMessage;
 
     fn handle(&mut self, now: Time, input: Input<'_, MessengerMessage>, out: &mut Outbox<MessengerMessage>) {
-        // Half a state must not reach the archive, which would delete the rest.
-        if let Some(archive) = self.archive.as_mut().filter(|_| self.rows_decoded)
+        if self.has_whole_state()
+            && let Some(archive) = &mut self.archive
             && archive.handle(now, &input, &mut self.state, out)
         {
             return;
@@ -159,7 +159,7 @@ impl Agent for Messenger {
     }
 
     fn deadline(&self) -> Option<Time> {
-        let archive = self.archive.as_ref().filter(|_| self.rows_decoded).and_then(Archive::deadline);
+        let archive = self.archive.as_ref().filter(|_| self.has_whole_state()).and_then(Archive::deadline);
         [self.front.deadline(), archive, self.interfaces.deadline(), self.clusters.deadline()]
             .into_iter()
             .flatten()
@@ -263,6 +263,11 @@ impl Messenger {
             Input::Commands { commands } => commands.obey(out, |line, _| Some(self.command(line))),
             _ => {}
         }
+    }
+
+    /// False with damaged rows, and in a chat that is started without its shards. The archive would drop what is missing.
+    fn has_whole_state(&self) -> bool {
+        self.rows_decoded && (self.state.is_view() || self.state.shards().is_none())
     }
 
     fn archive_counters(&self) -> impl Iterator<Item = (&'static str, u64)> {

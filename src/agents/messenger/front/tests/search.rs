@@ -1,7 +1,8 @@
 //! Searches, without an archive and with one that is down.
 
 use super::super::test_cluster::*;
-use crate::agents::messenger::{Command, ConversationId, UserId};
+use crate::agent::Agent as _;
+use crate::agents::messenger::{Command, ConversationId, ShardCommand, UserId};
 use crate::wire::proto::{ErrorCode, Route, SearchRequest};
 
 fn request(words: &str, conversation: Option<u64>) -> Route {
@@ -33,6 +34,20 @@ fn the_newest_matches_of_all_conversations_are_found_in_memory_and_on_disk() {
             assert_eq!(code(&cluster.ask(ann, request(&words, None))), ErrorCode::Invalid);
         }
     }
+}
+
+#[test]
+fn a_chat_that_runs_without_its_shards_leaves_the_archive_alone() {
+    let mut cluster = TestCluster::with(1, r#"{"archive": "postgres://localhost/down"}"#);
+    let attempts_after_a_minute = |cluster: &mut TestCluster| {
+        (0..60).for_each(|_| cluster.advance(1000));
+        let counters = cluster.servers[0].messenger.counters();
+        counters.into_iter().find(|(name, _)| *name == "archive_failures").expect("it has an archive").1
+    };
+    let before = attempts_after_a_minute(&mut cluster);
+    cluster.record(Command::Shard(ShardCommand::Divide { shards: 2 }));
+    assert!(before > 0);
+    assert_eq!(attempts_after_a_minute(&mut cluster), before);
 }
 
 #[test]

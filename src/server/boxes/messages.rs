@@ -65,24 +65,25 @@ impl Core<BoxRole> {
         let bytes = frame(&sender, &destination, to.1, &message.bytes);
         let no_link = if to.1 == Port::LOG { NOT_REACHED } else { "no link" };
         for _ in 0..role.experiment.admit(number, &bytes, now) {
-            self.put_on_link(number, bytes.clone(), no_link, now);
+            if !self.put_on_link(number, bytes.clone(), now) {
+                self.role.drop_frame(no_link, &sender, &destination);
+            }
         }
     }
 
-    /// Sends a frame, if there is a link.
-    fn put_on_link(&mut self, number: ServerId, bytes: Bytes, no_link: &str, now: Time) {
+    /// Sends a frame. `false` if there is no link.
+    fn put_on_link(&mut self, number: ServerId, bytes: Bytes, now: Time) -> bool {
         self.trace_frame_sent(number, &bytes, now);
-        if !self.links.send_to(number, bytes, now, &mut self.outputs) {
-            let role = &mut *self.role;
-            let name = self.links.roster().name(number);
-            role.drop_frame(no_link, "", &name);
-        }
+        self.links.send_to(number, bytes, now, &mut self.outputs)
     }
 
     /// Sends the frames that an experiment has delayed until now.
     pub(super) fn send_delayed(&mut self, now: Time) {
         while let Some((number, bytes)) = self.role.experiment.next_due(now) {
-            self.put_on_link(number, bytes, "no link", now);
+            if !self.put_on_link(number, bytes, now) {
+                let (from, to) = (self.role.address.to_string(), self.links.roster().name(number));
+                self.role.drop_frame("no link", &from, &to);
+            }
         }
     }
 

@@ -76,10 +76,12 @@ where
         if out.tracing() != self.outbox.tracing() {
             self.outbox = Outbox::new(out.tracing());
         }
-        let input = input.try_map(|port, message| A::Msg::decode(port, &message.bytes))?;
+        let input = input.try_map(|port, message| A::Msg::decode_shared(port, message.bytes))?;
         self.agent.handle(now, input, &mut self.outbox);
         for output in self.outbox.drain() {
-            out.push(output.map(|message| bytes_of(&message)));
+            out.push(
+                output.map(|message| AgentBytes { kind: message.kind(), bytes: message.encode_shared() }),
+            );
         }
         Ok(())
     }
@@ -120,6 +122,14 @@ impl Wire for AgentBytes {
 
     fn kind(&self) -> &'static str {
         self.kind
+    }
+
+    fn decode_shared(_: Port, bytes: Bytes) -> Result<Self, WireError> {
+        Ok(Self { kind: "", bytes })
+    }
+
+    fn encode_shared(self) -> Bytes {
+        self.bytes
     }
 }
 
@@ -179,10 +189,4 @@ impl Agent for AnyAgent {
     fn log_status(&self) -> Option<LogStatus> {
         self.agent.log_status()
     }
-}
-
-fn bytes_of<M: Wire>(message: &M) -> AgentBytes {
-    let mut bytes = Vec::new();
-    message.encode(&mut bytes);
-    AgentBytes { kind: message.kind(), bytes: Bytes::from(bytes) }
 }

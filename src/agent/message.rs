@@ -2,6 +2,7 @@
 
 use std::fmt::Debug;
 
+use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
@@ -32,6 +33,18 @@ pub trait Wire: Clone + Debug {
     /// The kind of this message in one word. Traces can be filtered by it.
     fn kind(&self) -> &'static str {
         "message"
+    }
+
+    /// As [`Self::decode`]. A message that keeps its bytes can share them here, and need not copy them.
+    fn decode_shared(port: Port, bytes: Bytes) -> Result<Self, WireError> {
+        Self::decode(port, &bytes)
+    }
+
+    /// As [`Self::encode`], for the same purpose.
+    fn encode_shared(self) -> Bytes {
+        let mut bytes = Vec::new();
+        self.encode(&mut bytes);
+        Bytes::from(bytes)
     }
 }
 

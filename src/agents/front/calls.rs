@@ -35,13 +35,12 @@ impl Call {
     }
 }
 
-/// At most [`CALLS_MAX`] such requests, of [`BYTES_MAX`] together. The oldest is forgotten first: its client repeats it, or has given up.
+/// At most [`CALLS_MAX`] such requests, of [`BYTES_MAX`] together. The oldest are forgotten first: their clients repeat them, or have given up.
 #[derive(Debug, Default)]
 pub(super) struct Calls {
-    by_number: BTreeMap<u64, (u64, Call)>,
-    /// The numbers by age.
-    by_age: BTreeMap<u64, u64>,
-    age: u64,
+    /// Each with a count that gives the order of arrival. Numbers are random, so the map moves entries all the time; hence the box.
+    by_number: BTreeMap<u64, (u64, Box<Call>)>,
+    inserted: u64,
     bytes: usize,
 }
 
@@ -51,27 +50,36 @@ impl Calls {
     }
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Call> {
-        self.by_number.values_mut().map(|(_, call)| call)
+        self.by_number.values_mut().map(|(_, call)| &mut **call)
     }
 
     /// Adds a call that is not there.
     pub(super) fn insert(&mut self, number: u64, call: Call) {
         self.bytes += call.message.bytes.len();
-        while (self.len() >= CALLS_MAX || self.bytes > BYTES_MAX)
-            && let Some((_, oldest)) = self.by_age.pop_first()
-        {
-            self.remove(oldest);
+        if self.len() >= CALLS_MAX || self.bytes > BYTES_MAX {
+            self.forget_oldest();
         }
-        self.age += 1;
-        self.by_age.insert(self.age, number);
-        self.by_number.insert(number, (self.age, call));
+        self.inserted += 1;
+        self.by_number.insert(number, (self.inserted, Box::new(call)));
     }
 
     pub(super) fn remove(&mut self, number: u64) -> Option<Call> {
-        let (age, call) = self.by_number.remove(&number)?;
-        self.by_age.remove(&age);
+        let (_, call) = self.by_number.remove(&number)?;
         self.bytes -= call.message.bytes.len();
-        Some(call)
+        Some(*call)
+    }
+
+    /// Frees an eighth of the room, so that the calls have to be sorted only seldom.
+    fn forget_oldest(&mut self) {
+        let mut by_age: Vec<(u64, u64)> =
+            self.by_number.iter().map(|(number, (at, _))| (*at, *number)).collect();
+        by_age.sort_unstable();
+        for (_, number) in by_age {
+            if self.len() <= CALLS_MAX / 8 * 7 && self.bytes <= BYTES_MAX / 8 * 7 {
+                break;
+            }
+            self.remove(number);
+        }
     }
 }
 
@@ -83,16 +91,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_call_is_forgotten_first() {
-        let mut calls = Calls::default();
-        for number in 0..=CALLS_MAX as u64 {
-            calls.insert(
-                number,
-                Call::new(Time::ZERO, None, Port(1), None, AgentBytes { kind: "", bytes: "get".into() }),
-            );
+    fn the_oldest_calls_are_forgotten_first() {
+        for (bytes, room) in [(3, CALLS_MAX), (BYTES_MAX / 16, 16)] {
+            let (mut calls, message) =
+                (Calls::default(), AgentBytes { kind: "", bytes: vec![0; bytes].into() });
+            for number in (0..=room as u64).rev() {
+                assert_eq!(calls.len(), room - usize::try_from(number).expect("it is small"));
+                calls.insert(number, Call::new(Time::ZERO, None, Port(1), None, message.clone()));
+            }
+            assert!((room / 8 * 7..room).contains(&calls.len()), "{}", calls.len());
+            assert!(calls.by_number.keys().copied().eq(0..calls.len() as u64));
+            assert_eq!(calls.bytes, calls.len() * bytes);
         }
-        assert_eq!(calls.len(), CALLS_MAX);
-        assert!(calls.remove(0).is_none() && calls.remove(1).is_some());
-        assert_eq!((calls.len(), calls.by_age.len()), (CALLS_MAX - 1, CALLS_MAX - 1));
     }
 }

@@ -92,7 +92,8 @@ fn take_call(bytes: &[u8]) -> Option<(u64, &[u8])> {
 
 fn take_number(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let (digits, rest) = bytes.split_at(bytes.iter().position(|byte| !byte.is_ascii_digit())?);
-    Some((str::from_utf8(digits).ok()?.parse().ok()?, rest))
+    let add = |number: u64, digit: &u8| number.checked_mul(10)?.checked_add(u64::from(digit - b'0'));
+    Some((digits.iter().try_fold(0, add).filter(|_| !digits.is_empty())?, rest))
 }
 
 /// The number of a request to open a session. If it is refused, the answer has these numbers.

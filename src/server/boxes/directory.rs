@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use smallvec::{SmallVec, smallvec};
+
 use crate::agent::{Dest, Epoch, Peer, Port};
 use crate::config::{AgentId, Entry};
 use crate::grid::ServerId;
@@ -33,7 +35,7 @@ struct Known {
 #[derive(Debug, Default)]
 pub(super) struct Directory {
     known: Vec<Known>,
-    by_name: BTreeMap<AgentId, Peer>,
+    by_name: BTreeMap<String, Peer>,
     routes: BTreeMap<Peer, BTreeMap<String, Vec<(Peer, Port)>>>,
 }
 
@@ -41,7 +43,7 @@ impl Directory {
     /// Sets the box that hosts an agent. Returns the agent's number, which never changes.
     pub(super) fn place(&mut self, id: &AgentId, home: Home) -> Peer {
         let next = Peer(u32::try_from(self.known.len()).expect("fewer agents than numbers"));
-        let peer = *self.by_name.entry(id.clone()).or_insert(next);
+        let peer = *self.by_name.entry(id.to_string()).or_insert(next);
         if peer == next {
             let (starts, path, paths) = (Epoch(0), None, Epoch(0));
             self.known.push(Known { id: id.clone(), home, starts, path, paths });
@@ -71,9 +73,7 @@ impl Directory {
     }
 
     pub(super) fn find(&self, name: &str) -> Option<Peer> {
-        // A name that is no valid id belongs to no agent.
-        let id: AgentId = name.parse().ok()?;
-        self.by_name.get(&id).copied()
+        self.by_name.get(name).copied()
     }
 
     pub(super) fn id(&self, peer: Peer) -> Option<&AgentId> {
@@ -132,10 +132,12 @@ impl Directory {
     }
 
     /// The receivers of a message that the agent `from` of this box sends to `dest`. `None` if it has no such route.
-    pub(super) fn resolve(&self, from: Peer, dest: &Dest) -> Option<Vec<(Peer, Port)>> {
+    pub(super) fn resolve(&self, from: Peer, dest: &Dest) -> Option<SmallVec<[(Peer, Port); 2]>> {
         match dest {
-            Dest::Peer(peer, port) => Some(vec![(*peer, *port)]),
-            Dest::Route(name) => self.routes.get(&from)?.get(name.as_ref()).cloned(),
+            Dest::Peer(peer, port) => Some(smallvec![(*peer, *port)]),
+            Dest::Route(name) => {
+                self.routes.get(&from)?.get(name.as_ref()).map(|to| SmallVec::from_slice(to))
+            }
         }
     }
 }

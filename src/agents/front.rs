@@ -95,7 +95,7 @@ impl Front {
     fn reroute(&mut self, routes: &[String]) {
         let mut members: BTreeMap<usize, u32> = BTreeMap::new();
         self.ports.clear();
-        for (port, shard, member) in routes.iter().filter_map(|name| parse(name)) {
+        for (port, shard, member) in routes.iter().filter_map(|name| parse_route(name)) {
             self.ports.insert(port);
             let count = members.entry(shard).or_default();
             *count = (*count).max(member + 1);
@@ -302,8 +302,8 @@ pub(crate) fn route(port: Port, shard: usize, member: u32) -> String {
     format!("{port}/{}.{}", shard + 1, member + 1)
 }
 
-/// The port, shard and member of a route.
-fn parse(name: &str) -> Option<(Port, usize, u32)> {
+/// The port, shard and member of a route, as [`route`] takes them.
+pub(crate) fn parse_route(name: &str) -> Option<(Port, usize, u32)> {
     let (port, rest) = name.split_once('/')?;
     let (shard, member) = rest.split_once('.')?;
     let shard = shard.parse::<usize>().ok()?.checked_sub(1).filter(|shard| *shard < SHARDS_MAX as usize)?;

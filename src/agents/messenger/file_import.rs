@@ -3,6 +3,8 @@
 //! The operator's program cuts an export into [`Part`]s, and gives them to the control port of one server. Each part
 //! becomes one record. The port for clients has no such request, so users cannot write under the names of others.
 //!
+//! In a chat with shards a front takes the parts, and all of them go to the first shard.
+//!
 //! Every user and conversation of a file has a [`SourceKey`]. The state remembers how far each one is imported, so a
 //! part that is applied again changes nothing.
 

@@ -10,6 +10,7 @@ use super::chat;
 use super::client::{Client, is_done, user_route};
 use super::export::{export, lines};
 use super::nodes::Nodes;
+use super::shards::Chat;
 
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/server/chat/export.jsonl");
 
@@ -60,4 +61,22 @@ fn a_taken_name_stops_an_import_and_new_users_log_in_with_their_first_passwords(
     let mut rob = Client::connect(&nodes.at(2)).expect("it listens");
     assert!(is_done(&rob.ask(request).expect("an answer")));
     assert_eq!((rob.unread(), bob.unread()), (2, 0));
+}
+
+#[test]
+fn a_chat_with_shards_takes_an_import_and_gives_it_back_at_any_box() {
+    let mut grown = Chat::start("");
+    grown.reload(r#""shards": 3"#);
+    Client::log_in(&grown.at[1], "bob", &[]);
+    Client::log_in(&grown.at[0], "ann", &[]).post_all("bob", [1]);
+    let mut import = chat(&["import", FILE, "--nodes", "grid.json", "--merge", "ann", "--merge", "bob"]);
+    expect(import.current_dir(grown.boxes.folder()), true, "conversations: 6, messages: 8");
+    let of_bob = |at: &str| lines(&export("bob", &["--server", at, "--user", "bob"]));
+    let before = of_bob(&grown.at[3]);
+    assert_eq!(before.iter().filter(|line| line["type"] == "message").count(), 8, "{before:?}");
+    grown.boxes.kill(0);
+    grown.boxes.start(0, &[]);
+    expect(&mut import, true, "conversations: 0, messages: 0");
+    Client::log_in(&grown.at[0], "bob", &[]);
+    assert_eq!(of_bob(&grown.at[0]), before);
 }

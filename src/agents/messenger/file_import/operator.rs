@@ -9,7 +9,7 @@ use super::{Destination, Part};
 use crate::agent::{Commands, LogKeeper, Outbox, Peer, Refusal, Request, Setup};
 use crate::agents::messenger::front::Turn;
 use crate::agents::messenger::settings::Settings;
-use crate::agents::messenger::{Command, Effect, MessengerMessage, Outcome, Record};
+use crate::agents::messenger::{Command, Effect, MessengerMessage, Outcome, Record, ShardCommand};
 
 #[derive(Debug)]
 pub(in super::super) struct Operator {
@@ -134,7 +134,11 @@ impl Operator {
         }
         self.proposed += 1;
         self.waiting.insert(self.proposed, request);
-        let command = Command::ImportPart { part };
+        let command = if turn.state.is_view() {
+            Command::Shard(ShardCommand::Import(part))
+        } else {
+            Command::ImportPart { part }
+        };
         turn.out.propose(
             Record { life: self.life, number: self.proposed, at_ms: turn.unix_ms, command }.encode(),
         );

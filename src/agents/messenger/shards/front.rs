@@ -14,10 +14,11 @@ use super::member::ARCHIVER_SILENCE_MAX;
 use super::router::Router;
 use super::wire::{Reply, ShardMessage};
 use crate::agent::{
-    Agent, Configure, Epoch, Input, Mistake, Outbox, Output, Peer, Refusal, Setup, WireError,
+    Agent, Configure, Epoch, Input, Mistake, Outbox, Output, Peer, Port, Refusal, Setup, WireError,
 };
-use crate::agents::front::SHARDS_MAX;
+use crate::agents::front::parse_route;
 use crate::agents::messenger::archive::Archive;
+use crate::agents::messenger::file_import::Operator;
 use crate::agents::messenger::front::{Front, TOO_FEW_SHARDS, Turn};
 use crate::agents::messenger::{Command, Messenger, MessengerMessage, Record, ShardCommand, State};
 use crate::seldom;
@@ -100,6 +101,9 @@ impl Agent for ShardFront {
             Input::Message { from, message: MessengerMessage::Shard(message), .. } => {
                 self.on_message(now, from, message, out);
             }
+            Input::Commands { commands } if !self.is_loaded && Operator::is_meant(&commands) => {
+                commands.obey(out, |_, _| Some("error busy it catches up with the shards".to_owned()));
+            }
             input => {
                 match input {
                     Input::Timeout if self.tick_at <= now => self.tick(now, out),
@@ -147,10 +151,10 @@ impl ShardFront {
         self.feeds.iter_mut().for_each(|feed| feed.routes.clear());
         self.configured = 0;
         for route in routes {
-            let Some((shard, rank)) = parse(route) else { continue };
+            let Some((Port(1), shard, member)) = parse_route(route) else { continue };
             self.configured = self.configured.max(shard + 1);
             self.add_feeds(shard + 1);
-            self.feeds[shard].routes.insert(rank, route.clone());
+            self.feeds[shard].routes.insert(member as usize + 1, route.clone());
         }
         self.tick_at = Time::ZERO;
     }
@@ -359,6 +363,7 @@ impl ShardFront {
             self.feeds[new].stage = Stage::Following;
             self.feeds[new].ask(out);
         }
+        self.chat.operator.settle((life, number), Ok(&outcome), &mut self.outputs);
         let is_answered = life == self.life && self.router.applied(&self.chat.state, number, &outcome);
         // No proposal has the number 0.
         let proposal = (life, if is_answered { number } else { 0 });
@@ -417,6 +422,11 @@ impl ShardFront {
             match output {
                 Output::Propose { record: bytes } => {
                     let record = Record::decode(&bytes).expect("the messenger has just encoded it");
+                    if matches!(record.command, Command::Shard(ShardCommand::Import(_))) {
+                        // The importing program repeats a part that gets no answer.
+                        self.feeds[0].propose(&record, out);
+                        continue;
+                    }
                     if let Some(conn) = front.proposer(record.number) {
                         self.router.add(now, view, conn, record, bytes.len());
                         continue;
@@ -436,13 +446,6 @@ impl ShardFront {
             self.feeds[view.shard_of(wanted.conversation)].add_read(token, wanted);
         }
     }
-}
-
-/// The shard of a route, counted from 0, and the rank of its member.
-fn parse(route: &str) -> Option<(usize, usize)> {
-    let (shard, rank) = route.strip_prefix("1/")?.split_once('.')?;
-    let shard = shard.parse::<u32>().ok().filter(|shard| (1..=SHARDS_MAX).contains(shard))?;
-    Some((shard as usize - 1, rank.parse().ok()?))
 }
 
 /// The attributes that need the whole chat in one log.

@@ -2,6 +2,9 @@
 //!
 //! What was imported stays noted for good. So a repeated import does not bring back users and groups that were deleted
 //! since, or members who have left.
+//!
+//! In a chat with shards only the directory takes imports. If two people have their conversation in another shard, each
+//! gets a *closed copy* of the imported one, as if the other had left.
 
 use std::collections::BTreeMap;
 
@@ -55,12 +58,15 @@ impl State {
             Step::User(Account { name, .. }) => {
                 self.find_user(name).map_or(Finding::NoUser, |user| self.present_user(user))
             }
-            Step::Conversation(header, _) => match (self.cursor(header), &header.form) {
-                (Err(_), _) => Finding::OtherMembers,
-                (Ok(Some(Cursor { upto, joined, .. })), _) => Finding::Known { upto, joined },
-                (Ok(None), Form::Group { name, .. }) => of_name(name),
-                (Ok(None), _) => Finding::New,
-            },
+            Step::Conversation(header, _) => {
+                let last_copy = self.closed_copies(header).pop();
+                match (self.cursor(last_copy.as_ref().unwrap_or(header)), &header.form) {
+                    (Err(_), _) => Finding::OtherMembers,
+                    (Ok(Some(Cursor { upto, joined, .. })), _) => Finding::Known { upto, joined },
+                    (Ok(None), Form::Group { name, .. }) => of_name(name),
+                    (Ok(None), _) => Finding::New,
+                }
+            }
         };
         part.0.iter().map(check).collect()
     }
@@ -82,10 +88,42 @@ impl State {
         let mut effects = Vec::new();
         let result = part.0.into_iter().try_for_each(|step| match step {
             Step::User(account) => self.import_account(account, &mut effects),
-            Step::Conversation(header, texts) => self.import_conversation(&header, texts, &mut effects),
+            Step::Conversation(header, texts) => match &self.closed_copies(&header)[..] {
+                [] => self.import_conversation(&header, texts, &mut effects),
+                copies => copies.iter().try_for_each(|copy| {
+                    self.import_conversation(copy, texts_of_copy(copy, &texts), &mut effects)
+                }),
+            },
         });
         effects.extend(result.err().map(Effect::StepRefused));
         effects
+    }
+
+    /// The closed copy of a conversation for each member; none if it can be imported as it is.
+    fn closed_copies(&self, header: &Header) -> Vec<Header> {
+        let (Form::Direct, Some(first), Some(last)) =
+            (&header.form, header.members.first(), header.members.last())
+        else {
+            return Vec::new();
+        };
+        let key_of_copy = |number: u8| SourceKey(header.key.0.map(|byte| byte ^ number));
+        let people = self.user_from_file(first.0).zip(self.user_from_file(last.0));
+        let present = people.and_then(|(one, other)| self.direct(one, other));
+        let is_elsewhere =
+            present.is_some_and(|id| self.shard_of(id) > 0) && !self.from_files.contains_key(&header.key);
+        if !is_elsewhere && !self.from_files.contains_key(&key_of_copy(1)) {
+            return Vec::new();
+        }
+        let copy = |(number, (member, other)): (u8, (&(SourceKey, u64), SourceKey))| {
+            let name = self.user_from_file(other).map_or("unknown", |user| &*self.users[&user].name);
+            Header {
+                key: key_of_copy(number),
+                form: Form::Former { name: name.to_owned() },
+                members: vec![*member],
+                ..*header
+            }
+        };
+        (1..).zip(header.members.iter().zip([last.0, first.0])).map(copy).collect()
     }
 
     fn import_account(&mut self, account: Account, effects: &mut Vec<Effect>) -> Result<(), Refused> {
@@ -276,4 +314,10 @@ impl State {
         self.from_files.insert(key, what);
         self.dirty.from_files.insert(key);
     }
+}
+
+/// The messages for a closed copy. There only the member's own ones belong to an account.
+fn texts_of_copy(copy: &Header, texts: &[Text]) -> Vec<Text> {
+    let is_member = |author: &SourceKey| copy.members.iter().any(|(member, _)| member == author);
+    texts.iter().map(|text| Text { author: text.author.filter(is_member), ..text.clone() }).collect()
 }

@@ -159,6 +159,9 @@ impl State {
         sender_name: Arc<str>,
         written: NewMessage,
     ) -> Stored {
+        if self.is_view() {
+            return self.append_to_view(id, sender, sender_name, written);
+        }
         let conversation = self.conversations.get_mut(&id).expect("the caller has found or begun it");
         let before = conversation.last;
         conversation.last = Sequence(before.0 + 1);
@@ -194,7 +197,7 @@ impl State {
 /// clocks of different servers differ a little, and times do not go back because of that. If the difference is large,
 /// the clock that gave `last_ms` was wrong, and the new message keeps its own time. A clock that was never set is
 /// ignored.
-fn time_behind(last_ms: u64, at_ms: u64) -> u64 {
+pub(super) fn time_behind(last_ms: u64, at_ms: u64) -> u64 {
     let is_set = at_ms >= SET_FROM_MS;
     if is_set && last_ms > at_ms + DIFFER_MS_MAX { at_ms } else { last_ms.max(at_ms) }
 }

@@ -138,7 +138,7 @@ impl State {
         if last { self.restored() } else { Ok(()) }
     }
 
-    /// The state without messages and imports, for the view of a front: keys and values of rows, one after the other.
+    /// The state without messages and without what other clusters have sent, for the view of a front: keys and values of rows, one after the other.
     pub(in super::super) fn summary(&self) -> Bytes {
         let mut bytes = Vec::new();
         let mut put = |key: Vec<u8>, value: Vec<u8>| (Bytes::from(key), Bytes::from(value)).put(&mut bytes);
@@ -159,6 +159,9 @@ impl State {
         }
         for ((user, instance), client) in self.clients.all() {
             put([&key(b'i', &[user.0])[..], &instance.0].concat(), client.encoded());
+        }
+        for (source, imported) in &self.from_files {
+            put((b'F', *source).encoded(), imported.encoded());
         }
         for (id, home) in &self.homes {
             put(key(b'h', &[id.0]), home.encoded());

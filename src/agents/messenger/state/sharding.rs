@@ -20,6 +20,7 @@ use super::view::View;
 use super::{ClientInstance, Command, Conversation, ConversationId, Effect, Kind, Refused, State, UserId};
 use crate::agent::WireError;
 use crate::agents::codec::{Encoded, Reader, encoded};
+use crate::agents::messenger::file_import::Part;
 
 /// A command in the log of a shard. Shards are counted from 0.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,6 +57,8 @@ pub enum ShardCommand {
         joined: BTreeMap<UserId, u64>,
     },
     Post(ShardPost),
+    /// In the directory: a part of an import from a file. Its conversations stay there, so one record adds members and messages.
+    Import(Part),
 }
 
 /// A message for a conversation of this shard.
@@ -89,6 +92,7 @@ encoded! {
         4 => Refuse { from, number, why, newest },
         5 => Copy { conversation, version, kind, joined },
         6 => Post(post),
+        7 => Import(part),
     }
 }
 encoded! { struct ShardPost { from, name, conversation, number, timestamp, payload } }
@@ -195,6 +199,13 @@ impl State {
             }
             ShardCommand::Copy { conversation, version, kind, joined } => {
                 self.update_copy(conversation, version, kind, &joined);
+            }
+            ShardCommand::Import(part) => {
+                // Without a number of shards, no conversation is placed in another one.
+                let shards = std::mem::take(&mut self.sharding.shards);
+                let effects = self.import_part(part);
+                self.sharding.shards = shards;
+                return Ok(effects);
             }
             ShardCommand::Post(post) => {
                 return match (post.number, self.is_open(post.conversation)) {

@@ -8,9 +8,11 @@
 //! - A new member sees no message that was accepted before the copy had that member.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use super::clients::{Clients, NumberStatus};
 use super::page::PageStart;
+use super::posts::{NewMessage, time_behind};
 use super::sharding::{MessageNumber, ShardCommand, ShardPost, Sharding};
 use super::{
     ClientInstance, Command, Conversation, ConversationId, Effect, Outcome, ReadRequest, Refused, Sequence,
@@ -136,7 +138,11 @@ impl State {
                 let outcome = self.follow_number(shard, post.from, post.number, receipt);
                 let Receipt::Posted { sequence, time_ms, first } = receipt else { return outcome };
                 self.move_end(post.conversation, sequence, time_ms, first);
-                Outcome::Done(vec![self.follow_post(post, sequence, time_ms)])
+                let conversation = post.conversation;
+                Outcome::Done(vec![Effect::Posted {
+                    conversation,
+                    message: self.follow_post(post, sequence, time_ms),
+                }])
             }
             Command::Shard(ShardCommand::Refuse { from, number, .. }) => {
                 self.follow_number(shard, from, Some(number), receipt)
@@ -263,7 +269,7 @@ impl State {
         refused.map_or_else(|| Outcome::Done(vec![Effect::Repeated]), Outcome::Refused)
     }
 
-    fn follow_post(&mut self, post: ShardPost, sequence: Sequence, time_ms: u64) -> Effect {
+    fn follow_post(&mut self, post: ShardPost, sequence: Sequence, time_ms: u64) -> Stored {
         let ShardPost { from, name, conversation: id, timestamp, payload, .. } = post;
         if let Some(conversation) = self.conversations.get_mut(&id) {
             if let Some(sender) = conversation.member_mut(from).filter(|it| it.mark.0 + 1 == sequence.0) {
@@ -279,9 +285,24 @@ impl State {
                 }
             }
         }
-        let message =
-            Stored { sequence, sender: from, sender_name: name, time_ms, timestamp, payload, there: None };
-        Effect::Posted { conversation: id, message }
+        Stored { sequence, sender: from, sender_name: name, time_ms, timestamp, payload, there: None }
+    }
+
+    /// [`State::append`] for a view that follows an import. If the directory drops old messages meanwhile, the view counts them until the next post.
+    pub(super) fn append_to_view(
+        &mut self,
+        id: ConversationId,
+        from: UserId,
+        name: Arc<str>,
+        written: NewMessage,
+    ) -> Stored {
+        let NewMessage { at_ms, timestamp, payload, there } = written;
+        let conversation = &self.conversations[&id];
+        let (sequence, time_ms) =
+            (Sequence(conversation.last.0 + 1), time_behind(conversation.time_ms, at_ms));
+        self.move_end(id, sequence, time_ms, conversation.first());
+        let post = ShardPost { from, name, conversation: id, number: None, timestamp, payload };
+        Stored { there, ..self.follow_post(post, sequence, time_ms) }
     }
 
     /// Sets which messages a conversation has. In a view they count as one page.

@@ -80,7 +80,7 @@ impl Conversation {
     /// a member, and would see what was written meanwhile.
     pub(super) fn has_rejoined(&self, upto: u64, joined: usize) -> bool {
         let next = upto.max(self.header.start) + 1;
-        self.last >= next && self.firsts.iter().take(joined).any(|first| *first > next)
+        self.messages > 0 && self.last >= next && self.firsts.iter().take(joined).any(|first| *first > next)
     }
 }
 

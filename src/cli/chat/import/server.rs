@@ -12,7 +12,7 @@ use anyhow::{Context, bail, ensure};
 use super::sending::Sender;
 use crate::agent::Registry;
 use crate::agents::messenger::file_import::{Destination, Finding, Part, Step};
-use crate::agents::{CHAT, CHAT_SHARD};
+use crate::agents::{CHAT, CHAT_FRONT};
 use crate::cli::chat::export::remark;
 use crate::cli::grid::control::{Control, ControlError};
 use crate::cli::grid::read_running;
@@ -36,16 +36,13 @@ impl Server {
             configuration.settings.insert(on, settings);
         }
         let all = configuration.agents.iter().filter(|(id, entry)| {
-            entry.kind == CHAT && !entry.is_standby(id) && only.is_none_or(|only| only == id.as_str())
+            [CHAT, CHAT_FRONT].contains(&entry.kind.as_str())
+                && !entry.is_standby(id)
+                && only.is_none_or(|only| only == id.as_str())
         });
         let tags: BTreeSet<_> =
             all.clone().map(|(_, entry)| entry.attrs.0.get("group_tag").map(ToString::to_string)).collect();
         let file = file.display();
-        let has_shards = configuration.agents.values().any(|entry| entry.kind == CHAT_SHARD);
-        ensure!(
-            !tags.is_empty() || !has_shards,
-            "{file}: a chat with shards takes no import; import first, and add \"shards\" afterwards"
-        );
         ensure!(!tags.is_empty(), "{file} has no such server of a chat");
         ensure!(tags.len() == 1, "{file} has several clusters: name a server of one with --agent");
         let agents: VecDeque<AgentId> =
@@ -57,8 +54,24 @@ impl Server {
         Ok(Self { configuration, agents, control: None })
     }
 
-    /// Describes the chat, once all its servers have confirmed that they can import.
+    /// Describes the chat. From now on only servers of this very chat take the place of the present one.
     pub(super) fn destination(&mut self) -> anyhow::Result<Destination> {
+        let front_of = |agent: &AgentId| {
+            let entry = &self.configuration.agents[agent];
+            Some(entry.part().filter(|_| entry.kind == CHAT_FRONT)?.service)
+        };
+        match self.agents.front().and_then(front_of) {
+            // Versions without imports have no shards either.
+            Some(service) => self.agents.retain(|agent| front_of(agent).as_ref() == Some(&service)),
+            None => self.await_capable()?,
+        }
+        // After an empty part the server has applied all earlier records.
+        self.apply(&Part::default())?;
+        self.status()
+    }
+
+    /// Waits until all servers of the log have confirmed that they can import.
+    fn await_capable(&mut self) -> anyhow::Result<()> {
         let limit = Instant::now() + CONFIRM_LIMIT;
         loop {
             let Destination { is_alone, capable, .. } = self.status()?;
@@ -68,11 +81,8 @@ impl Server {
             let silent: Vec<_> =
                 members.iter().filter(|member| !capable.iter().any(|id| id == **member)).collect();
             if silent.is_empty() {
-                // Only servers of this very log may take the place of the present one.
                 self.agents.retain(|agent| capable.iter().any(|id| id == agent.as_str()));
-                // After an empty part the server has applied all earlier records.
-                self.apply(&Part::default())?;
-                return self.status();
+                return Ok(());
             }
             ensure!(
                 Instant::now() < limit,

@@ -162,6 +162,15 @@ fn a_later_export_is_refused_if_a_member_was_away_meanwhile() {
 }
 
 #[test]
+fn an_import_can_be_repeated_if_a_member_joined_after_the_last_message() {
+    let (mut state, file) =
+        (State::new(), EXPORT.replace("\"read\":8,\"first\":8", "\"read\":0,\"first\":10"));
+    let choices = Choices { user: Some("ann".to_owned()), ..Choices::default() };
+    apply(&mut state, &parts(&file, &choices).expect("no mistakes"));
+    assert_eq!(refusal(&state, &file, &choices, &destination()), None);
+}
+
+#[test]
 fn limits_count_what_merged_users_have_already() {
     let mut state = chat_with("ann");
     state.apply(1, Command::Register { name: "bob".to_owned(), email: None, hash: "own".to_owned() });

@@ -1,6 +1,7 @@
 //! Races between the logs of a chat with shards, which random simulation seldom meets.
 
 mod host;
+mod imports;
 
 use self::host::{Client, DIRECTORY, FAR, Host, NEAR, ONE, TWO};
 use super::super::test_cluster::{messages_of, messages_request, post, post_group, user_route};

@@ -8,8 +8,8 @@ use prost::Message as _;
 use super::super::super::test_cluster::{PASSWORD, access, code, compute, login, messages_of, registration};
 use super::super::super::{CLIENTS, wire};
 use crate::agent::{
-    Agent, Attrs, Configure, Conn, Dest, Index, Input, LogKeeper, NetworkEvent, NetworkRequest, Opening,
-    Outbox, Output, Peer, Port, Setup, Wire,
+    Agent, Attrs, Commands, Configure, Conn, Dest, Index, Input, LogKeeper, NetworkEvent, NetworkRequest,
+    Opening, Outbox, Output, Peer, Port, Request, Session, Setup, Taken, Wire,
 };
 use crate::agents::messenger::MessengerMessage;
 use crate::agents::messenger::shards::{Member, ShardFront};
@@ -36,6 +36,8 @@ pub(super) struct Host {
     pub(super) held: BTreeSet<(u32, u32)>,
     pub(super) logs: BTreeMap<u32, Vec<u8>>,
     received: BTreeMap<Conn, Vec<Route>>,
+    /// The answer to the last command.
+    reply: Option<String>,
     numbers: u32,
 }
 
@@ -50,6 +52,7 @@ impl Host {
             held: BTreeSet::new(),
             logs: BTreeMap::new(),
             received: BTreeMap::new(),
+            reply: None,
             numbers: 0,
         };
         for shard in [DIRECTORY, ONE, TWO] {
@@ -141,6 +144,19 @@ impl Host {
         self.take(client, 0).into_iter().flat_map(messages_of).map(|message| message.payload).collect()
     }
 
+    /// Gives a command to a front, and returns its answer if there is one by now.
+    pub(super) fn command(&mut self, front: u32, line: &str) -> Option<String> {
+        self.numbers += 1;
+        let (line, taken) = (format!("{line}\n"), Taken::default());
+        let request = Request { session: Session(0), number: self.numbers.into() };
+        self.input(
+            front,
+            Input::Commands { commands: Commands::new(line.as_bytes(), true, request, &taken) },
+        );
+        self.settle();
+        self.reply.take()
+    }
+
     fn input(&mut self, agent: u32, input: Input<'_, MessengerMessage>) {
         let mut out = Outbox::default();
         self.agents.get_mut(&agent).expect("an agent").handle(self.now, input, &mut out);
@@ -186,6 +202,7 @@ impl Host {
                     .or_default()
                     .extend(frames.map(|frame| Route::decode(frame).expect("a Route")));
             }
+            Output::Reply { parts, .. } => self.reply = String::from_utf8(parts.concat()).ok(),
             Output::Outside(_) => {}
             other => panic!("not expected: {other:?}"),
         }

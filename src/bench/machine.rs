@@ -17,7 +17,7 @@ pub fn facts() -> Value {
         "architecture": system.machine().to_string_lossy(),
         "load_average": read("/proc/loadavg").split(' ').next().unwrap_or_default(),
         "version": env!("CARGO_PKG_VERSION"),
-        "optimized": !cfg!(debug_assertions),
+        "optimized": env!("OVID_OPT_LEVEL") != "0",
     })
 }
 

@@ -179,7 +179,8 @@ impl<F: Files> Segments<F> {
 
     /// Appends an entry, which has to have the next index.
     pub(super) fn append(&mut self, entry: &Entry) -> Result<(), FileError> {
-        debug_assert_eq!(entry.index, self.map.next());
+        #[cfg(test)]
+        assert_eq!(entry.index, self.map.next());
         let place = self.put(ItemKind::Entry { term: entry.term, record: &entry.record })?;
         self.map.append(entry.term, place);
         Ok(())

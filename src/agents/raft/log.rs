@@ -104,7 +104,8 @@ impl Log {
     }
 
     pub(super) fn push(&mut self, entry: Entry) {
-        debug_assert_eq!(entry.index.0, self.last.0 + 1, "entries follow one another");
+        #[cfg(test)]
+        assert_eq!(entry.index.0, self.last.0 + 1, "entries follow one another");
         if entry.term != self.last_term() {
             self.runs.push((entry.index, entry.term));
         }

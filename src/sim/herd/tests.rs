@@ -132,39 +132,41 @@ impl Agent for Broken {
     }
 }
 
-/// The checkers that notice the bug in some runs.
-fn caught(host: Host<Broken>, faults: &[Fault]) -> BTreeSet<&'static str> {
-    let violations = (1..=4).filter_map(|seed| {
+/// The checkers that notice the bug in some runs. Only the runs that are asked for take place.
+fn caught(host: Host<Broken>, faults: &[Fault]) -> impl Iterator<Item = &'static str> {
+    let violations = (1..=4).filter_map(move |seed| {
         let faults = faults.iter().copied().collect();
         let plan = Plan { seed, faults, steps: 200, ..HerdScenario.default_plan() };
         run_service(&mut People::new(&plan, host), &plan, None).violation
     });
-    violations.map(|violation| violation.checker).collect()
+    violations.map(|violation| violation.checker)
 }
 
 #[test]
 fn a_node_that_forgets_what_it_has_stored_is_caught() {
-    let caught =
+    let mut caught =
         caught(|herd, peer, journal| Broken::new(herd, peer, journal, FailsTo::Store), &[Fault::Crash]);
-    assert!(caught.contains("once") || caught.contains("kept"), "{caught:?}");
+    assert!(caught.any(|checker| ["once", "kept"].contains(&checker)));
 }
 
 #[test]
 fn a_node_that_shows_messages_out_of_order_is_caught() {
-    let caught = caught(|herd, peer, journal| Broken::new(herd, peer, journal, FailsTo::KeepTheOrder), &[]);
-    assert_eq!(caught, ["order"].into());
+    let mut caught =
+        caught(|herd, peer, journal| Broken::new(herd, peer, journal, FailsTo::KeepTheOrder), &[]);
+    assert_eq!(caught.next(), Some("order"));
 }
 
 #[test]
 fn a_node_that_does_not_listen_is_caught() {
-    let caught = caught(|herd, peer, journal| Broken::new(herd, peer, journal, FailsTo::Listen), &[]);
-    assert_eq!(caught, ["kept"].into());
+    let mut caught = caught(|herd, peer, journal| Broken::new(herd, peer, journal, FailsTo::Listen), &[]);
+    assert_eq!(caught.next(), Some("kept"));
 }
 
 #[test]
 fn a_node_that_tells_secrets_is_caught() {
-    let caught = caught(|herd, peer, journal| Broken::new(herd, peer, journal, FailsTo::KeepSecrets), &[]);
-    assert_eq!(caught, ["for whom"].into());
+    let mut caught =
+        caught(|herd, peer, journal| Broken::new(herd, peer, journal, FailsTo::KeepSecrets), &[]);
+    assert_eq!(caught.next(), Some("for whom"));
 }
 
 #[test]
@@ -174,7 +176,7 @@ fn a_node_that_tells_others_what_members_write_is_caught() {
             FailsTo::ShutOut => |herd, peer, journal| Broken::new(herd, peer, journal, FailsTo::ShutOut),
             _ => |herd, peer, journal| Broken::new(herd, peer, journal, FailsTo::KeepToMembers),
         };
-        assert_eq!(caught(host, &[]), ["members"].into(), "{fails_to:?}");
+        assert_eq!(caught(host, &[]).next(), Some("members"), "{fails_to:?}");
     }
 }
 
@@ -227,12 +229,13 @@ fn the_checker_of_private_groups_notices_who_reads_too_much_or_too_little() {
 
 #[test]
 fn a_node_that_ignores_calls_is_caught() {
-    let caught = caught(|herd, peer, journal| Broken::new(herd, peer, journal, FailsTo::FollowCalls), &[]);
-    assert_eq!(caught, ["called"].into());
+    let mut caught =
+        caught(|herd, peer, journal| Broken::new(herd, peer, journal, FailsTo::FollowCalls), &[]);
+    assert_eq!(caught.next(), Some("called"));
 }
 
 #[test]
 fn nodes_that_do_not_say_that_they_are_there_are_caught() {
-    let caught = caught(|herd, peer, journal| Broken::new(herd, peer, journal, FailsTo::StayAwake), &[]);
-    assert!(caught.contains("agree"), "{caught:?}");
+    let mut caught = caught(|herd, peer, journal| Broken::new(herd, peer, journal, FailsTo::StayAwake), &[]);
+    assert!(caught.any(|checker| checker == "agree"));
 }

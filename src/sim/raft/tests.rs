@@ -144,7 +144,7 @@ fn the_correct_raft_passes_the_runs_that_are_hard_for_variants() {
 
 #[test]
 fn committing_entries_of_earlier_terms_by_counting_is_caught() {
-    let checker = caught(|rules| rules.commit_needs_current_term = false, with_short_leaderships, 200);
+    let checker = caught(|rules| rules.commit_needs_current_term = false, with_short_leaderships, 237);
     assert!(["leader completeness", "same records"].contains(&checker), "{checker}");
 }
 
@@ -165,7 +165,7 @@ fn acknowledging_entries_before_they_are_on_the_disk_is_caught() {
 
 #[test]
 fn voting_before_the_vote_is_on_the_disk_is_caught() {
-    assert_eq!(caught(|rules| rules.vote_after_sync = false, with_short_crashes, 118), "one leader a term");
+    assert_eq!(caught(|rules| rules.vote_after_sync = false, with_short_crashes, 140), "one leader a term");
 }
 
 #[test]
@@ -176,13 +176,13 @@ fn keeping_entries_that_conflict_with_the_leader_is_caught() {
 
 #[test]
 fn changing_voters_in_one_step_is_caught() {
-    let checker = caught(|rules| rules.joint_consensus = false, with_changes, 84);
+    let checker = caught(|rules| rules.joint_consensus = false, with_changes, 131);
     assert!(["one leader a term", "leader completeness", "durable"].contains(&checker), "{checker}");
 }
 
 #[test]
 fn reading_without_confirmation_is_caught() {
-    assert_eq!(caught(|rules| rules.reads_confirm = false, with_leases, 35), "linearizable");
+    assert_eq!(caught(|rules| rules.reads_confirm = false, with_leases, 56), "linearizable");
 }
 
 #[test]

@@ -254,23 +254,23 @@ fn random_runs_violate_no_safety_property() {
     }
 }
 
-/// The first seed below `limit` whose run violates a property.
-fn first_violation(limit: u64, rules: RuleSwitches) -> Option<u64> {
-    (0..limit).find(|seed| std::panic::catch_unwind(|| run(*seed, 3000, rules)).is_err())
+/// The first of a thousand seeds whose run violates a property. Where that takes many, `first` is shortly before it.
+fn first_violation(first: u64, rules: RuleSwitches) -> Option<u64> {
+    (first..first + 1_000).find(|seed| std::panic::catch_unwind(|| run(*seed, 3000, rules)).is_err())
 }
 
 #[test]
 fn without_any_one_rule_some_run_violates_a_property() {
     let broken = [
-        ("vote_checks_log", RuleSwitches { vote_checks_log: false, ..RuleSwitches::ALL }),
-        ("one_vote_a_term", RuleSwitches { one_vote_a_term: false, ..RuleSwitches::ALL }),
-        ("acknowledge_after_sync", RuleSwitches { acknowledge_after_sync: false, ..RuleSwitches::ALL }),
-        ("vote_after_sync", RuleSwitches { vote_after_sync: false, ..RuleSwitches::ALL }),
-        ("truncate_conflicts", RuleSwitches { truncate_conflicts: false, ..RuleSwitches::ALL }),
-        ("joint_consensus", RuleSwitches { joint_consensus: false, ..RuleSwitches::ALL }),
-        ("damage_is_repaired", RuleSwitches { damage_is_repaired: false, ..RuleSwitches::ALL }),
-        ("sessions", RuleSwitches { sessions: false, ..RuleSwitches::ALL }),
+        ("vote_checks_log", 0, RuleSwitches { vote_checks_log: false, ..RuleSwitches::ALL }),
+        ("one_vote_a_term", 110, RuleSwitches { one_vote_a_term: false, ..RuleSwitches::ALL }),
+        ("acknowledge_after_sync", 0, RuleSwitches { acknowledge_after_sync: false, ..RuleSwitches::ALL }),
+        ("vote_after_sync", 0, RuleSwitches { vote_after_sync: false, ..RuleSwitches::ALL }),
+        ("truncate_conflicts", 0, RuleSwitches { truncate_conflicts: false, ..RuleSwitches::ALL }),
+        ("joint_consensus", 527, RuleSwitches { joint_consensus: false, ..RuleSwitches::ALL }),
+        ("damage_is_repaired", 0, RuleSwitches { damage_is_repaired: false, ..RuleSwitches::ALL }),
+        ("sessions", 0, RuleSwitches { sessions: false, ..RuleSwitches::ALL }),
     ];
-    let found = broken.map(|(name, rules)| (name, first_violation(1_000, rules)));
+    let found = broken.map(|(name, first, rules)| (name, first_violation(first, rules)));
     assert!(found.iter().all(|(_, seed)| seed.is_some()), "{found:?}");
 }

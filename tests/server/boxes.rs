@@ -61,7 +61,9 @@ impl Boxes {
         };
         let settings: Vec<String> = (0..n).map(control).collect();
         let text = format!("{{\n{},\n{agents}\n}}\n", settings.join(",\n"));
-        fs::write(self.file(), text).expect("written");
+        // Replaced atomically, since a box that is starting may be reading it.
+        let new = self.file().with_extension("new");
+        fs::write(&new, text).and_then(|()| fs::rename(new, self.file())).expect("written");
     }
 
     fn file(&self) -> PathBuf {
@@ -165,7 +167,11 @@ impl Boxes {
 
     /// Applies the file to the running boxes, and waits until all data is in its place.
     pub(crate) fn reload_and_wait(&self) {
-        wait_until("the file is applied", || self.ovid(&["reload", "grid.json"]).status.success());
+        wait_until("the file is applied", || {
+            let output = self.ovid(&["reload", "grid.json"]);
+            print!("{}", String::from_utf8_lossy(&output.stdout));
+            output.status.success()
+        });
         let mut waiting = self.command(&["reload", "--wait", "grid.json"]).spawn().expect("the binary runs");
         wait_until("all data is in its place", || waiting.try_wait().expect("a process").is_some());
         assert!(waiting.wait().expect("it has ended").success());

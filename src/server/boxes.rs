@@ -185,9 +185,9 @@ impl BoxRole {
     }
 }
 
-/// Reasons for dropping a message that are normal while boxes start. `NOT_REACHED` is for messages between members of one log, which send them again.
+/// Reasons for dropping a message that are normal while boxes start. `NOT_REACHED` is also for messages between members of one log, which send them again.
 const NOT_STARTED: &str = "the agent has not started yet";
-const NOT_REACHED: &str = "no link to that member of the log";
+const NOT_REACHED: &str = "no link at the moment";
 
 impl Core<BoxRole> {
     pub(super) fn of_box(settings: Settings, setup: BoxSetup, now: Time) -> Self {

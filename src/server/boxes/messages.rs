@@ -2,6 +2,8 @@
 //!
 //! A received frame is dropped unless the configuration puts its sender on the box that it came from.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use super::directory::Home;
@@ -14,6 +16,9 @@ use crate::server::outputs::ConnId;
 use crate::time::Time;
 use crate::trace::What;
 use crate::wire::{Frame, frame};
+
+/// For so long after the start of a box, a missing link is no cause for a warning.
+const LINKING_TIME: Duration = Duration::from_secs(2);
 
 impl Core<BoxRole> {
     /// An agent of this box sends a message.
@@ -63,7 +68,8 @@ impl Core<BoxRole> {
             return role.drop_frame("longer than a frame may be", &sender, &destination);
         }
         let bytes = frame(&sender, &destination, to.1, &message.bytes);
-        let no_link = if to.1 == Port::LOG { NOT_REACHED } else { "no link" };
+        let is_normal = to.1 == Port::LOG || now.since(self.started) < LINKING_TIME;
+        let no_link = if is_normal { NOT_REACHED } else { "no link" };
         for _ in 0..role.experiment.admit(number, &bytes, now) {
             if !self.put_on_link(number, bytes.clone(), now) {
                 self.role.drop_frame(no_link, &sender, &destination);

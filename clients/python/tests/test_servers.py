@@ -86,7 +86,8 @@ class Users(Real):
     def test_presence_is_told(self) -> None:
         ann, bob = self.user("ann-2"), self.user("bob-2")
         ann.send("bob-2", "hello")
-        self.assertEqual(bob.who("ann-2"), {"ann-2": True})
+        # Servers send each other who is online, outside the log.
+        wait_for(lambda: bob.who("ann-2") == {"ann-2": True}, TIMEOUT_S)
         with self.client("cat-2") as cat:
             cat.register(exist_ok=True)
             cat.send("bob-2", "hello")

@@ -11,6 +11,7 @@ import re
 from dataclasses import dataclass, field
 from pathlib import Path
 
+import faults
 from text import plain, printable
 
 FILE = "lab.json"
@@ -30,6 +31,8 @@ ANSWERS = (PRINT_WORD, PRINT_REST, PRINT_LINE, PRINT_NOTHING, LEADER)
 NEWLINE, LENGTH = "newline", "length"
 EXACT, RULES = "exact", "rules"
 COMPARISONS = (EXACT, RULES)
+# What the relay does with the links between a server and the ids in the arguments of a verb.
+KEEP, CUT, RESTORE = "keep", "cut", "restore"
 ID, PORT, COUNT = "id", "port", "n"
 NAME = re.compile(r"[A-Za-z][A-Za-z0-9_-]*")
 ARGUMENT = re.compile(r"[a-z][a-z0-9]*|\[[a-z][a-z0-9]*(?:\.\.\.)?\]|[a-z][a-z0-9]*\.\.\.")
@@ -59,6 +62,7 @@ class LabVerb:
     from_all: bool = False
     # A pause before the first of several such lines in a row.
     pause_seconds: float = 0.0
+    links: str = KEEP
 
     def program(self) -> str:
         """The submission's program that this verb starts."""
@@ -104,6 +108,11 @@ class LabFile:
     visibility: dict[str, str] = field(default_factory=dict)
     # The description itself, for a master that cannot read the folder.
     text: str = ""
+    # Whether servers get folders of their own.
+    separate: bool = True
+    # The ranges of ports that the relay carries.
+    ports: tuple[tuple[int, int], ...] = faults.ALL_PORTS
+    fault_model: faults.FaultModel = field(default_factory=faults.FaultModel)
 
     def usage(self, verb: LabVerb) -> str:
         """The form of a line."""
@@ -170,6 +179,9 @@ class _Reader:
                 for test, word in self._table(table.pop("visibility", {}), ("visibility",)).items()
             },
             text=self._text,
+            separate=self._flag(table.pop("separate", True), ("separate",)),
+            ports=self._ports(table.pop("ports")) if "ports" in table else faults.ALL_PORTS,
+            fault_model=self._fault_model(table),
         )
         self._no_more(table, ())
         return lab
@@ -201,6 +213,7 @@ class _Reader:
             self._choice(entry.pop("wait", UNTIL_ANSWER), WAITS, (*place, "wait")),
             self._flag(entry.pop("from all", False), (*place, "from all")),
             self._number(entry.pop("pause", 0), (*place, "pause")),
+            self._choice(entry.pop("links", KEEP), (KEEP, CUT, RESTORE), (*place, "links")),
         )
         self._no_more(entry, place)
         return verb
@@ -250,6 +263,23 @@ class _Reader:
         for word in words:
             self._choice(word, tuple(verbs), ("crash at",))
         return words
+
+    def _ports(self, value: object) -> tuple[tuple[int, int], ...]:
+        def is_range(pair: object) -> bool:
+            is_pair = isinstance(pair, list) and [type(port) for port in pair] == [int, int]
+            return is_pair and 1 <= pair[0] <= pair[1] <= faults.ALL_PORTS[0][1]
+
+        if not isinstance(value, list) or not value or not all(map(is_range, value)):
+            self._fail(("ports",), f"this must be ranges of ports: [[20000, 29999]], not {_shown(value)}")
+        return tuple((low, high) for low, high in value)
+
+    def _fault_model(self, table: dict) -> faults.FaultModel:
+        allowed = self._words(table.pop("faults", list(faults.KINDS)), ("faults",))
+        for word in allowed:
+            self._choice(word, faults.KINDS, ("faults",))
+        if "delay max" not in table:
+            return faults.FaultModel(allowed)
+        return faults.FaultModel(allowed, self._number(table.pop("delay max"), ("delay max",)))
 
     def _seconds(self, value: object) -> Seconds:
         known = Seconds.__dataclass_fields__

@@ -1,0 +1,74 @@
+"""The history of one run, and the violations that a lab's model finds in it.
+
+A lab's `model.py` imports this module. docs/lab/own.md describes the interface.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import Any
+
+# The master started a process. `text` is the script line.
+START = "start"
+# The master connected to that process.
+READY = "ready"
+# The master sent a line to a server. `server` is the actual receiver, also for id -1, the head or the tail.
+SENT = "sent"
+# A server sent a line to the master, whether or not the master prints it.
+HEARD = "heard"
+# The master killed a server or saw it exit. A server that exits by itself may have done so slightly earlier.
+DIED = "died"
+# A fault command took effect. `text` is the script line.
+FAULT = "fault"
+# The script ended or the master gave up waiting. The servers were still running.
+END = "finish"
+KINDS = (START, READY, SENT, HEARD, DIED, FAULT, END)
+
+
+@dataclass(frozen=True)
+class Event:
+    """One observation of the master."""
+
+    kind: str
+    at: float  # seconds since the start of the run
+    line: int  # the script line that the master was executing
+    server: int = -1  # -1 for FAULT and END
+    text: str = ""
+
+    @property
+    def words(self) -> list[str]:
+        """The text, split at whitespace."""
+        return self.text.split()
+
+
+@dataclass
+class History:
+    """All events of a run, in the order in which the master observed them."""
+
+    events: list[Event]
+    # Bytes that the relay delivered, by sender and receiver. None if the run had no relay.
+    traffic: dict[tuple[int, int], int] | None = None
+
+    @staticmethod
+    def from_record(record: Iterable[dict[str, Any]]) -> History:
+        """Builds the history from the events of the master's `--record`."""
+        history = History([])
+        for event in record:
+            if event["event"] in KINDS:
+                server, text = event.get("server", -1), event.get("text", "")
+                history.events.append(Event(event["event"], event["at"], event["line"], server, text))
+            elif event["event"] == "traffic":
+                history.traffic = {(sender, receiver): size for sender, receiver, size in event["links"]}
+        return history
+
+
+@dataclass(frozen=True)
+class Violation:
+    """A broken promise."""
+
+    promise: str  # its name in the assignment, such as "Acknowledged is final"
+    text: str  # one sentence that says what happened
+    evidence: list[Event] = field(default_factory=list)  # the few events that show it
+    # True if more time could have avoided it. The grader then reruns the test at the lab's pace.
+    is_timing: bool = False

@@ -1,22 +1,24 @@
 """Pages of wrong tests: their traces, drawn by `ovid trace html`.
 
-The servers write what happens into the folder that OVID_TRACE_DIR names, if they know how; those of this repository do.
+The master writes the trace (master/tracing.py). The grader adds a note where the test failed, and the page opens there.
 """
 
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import shutil
 import subprocess
 import tempfile
 import threading
 from dataclasses import dataclass, field
+from typing import Any
 
 from shared import own_program
-from trace_files import VARIABLE
 
 DRAW_SECONDS = 120.0
+MASTER_TRACE = "run.jsonl"
 CHECKOUT = os.path.dirname(os.path.dirname(os.path.realpath(__file__)))
 
 
@@ -44,14 +46,15 @@ class Traces:
         """A place for the traces of one attempt."""
         return tempfile.mkdtemp(prefix="trace-", dir=self.work)
 
-    def show(self, test: str, traces: str) -> str:
-        """Draw the traces of a wrong test; what to say about it."""
+    def show(self, test: str, traces: str, line: int | None = None) -> str:
+        """Draw the traces of a wrong test, opened at a line of its script; what to say about it."""
         with self.lock:
             if test in self.drawn:
                 return f"trace of another run: {self.page(test)}"
             if not os.listdir(traces):
-                return f"trace: none, since these servers write nothing into {VARIABLE} (those of ovid do)"
+                return "trace: none, because the run ended before its trace was written"
             self.drawn.add(test)
+        mark_failure(os.path.join(traces, MASTER_TRACE), line)
         page = self.page(test)
         os.makedirs(os.path.dirname(page), exist_ok=True)
         program = own_program.find(CHECKOUT)
@@ -64,6 +67,53 @@ class Traces:
         shutil.rmtree(kept, ignore_errors=True)
         shutil.copytree(traces, kept)
         return f"trace: {problem}; to draw it: ovid trace html {kept} -o {page}"
+
+
+def mark_failure(path: str, line: int | None) -> None:
+    """Insert a `failed:` note into the master's trace, after the outcome of a script line.
+
+    Without a line, the note follows the master's first problem, if there is one.
+    """
+    try:
+        with open(path, "rb") as file:
+            lines = file.readlines()
+        found = _failure(lines, line)
+    except (OSError, ValueError, LookupError, TypeError, RecursionError):
+        return  # `ovid trace` reports an invalid trace, with the place of the error.
+    if found is not None:
+        index, note = found
+        lines.insert(index + 1, json.dumps(note).encode() + b"\n")
+        with open(path, "wb") as out:
+            out.writelines(lines)
+
+
+def _failure(lines: list[bytes], line: int | None) -> tuple[int, dict[str, Any]] | None:
+    """The index of the event that shows the failure, and the note for it."""
+    events = {
+        index: json.loads(text)
+        for index, text in enumerate(lines)
+        if b'"line":' in text and text.endswith(b"\n")
+    }
+    problems = [index for index, event in events.items() if str(event["text"]).startswith("problem: ")]
+    if line is None and problems:
+        line = events[problems[0]]["line"]
+    commands = [
+        index
+        for index, event in events.items()
+        if event["event"] == "command" and event["line"] <= (line or 0)
+    ]
+    if not commands:
+        return None
+    # If the run ended before that line, its last command is the closest place.
+    command = events[commands[-1]]
+    outcomes = [index for index, event in events.items() if event["line"] == command["line"]]
+    answers = [index for index in outcomes if events[index]["event"] == "answer"]
+    index = (answers or [index for index in outcomes if index in problems] or commands[-1:])[0]
+    outcome = events[index]
+    text = f"failed: line {command['text']}" + ("" if outcome is command else f" → {outcome['text']}")
+    # In the row of the server that answered, the page can highlight the messages that led to the answer.
+    server = outcome.get("source", outcome["server"])
+    return index, {"at_ns": outcome["at_ns"], "server": server, "event": "note", "text": text}
 
 
 def _draw(program: str, traces: str, page: str, title: str) -> str | None:

@@ -13,6 +13,8 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 # The lab promises that a broadcast has arrived everywhere after one second of quiet.
 QUIET = "sleep 1000"
+# Network faults extend that by half a second.
+QUIET_UNDER_FAULTS = "sleep 1500"
 
 
 def starts(count: int) -> list[str]:
@@ -140,6 +142,29 @@ def sixteen_servers_half_crash() -> None:
     write("sixteen-servers-half-crash", script, [alive(odd)] * 8 + [messages(["half"])] * 8)
 
 
+def split_writes() -> None:
+    """Most cuts fall inside a character, and the pings of other servers arrive between the two pieces."""
+    texts = [f"{number}-{'🦀' * 8}{'é' * (number % 4)}" for number in range(50)]
+    script = [*starts(5), "split * *"]
+    for text in texts:
+        script += [f"2 broadcast {text}", "sleep 15"]
+    script += [QUIET_UNDER_FAULTS, "0 get", "1 get", "3 get", "4 get", "0 alive"]
+    write("split-writes", script, [messages(texts)] * 4 + [alive([0, 1, 2, 3, 4])])
+
+
+def delay_is_not_a_crash() -> None:
+    """Each new delay opens a gap between two pings. No server may be reported dead or miss a message in it."""
+    script, texts = starts(3), []
+    for turn in range(3):
+        script += ["delay * * 100", "merge * *"]
+        for step in range(9):
+            texts += [f"m{turn}-{step}"]
+            script += ["sleep 40", "0 alive", "2 alive", f"1 broadcast {texts[-1]}"]
+        script += ["heal", "sleep 250"]
+    script += ["sleep 1250", "0 get", "2 get"]
+    write("delay-is-not-a-crash", script, [alive([0, 1, 2])] * 2 * len(texts) + [messages(texts)] * 2)
+
+
 if __name__ == "__main__":
     fifo_1000_from_each()
     fifo_mixed_lengths()
@@ -150,3 +175,5 @@ if __name__ == "__main__":
     long_messages()
     sixteen_servers()
     sixteen_servers_half_crash()
+    split_writes()
+    delay_is_not_a_crash()

@@ -1,0 +1,99 @@
+"""Generates random scripts for the chat room.
+
+A script has two rounds. In each, one server broadcasts while the faults change and other servers crash. A quiet
+period follows, and then every log is read. Servers start and restart between the rounds.
+"""
+
+from __future__ import annotations
+
+import random
+
+MASTER_BASE_PORT = 10000
+ID_COUNT = 12
+# The sleeps include the extension of all deadlines under faults.
+QUIET = "sleep 1500"
+EXTENSION = "sleep 600"
+WORDS = ("hello", "two  spaces", "ping 1", "msg 0 x", "a|b:c;d", "東京🦀Zürich", "привет", "long" * 400)
+
+
+def generate(rng: random.Random) -> list[str]:
+    """The lines of one script."""
+    script = _Script(rng)
+    for server in rng.sample(range(ID_COUNT), rng.randint(3, 4)):
+        script.start(server)
+    first = rng.choice(script.running)
+    script.burst(first)
+    script.read_all()
+    # The first sender comes back as a new incarnation in half of the scripts.
+    returning = first if rng.random() < 0.5 or not script.crashed else script.crashed[0]
+    if returning in script.running:
+        script.crash(returning)
+    script.start(returning)
+    script.burst(rng.choice([returning, rng.choice(script.running)]))
+    script.lines.append("heal")
+    script.read_all()
+    return script.lines
+
+
+class _Script:
+    def __init__(self, rng: random.Random) -> None:
+        self.lines: list[str] = []
+        self.running: list[int] = []
+        self.crashed: list[int] = []
+        self._rng = rng
+        self._has_faults = False
+        self._texts: list[str] = []
+
+    def start(self, server: int) -> None:
+        self.running.append(server)
+        self.lines.append(f"{server} start {ID_COUNT} {MASTER_BASE_PORT + server}")
+        self._extend_deadline()
+
+    def crash(self, server: int) -> None:
+        self.running.remove(server)
+        self.crashed.append(server)
+        self.lines.append(f"{server} crash")
+        self._extend_deadline()
+
+    def burst(self, sender: int) -> None:
+        """Broadcasts of one sender, mixed with faults, queries and at most one crash of another server."""
+        rng = self._rng
+        steps = ["broadcast"] * rng.randint(6, 16) + ["fault", "fault", "pause", "pause", "get", "alive"]
+        if len(self.running) > 2 and not self.crashed and rng.random() < 0.6:
+            steps.append("crash")
+        rng.shuffle(steps)
+        self._fault()
+        for step in steps:
+            if step == "broadcast":
+                self.lines.append(f"{sender} broadcast {self._text()}")
+            elif step == "fault":
+                self._fault()
+            elif step == "pause":
+                self.lines.append(f"sleep {rng.randint(5, 60)}")
+            elif step == "crash":
+                self.crash(rng.choice([server for server in self.running if server != sender]))
+            else:
+                self.lines.append(f"{sender if step == 'get' else rng.choice(self.running)} {step}")
+
+    def read_all(self) -> None:
+        self.lines.append(QUIET)
+        self.lines += [f"{server} {verb}" for verb in ("get", "alive") for server in self.running]
+
+    def _extend_deadline(self) -> None:
+        if self._has_faults:
+            self.lines.append(EXTENSION)
+
+    def _fault(self) -> None:
+        rng = self._rng
+        one, other = rng.sample(self.running, 2)
+        link = rng.choice(["* *", "* *", f"{one} *", f"* {other}", f"{one} {other}"])
+        delay = f"delay {link} {rng.choice([20, 50, 100])}"
+        self.lines.append(rng.choice([delay, f"split {link}", f"merge {link}"]))
+        self._has_faults = True
+
+    def _text(self) -> str:
+        """Most texts are unique, so that the model can check their order."""
+        is_repeat = self._texts and self._rng.random() < 0.1
+        fresh = f"m{len(self._texts)} {self._rng.choice(WORDS)}"
+        self._texts.append(self._rng.choice(self._texts) if is_repeat else fresh)
+        return self._texts[-1]

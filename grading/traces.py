@@ -58,7 +58,7 @@ class Traces:
         page = self.page(test)
         os.makedirs(os.path.dirname(page), exist_ok=True)
         program = own_program.find(CHECKOUT)
-        problem = "no ovid was found to draw with (master/build makes one)"
+        problem: str | None = "no ovid was found to draw with (master/build makes one)"
         if program is not None:
             problem = _draw(program, traces, page, test)
             if problem is None:

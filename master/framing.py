@@ -179,7 +179,8 @@ def _lines(stream: Stream, limit: int) -> list[Frame]:
         if first_end < 0 or as_text(data[:first_end]) is None:
             continue
         terminated = sum(data[end - 1] == terminator for end in stream.write_ends)
-        if data[-1] != terminator and 2 * terminated < len(stream.write_ends):
+        # Unframed text can contain a newline now and then, but not in most writes.
+        if 2 * terminated < len(stream.write_ends) and data.count(terminator) < len(stream.write_ends):
             continue
         if terminator == 0 and as_text(data.replace(b"\0", b"")) is None:
             continue
@@ -195,11 +196,11 @@ def _lines(stream: Stream, limit: int) -> list[Frame]:
 
 def _writes(stream: Stream, offset: int) -> list[Frame]:
     """One message for each write from an offset on, without the terminator of the message before."""
-    frames = []
+    frames: list[Frame] = []
     is_after_message = offset > 0
     for end in stream.write_ends[bisect_right(stream.write_ends, offset) :]:
         if not is_after_message or stream.data[offset:end].strip(b" \t\r\n\0"):
-            is_terminated = is_after_message and stream.data[offset] in b"\n\0" and not frames
+            is_terminated = is_after_message and stream.data.startswith(b"\n", offset) and not frames
             frames.append(Frame(offset + is_terminated, end))
         offset = end
     return frames

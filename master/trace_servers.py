@@ -65,7 +65,7 @@ def take(folder: Path, origin_ns: int) -> ServerTraces:
 
 def _read(path: Path, origin_ns: int) -> list[Record]:
     """The events of a file; none if it is not a trace."""
-    events = []
+    events: list[Record] = []
     offset_ns = 0
     with path.open("rb") as file:
         for line in file:

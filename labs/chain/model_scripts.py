@@ -1,0 +1,91 @@
+"""Generates scripts with random updates, starts, crashes and faults, all with an outcome that the assignment fixes."""
+
+from __future__ import annotations
+
+import random
+
+MASTER_BASE_PORT = 10000
+SONGS = ("river", "hill", "sea")
+# Few URLs, so that identical updates occur.
+URLS = ("url1", "url2", "url3")
+ROUNDS = 6
+LIVING_MAX = 4
+# With four servers and merged writes, the deadline stays below the lab's pause of two seconds.
+DELAY_MS_MAX = 80
+DELAY_MS_MAX_WITH_MERGE = 30
+# At the fast pace, this sleep lets a change finish on slow links, which saves a rerun at the lab's pace.
+SETTLE = "sleep 500"
+
+
+def generate(rng: random.Random) -> list[str]:
+    """The lines of one script."""
+    script = _Script(rng)
+    for _ in range(rng.randint(3, LIVING_MAX)):
+        script.start()
+    script.update()
+    for round_number in range(ROUNDS):
+        if round_number % 3 == 0:
+            script.change_faults()
+        script.change_chain()
+        if rng.random() < 0.4:
+            script.update()
+        script.lines.append("snapshot" if rng.random() < 0.5 else f"get {script.last_song}")
+    script.lines.append("heal")
+    script.update()
+    return [*script.lines, *(f"get {song}" for song in SONGS), "snapshot"]
+
+
+class _Script:
+    """A script under construction, with the servers that are alive at its end."""
+
+    def __init__(self, rng: random.Random) -> None:
+        self.lines: list[str] = []
+        self.last_song = SONGS[0]
+        self._rng = rng
+        self._living: list[int] = []  # the head first
+        self._started = 0
+        self._has_faults = False
+
+    def start(self) -> None:
+        self._change(f"addReplica {MASTER_BASE_PORT + self._started}")
+        self._living.insert(0, self._started)
+        self._started += 1
+
+    def update(self) -> None:
+        song = self.last_song = self._rng.choice(SONGS)
+        self._change(f"delete {song}" if self._rng.random() < 0.3 else f"add {song} {self._rng.choice(URLS)}")
+
+    def change_chain(self) -> None:
+        rng, size = self._rng, len(self._living)
+        if size == 1 or (size < LIVING_MAX and rng.random() < (0.7 if size == 2 else 0.4)):
+            self.start()
+            return
+        place = rng.randrange(size)
+        # Whether a tail crashes after sending is open, so no script asks for it.
+        verbs = ["crash", "crashAfterReceiving"] + ["crashAfterSending"] * (place < size - 1)
+        verb = rng.choice(verbs)
+        if verb == "crash":
+            self._change(f"crash {place}")
+        else:
+            self.lines.append(f"{verb} {place}")
+            if 0 < place < size - 1 and rng.random() < 0.3:
+                self.lines.append(f"crashAfterReceiving {place + 1}")
+                del self._living[place + 1]
+            self.update()
+        del self._living[place]
+
+    def change_faults(self) -> None:
+        rng = self._rng
+        if self._has_faults:
+            self.lines.append("heal")
+        self._has_faults = True
+        framing = rng.choice(["", "split", "merge"])
+        if framing:
+            self.lines.append(f"{framing} * *")
+        server = rng.choice(self._living)
+        links = rng.choice(["* *", f"{server} *", f"* {server}"])
+        delay_ms = rng.randint(20, DELAY_MS_MAX_WITH_MERGE if framing else DELAY_MS_MAX)
+        self.lines.append(f"delay {links} {delay_ms}")
+
+    def _change(self, line: str) -> None:
+        self.lines += [line, SETTLE] if self._has_faults else [line]

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import glob
 import json
 import os
 import shlex
 import zipfile
 
+import lab_model
 import tables
 from cases import ENDINGS, POINTS_FILES, UsageError
 from shared import plain
@@ -92,6 +94,9 @@ def write(path: str, tests: str, options: list[str], lab: str | None = None) -> 
                 "--autograder-zip: this lab is graded with the program ovid, which a zip does not have"
             )
         entries["lab/lab.json"] = (_read(os.path.join(lab, "lab.json")), 0o644)
+    home, place = (lab, "lab") if lab else (os.path.join(CHECKOUT, "labs", "chatroom"), "labs/chatroom")
+    for file in glob.glob(os.path.join(glob.escape(home), lab_model.FILES)):
+        entries[f"{place}/{os.path.basename(file)}"] = (_read(file), 0o644)
     folder_of_tests = "tests" if lab is None else "lab/tests"
     entries["setup.sh"] = (SETUP.encode(), 0o755)
     entries["run_autograder"] = (run.encode(), 0o755)

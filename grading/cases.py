@@ -35,10 +35,12 @@ class Case:
     visibility: str = "visible"
 
 
-def find_cases(folder: str, lab_points: tuple[str, dict] | None = None) -> list[Case]:
+def find_cases(
+    folder: str, lab_points: tuple[str, dict] | None = None, generated: list[Case] | None = None
+) -> list[Case]:
     """All tests under `folder`, in the order of their names, with the points file beside them applied.
 
-    `lab_points` are those of the lab itself, with the path of their file.
+    `lab_points` are those of the lab itself, with the path of their file. `generated` tests come last.
     """
     if not os.path.isdir(folder):
         raise UsageError(f"{printable(folder)}: no such folder of tests (give one with --tests)")
@@ -69,6 +71,7 @@ def find_cases(folder: str, lab_points: tuple[str, dict] | None = None) -> list[
         names.add(name)
         cases.append(_read(stem, name))
     cases.sort(key=lambda case: case.name)
+    cases += [case for case in generated or [] if case.name not in names]
     _apply_points(cases, folder, lab_points)
     return cases
 
@@ -217,6 +220,7 @@ def _named(cases: list[Case], name: str, path: str, label: str, table: dict) -> 
     """The tests that an entry means. A whole name has the last word over globs, a later glob over an earlier one."""
     whole = [case for case in cases if case.name == name]
     found = whole or [case for case in cases if fnmatch.fnmatchcase(case.name, name)]
-    if not found:
+    # How many tests are generated depends on the call.
+    if not found and not name.startswith("generated/"):
         raise UsageError(f"{path}: {label} of {name!r}: no test has that name")
     return whole or [case for case in found if case.name not in table]

@@ -6,7 +6,9 @@ The modules beside this file: `options` the command line, `cases` tests and poin
 from outside, `jail`, `inside`, `view`, `census` and `linux` the same from inside, `order` the wire between both, `run`
 tests and results, `maelstrom_lab` and `maelstrom_run` the same for nodes of Maelstrom, `ports` for machines without
 network namespaces, `verdict` comparing and explaining, `reports` the teachers' systems, `report_files` what they read,
-`autograder` a zip for one of them, `trace_files` and `traces` the pages of wrong tests, `progress` the terminal.
+`autograder` a zip for one of them, `trace_files` and `traces` the pages of wrong tests, `progress` the terminal,
+`concealment` what a sandbox must not see, `lab_model` and `history` a lab's promises, `failures` and `shrink` failed
+generated tests.
 """
 
 from __future__ import annotations
@@ -28,6 +30,7 @@ sys.path.insert(0, HERE)
 sys.path.append(os.path.join(os.path.dirname(HERE), "master"))
 
 import autograder
+import failures
 import groups
 import isolation
 import lab_check
@@ -41,7 +44,7 @@ from options import PROGRAM
 from progress import Progress
 from run import CORRECT, NOT_RUN, WRONG, Result, Runner, Settings
 from sandbox import Sandboxes
-from shared import own_program, printable
+from shared import labs, own_program, printable, survey
 from submission import BUILD_SECONDS, CHECKOUT, BuildFailed, Submission, find_submission
 from traces import Traces
 
@@ -77,11 +80,15 @@ class Grading:
         lab = self.lab = maelstrom_lab.find(options.lab) or lab_folder.find(options.lab)
         if lab.folder is not None:
             own_program.offer()
-        if options.check:
-            return lab_check.check(lab, command_line.words_for_check(self.parser, options), self.progress)
         tests = os.path.abspath(options.tests or lab.tests)
-        every_case = lab.cases(options.tests)
+        every_case = lab.cases(None if options.check else options.tests, command_line.seeds_of(options))
+        if options.check:
+            words = command_line.words_for_check(self.parser, options)
+            return lab_check.check(lab, every_case, words, options.matrix, self.progress)
         self.cases = select([case for case in every_case if case.name.startswith(lab.part)], options.pattern)
+        if options.no_relay and (left_out := self._fault_tests()):
+            self.cases = [case for case in self.cases if case.name not in left_out]
+            self.progress.note(f"--no-relay leaves out the tests that inject faults: {', '.join(left_out)}")
         if not self.cases:
             raise UsageError(f"{tests}: no tests there (a test is a pair name.input, name.output)")
         if options.list:
@@ -103,16 +110,26 @@ class Grading:
             }
             if options.run_limit is None:
                 options.run_limit = autograder.RUN_SECONDS
+            options.seeds = command_line.seeds_of(options) or options.seeds
             words = command_line.same_options(self.parser, options, left_out)
             autograder.write(options.autograder_zip, tests, words, lab.folder)
             self.progress.say(f"wrote {options.autograder_zip}: {len(self.cases)} tests")
             return ALL_CORRECT
         self.files = report_files.parse(options.report)
-        for path in options.hide:
-            if not os.path.exists(path):
-                raise UsageError(f"--hide {path}: no such file or folder")
+        for option, paths in (("--hide", options.hide), ("--show", options.show)):
+            for path in paths:
+                if not os.path.exists(path):
+                    raise UsageError(f"{option} {path}: no such file or folder")
         folder = find_submission(options.submission or lab.solution)
         return self.grade(folder, self.hidden(tests, folder))
+
+    def _fault_tests(self) -> list[str]:
+        """The names of the selected tests that need the relay."""
+        if not self.lab.has_master:
+            return []
+        lab = labs.find(self.lab.for_master)
+        scripts = {case.name: case.script.encode("utf-8", "surrogateescape") for case in self.cases}
+        return [name for name, script in scripts.items() if survey.survey(script, lab).faults]
 
     def hidden(self, tests: str, folder: str) -> list[str]:
         """What the submission must not see."""
@@ -146,16 +163,30 @@ class Grading:
         submission = None
         status = SOME_WRONG
         try:
-            separation = isolation.choose(options.isolation, sandboxes)
+            separation = isolation.choose(
+                options.isolation, sandboxes, self.lab.has_master and not options.no_relay
+            )
             self._describe(separation, hidden)
             self.explains_early = self._can_hide_reports(separation, hidden)
             if self._is_own() and separation.uid is not None and separation.mode == "processes":
                 self._keep_identity_where_needed(separation)
             slots = options.jobs if separation.side_by_side() else 1
             submission = Submission(
-                folder, separation, sandboxes, limits, hidden, slots, options.env, self.lab.programs
+                folder,
+                separation,
+                sandboxes,
+                limits,
+                hidden,
+                slots,
+                options.env,
+                self.lab.programs,
+                has_stopall=self.lab.has_stopall,
+                may_use_ovid=options.allow_ovid or self.lab.owns(folder) or not self.lab.has_master,
+                shown=[
+                    *map(os.path.realpath, options.show),
+                    *([self.lab.reference()] if self.lab.owns(folder) else []),
+                ],
             )
-            submission.has_stopall = self.lab.has_stopall
             status = self._build_and_run(submission, summary, slots)
         except Interrupted as interrupted:
             status = 128 + interrupted.number
@@ -200,6 +231,17 @@ class Grading:
     def _describe(self, separation: isolation.Isolation, hidden: list[str]) -> None:
         note = self.progress.note
         note(f"isolation: {separation.describe()}")
+        if separation.why_no_relay and self.lab.has_master:
+            count = len(self._fault_tests())
+            note(
+                f"no relay ({separation.why_no_relay}); not protected: servers can share files and reach each other "
+                "unseen, and links and crashes are not enforced"
+                + (
+                    f". {count} tests inject faults and cannot run; --no-relay leaves them out"
+                    if count
+                    else ""
+                )
+            )
         if self.options.jobs > 1 and not separation.side_by_side():
             note(f"--jobs {self.options.jobs}: one test at a time, since they share ports here")
         if separation.mode == "processes" and separation.uid is not None:
@@ -234,9 +276,11 @@ class Grading:
             options.repeat,
             options.hide_expected,
             options.one_pace,
-            lambda case: command_line.repeat_command(self.parser, options, case),
+            lambda case: command_line.repeat_command(self.parser, options, case.name),
             Traces(os.path.abspath(options.trace), submission.work) if options.trace else None,
             self._seconds_left(),
+            self.lab.model,
+            self._failures(submission),
         )
         runner = self.lab.runner(submission, settings)
         try:
@@ -246,6 +290,20 @@ class Grading:
                 self.results[result.case.name] = result
         done = list(self.results.values())
         return ALL_CORRECT if all(result.verdict == CORRECT for result in done) else SOME_WRONG
+
+    def _failures(self, submission: Submission) -> failures.Failures:
+        options = self.options
+        seconds = options.shrink_seconds
+        if seconds is None:
+            seconds = 0 if options.repeat > 1 or options.run_limit else failures.SHRINK_SECONDS
+        folder = os.path.join(options.failures, os.path.basename(submission.folder))
+        return failures.Failures(
+            folder,
+            self.lab.for_master,
+            seconds,
+            failures.SHRINK_JOBS if submission.isolation.side_by_side() else 1,
+            lambda name: command_line.repeat_command(self.parser, options, name, folder),
+        )
 
     def _build(self, submission: Submission) -> None:
         """Without --submission it is this checkout's own server: built where it stands, as its author would."""

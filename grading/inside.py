@@ -215,7 +215,14 @@ def _lower_identity(order: Order) -> None:
             os.fchown(order.record_descriptor, order.uid, order.uid)
         os.setgroups([])
         os.setgid(order.uid)
-        os.setuid(order.uid)
+        if order.relay:
+            # Some systems allow user namespaces only with this capability. Inside the new one it is gone.
+            linux.control(linux.PR_SET_KEEPCAPS, 1)
+            os.setuid(order.uid)
+            linux.keep_only_capability(linux.CAP_SYS_ADMIN)
+            linux.enter_user_namespace()
+        else:
+            os.setuid(order.uid)
     elif order.mode == "namespaces":
         # Whoever is root only in this namespace gets its own identity back, without any capability over the view.
         uid, gid = int(os.environ["OVID_OUTSIDE_UID"]), int(os.environ["OVID_OUTSIDE_GID"])

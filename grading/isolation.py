@@ -16,6 +16,7 @@ import cgroups
 from cases import UsageError
 from order import Limits, Order
 from sandbox import Sandboxes
+from shared import network
 
 MODES = ("namespaces", "processes", "none")
 # Identities that no system hands out to people or services by default.
@@ -32,6 +33,7 @@ class Isolation:
     cgroup_parents: list[cgroups.Parent] = field(default_factory=list)
     why_not: str = ""  # why nothing stronger
     python: str = sys.executable  # what runs the supervisor and the master
+    why_no_relay: str = "it needs the isolation `namespaces`"  # empty if there is a relay
     locks: list[int] = field(default_factory=list)
 
     def release(self) -> None:
@@ -42,6 +44,12 @@ class Isolation:
     def side_by_side(self) -> bool:
         """Whether several tests can run at once: only with a network of their own."""
         return self.mode == "namespaces"
+
+    def level(self, has_relay: bool, is_separate: bool) -> str:
+        """The master's `--isolate`."""
+        if has_relay:
+            return network.ALL if is_separate else network.NETWORK
+        return network.FOLDERS if is_separate and self.mode != "none" else network.NONE
 
     def describe(self) -> str:
         """One line: what protects, and what is not protected."""
@@ -56,7 +64,10 @@ class Isolation:
         """What a submission could do here that it could not in namespaces."""
         if self.mode == "namespaces":
             return []
-        weak = ["ports are shared with the machine (one test at a time)"]
+        weak = [
+            "ovid's own solutions can be called",
+            "ports are shared with the machine (one test at a time)",
+        ]
         if self.mode == "processes" and self.uid is not None:
             weak.append("the network is open; what other users may read is readable")
             return weak
@@ -149,13 +160,14 @@ def _lock(isolation: Isolation, name: str) -> bool:
     return False
 
 
-def choose(wanted: str | None, sandboxes: Sandboxes) -> Isolation:
+def choose(wanted: str | None, sandboxes: Sandboxes, wants_relay: bool = False) -> Isolation:
     """The wanted separation, or else the best that a trial shows to work."""
     reason = ""
     if wanted in (None, "namespaces"):
         found = base("namespaces")
         reason = _try(found, sandboxes)
         if not reason:
+            found.why_no_relay = _try_relay(found, sandboxes) if wants_relay else "it is switched off"
             return found
         found.release()
         if wanted is not None:
@@ -188,6 +200,23 @@ def _try(isolation: Isolation, sandboxes: Sandboxes) -> str:
             f"the trial ended with {finished.outcome}: {finished.stderr.decode('utf-8', 'replace').strip()}"
         )
     return ""
+
+
+def _try_relay(isolation: Isolation, sandboxes: Sandboxes) -> str:
+    """Have the master's code isolate a server in a real sandbox; why that fails, or nothing."""
+    with tempfile.TemporaryDirectory(prefix="ovid-grader-") as made:
+        folder = os.path.realpath(made)
+        os.chmod(folder, 0o755)
+        order = Order(
+            "namespaces", folder, folder, Limits(seconds=60), {"PATH": os.environ.get("PATH", os.defpath)}
+        )
+        order.uid, order.relay, order.master = isolation.uid, True, os.path.realpath(network.__file__)
+        order.needed = [sys.prefix, sys.base_prefix, os.path.dirname(order.master)]
+        finished = sandboxes.run(order)
+    if finished.outcome.status == 0:
+        return finished.stdout.decode("utf-8", "replace").strip()
+    said = finished.stderr.decode("utf-8", "replace").strip().splitlines()
+    return finished.outcome.error or (said[-1] if said else "its trial did not finish")
 
 
 def readable_by_others(folder: str) -> bool:

@@ -15,7 +15,9 @@ import signal
 import sys
 import time
 
-sys.path.insert(0, os.path.dirname(os.path.realpath(__file__)))
+HERE = os.path.dirname(os.path.realpath(__file__))
+# `linux` and `trace_files` are the master's.
+sys.path[:0] = [HERE, os.path.join(os.path.dirname(HERE), "master")]
 
 import census
 import cgroups
@@ -26,7 +28,7 @@ from order import Order, Outcome
 from view import OUTPUT_FOLDER, RUN_FOLDER, TooLarge, copy_tree
 
 # What the master imports must be its own.
-sys.path.pop(0)
+del sys.path[:2]
 
 WATCH_SECONDS = 0.05
 COLLECT_SECONDS = 5.0

@@ -1,7 +1,7 @@
 """Checks a lab itself: its solution passes all tests, and each wrong submission fails those that should catch it.
 
 A wrong submission is a folder in the lab's `wrong/`, with a `WHY.md` that says what is wrong and, in a line of its own,
-`Caught by:` with the names of tests.
+`Caught by:` with the names of tests. A line `Breaks:` may name the promise.
 """
 
 from __future__ import annotations
@@ -19,11 +19,12 @@ from cases import Case, UsageError
 from lab_folder import GradedLab
 from options import program_words
 from progress import Progress
-from shared import plain, printable
+from shared import labs, plain, printable, survey
 
 ALL_RIGHT, SOMETHING_WRONG = 0, 1
-WRONG, WHY, SOLUTION = "wrong", "WHY.md", "solution"
+WRONG, WHY, SOLUTION, REFERENCE = "wrong", "WHY.md", "solution", "reference"
 CAUGHT_BY = re.compile(r"^Caught by:(.*)$", re.MULTILINE)
+BREAKS = re.compile(r"^Breaks:(.*)$", re.MULTILINE)
 NAME = re.compile(r"[^\s,`]+")
 
 
@@ -38,6 +39,8 @@ class Row:
     as_wanted: list[str] = field(default_factory=list)
     otherwise: list[str] = field(default_factory=list)
     trouble: str = ""
+    promise: str = ""
+    caught_by: list[str] = field(default_factory=list)  # all tests that it was seen to fail
 
     def line(self, width: int) -> str:
         """The row of the summary."""
@@ -54,29 +57,45 @@ class Row:
         return not self.trouble and not self.otherwise
 
 
-def check(lab: GradedLab, options: list[str], progress: Progress) -> int:
+def check(lab: GradedLab, cases: list[Case], options: list[str], is_matrix: bool, progress: Progress) -> int:
     """Grades every submission of the lab with these options; the exit status."""
-    if lab.folder is None:
-        raise UsageError("--check needs --lab with a lab that is a folder")
-    cases = lab.cases()
     if not cases:
         raise UsageError(f"{lab.tests}: no tests there (a test is a pair name.input, name.output)")
-    rows = [Row(SOLUTION, lab.solution, False, [case.name for case in cases]), *wrong_ones(lab.folder, cases)]
+    if lab.has_master:
+        _check_faults(lab, cases)
+    solutions = {
+        SOLUTION: lab.solution,
+        **({REFERENCE: lab.reference()} if os.path.isdir(lab.reference()) else {}),
+    }
+    rows = [Row(name, folder, False, [case.name for case in cases]) for name, folder in solutions.items()]
+    rows += wrong_ones(lab.home(), cases)
     for row in rows:
         row.tests = [test for test in row.tests if test.startswith(lab.part)]
     rows = [row for row in rows if row.tests]
     width = max(len(row.name) for row in rows)
     for row in rows:
         progress.show(f"{row.name}: {len(row.tests)} tests")
-        _grade(row, options)
+        _grade(row, options, is_matrix or not row.should_fail, lab.folder is None and row.name == SOLUTION)
         progress.say(row.line(width))
+        if row.should_fail and row.caught_by:
+            breaks = f"breaks {printable(row.promise)}; " if row.promise else ""
+            progress.say(f"    {breaks}caught by {', '.join(row.caught_by)}")
         if row.otherwise and not row.should_fail:
-            words = [*program_words(), *options, "-k", row.otherwise[0]]
+            words = [*program_words(), *options, "--submission", row.folder, "-k", row.otherwise[0]]
             progress.say(f"    to see why: {shlex.join(words)}")
     progress.end()
     right = sum(row.is_right() for row in rows)
     progress.say(f"{right} of {len(rows)} submissions do what the lab says of them")
     return ALL_RIGHT if right == len(rows) else SOMETHING_WRONG
+
+
+def _check_faults(lab: GradedLab, cases: list[Case]) -> None:
+    """A UsageError for a test that injects a fault which the lab's servers need not tolerate."""
+    described = labs.find(lab.for_master)
+    for case in cases:
+        found = survey.survey(case.script.encode("utf-8", "surrogateescape"), described)
+        for line, objection in found.objections.items():
+            raise UsageError(printable(f"{case.path or case.name}.input:{line}: {objection}"))
 
 
 def wrong_ones(folder: str, cases: list[Case]) -> list[Row]:
@@ -104,16 +123,22 @@ def wrong_ones(folder: str, cases: list[Case]) -> list[Row]:
         if unknown:
             line = text.count("\n", 0, caught.start()) + 1
             raise UsageError(f"{printable(path)}:{line}: there is no test {printable(unknown[0])}")
-        found.append(Row(f"{WRONG}/{name}", submission, True, tests))
+        breaks = BREAKS.search(text)
+        found.append(
+            Row(f"{WRONG}/{name}", submission, True, tests, promise=breaks[1].strip() if breaks else "")
+        )
     return found
 
 
-def _grade(row: Row, options: list[str]) -> None:
+def _grade(row: Row, options: list[str], runs_all: bool, is_default: bool) -> None:
+    """`is_default`: it is what the grader takes, and builds in place, when no submission is named."""
     grader = os.path.join(os.path.dirname(os.path.realpath(__file__)), "grading.py")
     with tempfile.TemporaryDirectory(prefix="ovid-check-") as folder:
         report = os.path.join(folder, "report.json")
-        words = [sys.executable, grader, *options, "--submission", row.folder, "--report", f"json={report}"]
-        words += [word for test in row.tests for word in ("-k", test)] if row.should_fail else []
+        words = [sys.executable, grader, *options, "--report", f"json={report}"]
+        words += ["--failures", folder, "--shrink-seconds", "0"]
+        words += [] if is_default else ["--submission", row.folder]
+        words += [] if runs_all else [word for test in row.tests for word in ("-k", test)]
         done = subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
         try:
             with open(report, encoding="utf-8") as file:
@@ -121,6 +146,7 @@ def _grade(row: Row, options: list[str]) -> None:
         except (OSError, ValueError, KeyError):
             results = []
     verdicts = {result["name"]: result for result in results}
+    row.caught_by = [name for name, result in verdicts.items() if result["verdict"] == "wrong"]
     for test in row.tests:
         verdict = verdicts.get(test, {}).get("verdict", "not run")
         if verdict == "not run":

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import ClassVar
 
 import comparison
+import lab_model
 from cases import Case, UsageError, find_cases
 from run import Runner
 from shared import lab_file, labs, printable
@@ -28,14 +29,31 @@ class GradedLab:
     framing: str = lab_file.NEWLINE
     file: lab_file.LabFile | None = None
     part: str = ""  # only tests whose names begin so are run
+    model: lab_model.Model | None = None
     runner: ClassVar[type[Runner]] = Runner
     has_stopall: ClassVar[bool] = True
+    has_master: ClassVar[bool] = True
 
-    def cases(self, tests: str | None = None) -> list[Case]:
-        """The tests of the lab, or those in another folder."""
-        found = find_cases(os.path.abspath(tests or self.tests), None if tests else self.points())
+    def cases(self, tests: str | None = None, seeds: int = 0) -> list[Case]:
+        """The tests of the lab, or those in another folder, and `seeds` generated ones."""
+        generated = self.model.cases(seeds) if self.model else []
+        found = find_cases(os.path.abspath(tests or self.tests), None if tests else self.points(), generated)
         self.check(found)
         return found
+
+    def home(self) -> str:
+        """The folder with the lab's model, its reference solution and its wrong submissions."""
+        return self.folder or os.path.join(CHECKOUT, "labs", labs.CHATROOM.name)
+
+    def reference(self) -> str:
+        """The readable solution, whose switches make the wrong submissions."""
+        return os.path.join(self.home(), "reference")
+
+    def owns(self, submission: str) -> bool:
+        """Whether a submission is part of the lab."""
+        path, home = os.path.realpath(submission), os.path.realpath(self.home())
+        is_solution = path in map(os.path.realpath, (self.solution, self.reference()))
+        return is_solution or os.path.dirname(path) == os.path.join(home, "wrong")
 
     def points(self) -> tuple[str, dict] | None:
         """The points that the lab's description has, with the file's path for messages."""
@@ -50,9 +68,13 @@ class GradedLab:
 
     def check(self, cases: list[Case]) -> None:
         """A UsageError for a line of an expected output that is no rule."""
-        if self.compare == lab_file.EXACT:
-            return
         for case in cases:
+            if lab_model.is_promises_only(case) and self.model is None:
+                raise UsageError(
+                    printable(f"{case.path}.output: this lab has no {lab_model.FILE} to judge by")
+                )
+            if lab_model.is_promises_only(case) or self.compare == lab_file.EXACT:
+                continue
             try:
                 comparison.expected_lines(case.expected)
             except comparison.RuleMistake as mistake:
@@ -64,7 +86,7 @@ def find(name: str) -> GradedLab:
     try:
         found = labs.folder_of(name)
         if found is None:
-            return GradedLab()
+            return GradedLab(model=lab_model.load(GradedLab().home()))
         lab = lab_file.read(found)
     except lab_file.LabMistake as mistake:
         raise UsageError(str(mistake)) from mistake
@@ -78,4 +100,5 @@ def find(name: str) -> GradedLab:
         lab.compare,
         lab.framing,
         lab,
+        model=lab_model.load(folder),
     )

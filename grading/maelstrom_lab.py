@@ -35,8 +35,9 @@ class MaelstromLab(GradedLab):
 
     runner = MaelstromRunner
     has_stopall = False
+    has_master = False
 
-    def cases(self, tests: str | None = None) -> list[Case]:
+    def cases(self, tests: str | None = None, seeds: int = 0) -> list[Case]:
         """The tests of all challenges."""
         if tests:
             raise UsageError(f"--tests: the tests of this lab are in {self.path()}")

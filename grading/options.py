@@ -8,7 +8,9 @@ import os
 import shlex
 import sys
 
-from cases import Case, UsageError
+import lab_model
+from cases import UsageError
+from failures import SHRINK_SECONDS
 from isolation import MODES
 from order import MIB, Limits
 from reports import KINDS
@@ -51,6 +53,14 @@ def at_least_one(text: str) -> int:
     return value
 
 
+def zero_or_more(text: str) -> int:
+    """A number of things, or of seconds."""
+    value = int(text)
+    if value < 0:
+        raise argparse.ArgumentTypeError("must be 0 or more")
+    return value
+
+
 def make_parser() -> argparse.ArgumentParser:
     """All options."""
     parser = argparse.ArgumentParser(
@@ -78,11 +88,20 @@ def make_parser() -> argparse.ArgumentParser:
         metavar="PATTERN",
         help="a name, a part of names, or a glob",
     )
+    what.add_argument(
+        "--seeds",
+        type=zero_or_more,
+        metavar="N",
+        help=f"the number of generated tests (default: {lab_model.SEEDS}; with --tests, 0)",
+    )
     what.add_argument("--list", action="store_true", help="only list the tests with their points")
     what.add_argument(
         "--check",
         action="store_true",
         help="check the lab itself: its solution passes, and each wrong submission fails as it should",
+    )
+    what.add_argument(
+        "--matrix", action="store_true", help="with --check: run all tests on each wrong submission"
     )
     how = parser.add_argument_group("how")
     how.add_argument(
@@ -99,6 +118,15 @@ def make_parser() -> argparse.ArgumentParser:
         "--one-pace", action="store_true", help="do not run a wrong test again at the lab's pace"
     )
     how.add_argument("--isolation", choices=MODES, help="default: the best that works here")
+    how.add_argument(
+        "--no-relay",
+        action="store_true",
+        help="connect servers directly, and leave out the tests that inject faults",
+    )
+    how.add_argument("--allow-ovid", action="store_true", help="the submission may call the program ovid")
+    how.add_argument(
+        "--show", action="append", default=[], metavar="PATH", help="is visible to the submission, read-only"
+    )
     how.add_argument("--hide-expected", action="store_true", help="say what came, but not what was expected")
     how.add_argument(
         "--hide", action="append", default=[], metavar="PATH", help="looks empty to the submission"
@@ -138,7 +166,19 @@ def make_parser() -> argparse.ArgumentParser:
     results.add_argument(
         "--trace",
         metavar="DIR",
-        help="a page for each wrong test that shows what the servers did, if they are ovid's",
+        help="a page for each wrong test that shows the messages between the servers",
+    )
+    results.add_argument(
+        "--failures",
+        default="ovid-failures",
+        metavar="DIR",
+        help="where failed generated tests are saved (default: ovid-failures)",
+    )
+    results.add_argument(
+        "--shrink-seconds",
+        type=zero_or_more,
+        metavar="SECONDS",
+        help=f"for shrinking one such test (default: {SHRINK_SECONDS:g}; 0 with --repeat or --run-limit)",
     )
     results.add_argument("--autolab-problem", default="chatroom", metavar="NAME", help="default: chatroom")
     results.add_argument(
@@ -150,10 +190,12 @@ def make_parser() -> argparse.ArgumentParser:
 def parse(parser: argparse.ArgumentParser, words: list[str]) -> argparse.Namespace:
     """The options. An installed grader has no checkout around it: it grades the folder that it is called in."""
     options = parser.parse_args(words)
+    options.is_handout = False
     if PROGRAM == SCRIPT or options.check:
         return options
     if options.tests is None and options.lab == "chatroom" and os.path.isdir("tests"):
         options.tests = "tests"
+        options.is_handout = True
     if options.submission is None and not options.list and options.autograder_zip is None:
         # `build` may make `process`.
         has_program = os.path.exists("process") or os.path.exists("node")
@@ -164,6 +206,13 @@ def parse(parser: argparse.ArgumentParser, words: list[str]) -> argparse.Namespa
             )
         options.submission = "."
     return options
+
+
+def seeds_of(options: argparse.Namespace) -> int:
+    """How many tests are generated."""
+    if options.seeds is not None:
+        return options.seeds
+    return lab_model.SEEDS if options.tests is None or options.is_handout else 0
 
 
 def limits_of(options: argparse.Namespace) -> Limits:
@@ -205,12 +254,18 @@ def _with_value(option: str, value: str) -> list[str]:
 def words_for_check(parser: argparse.ArgumentParser, options: argparse.Namespace) -> list[str]:
     """The options with which each submission of a lab is graded."""
     left_out = {"submission", "tests", "pattern", "report", "autograder_zip", "check", "list", "trace"}
-    return same_options(parser, options, left_out)
+    return same_options(parser, options, left_out | {"matrix", "failures", "shrink_seconds"})
 
 
-def repeat_command(parser: argparse.ArgumentParser, options: argparse.Namespace, case: Case) -> str:
-    """The command that runs just this test."""
-    words = [*program_words(), *same_options(parser, options, NOT_REPEATED), *_with_value("-k", case.name)]
+def repeat_command(
+    parser: argparse.ArgumentParser, options: argparse.Namespace, name: str, tests: str | None = None
+) -> str:
+    """The command that runs just the test of this name; `tests` is its folder if that is another one."""
+    if tests is not None:
+        options = argparse.Namespace(**{**vars(options), "tests": tests, "seeds": None})
+    elif name.startswith(lab_model.GENERATED) and options.is_handout:
+        options = argparse.Namespace(**{**vars(options), "seeds": seeds_of(options)})
+    words = [*program_words(), *same_options(parser, options, NOT_REPEATED), *_with_value("-k", name)]
     return " ".join(_quoted(word) for word in words)
 
 

@@ -54,6 +54,7 @@ class Order:
     needed: list[str] = field(default_factory=list)  # seen whatever lies above them
     cgroups: list[str] = field(default_factory=list)
     network: bool = False  # the machine's network instead of a private one
+    relay: bool = False  # whether the master may create namespaces for the servers
     record_descriptor: int = -1
     python: str = sys.executable
     private: str = ""  # without namespaces: a folder of this test's own for files that vanish

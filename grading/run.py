@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import concurrent.futures
 import dataclasses
+import re
 import statistics
 import time
 from collections.abc import Callable
@@ -11,13 +12,16 @@ from dataclasses import dataclass, field
 
 import comparison
 import container
+import lab_model
 import ports
 import silence
 import verdict
 from cases import Case
+from failures import Failures
+from history import History, Violation
 from order import Limits
 from sandbox import Finished
-from shared import lab_file, printable
+from shared import lab_file, labs, network, printable, report, survey
 from submission import Submission, remove_tree
 from traces import Traces
 
@@ -25,6 +29,7 @@ CORRECT, WRONG, NOT_RUN = "correct", "wrong", "not run"
 PORTS_SECONDS = 5.0
 MASTER_SECONDS = 10.0  # to stop its servers when the time is over
 LAB_PACE, READY_PACE = "lab", "ready"
+SCRIPT_LINE = re.compile(r"script line (\d+)")
 
 
 @dataclass
@@ -43,6 +48,8 @@ class Settings:
     repeat_command: Callable[[Case], str] = lambda case: ""
     traces: Traces | None = None
     run_seconds_max: float | None = None  # for all tests together, from the call of `grade_all` on
+    model: lab_model.Model | None = None
+    failures: Failures | None = None
 
 
 @dataclass
@@ -59,6 +66,8 @@ class Attempt:
     curable: bool = False  # whether the lab's pace could make a difference
     traces: str | None = None  # the folder with what the servers wrote about this run
     heard: bool | None = None  # whether any server said anything; None when nobody can know
+    violation: Violation | None = None
+    line: int | None = None  # of the script, where it went wrong
 
 
 @dataclass
@@ -98,6 +107,7 @@ class Runner:
     left: int = 0  # tests that have not ended
     # Why no further test runs, with the verdict that this is for those that are left.
     over: tuple[str, str] | None = None
+    trial_script: str | None = None  # for servers that seem never to answer
 
     def __post_init__(self) -> None:
         limits = container.fit(self.settings.limits, container.memory_max())
@@ -108,23 +118,59 @@ class Runner:
         limits = dataclasses.replace(
             self.settings.limits, seconds=limit_seconds or self.settings.limits.seconds
         )
-        if not self.submission.isolation.side_by_side():
+        isolation, lab = self.submission.isolation, labs.find(self.settings.lab)
+        needs = survey.survey(case.script.encode("utf-8", "surrogateescape"), lab)
+        why_no_relay = isolation.why_no_relay
+        if len(needs.servers) > network.SERVERS_MAX:
+            why_no_relay = f"it supports at most {network.SERVERS_MAX} servers"
+        if needs.faults and why_no_relay:
+            text = f"it cannot run here: it injects faults, and there is no relay ({why_no_relay})"
+            return Attempt(False, 0.0, [text], text, did_run=False)
+        if not isolation.side_by_side():
             held = ports.wait_until_free(ports.needed(case.script, self.settings.lab), PORTS_SECONDS)
             if held:
                 text = f"it cannot run here: port {held[0]} is in use by {ports.holder(held[0])}"
                 return Attempt(False, 0.0, [text], text, did_run=False)
         arguments = ["--pace", pace, "--lab", self.settings.lab]
         arguments += ["--reply-framing", self.settings.framing, "--limit", f"{limits.seconds:g}"]
+        arguments += ["--isolate", isolation.level(not why_no_relay, lab.separate)]
         # The master keeps the limit itself and then ends its servers in order; the sandbox ends a master that cannot.
         longer = dataclasses.replace(limits, seconds=limits.seconds + MASTER_SECONDS)
         traces_to = self.settings.traces.new_folder() if self.settings.traces else None
-        finished = self.submission.run(longer, arguments, case.script, traces_to)
+        finished = self.submission.run(longer, arguments, case.script, traces_to, not why_no_relay)
+        # The lab promises nothing under faults outside its model.
+        attempt = self._judge(case, finished, limits, None if needs.objections else self.settings.model)
+        if needs.objections and lab_model.is_promises_only(case):
+            attempt.correct = attempt.did_run = False
+        if not attempt.correct:
+            attempt.lines += [f"note: script line {line}: {text}" for line, text in needs.objections.items()][
+                :1
+            ]
+        attempt.traces = traces_to
+        return attempt
+
+    def _judge(
+        self, case: Case, finished: Finished, limits: Limits, model: lab_model.Model | None
+    ) -> Attempt:
+        """The verdict on one run: by its output, by the lab's promises, and by what the master has seen."""
         came = finished.stdout.decode("utf-8", "surrogateescape")
         record = verdict.Record.read(finished.record)
         is_killed_at_end = verdict.was_killed_at_the_end(finished.outcome, record, case.script)
         cause = None if is_killed_at_end else verdict.cause(finished.outcome, record, limits)
-        correct = cause is None and verdict.is_right(case.expected, came, self.settings.compare)
-        lines = [] if correct else self._explain(case, finished, record, cause)
+        failures = record.failures()
+        violation = model.check(History.from_record(record.events)) if model else None
+        if lab_model.is_promises_only(case):
+            is_right = not failures
+        else:
+            is_right = verdict.is_right(case.expected, came, self.settings.compare)
+        correct = is_right and not (cause or violation or failures & {report.SURVIVED, report.NO_RELAY})
+        lines = [] if correct else self._explain(case, finished, record, cause, violation)
+        place = SCRIPT_LINE.search("\n".join(lines))
+        line = int(place[1]) if place else None
+        if violation is not None and violation.evidence and is_right:
+            line = max(event.line for event in violation.evidence)
+        # A slower pace could hide a violation of safety, but not excuse it.
+        is_final = cause is not None or record.reached_limit() or (violation and not violation.is_timing)
         if is_killed_at_end:
             text = (
                 "master.py was killed at the end: `stopall` ends processes that this submission did not start"
@@ -141,23 +187,35 @@ class Runner:
             cause,
             came,
             finished.outcome.interrupted,
-            finished.outcome.error is None,
-            not correct and cause is None and not record.reached_limit(),
-            traces_to,
-            silence.heard(record, record.ended or is_killed_at_end),
+            finished.outcome.error is None and (cause is not None or report.NO_RELAY not in failures),
+            not correct and not is_final,
+            heard=silence.heard(record, record.ended or is_killed_at_end),
+            violation=violation,
+            line=line,
         )
 
     def _explain(
-        self, case: Case, finished: Finished, record: verdict.Record, cause: str | None
+        self,
+        case: Case,
+        finished: Finished,
+        record: verdict.Record,
+        cause: str | None,
+        violation: Violation | None,
     ) -> list[str]:
         """Why a run was wrong: from the first difference down to what the servers printed."""
         lines = [cause] if cause else []
         came = finished.stdout.decode("utf-8", "surrogateescape")
-        if self.settings.compare == lab_file.EXACT:
+        if lab_model.is_promises_only(case):
+            pass
+        elif self.settings.compare == lab_file.EXACT:
             lines += verdict.explain(case.expected, came, record, self.settings.hide_expected)
         else:
             found = comparison.difference(case.expected, came)
             lines += verdict.explain_rule(found, came, record, self.settings.hide_expected) if found else []
+        if violation is not None:
+            # The sentence may say what the answer should have been.
+            is_brief = self.settings.hide_expected
+            lines += [f'broken promise "{violation.promise}"'] if is_brief else lab_model.explain(violation)
         lines += verdict.problems(record)
         lines += verdict.logs(finished.outcome)
         lines += self.submission.remarks
@@ -169,16 +227,19 @@ class Runner:
 
     def _listen(self, case: Case, attempt: Attempt) -> None:
         """After each run: when no server has ever said anything, find out whether any of them can."""
-        script = silence.TRIALS.get(self.settings.lab)
+        script = silence.TRIALS.get(self.settings.lab, self.trial_script)
         if script is None or self.left < silence.LEFT_MIN or not self.silence.take(attempt.heard):
             return
         trial = self.attempt(Case("trial", "", script, "an answer"), LAB_PACE, silence.TRIAL_SECONDS)
         self._drop_traces(trial)
         # Only a trial that was carried out to its end has asked everything.
         if trial.heard is False and trial.curable and self.over is None:
+            asked = (
+                "one server alone and several together" if script != self.trial_script else "for an answer"
+            )
             text = (
                 f"not run: no server of this submission answers. {self.silence.silent_runs} runs of tests and a trial "
-                "at the lab's pace asked one server alone and several together, and no line came. "
+                f"at the lab's pace asked {asked}, and no line came. "
                 f"What they did instead: {case.name}"
             )
             self.over = (WRONG, text)
@@ -216,7 +277,12 @@ class Runner:
                 self._second_chance(result, first)
             if result.verdict == WRONG:
                 if self.settings.traces and first.traces:
-                    result.explanation += "\n" + self.settings.traces.show(case.name, first.traces)
+                    result.explanation += "\n" + self.settings.traces.show(
+                        case.name, first.traces, first.line
+                    )
+                if self.settings.failures and not case.path and first.heard:
+                    kept = self.settings.failures.keep(case, first.violation, self._rerun)
+                    result.explanation = "\n".join([result.explanation, *kept])
                 result.explanation += f"\n{self._how_to_repeat(case)}"
             return result
         except Exception as error:  # one test that cannot run must not lose the others' results
@@ -224,6 +290,14 @@ class Runner:
         finally:
             self.running.discard(case.name)
             self._drop_traces(first)
+
+    def _rerun(self, case: Case, is_slow: bool) -> Violation | None:
+        """The violation in one more run, for shrinking."""
+        if self.submission.sandboxes.stopping.is_set():
+            return None
+        attempt = self.attempt(case, LAB_PACE if is_slow else self.settings.pace)
+        self._drop_traces(attempt)
+        return attempt.violation if attempt.cause is None else None
 
     @staticmethod
     def _drop_traces(attempt: Attempt | None) -> None:
@@ -254,6 +328,8 @@ class Runner:
             result.explanation = "at the pace of readiness it was wrong:\n" + result.explanation
         else:
             result.remark = f"; at the lab's pace also wrong, {second.seconds:.1f} s"
+            if second.lines[:1] != first.lines[:1] and second.violation and not second.violation.is_timing:
+                result.explanation += "\nat the lab's pace:\n" + "\n".join(second.lines[:12])
 
     def grade_all(
         self, cases: list[Case], on_result: Callable[[int, int, Result | None], None]
@@ -264,6 +340,8 @@ class Runner:
         """
         ends_at = time.monotonic() + (self.settings.run_seconds_max or float("inf"))
         self.finished: dict[int, list[Result]] = {number: [] for number in range(len(cases))}
+        asking = [case.script for case in cases if case.path and silence.wants_answer(case.expected)]
+        self.trial_script = min(asking, key=len, default=None)
         total = self.left = len(cases) * self.settings.repeat
         pool = concurrent.futures.ThreadPoolExecutor(self.settings.jobs)
         futures = {}

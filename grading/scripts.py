@@ -95,6 +95,11 @@ def remark(path: str) -> str | None:
     return None
 
 
+def calls_ovid(path: str) -> bool:
+    """Whether a script seems to start ovid's own server."""
+    return re.search(rb"OVID_BIN|\bovid +server\b", _read(path)) is not None
+
+
 def unseen_program(output: str) -> str | None:
     """Where the caller has the program that a build did not find."""
     missing = NOT_FOUND.search(output)

@@ -11,9 +11,15 @@ import sys
 _MASTER = os.path.join(os.path.dirname(os.path.dirname(os.path.realpath(__file__))), "master")
 # First, and only for this import: other packages may have a module of this name too.
 sys.path.insert(0, _MASTER)
+import faults
 import lab_file
 import lab_lines
+import linux
+import network
 import own_program
+import report
+import survey
+import trace_files
 from calling import called_as
 from text import decode, described, look_alike, plain, printable
 
@@ -25,11 +31,17 @@ __all__ = [
     "called_as",
     "decode",
     "described",
+    "faults",
     "lab_file",
     "lab_lines",
     "labs",
+    "linux",
     "look_alike",
+    "network",
     "own_program",
     "plain",
     "printable",
+    "report",
+    "survey",
+    "trace_files",
 ]

@@ -1,7 +1,8 @@
 """Finds out early that no server of a submission ever answers, so that fifty tests need not wait for each of them.
 
 A test can be silent for a reason of its own. So two runs of tests without one word from any server lead to a trial
-only: at the lab's pace it asks one server alone, and then the members of a whole grid, everything that can be asked.
+only, at the lab's pace. In the chat room it asks one server alone, and then the members of a whole grid, everything
+that can be asked. In other labs it is the shortest test.
 Who answers anything anywhere, right or wrong, is never given up.
 """
 
@@ -48,7 +49,7 @@ def wants_answer(expected: str) -> bool:
 def heard(record: Record, is_whole: bool) -> bool | None:
     """Whether any server said anything in a run; None when the run ended too early, or asked too little, to know."""
     kinds = {problem.get("kind") for problem in record.problems}
-    if "bad_answer" in kinds or any(line.get("event") == "answer" for line in record.lines):
+    if "bad_answer" in kinds or any(event["event"] in ("answer", "heard") for event in record.events):
         return True
     return False if is_whole and kinds - {"bad_command"} else None
 

@@ -22,16 +22,16 @@ from dataclasses import dataclass, field, replace
 
 import cargo
 import cgroups
+import concealment
 import container
 import ovid_program
 import scripts
-import trace_files
 from cases import UsageError
 from isolation import Isolation
 from lines import Lines
 from order import MIB, Limits, Order
 from sandbox import Finished, Sandboxes
-from shared import printable
+from shared import printable, trace_files
 from verdict import limit_text
 from view import OUTPUT_FOLDER, RUN_FOLDER, TooLarge, copy_tree
 
@@ -52,7 +52,6 @@ ENVIRONMENT = [
     "DOTNET_ROOT",
     "RUSTUP_TOOLCHAIN",
     "NODE_PATH",
-    "OVID_BIN",
     "OVID_SERVER_FLAGS",
     "RUST_LOG",
     "RUST_BACKTRACE",
@@ -78,6 +77,9 @@ BUILD_TAIL_LINES = 60
 POLL_SECONDS = 0.1
 # In the output of a build that failed for want of a network.
 NETWORK_WORDS = ("network", "resolve", "connect", "download", "fetch", "lookup", "unreachable", "offline")
+OVID_REMARK = (
+    "this submission calls ovid, which only a lab's own submissions may do (--allow-ovid lifts that)"
+)
 
 
 class BuildFailed(Exception):
@@ -97,6 +99,8 @@ class Submission:
     kept_environment: list[str] = field(default_factory=list)
     programs: list[str] = field(default_factory=lambda: [scripts.PROCESS])  # that the lab's master starts
     has_stopall: bool = True
+    may_use_ovid: bool = False
+    shown: list[str] = field(default_factory=list)  # seen even inside hidden folders
     work: str = ""
     notes: list[str] = field(default_factory=list)
     remarks: list[str] = field(default_factory=list)  # what may be the cause when something goes wrong
@@ -110,7 +114,16 @@ class Submission:
         self.lock = os.open(os.path.join(self.work, LOCK), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         fcntl.flock(self.lock, fcntl.LOCK_EX)
         self.built = os.path.join(self.work, "built")
-        self.ovid = ovid_program.show(self.isolation, self.work)
+        self.ovid = ovid_program.OvidProgram()
+        environment = {name: value for name, value in self._environment("", "", "").items() if value}
+        self.view = concealment.Concealment()
+        if self.isolation.mode == "namespaces":
+            self.view = concealment.plan(
+                self.folder, self.hidden, environment, self.isolation.uid is not None
+            )
+        if self.may_use_ovid:
+            self.ovid = ovid_program.show(self.isolation, self.work)
+            self.view.hidden = [path for path in self.view.hidden if path not in self.ovid.needed]
         self.memory_max = container.memory_max()
         fitting = container.fit(self.limits, self.memory_max)
         if fitting is not self.limits and self.isolation.mode != "none":
@@ -178,12 +191,19 @@ class Submission:
         remove_tree(source)
 
     def run(
-        self, limits: Limits, arguments: list[str], script: str, traces_to: str | None = None
+        self,
+        limits: Limits,
+        arguments: list[str],
+        script: str,
+        traces_to: str | None = None,
+        has_relay: bool = False,
     ) -> Finished:
         """One script against a fresh copy of what was built; with `traces_to`, the servers' traces go there."""
         order, output = self._order_of_test(limits, traces_to)
         order.master = os.path.join(self._master_folder(), "master.py")
-        order.script = script
+        order.script, order.relay = script, has_relay
+        if traces_to is not None:
+            arguments = [*arguments, "--trace", order.environment[trace_files.VARIABLE]]
         order.arguments = ["-", "--directory", order.folder, "--server-output", output, *arguments]
         return self._run(order)
 
@@ -256,6 +276,8 @@ class Submission:
         remark = scripts.remark(path)
         if remark is not None:
             self.remarks.append(f"{name}: {remark}")
+        if not self.may_use_ovid and scripts.calls_ovid(path) and OVID_REMARK not in self.remarks:
+            self.remarks.append(OVID_REMARK)
 
     def _build_here(self, limit_seconds: float | None, on_line: Callable[[str], None]) -> None:
         """The checkout's own servers: built as the caller would, with the caller's tools and caches."""
@@ -315,8 +337,7 @@ class Submission:
         if self.isolation.mode == "namespaces":
             order.hidden = self._hidden()
             order.needed = [sys.prefix, sys.base_prefix, os.path.join(CHECKOUT, "master"), *self.ovid.needed]
-            if self.folder.startswith(CHECKOUT + os.sep):
-                order.needed.insert(0, CHECKOUT)
+            order.needed += [*self.view.shown, *self.shown]
             resolver = os.path.realpath("/etc/resolv.conf")
             order.needed += [resolver] if resolver.startswith("/run/") else []
             order.environment = self._environment("/tmp/home", RUN_FOLDER, "/tmp")
@@ -331,7 +352,8 @@ class Submission:
     def _hidden(self) -> list[str]:
         home = os.path.expanduser("~")
         secrets = [os.path.join(home, name) for name in SECRETS]
-        return [*self.hidden, self.work, *secrets]
+        hidden = [*self.hidden, *self.view.hidden, self.work, *secrets]
+        return [path for path in hidden if path not in self.shown]
 
     def _lay_out(self, order: Order, tree: str) -> None:
         """Without namespaces: a folder of the test's own, with the submission among its neighbours."""
@@ -349,6 +371,10 @@ class Submission:
             real = os.path.realpath(os.path.join(parent, neighbour))
             if neighbour != name and real not in hidden:
                 os.symlink(real, os.path.join(place, neighbour))
+        for path in self.shown:
+            # A lab's wrong submissions run its reference solution, two folders up.
+            if os.path.dirname(path) == os.path.dirname(parent) and os.path.basename(path) == "reference":
+                copy_tree(path, os.path.join(private, "reference"), self.isolation.uid, [])
         order.folder = os.path.join(place, name)
         copy_tree(tree, order.folder, self.isolation.uid, [])
         own = [os.path.join(private, folder) for folder in ("output", "home", "run", "tmp")]

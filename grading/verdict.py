@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 from comparison import Difference, difference
 from order import MIB, Limits, Outcome
-from shared import lab_file, printable
+from shared import lab_file, printable, report
 
 CUT_BEFORE = 30
 CUT_AFTER = 50
@@ -37,6 +37,7 @@ class Record:
     lines: list[dict] = field(default_factory=list)  # one for each line of the standard output
     problems: list[dict] = field(default_factory=list)
     ended: bool = False
+    events: list[dict] = field(default_factory=list)  # all of them
 
     @staticmethod
     def read(data: bytes) -> Record:
@@ -48,6 +49,7 @@ class Record:
                 kind = event["event"]
             except (ValueError, KeyError, TypeError):
                 continue
+            record.events.append(event)
             if kind == "command":
                 record.commands.append(event)
             elif kind in ("answer", "message"):
@@ -61,6 +63,10 @@ class Record:
     def reached_limit(self) -> bool:
         """Whether the master itself ended the run because its time was over."""
         return any(problem.get("kind") == "limit" for problem in self.problems)
+
+    def failures(self) -> set[str]:
+        """The kinds of the problems that are more than warnings."""
+        return {str(problem.get("kind")) for problem in self.problems} - set(report.WARNINGS)
 
     def text_of(self, line: int | None) -> str:
         """The script's line of this number."""

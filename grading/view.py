@@ -45,13 +45,13 @@ class View:
         """All steps. The order matters: what is covered can afterwards be reached by its open descriptor only."""
         linux.make_everything_read_only()
         merged = self._scratch()
-        # Twice, because a folder that is hidden may hold a needed one, and a needed one may hold a hidden one.
-        for _ in range(2):
-            for path, descriptor in self.needed:
-                self._show(path, descriptor)
-            # Hiding a folder hides all paths in it, so outer folders come first.
-            for path in sorted(self.order.hidden):
+        # Hidden and needed folders can be nested in any way, so outer ones come first. A path that is both is hidden.
+        steps = [*self.needed, *((path, None) for path in self.order.hidden)]
+        for path, descriptor in sorted(steps, key=lambda step: (step[0], step[1] is None)):
+            if descriptor is None:
                 self._hide(path)
+            else:
+                self._show(path, descriptor)
         self._show(self.order.folder, merged)
         own = os.path.realpath(self.order.folder)
         for path in self.cover_paths:

@@ -51,6 +51,8 @@ class Connection:
         # Lines that answer nothing, and answers that came too late, for the run to tell about.
         self.rubbish: list[bytes] = []
         self.late: list[Question] = []
+        # All lines except the answers to hidden questions, for the record.
+        self.heard: list[bytes] = []
         self._framing = framing
         self._unsent = bytearray()
         self._unread = bytearray()
@@ -174,6 +176,8 @@ class Connection:
                 for _ in range(place + 1):
                     self._questions.popleft()
                 question.answer, question.answered_at = line, time.monotonic()
+                if not question.hidden:
+                    self.heard.append(line)
                 if question.abandoned:
                     self._last_late = question
                     if not question.hidden:
@@ -187,4 +191,5 @@ class Connection:
             return
         for question in self._questions:
             question.spoiled = True
+        self.heard.append(line)
         self.rubbish.append(line)

@@ -12,12 +12,16 @@ import selectors
 import socket
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
+import faults
 import report
 from connection import Connection, Question
+from hosts import Host
+from network import Network
 from process import Launcher, ServerProcess, run_stopall
 from report import Report
+from script import Mistake
 from text import decode
 
 from labs import Lab
@@ -28,6 +32,10 @@ CONNECT_SECONDS = 0.25
 # How long the end of a connection waits for the end of the process that explains it.
 DIAGNOSIS_SECONDS = 0.3
 CRASH_SECONDS = 0.5
+# With the relay, a server that is alive this long after it was told to crash fails the run.
+SURVIVAL_SECONDS = 3.0
+# How often a traced run reads the files with the servers' standard error.
+FOLLOW_SECONDS = 0.02
 PORT_FREE_SECONDS = 1.0
 PORT_POLL_SECONDS = 0.02
 # No signal has this number.
@@ -54,6 +62,7 @@ class Server:
     id: int
     port: int
     process: ServerProcess
+    host: Host
     connection: Connection | None = None
     # Why it cannot be asked any more: the kind of the problem and the words for it.
     lost: tuple[str, str] | None = None
@@ -61,15 +70,24 @@ class Server:
     mute: bool = False
     # It was told to crash, so its end is no problem.
     may_end: bool = False
+    is_death_recorded: bool = False
 
 
 class Grid:
     """The servers of one run, by id."""
 
     def __init__(
-        self, lab: Lab | None, launcher: Launcher, out: Report, framing: str, limit_seconds: float | None
+        self,
+        lab: Lab | None,
+        launcher: Launcher,
+        network: Network,
+        out: Report,
+        framing: str,
+        limit_seconds: float | None,
     ) -> None:
-        self.lab, self.launcher, self.out = lab, launcher, out
+        self.lab, self.launcher, self.network, self.out = lab, launcher, network, out
+        # The servers that have spoken since the relay last caught up.
+        self._heard: set[int] = set()
         # What is done with a line of a server that answers no question.
         self.on_line: Callable[[Server, bytes], None] = self._complain
         self.servers: dict[int, Server] = {}
@@ -107,6 +125,10 @@ class Grid:
                 limit_seconds = min(limit_seconds, self._ends_at - time.monotonic())
                 if limit_seconds < 0:
                     raise LimitReached
+            if self.out.capture:
+                limit_seconds = min(limit_seconds, FOLLOW_SECONDS)
+                for server in self.servers.values():
+                    server.process.follow_errors()
             for key, _ in self._selector.select(limit_seconds):
                 key.data()
         if self.interrupted_by is not None:
@@ -147,7 +169,8 @@ class Grid:
         self, server_id: int, port: int, words: list[str], launcher: Launcher | None = None
     ) -> Server | None:
         """Starts the process of a server; None when that cannot be done, which is told."""
-        if not wait_for_free_port(port, PORT_FREE_SECONDS):
+        host = self.network.host_for_start(server_id, port)
+        if not host.call(lambda: wait_for_free_port(port, PORT_FREE_SECONDS)):
             text = f"port {port} is in use by another process, so it cannot be started"
             self.out.problem(report.NO_START, text, server_id)
             return None
@@ -155,12 +178,18 @@ class Grid:
         number = self._start_counts[server_id] = self._start_counts.get(server_id, 0) + 1
         self._ports_used.add(port)
         try:
-            process = ServerProcess(launcher, server_id, number, words)
+            process = ServerProcess(launcher, host, server_id, number, words)
         except (OSError, ValueError) as error:
             reason = f"{error.strerror}: {error.filename}" if isinstance(error, OSError) else str(error)
             self.out.problem(report.NO_START, f"cannot run {launcher.process}: {reason}", server_id)
             return None
-        server = self.servers[server_id] = Server(server_id, port, process)
+        server = self.servers[server_id] = Server(server_id, port, process, host)
+        self.out.event("start", server=server_id, text=self.out.text)
+        capture = self.out.capture
+        if capture:
+            process.on_errors = lambda data: capture.write_bulk(
+                "stderr", line=self.out.line, server=server_id, text=data.decode("utf-8", "replace")
+            )
         if process.error_pipe >= 0:
             self._selector.register(process.error_pipe, selectors.EVENT_READ, lambda: self._drain(server))
         return server
@@ -169,21 +198,57 @@ class Grid:
         """Takes over the connection to a server."""
         server.connection = Connection(sock, self._framing)
         self._selector.register(sock, selectors.EVENT_READ, lambda: self._serve(server))
+        self._heard.add(server.id)
+        self.out.event("ready", server=server.id)
 
     def send(self, server: Server, line: bytes, question: Question | None = None) -> None:
         assert server.connection is not None
+        # On a direct connection, what a server sent to a peer before it answered would have arrived by now.
+        while self._heard:
+            self.network.has_open_ports(self._heard.pop())
+        if question is None or not question.hidden:
+            self.out.event("sent", server=server.id, text=decode(line))
         if question is None:
             server.connection.send(line)
         else:
             server.connection.ask(line, question)
         self._watch(server.connection)
 
+    def inject(self, fault: faults.Fault, text: str) -> None:
+        """Carries out the fault command `text`."""
+        if not self.network.has_relay:
+            reason = f"`{fault.kind}` needs the relay: {self.network.why_no_relay}"
+            raise Mistake(f"Invalid command: {text}", reason)
+        if fault.kind in (faults.PAUSE, faults.RESUME) and fault.ids()[0] not in self.servers:
+            raise Mistake(f"Invalid pid: {fault.ids()[0]}", "this server is not running", fault.ids()[0])
+        self.network.inject(fault, text.split())
+        self.out.event("fault", text=text)
+
     def end(self, server: Server) -> None:
-        """Kills the server's process group and waits until it has ended."""
+        """Kills the server and waits until it has ended."""
+        self._kill(server)
+        self._record_death(server, self.out.text)
+
+    def survived(self, server: Server) -> None:
+        """Reports that a server has ignored the command to crash."""
+        text = f"it was told to crash and is still alive {SURVIVAL_SECONDS:g} s later"
+        self.out.problem(report.SURVIVED, text, server.id)
+
+    def _kill(self, server: Server) -> None:
+        if server.process.is_reaped:
+            return
         server.process.kill()
+        self.network.kill(server.id)
         self._disconnect(server)
+        server.process.follow_errors()
         self._forget_errors(server.process)
         server.process.reap()
+
+    def _record_death(self, server: Server, text: str = "") -> None:
+        if not server.is_death_recorded:
+            server.is_death_recorded = True
+            self.out.event("died", server=server.id, text=text)
+        self.network.died(server.id)
 
     def crash(self, server: Server) -> None:
         """Ends the server at once; one that has left its process group is asked to end itself."""
@@ -195,7 +260,10 @@ class Grid:
                 assert self.lab is not None
                 self.out.note("it has left its process group, so it is sent the command `crash`", server.id)
                 connection.send(self.lab.crash_line)
-                if not _wait_for_end(connection, CRASH_SECONDS):
+                if self.network.has_relay:
+                    if not _wait_for_end(connection, SURVIVAL_SECONDS):
+                        self.survived(server)
+                elif not _wait_for_end(connection, CRASH_SECONDS):
                     self.out.note("it still runs: nothing here can end it but stopall", server.id)
             connection.close()
         server.connection = None
@@ -203,15 +271,20 @@ class Grid:
 
     def finish(self) -> None:
         """Ends everything that was started, and says what could not be ended. May be called again."""
+        self.out.event("finish")
+        is_sharing_ports = not self.network.has_relay
+        self.network.stop_relay()
         for server in self.servers.values():
             server.process.kill()
         for server in self.servers.values():
-            self.end(server)
+            self._kill(server)
         self.servers.clear()
-        trouble = run_stopall(self.launcher) if self._ports_used else None
-        if trouble:
-            self.out.note(trouble)
-        for port in sorted(self._ports_used):
+        for directory in self.network.directories() if self._ports_used else []:
+            trouble = run_stopall(replace(self.launcher, directory=directory))
+            if trouble:
+                self.out.note(trouble)
+        self.network.close()
+        for port in sorted(self._ports_used) if is_sharing_ports else []:
             if not wait_for_free_port(port, PORT_FREE_SECONDS):
                 self.out.note(
                     f"port {port} is still in use after stopall: a server has escaped its process group"
@@ -226,6 +299,10 @@ class Grid:
             return  # ended earlier in the same turn
         connection.flush()
         connection.receive()
+        self._heard.add(server.id)
+        for line in connection.heard:
+            self.out.event("heard", server=server.id, text=decode(line))
+        connection.heard.clear()
         for line in connection.rubbish:
             self.on_line(server, line)
         for question in connection.late:
@@ -234,7 +311,9 @@ class Grid:
         connection.late.clear()
         if connection.closed:
             self._disconnect(server)
+            self._record_death(server)
             self._diagnose(server)
+            self.network.died(server.id)
         else:
             self._watch(connection)
 

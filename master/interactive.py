@@ -10,8 +10,10 @@ import threading
 from collections.abc import Iterator
 from pathlib import Path
 
+import faults
 from grid import Interrupted, LimitReached
 from lab_run import LabRun
+from network import RelayError
 from runner import Run
 from script import EXIT, SLEEP
 
@@ -88,6 +90,7 @@ class Session:
     def _help(self) -> None:
         rows = self.run.commands()
         rows += [
+            *faults.COMMANDS.values(),
             (f"{SLEEP} <milliseconds>", "wait"),
             (EXIT, "end all servers and the session"),
             (HELP, "show this"),
@@ -127,7 +130,7 @@ class Session:
             seen = grid.out.problem_count
             try:
                 grid.turn(WATCH_SECONDS)
-            except (Interrupted, LimitReached):
+            except (Interrupted, LimitReached, RelayError):
                 return  # The first thread meets it too, before the next command.
             if grid.out.problem_count != seen and readline is not None:
                 # The message has torn the line that is being typed.
@@ -172,6 +175,6 @@ class Session:
         """The first word is an id or a word of the script's own, the second a verb."""
         assert readline is not None
         before = readline.get_line_buffer()[: readline.get_begidx()].split()
-        words = self.run.completions(before) + ([] if before else [SLEEP, EXIT, HELP])
+        words = self.run.completions(before) + ([] if before else [SLEEP, EXIT, HELP, *faults.COMMANDS])
         found = [f"{word} " for word in words if word.startswith(text)]
         return found[state] if state < len(found) else None

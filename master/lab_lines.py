@@ -6,9 +6,10 @@ import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+import faults
 import lab_file
 from lab_file import LabFile, LabVerb
-from script import EXIT, NUMBER, PORT_MAX, SLEEP, Mistake, clean, milliseconds, split_lines
+from script import EXIT, NUMBER, PORT_MAX, SLEEP, Mistake, clean, fault_of, milliseconds, split_lines
 from text import decode, encode
 
 # In place of an id: whichever server leads.
@@ -18,7 +19,7 @@ ID = re.compile(r"-1|[0-9]{1,9}")
 
 @dataclass(frozen=True)
 class LabCommand:
-    """One line that could be carried out. `verb` is None for `sleep` and `exit`."""
+    """One line that could be carried out. `verb` is None for `sleep`, `exit` and faults."""
 
     line: int
     text: str
@@ -28,6 +29,7 @@ class LabCommand:
     words: tuple[str, ...] = ()  # after the verb
     to_send: bytes = b""
     seconds: float = 0.0
+    fault: faults.Fault | None = None
 
     def values(self, verb: LabVerb) -> dict[str, str]:
         """The words by the names of the arguments."""
@@ -48,6 +50,9 @@ def parse(number: int, line: bytes, lab: LabFile) -> LabCommand:
         return LabCommand(number, text, EXIT)
     if words[0] == SLEEP:
         return LabCommand(number, text, SLEEP, seconds=milliseconds(text, words) / 1000)
+    # In a lab without ids, its own verb of the same name has priority.
+    if words[0] in faults.COMMANDS and (lab.has_ids or words[0] not in lab.verbs):
+        return LabCommand(number, text, words[0], fault=fault_of(text))
     invalid = f"Invalid command: {text}"
     server = LEADER_ID
     if lab.has_ids:

@@ -8,24 +8,28 @@ from __future__ import annotations
 
 import dataclasses
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
 
 import lab_file
 import report
-from grid import Grid, Interrupted, Server
+from grid import SURVIVAL_SECONDS, Grid, Interrupted, Server
 from lab_file import LabFile, LabVerb
 from lab_lines import LEADER_ID, LabCommand, parse
 from process import Launcher
 from readiness import connects
 from report import Report
 from runner import READY_PACE, Settings
-from script import EXIT, SLEEP, Mistake, clean
+from script import EXIT, NUMBER, SLEEP, Mistake, clean
 from text import decode
 
 # A server that was told to crash has so long to do it by itself.
 CRASH_SECONDS = 1.0
 # On a busy machine a server may begin to listen a little late.
 LATE_SECONDS = 3.0
+# At the pace `ready` a pause grows by this many times the longest injected delay: a protocol takes several hops.
+DELAYED_HOPS = 6
+POLL_SECONDS = 0.01
 
 
 @dataclass(eq=False)
@@ -49,11 +53,17 @@ class LabRun:
         self.lab, self.launcher, self.out = lab, settings.launcher, out
         self.seconds = lab.seconds
         self.is_quick = settings.pace == READY_PACE
-        self.grid = Grid(None, settings.launcher, out, settings.framing, settings.limit_seconds)
+        self.grid = Grid(
+            None, settings.launcher, settings.network, out, settings.framing, settings.limit_seconds
+        )
         self.grid.on_line = self._hear
         # Who lives as the script has it. A server may die a little earlier or later.
         self.living: set[int] = set()
         self.leader: int | None = None
+        # The process that leads, and an earlier leader that was still alive when it took over.
+        self._claimant: Server | None = None
+        self._rival: Server | None = None
+        self._conflict = ""
         self._started: set[int] = set()
         self._doomed: set[int] = set()
         self._pending: list[Pending] = []
@@ -117,10 +127,15 @@ class LabRun:
     def _carry_out(self, command: LabCommand) -> bool:
         """Whether the script can go on."""
         verb = command.verb
+        self._check_leaders()
+        if command.fault is not None:
+            if not self._hold():
+                return False
+            self.grid.inject(command.fault, command.text)
+            return True
         assert verb is not None
         if verb.does == lab_file.START:
-            self._start(command, verb)
-            return True
+            return self._start(command, verb)
         if verb.does == lab_file.AWAIT:
             assert verb.answer is not None
             key = (verb.answer, command.words[0])
@@ -138,12 +153,25 @@ class LabRun:
         server = self._target(command)
         if server is None:
             return False
+        others = [int(word) for word in command.words if NUMBER.fullmatch(word)]
+        if verb.links == lab_file.RESTORE:
+            self.grid.network.set_broken(server.id, others, False)
         if verb.does == lab_file.CRASH:
             self._crash(server, command)
         else:
             self._send(server, command, verb)
         self._follow(verb)
+        if verb.links == lab_file.CUT:
+            # Only now, since the server may have to tell the others.
+            self.grid.network.set_broken(server.id, others, True)
         return True
+
+    def _check_leaders(self) -> None:
+        """Reports two living leaders. Waiting for the next line gives the earlier one time to be found dead."""
+        rival, self._rival = self._rival, None
+        if rival is not None and rival.lost is None and not rival.may_end:
+            self._conflict = f"servers {rival.id} and {self.leader} are both alive and both claim to lead"
+            self.out.problem(report.TWO_LEADERS, f"{self._conflict}; id -1 now means server {self.leader}")
 
     # Waiting
 
@@ -151,22 +179,33 @@ class LabRun:
         """Waits for what earlier lines have left open; False when it does not come."""
         if self._awaited:
             if self.is_quick:
-                self.grid.wait(lambda: not self._awaited, self.seconds.repeat)
+                self._await(lambda: not self._awaited, self.seconds.repeat)
             else:
                 self.grid.sleep(self.seconds.repeat)
             for key, server in self._awaited.items():
                 if server != LEADER_ID and server in self.grid.servers:
                     self._transmit(self.grid.servers[server], self._messages[key])
-            if not self.grid.wait(lambda: not self._awaited, self.seconds.answer):
+            if not self._await(lambda: not self._awaited, self.seconds.answer):
                 missing = ", ".join(f"`{word} {name}`" for word, name in self._awaited)
-                self._give_up(f"no answer {missing} within {self.seconds.answer:g} s")
+                self._give_up(f"no answer {missing} {self._waited()}")
                 return False
-        if not self.grid.wait(lambda: not self._holding(), self.seconds.answer):
+        if not self._await(lambda: not self._holding(), self.seconds.answer):
             open_ = self._holding()[0]
-            text = f"no answer to `{open_.verb.name}` of line {open_.line} within {self.seconds.answer:g} s"
+            text = f"no answer to `{open_.verb.name}` of line {open_.line} {self._waited()}"
             self._give_up(text, open_.server)
             return False
         return True
+
+    def _await(self, condition: Callable[[], bool], limit_seconds: float) -> bool:
+        """Waits for something that a server has to say, but only while any of them is running."""
+        self.grid.wait(lambda: condition() or not self._is_any_running(), limit_seconds)
+        return condition()
+
+    def _is_any_running(self) -> bool:
+        return any(server.lost is None for server in self.grid.servers.values())
+
+    def _waited(self) -> str:
+        return f"within {self.seconds.answer:g} s" if self._is_any_running() else "(no server is running)"
 
     def _holding(self) -> list[Pending]:
         return [each for each in self._pending if each.verb.wait == lab_file.UNTIL_ANSWER]
@@ -184,25 +223,32 @@ class LabRun:
         self._awaited.clear()
 
     def _pause(self, seconds: float) -> None:
-        self.grid.sleep(min(seconds, self.seconds.ready) if self.is_quick else seconds)
+        if self.is_quick and seconds > self.seconds.ready:
+            seconds = min(seconds, self.seconds.ready + DELAYED_HOPS * self.grid.network.delay_seconds())
+        self.grid.sleep(seconds)
 
     def _follow(self, verb: LabVerb) -> None:
         """The pause after a line. At the pace `ready` it is over soon after the answer."""
         if self.is_quick:
-            self.grid.wait(lambda: not self._pending, self.seconds.line)
+            self._await(lambda: not self._pending, self.seconds.line)
         self._pause(self.seconds.line)
         # What has not come by now is waited for no longer, unless the next line has to.
         self._pending = self._holding()
 
     # Starting and ending
 
-    def _start(self, command: LabCommand, verb: LabVerb) -> None:
+    def _start(self, command: LabCommand, verb: LabVerb) -> bool:
+        """Whether the script can go on."""
         values = command.values(verb)
         port = int(values[lab_file.PORT])
         server_id = command.server if self.lab.has_ids else len(self._started)
         values[lab_file.ID] = str(server_id)
         earlier = self.grid.servers.get(server_id)
         if earlier is not None and server_id in self.living and not (earlier.lost or earlier.may_end):
+            if self._conflict:
+                text = f"it is still running, because {self._conflict}, so a crash hit the wrong one"
+                self.out.problem(report.BAD_ANSWER, f"{text}; the script ends here", server_id)
+                return False
             reason = f"server {server_id} was started already; crash it first"
             raise Mistake(f"Invalid command: {command.text}", reason, server_id)
         if server_id in self._started:
@@ -210,18 +256,19 @@ class LabRun:
         program, *words = (word.format_map(values) for word in verb.run.split())
         server = self.grid.start(server_id, port, words, self._launcher(program))
         if server is None:
-            return
+            return True
         ends_at = time.monotonic() + self.seconds.start + LATE_SECONDS
         self._started.add(server_id)
         self.living.add(server_id)
         if self.leader is None:
-            self.leader = server_id
+            self.leader, self._claimant = server_id, server
         if not self.is_quick:
             self.grid.sleep(self.seconds.start)
             ends_at = time.monotonic() + LATE_SECONDS
         if self._connect(server, ends_at):
             # The first thing that a server says may be that it leads.
             self._pause(self.seconds.ready)
+        return True
 
     def _launcher(self, program: str) -> Launcher:
         """`--process` of the command line replaces the program of the same name."""
@@ -238,6 +285,7 @@ class LabRun:
             self.grid.sleep(self.seconds.restart)
         if earlier is not None:
             self.grid.end(earlier)
+            earlier.may_end = True
             del self.grid.servers[server_id]
 
     def _connect(self, server: Server, ends_at: float) -> bool:
@@ -256,14 +304,26 @@ class LabRun:
         """The server gets the line and ends itself; one that does not is killed."""
         server.may_end = True
         self.living.discard(server.id)
-        if server.lost is None:
+        if server.lost is None and server.id not in self.grid.network.paused:
             self._transmit(server, command.to_send)
-            if not self.grid.wait(lambda: server.lost is not None, CRASH_SECONDS):
+            if self.grid.network.has_relay:
+                self._expect_exit(server)
+            elif not self.grid.wait(lambda: server.lost is not None, CRASH_SECONDS):
                 self.out.note(
                     f"it still runs {CRASH_SECONDS:g} s after `{command.word}`, so it is killed", server.id
                 )
         self.grid.end(server)
         server.lost = server.lost or (report.DIED, "it has been crashed")
+
+    def _expect_exit(self, server: Server) -> None:
+        """A server has exited when its connection to the master and all its ports are closed."""
+        ends_at = time.monotonic() + SURVIVAL_SECONDS
+        self.grid.wait(lambda: server.lost is not None, SURVIVAL_SECONDS)
+        while server.lost is None or self.grid.network.has_open_ports(server.id):
+            if time.monotonic() >= ends_at:
+                self.grid.survived(server)
+                return
+            self.grid.sleep(POLL_SECONDS)
 
     # Sending and hearing
 
@@ -283,9 +343,9 @@ class LabRun:
                 reason = f"server {command.server} was not started"
                 raise Mistake(f"Invalid pid: {command.server}", reason, command.server)
             return self.grid.servers[command.server]
-        if not self.grid.wait(lambda: self.leader in self.living, self.seconds.answer):
+        if not self._await(lambda: self.leader in self.living, self.seconds.answer):
             last = "nobody was started" if self.leader is None else f"server {self.leader} has crashed"
-            self._give_up(f"{last}, and no server says within {self.seconds.answer:g} s that it leads now")
+            self._give_up(f"{last}, and no server says {self._waited()} that it leads now")
             return None
         assert self.leader is not None
         return self.grid.servers[self.leader]
@@ -323,6 +383,9 @@ class LabRun:
         if what == lab_file.LEADER:
             if rest.strip().isdigit():
                 self.leader = int(rest)
+                claimant = self.grid.servers.get(self.leader)
+                if claimant is not self._claimant:
+                    self._rival, self._claimant = self._claimant, claimant
                 self._pending.clear()  # Who had to answer before may have died of it.
             return
         asked = next((each for each in self._pending if each.verb.answer == word), None)

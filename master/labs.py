@@ -8,9 +8,10 @@ in the table.
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
+import faults
 import lab_file
 from lab_file import LabFile, LabMistake
 
@@ -56,6 +57,10 @@ class Lab:
     count_max: int
     port_min: int
     crash_line: bytes
+    # As in LabFile.
+    separate: bool = True
+    ports: tuple[tuple[int, int], ...] = faults.ALL_PORTS
+    fault_model: faults.FaultModel = field(default_factory=faults.FaultModel)
 
     def reported_alive(self, answer: bytes) -> frozenset[int] | None:
         """The ids in the answer to the alive verb; None when it is not made of ids."""
@@ -94,6 +99,9 @@ CHATROOM = Lab(
     count_max=7000,
     port_min=10000,
     crash_line=b"crash",
+    # The course's own solutions use the second range.
+    ports=((3000, 9999), (20000, 29999)),
+    fault_model=faults.FaultModel((faults.DELAY, faults.SPLIT, faults.MERGE), delay_ms_max=100),
 )
 
 # The labs that come with the master.

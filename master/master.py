@@ -4,7 +4,10 @@
 The modules beside this file, in the order in which a line of a script passes them: `script` (from bytes to
 checked commands, by the table in `labs`), `runner` (what each command does), `readiness` (waiting for the
 grid), `grid` (the servers, and all waiting), `connection` and `process` (one server's socket and process
-group), `report` (what is said). `text` is for all that others wrote, `promises` for `--dry-run`.
+group), `report` (what is said). `text` is for all that others wrote, `promises` and `survey` for `--dry-run`.
+
+`network` isolates the servers on `hosts` and injects `faults` through the `relay`. For `--trace`, `capture` records
+the run and `tracing` converts it.
 """
 
 from __future__ import annotations
@@ -13,6 +16,7 @@ import argparse
 import atexit
 import math
 import os
+import select
 import shlex
 import shutil
 import signal
@@ -24,19 +28,21 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import groups
-import lab_lines
+import network
 import own_program
 import report
+import survey
 from calling import called_as
 from connection import LENGTH, NEWLINE
 from grid import Interrupted, LimitReached
 from lab_file import LabFile, LabMistake
 from lab_run import LabRun
+from network import Network, RelayError
 from process import Launcher
 from promises import Promises
 from report import OutputLost, Report
 from runner import LAB_PACE, READY_PACE, Run, Settings
-from script import Mistake, doubt, read_through, split_lines
+from script import Mistake, doubt, split_lines
 from text import Lines, printable
 
 import labs
@@ -46,6 +52,9 @@ PROGRAM = called_as("master.py")
 STATUS_OK, STATUS_PROBLEM, STATUS_USAGE = 0, 1, 2
 LIMIT_SECONDS = 120.0
 READ_BYTES = 1 << 16
+AUTO = "auto"
+# How long the master waits for the beginning of a script from a pipe, to see whether it has faults.
+PEEK_SECONDS = 0.2
 SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
@@ -56,8 +65,10 @@ def main(words: list[str]) -> int:
     whole = None if interactive else read_whole(options.script)
     if options.dry_run:
         return dry_run(options, lab, whole)
-    out = open_report(options)
-    settings = make_settings(options, lab, interactive)
+    traces = trace_directory(options.trace) if options.trace else None
+    out = open_report(options, traces)
+    head = peek() if whole is None and not interactive else b""
+    settings = make_settings(options, lab, None if interactive else whole or head, out)
     run = LabRun(lab, settings, out) if isinstance(lab, LabFile) else Run(lab, settings, out)
     for number in heeded_signals():
         signal.signal(number, lambda got, _frame: interrupt(run, got))
@@ -65,7 +76,7 @@ def main(words: list[str]) -> int:
     status = STATUS_PROBLEM
     try:
         status = guarded(
-            run, lambda: by_hand(run) if interactive else by_script(run, script_lines(run, whole))
+            run, lambda: by_hand(run) if interactive else by_script(run, script_lines(run, whole, head))
         )
         if interactive:
             status = STATUS_OK  # What went wrong was said; it is no outcome of the session.
@@ -81,6 +92,10 @@ def main(words: list[str]) -> int:
         for number in SIGNALS:
             signal.signal(number, signal.SIG_IGN)
         run.grid.finish()
+        if traces is not None:
+            import tracing  # Only here: a plain run starts sooner without it.
+
+            tracing.convert(traces)
         groups.forget(recorded)
         out.end(status)
     return status
@@ -118,6 +133,8 @@ def guarded(run: Run | LabRun, body: Callable[[], None]) -> int:
         out.problem(
             report.LIMIT, "the limit of the whole run was reached; the rest of the script was not carried out"
         )
+    except RelayError as error:
+        out.problem(report.NO_RELAY, f"the relay failed: {error}")
     except (Interrupted, OutputLost):
         raise
     except Exception as error:  # Whatever it is, the servers must be ended and the record closed.
@@ -150,13 +167,20 @@ def read_whole(path: str | None) -> bytes | None:
     return None if streams else sys.stdin.buffer.read()
 
 
-def script_lines(run: Run | LabRun, whole: bytes | None) -> Iterator[bytes]:
+def peek() -> bytes:
+    """The beginning of a script that comes through a pipe."""
+    is_ready = select.select([sys.stdin], [], [], PEEK_SECONDS)[0]
+    return os.read(sys.stdin.fileno(), READ_BYTES) if is_ready else b""
+
+
+def script_lines(run: Run | LabRun, whole: bytes | None, head: bytes) -> Iterator[bytes]:
     """The lines of the script; those of a stream are waited for while the servers are served."""
     if whole is not None:
         yield from split_lines(whole)
         return
     descriptor = sys.stdin.fileno()
     lines = Lines()
+    yield from lines.feed(head)
     while True:
         run.grid.wait_readable(descriptor)
         data = os.read(descriptor, READ_BYTES)
@@ -170,11 +194,15 @@ def dry_run(options: argparse.Namespace, lab: Lab | LabFile, whole: bytes | None
     name = options.script if options.script not in (None, "-") else "standard input"
     promises = None if isinstance(lab, LabFile) else Promises(lab)
     status = STATUS_OK
-    lines = lab_lines.read_through(data, lab) if isinstance(lab, LabFile) else read_through(data, lab)
-    for line, found in lines:
+    surveyed = survey.survey(data, lab)
+    for line, found in survey.commands(data, lab):
         if isinstance(found, Mistake):
             status = STATUS_PROBLEM
             said = [f"{found.message}: {found.reason}"]
+        elif found.fault is not None:
+            strangers = sorted(set(found.fault.ids()) - surveyed.servers)
+            texts = [surveyed.objections.get(line), *(f"no line starts server {each}" for each in strangers)]
+            said = [f"warning: {text}" for text in texts if text]
         elif promises is not None:
             said = [f"warning: {text}" for text in (doubt(found), promises.doubt(found)) if text]
         else:
@@ -216,6 +244,13 @@ def parse_options(words: list[str]) -> argparse.Namespace:
     parser.add_argument(
         "--limit", type=positive, metavar="SECONDS", help="of the whole run (120; by hand none)"
     )
+    parser.add_argument(
+        "--isolate",
+        default=AUTO,
+        choices=(AUTO, *network.LEVELS),
+        help="network: route the servers' traffic through the relay; folders: give each a folder of its own; all: "
+        "both, as the grader does. The default is all for a script with faults, network for --trace and on a terminal",
+    )
     parser.add_argument("--debug", action="store_true", help="show what servers and stopall print")
     parser.add_argument(
         "--server-output", metavar="DIR", help="keep what servers print: server-<id>-<start>.out, .err"
@@ -223,7 +258,7 @@ def parse_options(words: list[str]) -> argparse.Namespace:
     parser.add_argument(
         "--trace",
         metavar="DIR",
-        help="have ovid's servers write there what happens; `ovid trace html DIR` draws it",
+        help="record the run there, with the messages between the servers; `ovid trace html DIR` draws it",
     )
     parser.add_argument("--record", metavar="FILE", help="write what happens as lines of JSON")
     parser.add_argument(
@@ -248,16 +283,14 @@ def own_servers(options: argparse.Namespace, lab: Lab | LabFile) -> Path:
     return Path(shutil.copytree(folder / "solution", copy, dirs_exist_ok=True))
 
 
-def make_settings(options: argparse.Namespace, lab: Lab | LabFile, interactive: bool) -> Settings:
+def make_settings(
+    options: argparse.Namespace, lab: Lab | LabFile, script: bytes | None, out: Report
+) -> Settings:
+    """`script` is as much of it as is known; None on a terminal."""
     directory = Path(options.directory or own_servers(options, lab)).absolute()
     if not directory.is_dir():
         usage(f"there is no directory {directory}")
     output = made_directory(options.server_output) if options.server_output else None
-    if options.trace:
-        traces = made_directory(options.trace)
-        if any(traces.glob("*.jsonl")):
-            usage(f"{traces} holds the traces of another run; name a new directory, or empty it")
-        os.environ["OVID_TRACE_DIR"] = str(traces)
     if isinstance(lab, LabFile):
         own_program.offer()
     launcher = Launcher(directory, options.process, options.stopall, output, options.debug)
@@ -266,9 +299,45 @@ def make_settings(options: argparse.Namespace, lab: Lab | LabFile, interactive: 
         launcher.command(options.stopall)
     except ValueError as error:
         usage(f"--process or --stopall is no command: {error}")
-    limit = options.limit or (None if interactive else LIMIT_SECONDS)
+    limit = options.limit or (None if script is None else LIMIT_SECONDS)
     framing = options.reply_framing or (lab.framing if isinstance(lab, LabFile) else NEWLINE)
-    return Settings(launcher, options.pace, framing, limit)
+    level, obstacle = isolation_level(options, lab, script)
+    if obstacle and options.trace:
+        out.note(f"the trace will not show what the relay sees: {obstacle}")
+    try:
+        servers = Network(directory, out, level, lab.ports, obstacle)
+    except RelayError as error:
+        out.problem(report.NO_RELAY, f"--isolate {level}: namespaces do not work here ({error})")
+        sys.exit(STATUS_USAGE)
+    return Settings(launcher, servers, options.pace, framing, limit)
+
+
+def isolation_level(options: argparse.Namespace, lab: Lab | LabFile, script: bytes | None) -> tuple[str, str]:
+    """How the servers are isolated, and why there is no relay although one was wanted."""
+    if options.isolate != AUTO:
+        return options.isolate, ""
+    found = survey.survey(script or b"", lab)
+    if found.faults:
+        level = network.ALL if lab.separate else network.NETWORK
+    elif script is None or options.trace:
+        level = network.NETWORK
+    else:
+        return network.NONE, ""
+    obstacle = network.obstacle(level)
+    if len(found.servers) > network.SERVERS_MAX:
+        obstacle = f"it supports at most {network.SERVERS_MAX} servers"
+    if obstacle and found.faults:
+        line, fault = next(iter(found.faults.items()))
+        usage(f"line {line}: `{fault.kind}` needs the relay, but {obstacle}")
+    return (network.NONE if obstacle else level), obstacle
+
+
+def trace_directory(path: str) -> Path:
+    traces = made_directory(path)
+    if any(traces.glob("*.jsonl")):
+        usage(f"{traces} holds the traces of another run; name a new directory, or empty it")
+    os.environ["OVID_TRACE_DIR"] = str(traces)
+    return traces
 
 
 def made_directory(path: str) -> Path:
@@ -280,11 +349,12 @@ def made_directory(path: str) -> Path:
     return directory
 
 
-def open_report(options: argparse.Namespace) -> Report:
+def open_report(options: argparse.Namespace, traces: Path | None) -> Report:
     try:
-        return Report(options.record)
+        return Report(options.record, traces)
     except OSError as error:
-        usage(f"cannot write the record {options.record}: {error.strerror}")
+        what = "record" if error.filename == options.record else "trace"
+        usage(f"cannot write the {what} {error.filename}: {error.strerror}")
         raise
 
 

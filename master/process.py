@@ -12,10 +12,11 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import groups
+from hosts import Host
 
 STOPALL_SECONDS = 5.0
 REAP_SECONDS = 2.0
@@ -36,6 +37,7 @@ class Launcher:
     stopall: str = "./stopall"
     output_directory: Path | None = None
     debug: bool = False
+    variables: dict[str, str] = field(default_factory=dict)
 
     def command(self, text: str) -> list[str]:
         """The words of a command; the first is looked up in the directory unless it is absolute."""
@@ -56,6 +58,7 @@ class Launcher:
             "OVID_RUN_DIR": directory,
             # Spares a `process` that records itself the one thing that a shell cannot read by itself.
             "OVID_NAMESPACE": groups.namespace_id(),
+            **self.variables,
         }
 
 
@@ -67,7 +70,13 @@ class ServerProcess:
     ago.
     """
 
-    def __init__(self, launcher: Launcher, server_id: int, start_number: int, arguments: list[str]) -> None:
+    def __init__(
+        self, launcher: Launcher, host: Host, server_id: int, start_number: int, arguments: list[str]
+    ) -> None:
+        launcher = replace(launcher, directory=host.directory, variables=host.environment)
+        # Gets what the server writes on standard error.
+        self.on_errors: Callable[[bytes], None] = lambda data: None
+        self._errors_seen = 0
         words = [*launcher.command(launcher.process), *arguments]
         self._error_path: Path | None = None
         self._tail = b""
@@ -76,7 +85,7 @@ class ServerProcess:
         self.error_pipe = -1
         out, err, opened = self._outputs(launcher, server_id, start_number)
         try:
-            self._popen = _launch(launcher, words, out, err)
+            self._popen = host.call(lambda: _launch(launcher, words, out, err))
         except BaseException:
             if self.error_pipe >= 0:
                 os.close(self.error_pipe)
@@ -86,6 +95,7 @@ class ServerProcess:
                 os.close(descriptor)
         self.pgid = self._popen.pid
         self.killed = False
+        self.is_reaped = False
         self._record = groups.record(groups.SERVER, self.pgid, " ".join(words))
 
     def _outputs(self, launcher: Launcher, server_id: int, start_number: int) -> tuple[int, int, list[int]]:
@@ -112,11 +122,24 @@ class ServerProcess:
                     return False
                 self._tail = (self._tail + data)[-TAIL_BYTES:]
                 self._note_refusals(data)
+                self.on_errors(data)
         except BlockingIOError:
             pass
         except OSError:
             return False
         return True
+
+    def follow_errors(self) -> None:
+        """Passes what is new on standard error to `on_errors`."""
+        if self.error_pipe >= 0:
+            self.drain_errors()
+        elif self._error_path is not None:
+            with contextlib.suppress(OSError), self._error_path.open("rb") as file:
+                file.seek(self._errors_seen)
+                data = file.read(1 << 20)
+                self._errors_seen += len(data)
+                if data:
+                    self.on_errors(data)
 
     def _note_refusals(self, data: bytes) -> None:
         *lines, rest = (self._unended + data).split(b"\n")
@@ -188,6 +211,7 @@ class ServerProcess:
             self._popen.wait(limit_seconds)
         except subprocess.TimeoutExpired:
             return  # Stuck in the kernel; its record stays.
+        self.is_reaped = True
         groups.forget(self._record)
         if self.error_pipe >= 0:
             os.close(self.error_pipe)
@@ -256,7 +280,8 @@ def _child_setup() -> Callable[[], None]:
         os.setsid()
         if announce is not None:
             announce()
-            if os.getppid() != master:
+            # In a process namespace the parent is invisible, and the namespace itself ends with the master.
+            if os.getppid() not in (master, 0):
                 os._exit(1)
 
     return setup

@@ -22,7 +22,7 @@ def connects(grid: Grid, server: Server, ends_at: float) -> bool:
     """Connects to a server as soon as it listens; False when it does not in time."""
     step = STEP_SECONDS_MIN
     while True:
-        sock = connect(server.port)
+        sock = server.host.call(lambda: connect(server.port))
         if sock is not None:
             grid.adopt(server, sock)
             return True
@@ -102,7 +102,8 @@ class Readiness:
         """The ids that must be reported, and those of which nobody can say: they run, but cannot be asked."""
         known, doubtful = set(), set()
         for server in self._grid.servers.values():
-            if server.mute or (server.lost is not None and server.lost[0] == report.CLOSED):
+            is_paused = server.id in self._grid.network.paused
+            if server.mute or is_paused or (server.lost is not None and server.lost[0] == report.CLOSED):
                 doubtful.add(server.id)
             elif server.lost is None:
                 known.add(server.id)

@@ -7,16 +7,18 @@ from __future__ import annotations
 import json
 import sys
 import time
+from pathlib import Path
 from typing import IO
 
+from capture import Capture
 from text import encode, printable
 
 # Kinds of problems. All but the warnings make the exit status 1.
 NO_START, DIED, CLOSED, NO_ANSWER = "no_start", "died", "closed", "no_answer"
 BAD_ANSWER, BAD_COMMAND, LIMIT, INTERNAL = "bad_answer", "bad_command", "limit", "internal"
-REFUSED = "refused"
-NOT_READY, BAD_TEXT = "not_ready", "bad_text"
-WARNINGS = (NOT_READY, BAD_TEXT)
+REFUSED, SURVIVED, NO_RELAY = "refused", "survived", "no_relay"
+NOT_READY, BAD_TEXT, BAD_PORT, TWO_LEADERS = "not_ready", "bad_text", "bad_port", "two_leaders"
+WARNINGS = (NOT_READY, BAD_TEXT, BAD_PORT, TWO_LEADERS)
 
 
 class OutputLost(Exception):
@@ -30,9 +32,11 @@ class OutputLost(Exception):
 class Report:
     """Writes each thing at once, so that a run that is killed has lost nothing."""
 
-    def __init__(self, record_path: str | None) -> None:
+    def __init__(self, record_path: str | None, traces: Path | None = None) -> None:
         self.began_at = time.monotonic()
+        self.capture = Capture(traces, self.began_at) if traces else None
         self.line = 0
+        self.text = ""  # of the current line
         self.problem_count = 0
         self._is_on_terminal = sys.stdout.isatty()
         self._record: IO[str] | None = None
@@ -40,8 +44,12 @@ class Report:
             self._record = open(record_path, "w", encoding="ascii", buffering=1)  # noqa: SIM115
 
     def command(self, line: int, text: str) -> None:
-        self.line = line
+        self.line, self.text = line, text
         self._event("command", line=line, text=text)
+
+    def event(self, name: str, **fields: object) -> None:
+        """Records an observation during the current line. Nothing is printed."""
+        self._event(name, line=self.line, **fields)
 
     def answer(self, server: int, text: str, seconds: float, line: int | None = None) -> None:
         """An answer to the current line of the script, or to an earlier one."""
@@ -90,6 +98,9 @@ class Report:
             raise OutputLost(error.strerror or str(error)) from None
 
     def _event(self, name: str, **fields: object) -> None:
+        if self.capture:
+            self.capture.write(name, **fields)
         if self._record:
+            at = round(time.monotonic() - self.began_at, 6)
             # Bytes that are no UTF-8 stand as lone surrogates, which JSON can hold as escapes.
-            self._record.write(json.dumps({"event": name, **fields}) + "\n")
+            self._record.write(json.dumps({"event": name, **fields, "at": at}) + "\n")

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 import report
 from connection import Question
 from grid import Grid, Server
+from network import Network
 from process import Launcher
 from readiness import Readiness, connects
 from report import Report
@@ -31,6 +32,7 @@ class Settings:
     """How a run is done."""
 
     launcher: Launcher
+    network: Network
     pace: str = READY_PACE
     framing: str = "newline"
     limit_seconds: float | None = 120.0
@@ -44,7 +46,9 @@ class Run:
 
     def __init__(self, lab: Lab, settings: Settings, out: Report) -> None:
         self.lab, self.pace, self.out = lab, settings.pace, out
-        self.grid = Grid(lab, settings.launcher, out, settings.framing, settings.limit_seconds)
+        self.grid = Grid(
+            lab, settings.launcher, settings.network, out, settings.framing, settings.limit_seconds
+        )
 
     def execute(self, number: int, raw: bytes) -> bool:
         """Carries out one line of the script; False when it ends the script."""
@@ -56,6 +60,8 @@ class Run:
         try:
             command = parse(number, line, self.lab)
             check(command, self._ports(command))
+            if command.fault is not None:
+                self.grid.inject(command.fault, command.text)
         except Mistake as mistake:
             self.out.message(mistake.message)
             self.out.problem(report.BAD_COMMAND, mistake.reason, mistake.server)

@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+import faults
 from text import Lines, decode, described, encode, look_alike
 
 from labs import CRASH, START, Lab, Verb
@@ -22,7 +23,7 @@ DOUBTFUL = re.compile("[\0\r\udc80-\udcff]")
 
 @dataclass(frozen=True)
 class Command:
-    """One line of a script that could be carried out. `verb` is None for `sleep` and `exit`."""
+    """One line of a script that could be carried out. `verb` is None for `sleep`, `exit` and faults."""
 
     line: int
     text: str
@@ -33,6 +34,7 @@ class Command:
     count: int = 0
     port: int = 0
     seconds: float = 0.0
+    fault: faults.Fault | None = None
 
 
 class Mistake(Exception):
@@ -73,6 +75,8 @@ def _parse(number: int, line: bytes, lab: Lab) -> Command:
         return Command(number, text, EXIT)
     if words[0] == SLEEP:
         return Command(number, text, SLEEP, seconds=milliseconds(text, words) / 1000)
+    if words[0] in faults.COMMANDS:
+        return Command(number, text, words[0], fault=fault_of(text))
     invalid = f"Invalid command: {text}"
     if len(words) < 2:
         raise Mistake(invalid, "a line is `<id> <verb> ...`, `sleep <milliseconds>` or `exit`")
@@ -118,6 +122,14 @@ def milliseconds(text: str, words: list[str]) -> float:
     if not 0 <= value < math.inf:
         raise Mistake(f"Invalid command: {text}", "`sleep` takes one number of milliseconds, zero or more")
     return value
+
+
+def fault_of(text: str) -> faults.Fault:
+    """The fault in a line that begins with a fault command, or a Mistake."""
+    try:
+        return faults.parse(text.split())
+    except faults.FaultError as error:
+        raise Mistake(f"Invalid command: {text}", str(error)) from None
 
 
 def _check_word_count(invalid: str, words: list[str], verb: Verb, server: int) -> None:

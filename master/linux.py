@@ -29,9 +29,14 @@ MS_REC = 16384
 MS_PRIVATE = 1 << 18
 
 PR_SET_PDEATHSIG = 1
+PR_GET_DUMPABLE = 3
 PR_SET_DUMPABLE = 4
+PR_SET_KEEPCAPS = 8
 PR_SET_CHILD_SUBREAPER = 36
 PR_SET_NO_NEW_PRIVS = 38
+
+CAP_SYS_ADMIN = 21
+CAPABILITY_VERSION_3 = 0x20080522
 
 # The number is the same on every architecture that Linux gained the call on (5.12).
 SYS_MOUNT_SETATTR = 442
@@ -61,6 +66,35 @@ def _check(result: int, what: str) -> None:
 def unshare(flags: int) -> None:
     """Leave the namespaces named by `flags` for new ones."""
     _check(_library.unshare(ctypes.c_int(flags)), "unshare")
+
+
+def enter_network(descriptor: int) -> None:
+    """Move this thread into the network namespace that `descriptor` refers to."""
+    _check(_library.setns(ctypes.c_int(descriptor), ctypes.c_int(CLONE_NEWNET)), "setns")
+
+
+def enter_user_namespace() -> None:
+    """Become the owner of a new user namespace, with the same ids. Programs started there have no capabilities."""
+    uid, gid = os.geteuid(), os.getegid()
+    zero = ctypes.c_ulong(0)
+    was_dumpable = _library.prctl(ctypes.c_int(PR_GET_DUMPABLE), zero, zero, zero, zero) == 1
+    unshare(CLONE_NEWUSER)
+    control(PR_SET_DUMPABLE, 1)  # Otherwise /proc/self belongs to root.
+    map_identity(uid, uid, gid, gid)
+    control(PR_SET_DUMPABLE, int(was_dumpable))
+
+
+def has_capability(number: int) -> bool:
+    """Whether this thread has the capability in its user namespace."""
+    header, sets = (ctypes.c_uint32 * 2)(CAPABILITY_VERSION_3, 0), (ctypes.c_uint32 * 6)()
+    _check(_library.capget(header, sets), "capget")
+    return bool(sets[0] >> number & 1)
+
+
+def keep_only_capability(number: int) -> None:
+    """Make one permitted capability effective, and drop all others."""
+    header = (ctypes.c_uint32 * 2)(CAPABILITY_VERSION_3, 0)
+    _check(_library.capset(header, (ctypes.c_uint32 * 6)(1 << number, 1 << number)), "capset")
 
 
 def mount(source: str, target: str, kind: str = "", flags: int = 0, data: str = "") -> None:
@@ -106,6 +140,11 @@ def make_everything_read_only() -> None:
         for option in options:
             flags |= _OPTION_FLAGS.get(option, 0) | _ATIME_FLAGS.get(option, 0)
         mount("none", path, "", flags)
+
+
+def mount_points() -> list[str]:
+    """The mount points of this process."""
+    return [path for path, _ in _mounts()]
 
 
 def _mounts() -> list[tuple[str, list[str]]]:

@@ -1,0 +1,92 @@
+"""Turns a failed generated test into an ordinary test that its author can read and rerun."""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+import lab_model
+from cases import Case
+from history import Violation
+from shared import labs, printable
+from shrink import Shrinker
+
+SHRINK_SECONDS = 60.0
+# Candidates mostly wait, so several run at once where each has its own network.
+SHRINK_JOBS = 4
+SHOWN_LINES_MAX = 40
+
+# Runs a test, at the lab's pace if the flag is set, and returns the violation in its history.
+Rerun = Callable[[Case, bool], "Violation | None"]
+
+
+@dataclass
+class Failures:
+    """The failed generated tests of one call of the grader."""
+
+    folder: str
+    lab: str  # as the master knows it
+    shrink_seconds: float
+    jobs: int
+    # The command that runs the saved test of the given name.
+    rerun_command: Callable[[str], str]
+    _promises: set[str] = field(default_factory=set)
+    _lock: threading.Lock = field(default_factory=threading.Lock)
+
+    def keep(self, case: Case, violation: Violation | None, rerun: Rerun) -> list[str]:
+        """Shrinks and saves the test; returns lines for its explanation."""
+        whole = lines = case.script.splitlines()
+        if violation is not None and self._is_first(violation):
+            lines, violation = self._shrink(whole, violation, rerun)
+        reason = lab_model.explain(violation) if violation is not None else []
+        text = []
+        if lines != whole:
+            text.append(f"shrunk from {len(whole)} to {len(lines)} lines:")
+            text += [f"  {number:2}  {printable(line[:100])}" for number, line in enumerate(lines, 1)]
+            text = [*text[: SHOWN_LINES_MAX + 1], *reason]
+        name = case.name.removeprefix(lab_model.GENERATED)
+        path = os.path.join(self.folder, name)
+        try:
+            os.makedirs(self.folder, exist_ok=True)
+            _write(f"{path}.input", lines)
+            _write(f"{path}.output", [lab_model.PROMISES_ONLY, *reason])
+        except OSError as error:
+            return [
+                *text,
+                f"the script cannot be saved in {printable(self.folder)}: {error.strerror} (--failures)",
+            ]
+        return [*text, f"saved as {printable(path)}.input; to run it: {self.rerun_command(name)}"]
+
+    def _is_first(self, violation: Violation) -> bool:
+        """Shrinking is slow, so it is done once for each promise."""
+        with self._lock:
+            is_first = violation.promise not in self._promises
+            self._promises.add(violation.promise)
+        return is_first and self.shrink_seconds > 0
+
+    def _shrink(self, whole: list[str], violation: Violation, rerun: Rerun) -> tuple[list[str], Violation]:
+        def run(lines: list[str], is_slow: bool = False) -> Violation | None:
+            found = rerun(Case("shrinking", "", "\n".join(lines) + "\n", lab_model.PROMISES_ONLY), is_slow)
+            is_same = found and (found.promise, found.is_timing) == (violation.promise, violation.is_timing)
+            return found if is_same else None
+
+        def fails_at(lines: list[str]) -> int | None:
+            found = run(lines)
+            return _last_line(found, lines) if found else None
+
+        shrinker = Shrinker(labs.find(self.lab), fails_at, self.jobs, self.shrink_seconds)
+        lines = shrinker.shrink(whole, _last_line(violation, whole))
+        # The result may be a prefix that has never run by itself, or may have failed by chance.
+        confirmed = run(lines, violation.is_timing) if lines != whole else None
+        return (lines, confirmed) if confirmed else (whole, violation)
+
+
+def _last_line(violation: Violation, lines: list[str]) -> int:
+    return max((event.line for event in violation.evidence), default=len(lines))
+
+
+def _write(path: str, lines: list[str]) -> None:
+    with open(path, "w", encoding="utf-8") as file:
+        file.writelines(f"{line}\n" for line in lines)

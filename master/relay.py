@@ -1,0 +1,276 @@
+"""The relay: a process that carries all traffic between servers, each of which has its own network namespace.
+
+For every port that a server opens, the relay opens a mirror, a socket with the same address, in the namespace of every
+other server. Unmodified programs thus reach each other on 127.0.0.1, the namespace of the mirror identifies the sender,
+and there is no way around the relay.
+
+The kernel does not announce new listeners, so the relay polls for them. It also scans a server before it passes on
+anything from it: a peer that learns of a port, or of a crash, finds the mirrors up to date.
+"""
+
+from __future__ import annotations
+
+import errno
+import json
+import os
+import resource
+import socket
+import time
+from collections import deque
+from typing import Any
+
+import faults
+from capture import Capture
+from links import Link, Links, matches
+from listeners import Endpoint
+from relay_loop import Address, Loop, Namespace, unmapped
+from relay_tcp import REDIAL_SECONDS, Stream
+from relay_udp import Datagrams, UdpMirror
+
+MESSAGE_BYTES_MAX = 1 << 20
+# Servers open their ports soon after they start, so they are scanned more often at first.
+STARTUP_SECONDS, STARTUP_SCAN_SECONDS, SCAN_SECONDS = 1.0, 0.01, 0.1
+# With more connections waiting on one link, the rest stays in the mirror's backlog.
+DIALS_MAX = 256
+
+
+class Peer:
+    """One server id. Its namespace outlives restarts."""
+
+    def __init__(self, namespace: Namespace) -> None:
+        self.namespace = namespace
+        self.endpoints: set[Endpoint] = set()
+        # The mirrors of its endpoints, by the server in whose namespace they are.
+        self.mirrors: dict[tuple[int, Endpoint], socket.socket | UdpMirror] = {}
+        self.lacks_mirrors = False
+        self.started_at: float | None = None  # None while it is down
+        self.scanned_at = 0.0
+        self.scanned_in_turn = -1
+
+
+class Relay:
+    """Serves the master's requests and the servers' traffic."""
+
+    def __init__(
+        self, control: socket.socket, ports: tuple[tuple[int, int], ...], capture: Capture | None
+    ) -> None:
+        self._control, self._ports = control, ports
+        self._loop = Loop(capture)
+        self._links = Links()
+        self._datagrams = Datagrams(self._loop, self._links, self._scan_once)
+        self._peers: dict[int, Peer] = {}
+        self._streams: dict[Stream, None] = {}
+        self._dials: dict[Link, deque[tuple[Stream, Address]]] = {}
+        self._links_with_timer: set[Link] = set()
+        self._has_request = False
+        self._cut_pairs: list[tuple[int, int]] = []
+        self._foreign_ports: dict[int, int] = {}
+
+    def run(self) -> None:
+        """Returns when the master closes the control socket."""
+        _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+        self._loop.watch(self._control, self._on_control)
+        self._poll()
+        while True:
+            self._loop.run_once()
+            if self._has_request and not self._serve():
+                return
+
+    # Requests of the master
+
+    def _on_control(self, _events: int) -> None:
+        self._has_request = True
+
+    def _serve(self) -> bool:
+        """Answers a request, if one is waiting. False if the master is gone."""
+        self._has_request = False
+        self._control.setblocking(False)
+        try:
+            data, descriptors, _, _ = socket.recv_fds(self._control, MESSAGE_BYTES_MAX, 1)
+        except BlockingIOError:
+            return True
+        if not data:
+            return False
+        # What the servers sent before this request is delivered before it takes effect.
+        self._loop.run_once(may_wait=False)
+        self._control.setblocking(True)
+        self._control.send(json.dumps(self._answer(json.loads(data), descriptors)).encode())
+        return True
+
+    def _answer(self, request: dict[str, Any], descriptors: list[int]) -> object:
+        what, server = request["what"], request.get("server", -1)
+        if what == "start":
+            self._start(server, descriptors)
+        elif what == "scan":
+            self._scan(self._peers[server])
+            return bool(self._peers[server].endpoints)
+        elif what == "died":
+            self._died(server)
+        elif what == "fault":
+            self._inject(faults.parse(request["words"]))
+        elif what == "links":
+            self._links.set_broken(server, request["others"], request["is_broken"])
+            self._links_changed()
+        elif what == "delay":
+            return max((link.delay_seconds for link in self._links.all.values()), default=0.0)
+        elif what == "summary":
+            links = [[*ends, link.delivered_bytes] for ends, link in self._links.all.items()]
+            return {"links": [link for link in links if link[2]], "ports": list(self._foreign_ports.items())}
+        return None
+
+    def _start(self, server: int, descriptors: list[int]) -> None:
+        if descriptors:
+            for other in self._peers:
+                self._links.between(server, other)
+                self._links.between(other, server)
+            self._peers[server] = Peer(Namespace(server, descriptors[0]))
+            self._links_changed()
+        self._peers[server].started_at = time.monotonic()
+        for peer in self._peers.values():
+            self._scan(peer)
+
+    def _died(self, server: int) -> None:
+        peer = self._peers[server]
+        self._scan(peer)
+        if not peer.endpoints:
+            peer.started_at = None
+        self._datagrams.close_reply_mirrors(peer.namespace)
+        for stream in list(self._streams):
+            if server in (stream.forward.link.sender, stream.forward.link.receiver):
+                stream.lose_held_data()
+
+    def _inject(self, fault: faults.Fault) -> None:
+        if fault.kind != faults.RESET:
+            self._links.apply(fault)
+            self._links_changed()
+            return
+        for stream in list(self._streams):
+            if matches(fault, stream.forward.link) or matches(fault, stream.backward.link):
+                stream.abort("reset by the script")
+
+    def _links_changed(self) -> None:
+        cut_pairs = [ends for ends, link in self._links.all.items() if link.is_cut]
+        if cut_pairs != self._cut_pairs and self._loop.capture is not None:
+            self._loop.capture.write("cut", line=0, pairs=cut_pairs)
+        self._cut_pairs = cut_pairs
+        for peer in self._peers.values():
+            self._update_mirrors(peer)
+        for link in list(self._dials):
+            self._dial(link)
+        for stream in list(self._streams):
+            stream.pump()
+
+    # Mirrors
+
+    def _poll(self) -> None:
+        now = time.monotonic()
+        running = [(peer, peer.started_at) for peer in self._peers.values() if peer.started_at is not None]
+        for peer, started_at in running:
+            if now - started_at < STARTUP_SECONDS or now - peer.scanned_at >= SCAN_SECONDS:
+                self._scan(peer)
+        self._loop.call_at(now + STARTUP_SCAN_SECONDS, self._poll)
+
+    def _scan_once(self, server: int) -> None:
+        if self._peers[server].scanned_in_turn != self._loop.turn:
+            self._scan(self._peers[server])
+
+    def _scan(self, peer: Peer) -> None:
+        peer.scanned_at, peer.scanned_in_turn = time.monotonic(), self._loop.turn
+        endpoints = peer.namespace.endpoints()
+        if endpoints != peer.endpoints or peer.lacks_mirrors:
+            peer.endpoints = endpoints
+            self._update_mirrors(peer)
+
+    def _update_mirrors(self, peer: Peer) -> None:
+        owner = peer.namespace.server
+        wanted = set()
+        for endpoint in peer.endpoints:
+            if not any(low <= endpoint.port <= high for low, high in self._ports):
+                if endpoint.kind == socket.SOCK_STREAM and len(self._foreign_ports) < DIALS_MAX:
+                    self._foreign_ports[endpoint.port] = owner
+                continue
+            for place in self._peers.keys() - {owner}:
+                # Without its mirror a connection across a partition is refused.
+                if endpoint.kind == socket.SOCK_DGRAM or not self._links.between(place, owner).is_cut:
+                    wanted.add((place, endpoint))
+        for key in peer.mirrors.keys() - wanted:
+            mirror = peer.mirrors.pop(key)
+            if isinstance(mirror, UdpMirror):
+                self._datagrams.close(mirror)
+            else:
+                self._peers[key[0]].namespace.own_inodes.discard(os.fstat(mirror.fileno()).st_ino)
+                self._loop.close(mirror)
+        peer.lacks_mirrors = False
+        for place, endpoint in sorted(wanted - peer.mirrors.keys()):
+            try:
+                peer.mirrors[place, endpoint] = self._open(
+                    self._peers[place].namespace, peer.namespace, endpoint
+                )
+            except OSError as error:
+                if error.errno != errno.EADDRINUSE:
+                    raise
+                peer.lacks_mirrors = True
+
+    def _open(self, place: Namespace, owner: Namespace, endpoint: Endpoint) -> socket.socket | UdpMirror:
+        if endpoint.kind == socket.SOCK_DGRAM:
+            self._datagrams.close_reply_mirrors(owner, endpoint.port)
+            return self._datagrams.open(place, owner, endpoint, endpoint.port)
+        sock = place.socket(endpoint.address, socket.SOCK_STREAM)
+        try:
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            if sock.family == socket.AF_INET6:
+                sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, endpoint.is_v6_only)
+            sock.bind((endpoint.address, endpoint.port))
+            sock.listen(socket.SOMAXCONN)
+        except OSError:
+            sock.close()
+            raise
+        place.own_inodes.add(os.fstat(sock.fileno()).st_ino)
+        link = self._links.between(place.server, owner.server)
+        self._loop.watch(sock, lambda _: self._accept(sock, link))
+        return sock
+
+    # Connections
+
+    def _accept(self, mirror: socket.socket, link: Link) -> None:
+        waiting = self._dials.setdefault(link, deque())
+        for _ in range(DIALS_MAX - len(waiting)):
+            if mirror.fileno() < 0:
+                break
+            try:
+                near, source = mirror.accept()
+            except BlockingIOError:
+                break
+            links = (link, self._links.between(link.receiver, link.sender))
+            stream = Stream(self._loop, near, links, self._scan_once)
+            self._streams[stream] = None
+            stream.on_close = self._streams.pop
+            waiting.append((stream, unmapped(source)))
+        else:
+            self._loop.call_at(time.monotonic() + REDIAL_SECONDS, lambda: self._accept(mirror, link))
+        self._scan_once(link.sender)
+        self._dial(link)
+
+    def _dial(self, link: Link) -> None:
+        """Connects the waiting streams in the order in which they were dialled, as one listener would accept them."""
+        waiting = self._dials[link]
+        while waiting and not link.is_cut and link not in self._links_with_timer:
+            stream, source = waiting[0]
+            now = time.monotonic()
+            if stream.is_closed:
+                waiting.popleft()
+            elif stream.dial_due > now:
+                self._dial_at(stream.dial_due, link)
+            elif stream.dial(self._peers[link.receiver].namespace, source):
+                waiting.popleft()
+            else:
+                self._dial_at(now + REDIAL_SECONDS, link)
+
+    def _dial_at(self, due: float, link: Link) -> None:
+        def dial() -> None:
+            self._links_with_timer.remove(link)
+            self._dial(link)
+
+        self._links_with_timer.add(link)
+        self._loop.call_at(due, dial)

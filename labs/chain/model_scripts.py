@@ -13,8 +13,8 @@ LIVING_MAX = 4
 # With four servers and merged writes, the deadline stays below the lab's pause of two seconds.
 DELAY_MS_MAX = 80
 DELAY_MS_MAX_WITH_MERGE = 30
-# At the fast pace, this sleep lets a change finish on slow links, which saves a rerun at the lab's pace.
-SETTLE = "sleep 500"
+# At the fast pace, this sleep lets a change finish although writes are merged, which saves a rerun at the lab's pace.
+SETTLE = "sleep 300"
 
 
 def generate(rng: random.Random) -> list[str]:
@@ -30,7 +30,7 @@ def generate(rng: random.Random) -> list[str]:
         if rng.random() < 0.4:
             script.update()
         script.lines.append("snapshot" if rng.random() < 0.5 else f"get {script.last_song}")
-    script.lines.append("heal")
+    script.heal()
     script.update()
     return [*script.lines, *(f"get {song}" for song in SONGS), "snapshot"]
 
@@ -45,6 +45,7 @@ class _Script:
         self._living: list[int] = []  # the head first
         self._started = 0
         self._has_faults = False
+        self._merges = False
 
     def start(self) -> None:
         self._change(f"addReplica {MASTER_BASE_PORT + self._started}")
@@ -76,10 +77,10 @@ class _Script:
 
     def change_faults(self) -> None:
         rng = self._rng
-        if self._has_faults:
-            self.lines.append("heal")
+        self.heal()
         self._has_faults = True
         framing = rng.choice(["", "split", "merge"])
+        self._merges = framing == "merge"
         if framing:
             self.lines.append(f"{framing} * *")
         server = rng.choice(self._living)
@@ -87,5 +88,10 @@ class _Script:
         delay_ms = rng.randint(20, DELAY_MS_MAX_WITH_MERGE if framing else DELAY_MS_MAX)
         self.lines.append(f"delay {links} {delay_ms}")
 
+    def heal(self) -> None:
+        if self._has_faults:
+            self.lines.append("heal")
+        self._has_faults = self._merges = False
+
     def _change(self, line: str) -> None:
-        self.lines += [line, SETTLE] if self._has_faults else [line]
+        self.lines += [line, SETTLE] if self._merges else [line]

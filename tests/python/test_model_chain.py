@@ -210,7 +210,7 @@ class Scripts(unittest.TestCase):
             for _, command in lab_lines.read_through("\n".join(lines).encode(), lab):
                 self.assertNotIsInstance(command, Exception, (seed, command))
             run, tail = self.play(lines)
-            self.assertLess(run.events[-1].at + 0.5 * lines.count("sleep 500"), 90, seed)
+            self.assertLess(run.events[-1].at + 0.3 * lines.count("sleep 300"), 90, seed)
             self.assertIsNone(run.check(), seed)
             self.assertIsNotNone(run.get("invented", tail).check(), seed)
 

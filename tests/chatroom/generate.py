@@ -15,6 +15,7 @@ HERE = Path(__file__).resolve().parent
 QUIET = "sleep 1000"
 # Network faults extend that by half a second.
 QUIET_UNDER_FAULTS = "sleep 1500"
+PROMISES_ONLY = "(promises only)"
 
 
 def starts(count: int) -> list[str]:
@@ -165,6 +166,25 @@ def delay_is_not_a_crash() -> None:
     write("delay-is-not-a-crash", script, [alive([0, 1, 2])] * 2 * len(texts) + [messages(texts)] * 2)
 
 
+def concurrent_senders() -> None:
+    """Incomplete lines of three senders are pending at the same time. Any mix of the three streams is correct."""
+    script = [*starts(4), "split * *", "delay 0 * 40"]
+    for number in range(30):
+        script += [f"{sender} broadcast message {number} of {sender}" for sender in (0, 1, 3)] + ["sleep 5"]
+    script += [f"{sender} broadcast same" for sender in (0, 1, 3)]
+    script += [QUIET_UNDER_FAULTS, *(f"{each} get" for each in range(4))]
+    write("concurrent-senders", script, [PROMISES_ONLY])
+
+
+def crash_of_sender_during_burst() -> None:
+    """The last messages of the crashed sender may be lost, but they must not block or damage any others."""
+    script = [*starts(3), "delay 0 1 100", "split * *"]
+    script += [f"{sender} broadcast m{number} of {sender}" for number in range(20) for sender in (2, 0)]
+    script += ["2 get", "0 crash", "2 broadcast after the crash", QUIET_UNDER_FAULTS]
+    script += ["1 get", "2 get", "1 alive", "2 alive"]
+    write("crash-of-sender-during-burst", script, [PROMISES_ONLY])
+
+
 if __name__ == "__main__":
     fifo_1000_from_each()
     fifo_mixed_lengths()
@@ -177,3 +197,5 @@ if __name__ == "__main__":
     sixteen_servers_half_crash()
     split_writes()
     delay_is_not_a_crash()
+    concurrent_senders()
+    crash_of_sender_during_burst()

@@ -73,6 +73,8 @@ class Promises(unittest.TestCase):
         scripts = sorted((ROOT / "tests" / "chatroom").glob("*.input"))
         self.assertTrue(scripts)
         for script in scripts:
+            if script.with_suffix(".output").read_bytes().startswith(b"(promises only)"):
+                continue  # The lab's model accepts every permitted answer.
             with self.subTest(script.name):
                 command = [sys.executable, str(ROOT / "master" / "master.py"), "--dry-run", str(script)]
                 done = subprocess.run(command, capture_output=True, check=False)

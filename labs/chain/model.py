@@ -38,16 +38,16 @@ def check(history: History) -> Violation | None:
             break
         servers = len(chain.living) + (step.verb == "addReplica")
         if not step.is_due(servers):
-            return chain.check_overtaken_update(step, following)
+            return chain.check_overtaken_update(step, following) or chain.missing_ack
         violation = chain.take(step)
         if violation is not None:
-            return violation
+            return chain.as_late(violation, step, following)
     if chain.replicated is not None and history.traffic is not None and not any(history.traffic.values()):
         text = (
             f"No server sent a byte to another one, so `{_shown(chain.replicated.text)}` was not replicated."
         )
         return Violation(ORDER, text, [chain.replicated], is_timing=True)
-    return None
+    return chain.missing_ack
 
 
 @dataclass
@@ -64,6 +64,9 @@ class Chain:
     causes: list[Event] = field(default_factory=list)
     # An update that had to cross a link.
     replicated: Event | None = None
+    # Reported last, because a later wrong answer usually shows the cause.
+    missing_ack: Violation | None = None
+    starts: dict[int, Event] = field(default_factory=dict)
     # Whether every start and crash so far was followed by the lab's full pause.
     is_unhurried: bool = True
 
@@ -106,12 +109,23 @@ class Chain:
         else:
             violation = self._snapshot(step) if verb == "snapshot" else self._update(step)
             dying, self.armed = self.armed, {}
-        violation = _check_deaths(step, dying, self.living) or violation
+        # The master kills a server that does not start, which is no crash of its own.
+        if violation is None or verb != "addReplica":
+            violation = _check_deaths(step, dying, self.living) or violation
         if dying:
             self._remove(dying)
         if dying or verb == "addReplica":
             self.is_unhurried &= step.seconds >= PAUSE_SECONDS
         return violation
+
+    def as_late(self, violation: Violation, step: Step, following: Step | None) -> Violation:
+        """Attributes a wrong `get` to promise 6 if the next step repeats it and gets the right answer."""
+        if step.verb != "get" or following is None or following.command.text != step.command.text:
+            return violation
+        if violation.promise == CRASHES or self._get(following) is not None:
+            return violation
+        text = f"{violation.text} The right answer came only when the `get` was repeated."
+        return _violation(TIME, text, *violation.evidence, *_answers(following, "resp"))
 
     def check_overtaken_update(self, step: Step, following: Step | None) -> Violation | None:
         """Checks a step whose deadline lies after the next command. Only claims that come too early are wrong."""
@@ -130,10 +144,12 @@ class Chain:
     def _start(self, step: Step) -> Violation | None:
         server = step.command.server
         self.living.insert(0, server)
+        self.starts[server] = step.command
         if self.updates:
             self._put_to_test(NEW_SERVER, [step.command])
         if not step.of_kind(READY):
-            return _violation(TIME, f"Server {server} did not accept the master's connection.", step.command)
+            text = f"Server {server} did not accept the master's connection."
+            return _violation(NEW_SERVER if self.updates else TIME, text, step.command)
         return None
 
     def _remove(self, dying: dict[int, Event]) -> None:
@@ -160,8 +176,7 @@ class Chain:
             text = (
                 f"No server answered `{_shown(command.text)}` with `ack commit` within {step.seconds:.1f} s."
             )
-            promise = ACKNOWLEDGEMENTS if self.suspect == ORDER else self.suspect
-            return _violation(promise, text, *self.causes, command)
+            self.missing_ack = self.missing_ack or _violation(ACKNOWLEDGEMENTS, text, command)
         return self._check_early_acks(step)
 
     def _check_early_acks(self, step: Step) -> Violation | None:
@@ -198,6 +213,9 @@ class Chain:
                     f"The tail, server {answer.server}, answered `{_shown(command.text)}` with "
                     f"`{_shown(answer.text)}` instead of `resp {_shown(expected)}`."
                 )
+                start = self.starts[answer.server]
+                if last and last[0].at < start.at:
+                    return _violation(NEW_SERVER, text, *last, start, command, answer)
                 return _violation(self.suspect, text, *last, *self.causes, command, answer)
         return None
 
@@ -250,6 +268,9 @@ def _check_deaths(step: Step, dying: dict[int, Event], living: list[int]) -> Vio
                 f"Server {server} was told to `{order.text}`, but was still running "
                 f"{step.seconds:.1f} s after `{_shown(step.command.text)}`."
             )
+            if any(other > server for other in deaths):
+                text += " Either the update was not resent to it, or it ignored the command."
+                return _violation(HEAD if living[0] in deaths else MIDDLE, text, order, step.command)
             return _violation(CRASHES, text, order, step.command)
     return None
 

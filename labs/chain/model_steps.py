@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from functools import cached_property
 
 from history import END, FAULT, SENT, START, Event, History
 
@@ -37,6 +38,7 @@ class Network:
         delays = {**self.delays, **dict.fromkeys(links, float(words[3]) / 1000)}
         return Network(delays, self.merged, self.split)
 
+    @cached_property
     def slowest_seconds(self) -> float:
         """The longest time for which any link holds a message back."""
         return max(
@@ -83,7 +85,7 @@ class Step:
     def is_due(self, servers: int) -> bool:
         """Whether the step's deadline passes before the next command, at least at the lab's pace."""
         # Fault commands come after the pause, so they only slow down a step that outlasts it.
-        if _deadline_seconds(servers, self.network.slowest_seconds()) <= PAUSE_SECONDS:
+        if _deadline_seconds(servers, self.network.slowest_seconds) <= PAUSE_SECONDS:
             return True
         return _deadline_seconds(servers, self.slowest_seconds) <= self.seconds
 
@@ -98,7 +100,7 @@ def steps_of(history: History) -> list[Step]:
         if event.kind == END:
             return steps
         if event.kind in (START, SENT):
-            steps.append(Step(event, network, network.slowest_seconds()))
+            steps.append(Step(event, network, network.slowest_seconds))
             continue
         if event.kind == FAULT:
             if event.words[0] not in ("delay", "split", "merge", "heal"):
@@ -106,7 +108,7 @@ def steps_of(history: History) -> list[Step]:
             network = network.after(event.words)
         if steps:
             steps[-1].events.append(event)
-            steps[-1].slowest_seconds = max(steps[-1].slowest_seconds, network.slowest_seconds())
+            steps[-1].slowest_seconds = max(steps[-1].slowest_seconds, network.slowest_seconds)
     # The last step was cut short, so its missing answers prove nothing.
     return steps[:-1]
 

@@ -129,6 +129,12 @@ class Answers(ModelTest):
 
     def test_a_new_server_without_the_history(self) -> None:
         self.breaks(Run().add().start().snapshot([3], ""), "A new server", "as received")
+        run = Run(1).add(0).start().send(0, "crash").die(0).get("NONE", tail=1)
+        self.breaks(run, "A new server", "instead of")
+
+    def test_a_read_that_is_right_the_second_time_was_late(self) -> None:
+        self.breaks(Run().add().get("NONE").get("url1"), "Time", "repeated")
+        self.breaks(Run().add().get("NONE").get("NONE"), "Order", "instead of")
 
 
 class Crashes(ModelTest):
@@ -144,6 +150,10 @@ class Crashes(ModelTest):
         self.breaks(Run().send(1, "crashAfterReceiving").add().die(1).get("NONE"), MIDDLE, "instead of")
         run = Run().send(1, "crashAfterSending").add().die(1).snapshot([2, 0], RIVER * 2)
         self.breaks(run, MIDDLE, "as received")
+
+    def test_a_server_below_the_gap_survives_without_a_resend(self) -> None:
+        run = Run(4).send(2, "crashAfterReceiving").send(1, "crashAfterReceiving").add(3).die(2)
+        self.breaks(run, MIDDLE, "not resent")
 
     def test_a_new_tail_acknowledges(self) -> None:
         run = Run().send(0, "crashAfterReceiving").add().die(0).snapshot([2, 1], RIVER, "")
@@ -186,6 +196,7 @@ class Acknowledgements(ModelTest):
     def test_acks_are_required_only_in_scripts_with_faults(self) -> None:
         self.accepts(Run().add().get("url1"))
         self.breaks(Run().fault("split * *").add(), "Acknowledgements", "No server answered")
+        self.breaks(Run().fault("split * *").add().get("NONE"), "Order", "instead of")
         self.accepts(Run().fault("split * *").send(2, "crashAfterSending").add().die(2))
 
     def test_a_snapshot_cannot_know_before_the_tail(self) -> None:

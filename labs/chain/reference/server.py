@@ -16,7 +16,7 @@ from mistakes import mistake
 from replica import Entry, Replica
 
 BASE_PORT = 20000
-SLOW_REPAIR_SECONDS = 6
+SLOW_REPAIR_SECONDS = 3
 
 
 class Server:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import glob
 import os
+import re
 import zipfile
 from collections import deque
 from collections.abc import Iterable
@@ -20,7 +21,7 @@ from shared import own_program
 CHECKOUT = own_program.CHECKOUT
 PERSONAL = ("/home", "/root", "/mnt", "/media", "/srv")
 # These hold programs that submissions need, or the sandbox has its own.
-SYSTEM = {"", "bin", "dev", "etc", "gnu", "lib", "lib64", "nix", "opt", "proc", "run", "sbin", "snap", "sys", "tmp", "usr", "var"}  # fmt: skip
+SYSTEM = re.compile(r"|bin|dev|etc|gnu|lib|lib64|nix|opt|proc|run|sbin|snap|sys|tmp|usr|var")
 PRIVATE = ("/tmp", "/var/tmp", "/dev", "/run")
 # Where installers put ovid, relative to the parent of a folder on the PATH.
 INSTALLED = (
@@ -54,7 +55,7 @@ def plan(
     cache = os.path.realpath(os.path.join(os.environ.get("XDG_CACHE_HOME") or f"{home}/.cache", "ovid"))
     programs = ovid_programs()
     places = [home, os.getcwd(), CHECKOUT, submission, cache, *secrets, *map(os.path.realpath, programs)]
-    tops = {f"/{top}" for place in places if (top := place.split("/")[1]) not in SYSTEM}
+    tops = {f"/{top}" for place in places if not SYSTEM.fullmatch(top := place.split("/")[1])}
     covered = sorted({*PERSONAL, *tops, CHECKOUT, cache, *([home] if home.count("/") > 1 else [])})
     result = Concealment([*covered, *programs, *map(os.path.realpath, programs)])
     result.hidden += [folder for folder in map(os.path.dirname, programs) if _is_build_folder(folder)]
@@ -112,7 +113,7 @@ def _search_course_folders(result: Concealment, submission: str, covered: list[s
 
 def _course_files(root: str, submission: str) -> list[str]:
     """The labs, tests, checkouts and autograders below `root`; `root` itself if it is too large to search."""
-    if root.strip("/") in SYSTEM:
+    if SYSTEM.fullmatch(root.strip("/")):
         return []
     found: list[str] = []
     waiting, budget = deque([root]), ENTRIES_MAX

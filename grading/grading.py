@@ -181,7 +181,8 @@ class Grading:
                 options.env,
                 self.lab.programs,
                 has_stopall=self.lab.has_stopall,
-                may_use_ovid=options.allow_ovid or self.lab.owns(folder) or not self.lab.has_master,
+                may_use_ovid=options.allow_ovid or self.lab.owns(folder),
+                runs_in_ovid=not self.lab.has_master,
                 shown=[
                     *map(os.path.realpath, options.show),
                     *([self.lab.reference()] if self.lab.owns(folder) else []),

@@ -32,6 +32,7 @@ def run_as_init(order: Order, report: int, command: int, ready: int) -> None:
     os.read(ready, 1)
     outputs = -1
     try:
+        input_file = os.open(order.input_file, os.O_RDONLY) if order.input_file else None
         _enter(order)
         outputs = os.open(OUTPUT_FOLDER, os.O_RDONLY | os.O_DIRECTORY)
         # The kernel's choice when memory runs out must not be the one process that can tell of it.
@@ -40,7 +41,7 @@ def run_as_init(order: Order, report: int, command: int, ready: int) -> None:
         os.set_blocking(waker, False)
         signal.set_wakeup_fd(waker)
         signal.signal(signal.SIGCHLD, lambda *_: None)
-        payload = start_payload(order)
+        payload = start_payload(order, input_file)
     except OSError as error:
         _tell(report, error=linux.describe(error))
         os._exit(1)
@@ -125,9 +126,9 @@ def read_logs(folder: int) -> dict[str, str]:
     return logs
 
 
-def start_payload(order: Order) -> int:
+def start_payload(order: Order, input_file: int | None = None) -> int:
     """Fork what the sandbox is for, with a lower identity and limits of its own; the pid."""
-    script = _as_file(order.script)
+    script = _as_file(order.script) if input_file is None else input_file
     pid = os.fork()
     if pid:
         os.close(script)

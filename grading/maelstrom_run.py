@@ -25,10 +25,21 @@ FIGURES = {
 }
 # The results follow the text on the standard output, since no file outlives the sandbox. Nodes' errors go where the
 # grader looks for those of servers, and the messages where it looks for traces.
+#
+# The program ovid contains the solutions. Where it is hidden, it comes on the standard input and runs from a deleted
+# copy. Because that copy is unreadable, Linux also denies the nodes access to it through /proc.
 SCRIPT = f"""
 store=$TMPDIR/store
 [ -n "$OVID_TRACE_DIR" ] || set -- --no-trace "$@"
-"$OVID_BIN" maelstrom test --bin "$PWD/node" --store "$store" "$@"
+set -- maelstrom test --bin "$PWD/node" --store "$store" "$@"
+if [ -n "$OVID_BIN" ]; then
+    "$OVID_BIN" "$@"
+else
+    copy=$TMPDIR/ovid
+    cat >"$copy" && exec </dev/null || exit 2
+    [ "$(head -c 2 "$copy")" = '#!' ] && mode=500 || mode=100
+    (exec <"$copy" && chmod $mode "$copy" && rm -f "$copy" && exec /proc/self/fd/0 "$@")
+fi
 status=$?
 for log in "$store"/latest/node-logs/*.log; do
     [ -s "$log" ] && name=${{log##*/}} && cp "$log" "${OUTPUT_VARIABLE}/${{name%.log}}.err"

@@ -31,7 +31,7 @@ from isolation import Isolation
 from lines import Lines
 from order import MIB, Limits, Order
 from sandbox import Finished, Sandboxes
-from shared import printable, trace_files
+from shared import own_program, printable, trace_files
 from verdict import limit_text
 from view import OUTPUT_FOLDER, RUN_FOLDER, TooLarge, copy_tree
 
@@ -100,6 +100,7 @@ class Submission:
     programs: list[str] = field(default_factory=lambda: [scripts.PROCESS])  # that the lab's master starts
     has_stopall: bool = True
     may_use_ovid: bool = False
+    runs_in_ovid: bool = False  # whether ovid, and not the master, starts its programs
     shown: list[str] = field(default_factory=list)  # seen even inside hidden folders
     work: str = ""
     notes: list[str] = field(default_factory=list)
@@ -121,6 +122,8 @@ class Submission:
             self.view = concealment.plan(
                 self.folder, self.hidden, environment, self.isolation.uid is not None
             )
+        else:
+            self.may_use_ovid |= self.runs_in_ovid  # Nothing can hide it here.
         if self.may_use_ovid:
             self.ovid = ovid_program.show(self.isolation, self.work)
             self.view.hidden = [path for path in self.view.hidden if path not in self.ovid.needed]
@@ -208,9 +211,14 @@ class Submission:
         return self._run(order)
 
     def run_program(self, limits: Limits, command: list[str], traces_to: str | None = None) -> Finished:
-        """A program in place of the master, in a fresh copy of what was built."""
+        """A program in place of the master, in a fresh copy of what was built.
+
+        Where ovid is hidden, the program gets it on its standard input.
+        """
         order, output = self._order_of_test(limits, traces_to)
         order.command = command
+        if not self.may_use_ovid:
+            order.input_file = own_program.find() or ""
         order.environment[OUTPUT_VARIABLE] = output
         return self._run(order)
 

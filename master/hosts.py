@@ -173,7 +173,7 @@ class SeparateHost(NetworkHost):
 
 
 def gain_privileges() -> None:
-    """Lets this process create namespaces, if necessary as the owner of a new user namespace. It must have one thread."""
+    """Lets this single-threaded process create namespaces, if necessary from a new user namespace."""
     if not linux.has_capability(linux.CAP_SYS_ADMIN):
         linux.enter_user_namespace()
 

@@ -129,7 +129,7 @@ class LabRun:
         verb = command.verb
         self._check_leaders()
         if command.fault is not None:
-            if not self._hold():
+            if not self._hold(is_eager=True):
                 return False
             self.grid.inject(command.fault, command.text)
             return True
@@ -175,10 +175,13 @@ class LabRun:
 
     # Waiting
 
-    def _hold(self) -> bool:
-        """Waits for what earlier lines have left open; False when it does not come."""
+    def _hold(self, is_eager: bool = False) -> bool:
+        """Waits for what earlier lines have left open; False when it does not come.
+
+        `is_eager` ends the wait at the answer at either pace, so that a fault can strike right after it.
+        """
         if self._awaited:
-            if self.is_quick:
+            if self.is_quick or is_eager:
                 self._await(lambda: not self._awaited, self.seconds.repeat)
             else:
                 self.grid.sleep(self.seconds.repeat)

@@ -99,8 +99,8 @@ CHATROOM = Lab(
     count_max=7000,
     port_min=10000,
     crash_line=b"crash",
-    # The course's own solutions use the second range.
-    ports=((3000, 9999), (20000, 29999)),
+    # The course's own solutions use ports from 20000 or 30000.
+    ports=((3000, 9999), (20000, 32767)),
     fault_model=faults.FaultModel((faults.DELAY, faults.SPLIT, faults.MERGE), delay_ms_max=100),
 )
 

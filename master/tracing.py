@@ -11,7 +11,9 @@ import json
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterator
+from itertools import product
 from pathlib import Path
+from typing import NamedTuple
 
 import trace_servers
 from trace_traffic import Record, Traffic, event
@@ -23,6 +25,14 @@ MASTER = "master"
 STDERR_GAP_NS = 20_000_000
 STDERR_CHARS_MAX = 3900
 STDERR_NOTES_MAX = 2000  # for each server
+
+
+class Cut(NamedTuple):
+    """Links that are blocked together."""
+
+    senders: tuple[int, ...]
+    receivers: tuple[int, ...]
+    is_mutual: bool  # whether the opposite direction is blocked too
 
 
 def convert(folder: Path) -> None:
@@ -43,7 +53,9 @@ def convert(folder: Path) -> None:
     # The sort is stable. At equal times a send precedes its receive, and a crash follows the last actions.
     events.sort(key=lambda item: (item["at_ns"], item["event"] == "crash"))
     end_ns = max(events[-1]["at_ns"] if events else 0, finish_ns)
-    events = [event(0, MASTER, "origin", unix_ns=origin_ns), *events, event(end_ns, MASTER, "stop")]
+    events.insert(0, event(0, MASTER, "origin", unix_ns=origin_ns))
+    # If a server had the last event, `ovid trace` could take the end of the file for its crash.
+    events.append(event(end_ns, MASTER, "note", text="end of the run"))
 
     # Bytes that were not UTF-8 are lone surrogates here, which a JSON reader may reject.
     with (folder / TRACE).open("w", encoding="utf-8", errors="replace") as trace:
@@ -132,26 +144,39 @@ def _master_events(capture: list[Record]) -> Iterator[Record]:
 
 
 def _partitions(capture: list[Record]) -> Iterator[Record]:
-    """Senders that cannot reach the same set of receivers share a partition event."""
-    active: dict[tuple[tuple[int, ...], tuple[int, ...]], int] = {}
+    """A partition for each cut that begins, and a heal for each that ends."""
+    active: dict[Cut, int] = {}
     count = 0
     for record in capture:
         if record["event"] != "cut":
             continue
-        blocked: dict[int, set[int]] = defaultdict(set)
-        for sender, receiver in sorted(record["pairs"]):
-            blocked[sender].add(receiver)
-        groups: dict[tuple[int, ...], list[int]] = defaultdict(list)
-        for sender, receivers in blocked.items():
-            groups[tuple(sorted(receivers))].append(sender)
-        cuts = [(tuple(senders), receivers) for receivers, senders in groups.items()]
+        cuts = _cuts({(sender, receiver) for sender, receiver in record["pairs"]})
         for ended in [cut for cut in active if cut not in cuts]:
             yield event(record["at_ns"], "", "heal", id=active.pop(ended))
         for cut in cuts:
-            if cut not in active:
-                active[cut] = count = count + 1
-                sides = {"from": list(map(str, cut[0])), "to": list(map(str, cut[1]))}
-                yield event(record["at_ns"], "", "partition", id=count, **sides)
+            if cut in active:
+                continue
+            active[cut] = count = count + 1
+            one, other = list(map(str, cut.senders)), list(map(str, cut.receivers))
+            for senders, receivers in [(one, other), (other, one)] if cut.is_mutual else [(one, other)]:
+                yield event(record["at_ns"], "", "partition", id=count, **{"from": senders}, to=receivers)
+
+
+def _cuts(blocked: set[tuple[int, int]]) -> list[Cut]:
+    """Covers the blocked links with few cuts: senders that cannot reach the same servers share one."""
+    cuts = []
+    remaining = set(blocked)
+    while remaining:
+        unreachable: dict[int, list[int]] = defaultdict(list)
+        for sender, receiver in sorted(remaining):
+            unreachable[sender].append(receiver)
+        receivers = unreachable[min(unreachable)]
+        senders = [sender for sender, others in unreachable.items() if others == receivers]
+        reverse = set(product(receivers, senders))
+        is_mutual = reverse <= remaining
+        cuts.append(Cut(tuple(senders), tuple(receivers), is_mutual))
+        remaining -= set(product(senders, receivers)) | (reverse if is_mutual else set())
+    return cuts
 
 
 def _stderr_notes(capture: list[Record]) -> Iterator[Record]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
 import sys
@@ -16,7 +17,9 @@ from grading_support import SCRIPTS, InSandbox, grade, write_submission, write_t
 OVID = """#!/bin/sh
 [ "$1 $2" = "trace html" ] && [ "$4 $6" = "-o --title" ] || exit 9
 if grep -q spoiled "$3"/*.jsonl; then printf 'ovid: line 1: \\033[2Jspoiled\\n' >&2; exit 2; fi
-{ echo "page of $7"; cd "$3" && for file in *; do echo "$file: $(cat "$file")"; done; } >"$5"
+{ echo "page of $7"; cd "$3" && for file in *; do
+    if [ "$file" = run.jsonl ]; then cp "$file" "$0.trace"; else echo "$file: $(cat "$file")"; fi
+done; } >"$5"
 """
 WRITE = 'mkdir -p "$OVID_TRACE_DIR"; echo "server $1" >"$OVID_TRACE_DIR/server-$1.jsonl"\n'
 SERVE = 'exec python3 "$(dirname "$0")/server.py" "$@"'
@@ -66,10 +69,15 @@ class Pages(InSandbox):
         self.assertNotIn("trace", done.stdout)
         self.assertEqual(self.left(), [])
 
-    def test_servers_that_write_nothing_are_told_apart(self) -> None:
-        done = self.grade("", "--one-pace")
-        self.assertIn("trace: none, since these servers write nothing into OVID_TRACE_DIR", done.stdout)
-        self.assertEqual(self.left() if self.pages.exists() else [], [])
+    def test_servers_that_write_no_trace_get_a_page_that_opens_at_the_wrong_answer(self) -> None:
+        done = self.grade('echo "hello from $1" >&2\n', "--one-pace")
+        self.assertIn(f"trace: {self.pages / 'get.html'}\n", done.stdout, done.stderr)
+        events = map(json.loads, (self.folder / "ovid.trace").read_text().splitlines())
+        notes = [(event["server"], event["text"]) for event in events if event["event"] == "note"]
+        self.assertEqual(notes[0], ("0", "stderr: hello from 0"))
+        ((server, failure),) = [note for note in notes if note[1].startswith("failed: ")]
+        self.assertEqual(server, "0")
+        self.assertRegex(failure, r"^failed: line \d+: 0 get → messages")
 
     def test_links_and_pipes_are_left_alone(self) -> None:
         secret = self.folder / "secret"
@@ -83,8 +91,8 @@ class Pages(InSandbox):
         # The folder itself may be a link as well.
         link = f'rm -rf "$OVID_TRACE_DIR"; ln -s {self.folder} "$OVID_TRACE_DIR"\n'
         (self.folder / "other.jsonl").write_text("secret")
-        done = self.grade(link, "--one-pace")
-        self.assertIn("trace: none", done.stdout)
+        self.grade(link, "--one-pace")
+        self.assertEqual((self.pages / "get.html").read_text(), "page of get\n")
 
     def test_what_cannot_be_drawn_is_kept(self) -> None:
         done = self.grade(WRITE.replace("server $1", "spoiled"), "--one-pace")

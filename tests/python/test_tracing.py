@@ -213,15 +213,16 @@ class Conversion(unittest.TestCase):
         )
 
     def test_a_cut_that_continues_keeps_its_partition(self) -> None:
-        self.add(1, "cut", pairs=[[0, 2], [1, 2]])
-        self.add(2, "cut", pairs=[[0, 2], [1, 2], [2, 0]])
+        self.add(1, "cut", pairs=[[0, 2], [1, 2], [2, 0], [2, 1]])
+        self.add(2, "cut", pairs=[[0, 2], [1, 2], [2, 0], [2, 1], [3, 4]])
         self.add(3, "cut", pairs=[])
         self.convert()
         self.assertEqual(
             [event[:1] + event[2:] for event in self.events("partition heal", "id", "from", "to")],
             [
                 (1, "partition", 1, ["0", "1"], ["2"]),
-                (2, "partition", 2, ["2"], ["0"]),
+                (1, "partition", 1, ["2"], ["0", "1"]),
+                (2, "partition", 2, ["3"], ["4"]),
                 (3, "heal", 1, None, None),
                 (3, "heal", 2, None, None),
             ],
@@ -232,7 +233,7 @@ class Conversion(unittest.TestCase):
             self.add(at, "stderr", server=0, text=text)
         self.add(3, "truncated")
         self.convert()
-        *notes, (_, row, _, remark) = self.events("note", "text")
+        *notes, (_, row, _, remark), _ = self.events("note", "text")
         self.assertEqual(
             notes, [(1, "0", "note", "stderr: Traceback\n  line 3"), (2, "0", "note", "stderr: later ?")]
         )

@@ -8,6 +8,7 @@
 mod clocks;
 mod event;
 mod history;
+mod kinds;
 mod messages;
 mod names;
 pub mod page;
@@ -22,6 +23,7 @@ mod testing;
 pub use self::clocks::{Clocks, Vector};
 pub use self::event::{Event, What};
 pub use self::history::{History, Odd, Oddity};
+pub(crate) use self::kinds::FRAME;
 pub use self::messages::Messages;
 pub use self::read::{ReadError, Trace};
 pub use self::writer::Writer;

@@ -47,6 +47,7 @@ use crate::grid::{BoxAddress, ServerId};
 use crate::rng::{Probability, Rng};
 use crate::seldom;
 use crate::time::{Calendar, Time};
+use crate::trace::What;
 
 /// What a box is made from.
 #[derive(Debug)]
@@ -319,6 +320,8 @@ impl Role for BoxRole {
                 core.role.refuse(agent, "links between boxes are the configuration's");
             }
             Output::Discard => drop(core.agents.post(agent, Waiting::Discard)),
+            // A lab's agent stops to act out a crash. Its last messages must still leave, which takes a clean stop.
+            Output::Stop if core.role.lab.is_some() => core.end_as(Action::Stop, What::Crash, now),
             Output::Stop => core.end(Action::Stop, now),
             Output::Reply { .. } | Output::Note { .. } => unreachable!("the core carries these out"),
         }

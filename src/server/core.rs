@@ -288,11 +288,16 @@ impl<R: Role> Core<R> {
 
     /// Ends the process, by [`Action::Crash`] or [`Action::Stop`].
     pub(super) fn end(&mut self, action: Action, now: Time) {
+        let event = if action == Action::Crash { What::Crash } else { What::Stop };
+        self.end_as(action, event, now);
+    }
+
+    /// Ends the process, with `event` as the last one in its trace.
+    pub(super) fn end_as(&mut self, action: Action, event: What, now: Time) {
         if self.ending {
             return;
         }
-        let crash = action == Action::Crash;
-        self.tracing.note(now, || if crash { What::Crash } else { What::Stop });
+        self.tracing.note(now, || event);
         self.outputs.act(action);
         self.ending = true;
     }

@@ -102,6 +102,23 @@ fn what_an_agent_sends_leaves_only_if_it_precedes_the_end() {
 }
 
 #[test]
+fn a_lab_server_traces_the_kinds_of_its_messages_and_a_stop_as_a_crash() {
+    let mut server = a_box(1);
+    let AnyCore::Box(core) = &mut server.core else { panic!("a box") };
+    let agent = "a".parse().expect("valid");
+    core.host(&agent, <dyn ErasedAgent>::of(Ending), Time::ZERO);
+    core.serve_masters_by(&agent);
+    let link = server.accepted(PortKind::Links, Time::ZERO);
+    let frame = crate::wire::frame("b", "a", crate::grid::Port(1), b"1");
+    server.received(link, &[&b"ping 127.0.0.1:4001\n"[..], &frame].concat(), Time::ZERO);
+    let events: Vec<What> = std::iter::from_fn(|| server.next_event()).map(|event| event.what).collect();
+    assert!(
+        matches!(&events[..], [.., What::Send { kind, .. }, What::Crash] if kind == "text"),
+        "{events:?}"
+    );
+}
+
+#[test]
 fn nothing_happens_after_the_end() {
     let roster = Roster::lab(Grid::new(0, 2, 3000).expect("valid"), BTreeMap::new());
     let mut server = Server::lab(settings(roster), 1000, Time::ZERO);

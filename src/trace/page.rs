@@ -66,6 +66,7 @@ const STYLES: &[&str] = &[web::STYLE, include_str!("page/page.css")];
 const SCRIPTS: &[&str] = &[
     web::SCRIPT,
     include_str!("page/model.js"),
+    include_str!("page/lab.js"),
     include_str!("page/view.js"),
     include_str!("page/draw.js"),
     include_str!("page/marks.js"),

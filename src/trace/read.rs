@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 
+use super::kinds::name_received_frames;
 use super::names::natural_order;
 use super::{Event, What};
 use crate::text::{self, Utf8Reader};
@@ -72,6 +73,7 @@ impl Trace {
     fn assemble(mut events: Vec<Event>) -> Self {
         events.retain(|event| !matches!(event.what, What::Origin { .. }));
         events.sort_by_key(|event| event.at_ns);
+        name_received_frames(&mut events);
         let mut names: BTreeSet<&str> = BTreeSet::new();
         for event in &events {
             if !event.what.is_of_network() {

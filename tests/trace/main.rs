@@ -3,5 +3,6 @@
 mod browser;
 mod chatroom;
 mod command;
+mod lab;
 mod page;
 mod steps;

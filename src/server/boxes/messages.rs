@@ -14,7 +14,7 @@ use crate::server::core::Core;
 use crate::server::hosting::Waiting;
 use crate::server::outputs::ConnId;
 use crate::time::Time;
-use crate::trace::What;
+use crate::trace::{FRAME, What};
 use crate::wire::{Frame, frame};
 
 /// For so long after the start of a box, a missing link is no cause for a warning.
@@ -71,22 +71,22 @@ impl Core<BoxRole> {
         let is_normal = to.1 == Port::LOG || now.since(self.started) < LINKING_TIME;
         let no_link = if is_normal { NOT_REACHED } else { "no link" };
         for _ in 0..role.experiment.admit(number, &bytes, now) {
-            if !self.put_on_link(number, bytes.clone(), now) {
+            if !self.put_on_link(number, message.kind, bytes.clone(), now) {
                 self.role.drop_frame(no_link, &sender, &destination);
             }
         }
     }
 
-    /// Sends a frame. `false` if there is no link.
-    fn put_on_link(&mut self, number: ServerId, bytes: Bytes, now: Time) -> bool {
-        self.trace_frame_sent(number, &bytes, now);
+    /// Sends a frame. `false` if there is no link. `kind` is empty if it is unknown.
+    fn put_on_link(&mut self, number: ServerId, kind: &str, bytes: Bytes, now: Time) -> bool {
+        self.trace_frame_sent(number, kind, &bytes, now);
         self.links.send_to(number, bytes, now, &mut self.outputs)
     }
 
     /// Sends the frames that an experiment has delayed until now.
     pub(super) fn send_delayed(&mut self, now: Time) {
         while let Some((number, bytes)) = self.role.experiment.next_due(now) {
-            if !self.put_on_link(number, bytes, now) {
+            if !self.put_on_link(number, "", bytes, now) {
                 let (from, to) = (self.role.address.to_string(), self.links.roster().name(number));
                 self.role.drop_frame("no link", &from, &to);
             }
@@ -121,14 +121,15 @@ impl Core<BoxRole> {
         if started { Ok((sender, agent)) } else { Err(NOT_STARTED) }
     }
 
-    fn trace_frame_sent(&mut self, to: ServerId, bytes: &Bytes, now: Time) {
+    fn trace_frame_sent(&mut self, to: ServerId, kind: &str, bytes: &Bytes, now: Time) {
         if !self.tracing.is_on() {
             return;
         }
         let Some((_, link)) = self.links.up().find(|(peer, _)| *peer == to) else { return };
         let (link, text) = (link.to_owned(), text_of(bytes));
         let to = self.links.roster().name(to);
-        self.tracing.note(now, || What::Send { to, link, kind: FRAME.into(), text, id: None });
+        let kind = if kind.is_empty() { FRAME } else { kind };
+        self.tracing.note(now, || What::Send { to, link, kind: kind.into(), text, id: None });
     }
 
     fn trace_frame_received(&mut self, conn: ConnId, from: ServerId, frame: &Frame<'_>, now: Time) {
@@ -146,10 +147,6 @@ impl BoxRole {
         (self.directory.name(from).to_owned(), self.directory.name(to).to_owned())
     }
 }
-
-/// The kind of all messages between boxes in traces, which match the two ends of a message by its kind. Only agents know the real kind, and two versions of an
-/// agent may name it differently.
-const FRAME: &str = "frame";
 
 /// The text of an encoded frame in traces.
 fn text_of(bytes: &[u8]) -> String {

@@ -235,6 +235,8 @@ function start() {
   // Heartbeats would hide the other messages, so they are hidden, unless there is nothing else.
   const isLoud = model.kinds.some((kind) => !QUIET_KINDS.includes(kind));
   for (const kind of model.kinds) if (isLoud && QUIET_KINDS.includes(kind)) state.hiddenGroups.add(`kind:${kind}`);
+  const linkEvents = groupOf.filter((group) => group === "link").length;
+  if (master >= 0 && linkEvents > LINK_EVENTS_SHOWN_MAX) state.hiddenGroups.add("link");
   fillSummary();
   fillTypes(changeGroup);
   fillServers(changeServers);
@@ -243,6 +245,7 @@ function start() {
   setSize(canvas.clientWidth, canvas.clientHeight);
   fit();
   change(() => {});
+  if (failure >= 0) choose(failure, true);
   offerThemes(() => {
     readColours();
     redraw();

@@ -111,6 +111,7 @@ const MARKS = {
 };
 
 function markColour(event) {
+  if (event === failure) return "lost";
   if (state.relations && model.place[event]) {
     if (state.relations[event] === PAST) return "past";
     if (state.relations[event] === FUTURE) return "future";

@@ -164,6 +164,8 @@ function kindName(event) {
 /** The event as text, without contents. */
 function headline(event) {
   const peer = serverName(model.peer[event]);
+  const ofLab = labHeadline(event);
+  if (ofLab) return ofLab;
   switch (model.type[event]) {
     case "send": return `sends ${kindName(event)} to ${peer}`;
     case "receive": return `receives ${kindName(event)} from ${peer}`;
@@ -185,6 +187,7 @@ function headline(event) {
 }
 
 function fullHeadline(event) {
+  if (event === failure) return headline(event);
   return model.server[event] >= 0 ? `${serverWord(model.server[event])} ${headline(event)}` : headline(event);
 }
 

@@ -12,7 +12,7 @@ function fillSummary() {
   const lost = model.type.filter((_, event) => isLost(event)).length;
   const crashes = model.type.filter((type) => type === "crash").length;
   const parts = [
-    plural(model.servers.length, "server"),
+    plural(model.servers.length - (master >= 0 ? 1 : 0), "server"),
     plural(model.count, "event"),
     `${durationText(model.last - model.first)}`,
     lost && make("b", {}, plural(lost, "message that never arrived", "messages that never arrived")),
@@ -60,7 +60,8 @@ function showFilters() {
   for (const box of byId("servers").querySelectorAll("input")) {
     box.checked = !state.hiddenServers.has(Number(box.dataset.server));
   }
-  const [some, all] = [shown.rows.length, model.servers.length];
+  const some = shown.rows.filter((server) => server !== master).length;
+  const all = model.servers.length - (master >= 0 ? 1 : 0);
   byId("servers-summary").textContent = some === all ? `all ${plural(all, "server")}` : `${some} of ${plural(all, "server")}`;
   byId("empty").hidden = shown.sorted.length > 0;
   for (const scale of ["order", "time"]) byId(`scale-${scale}`).setAttribute("aria-checked", state.scale === scale);
@@ -93,6 +94,7 @@ function storyEntries() {
     if (span.to >= 0 && span.what === "crashed") add(span.to, "▸", "calm", `${name} starts again`);
   }
   addLosses(add);
+  addLabEntries(add);
   for (const [event, what] of model.oddities) add(event, "!", "odd", `${serverWord(model.server[event])}: ${what}`);
   return entries.sort((one, other) => model.at[one.event] - model.at[other.event] || one.event - other.event);
 }
@@ -131,7 +133,8 @@ function lossText({ why, events: [first, ...others] }) {
 function fillStory(onSelect) {
   const entries = storyEntries();
   const list = make("ol");
-  for (const { event, mark, look, text } of entries.slice(0, STORY_MAX)) {
+  const listed = entries.filter(({ event }, number) => number < STORY_MAX || event === failure);
+  for (const { event, mark, look, text } of listed) {
     const time = make("time", {}, timeText(model.at[event]));
     const parts = [make("span", { className: `mark ${look}`, ariaHidden: "true" }, mark), time, make("span", {}, text)];
     const button = make("button", { type: "button", onclick: () => onSelect(event) }, ...parts);
@@ -139,7 +142,7 @@ function fillStory(onSelect) {
     list.append(make("li", {}, button));
   }
   const notes = [...model.remarks];
-  if (entries.length > STORY_MAX) notes.push(`… and ${entries.length - STORY_MAX} more.`);
+  if (entries.length > listed.length) notes.push(`… and ${entries.length - listed.length} more.`);
   if (!entries.length) notes.push("The trace has no crash, no partition and no lost message.");
   const said = notes.map((note) => make("p", { className: "note" }, note));
   byId("story").replaceChildren(make("h2", {}, "What went wrong"), list, ...said);

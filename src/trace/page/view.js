@@ -4,12 +4,13 @@
 const GROUPS = [
   { name: "driver", label: "commands", types: ["command", "answer"] },
   { name: "note", label: "notes", types: ["note"] },
+  { name: "stderr", label: "standard error", types: [] },
   { name: "link", label: "links", types: ["up", "down"] },
   { name: "life", label: "lives", types: ["start", "crash", "stop", "pause", "resume"] },
   { name: "network", label: "network", types: ["drop", "partition", "heal"] },
 ];
 /** Heartbeats: frequent messages that only show that the sender is alive. */
-const QUIET_KINDS = ["ping", "pong", "heartbeat"];
+const QUIET_KINDS = [...model.kinds.filter((kind) => /^(ping|pong|hb|heart[-_]?beat|keep[-_]?alive)$/i.test(kind)), ...periodicKinds()];
 const GUTTER_PX_MAX = 150;
 const AXIS_PX = 46;
 const ROW_PX_MIN = 26;
@@ -59,6 +60,7 @@ const shown = {
 
 const groupOf = model.type.map((type, event) => {
   if (model.kind[event] >= 0) return `kind:${kindName(event)}`;
+  if (topicOf.get(event) === "stderr") return "stderr";
   return GROUPS.find((group) => group.types.includes(type)).name;
 });
 
@@ -260,7 +262,10 @@ function nearestTo(position, events = shown.sorted) {
 
 function select(event) {
   state.selected = event;
-  state.relations = state.showsRelations && event >= 0 && model.place[event] ? relationsTo(event) : null;
+  const hasRelations = state.showsRelations && event >= 0 && model.place[event] && model.server[event] !== master;
+  state.relations = hasRelations ? relationsTo(event) : null;
+  // The master's row is outside the causal order, and the script must stay readable.
+  if (hasRelations) for (const own of model.lines[master] ?? []) state.relations[own] = SELF;
 }
 
 /** The lower-case texts that a search goes through; built at the first search. */

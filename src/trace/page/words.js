@@ -5,17 +5,22 @@ const MESSAGE_WORDS_MAX = 80;
 /** Writes the text of commands, answers and notes beside their marks, where there is room. */
 function writeWords(pen, row, events, taken) {
   pen.textAlign = "left";
-  for (const event of events) {
+  // The failure comes first, so that no other text takes its place.
+  for (const event of events.includes(failure) ? [failure, ...events] : events) {
     const type = model.type[event];
     if (!["command", "answer", "note"].includes(type) || state.rowHeight < 40) continue;
     const isBelow = type !== "command";
     const text = (type === "answer" ? "→ " : "") + shorten(model.text[event], 34);
-    pen.font = type === "command" ? BOLD : SMALL;
-    const x = xOf(shown.position[event]) - 4;
-    const y = yOfRow(row) + (isBelow ? 19 : -11);
-    if (!takePlace(taken, x, y, pen.measureText(text).width)) continue;
+    pen.font = type === "command" || event === failure ? BOLD : SMALL;
+    const width = pen.measureText(text).width;
+    const left = xOf(shown.position[event]) - 4;
+    // The failure is often the last event, and its text must not leave the diagram.
+    const x = event === failure && left < state.width ? Math.min(left, state.width - width - 8) : left;
+    const y = yOfRow(row) + (isBelow ? 19 : -11) + (event === failure ? 14 : 0);
+    if (!takePlace(taken, x, y, width)) continue;
     const isDim = state.relations && state.relations[event] === UNRELATED;
-    writeOver(pen, text, x, y, type === "command" ? colours.ink : colours.soft, isDim ? 0.3 : 1);
+    const colour = event === failure ? colours.lost : type === "command" ? colours.ink : colours.soft;
+    writeOver(pen, text, x, y, colour, isDim ? 0.3 : 1);
   }
 }
 
@@ -27,7 +32,8 @@ function writeMessages(pen, arrows, taken) {
   for (const arrow of arrows) {
     if (written >= MESSAGE_WORDS_MAX || relationOfArrow(arrow) === UNRELATED) continue;
     const { x1, y1, x2, y2 } = pointsOf(arrow);
-    const text = shorten(`${kindName(arrow.send)} ${model.text[arrow.send]}`.trim(), 24);
+    const [kind, contents] = [kindName(arrow.send), model.text[arrow.send]];
+    const text = shorten(contents.startsWith(kind) ? contents : `${kind} ${contents}`.trim(), 24);
     const width = pen.measureText(text).width;
     const [x, y] = [(x1 + x2) / 2, (y1 + y2) / 2];
     // Steep text cannot be read.

@@ -56,6 +56,13 @@ def _wrong_deaths(run: Run, changes: list[Transaction]) -> Iterator[Violation]:
                 yield Violation(CRASH_POINTS, text, [*life.crash_points, life.end], is_timing=True)
     for change in changes:
         request = change.request
+        next_at = min(
+            (each.sent.at for each in run.changes if each.sent.at > request.sent.at), default=run.end_at
+        )
+        for life in change.unasked:
+            if life.end is not None and life.end.kind == DIED and not life.end.text and life.end_at < next_at:
+                text = f"Server {life.id} died at its vote on {request.name}, but `crashVoteREQ` did not list it."
+                yield Violation(CRASH_POINTS, text, [request.sent, life.end], is_timing=True)
         for life, command in change.doomed.items():
             evidence = [command, request.sent]
             if min(life.end_at, run.end_at) > change.begins_at + EXIT_SECONDS:
@@ -198,9 +205,10 @@ def _missing_answers(run: Run) -> Iterator[Violation]:
         waited = min(request.server.end_at, run.end_at) - since
         if request.answer is None and waited > ANSWER_SECONDS:
             text = f"Server {request.server.id} did not answer {request.name} within {waited:.0f} s"
-            if outage is not None:
-                text += ", although the servers that died last were back"
-            promise = NO_WAITING if outage is None else TOTAL_FAILURE
+            acked_at = max((each.answer.at for each in run.changes if each.answer is not None), default=0.0)
+            promise = NO_WAITING
+            if any(acked_at < each.death.at < request.sent.at for each in run.outages):
+                promise, text = TOTAL_FAILURE, f"{text}, although the servers that died last were back"
             yield Violation(promise, f"{text}.", [request.sent], is_timing=True)
 
 

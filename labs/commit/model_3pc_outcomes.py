@@ -43,6 +43,8 @@ class Transaction:
     reason: str = ""
     # The servers that certainly reached their crash points, with the commands that set them.
     doomed: dict[Life, Event] = field(default_factory=dict)
+    # The servers with a crash point at their vote that the coordinator was told not to ask.
+    unasked: list[Life] = field(default_factory=list)
     # From then on every living server must show the outcome.
     settled_at: float = math.inf
 
@@ -145,6 +147,9 @@ def _follow_protocol(run: Run, transaction: Transaction, points: dict[Life, Even
     is_racy = run.has_link_faults(transaction.begins_at, transaction.begins_at + PROMISED_SECONDS)
     if verb == VOTE_REQUEST:
         transaction.expect("abort", NO_WAITING, "the coordinator died before any pre-commit")
+        transaction.unasked = [
+            life for life in silent + having(AFTER_VOTE, participants) if life not in reached
+        ]
         dying = [] if silent else [coordinator, *having(AFTER_VOTE, reached)]
     elif silent:
         transaction.expect("abort", ALL_OR_NONE, f"server {silent[0].id} had to die before its vote")

@@ -47,8 +47,10 @@ def check(steps: str, traffic: dict[tuple[int, int], int] | None = None) -> Viol
         elif text == "start":
             events.append(Event(START, at, line, int(who), f"{step} 4 10000"))
             events.append(Event(READY, at, line, int(who)))
+        elif is_command:
+            events.append(Event(SENT, at, line, int(who), text))
         else:
-            events.append(Event(SENT if is_command else DIED, at, line, int(who), text))
+            events.append(Event(DIED, at, line, int(who)))
     return model.check(History([*events, Event(END, at + (gap or 2.0), 0)], traffic))
 
 
@@ -153,6 +155,11 @@ class CrashPoints(ModelTest):
     def test_a_server_does_not_exit_earlier(self) -> None:
         self.rejects(THREE + "1 crashAfterAck; 1 dies", "Crash points", "had not reached")
         self.rejects(THREE + "0 add a u; 0> ack commit; 1 dies", "Crash points", "had not reached")
+
+    def test_only_the_listed_servers_are_asked(self) -> None:
+        steps = "; 2 crashBeforeVote; 0 add a u; 0 dies; 2 dies; 1> coordinator 1"
+        self.rejects(THREE + "0 crashVoteREQ 1" + steps, "Crash points", "did not list it")
+        self.accepts(THREE + "0 crashVoteREQ 2" + steps)
 
     def test_no_ack_precedes_the_precommit(self) -> None:
         steps = "; 0 add a u; 0> ack commit; 0 dies; 1> coordinator 1"

@@ -131,7 +131,8 @@ def _check_missing(query: Query, counts: Counter[str], allowed: list[Broadcast])
             is_own = each.sender is query.server
             whose = "its own broadcast" if is_own else f"server {each.sender.id}'s broadcast"
             text = f"The log of server {query.server.id} lacks {whose} {_shown(each.text)}."
-            return Violation(OWN if is_own else DELIVERY, text, [each.sent, *query.events], is_timing=True)
+            promise = OWN if is_own else CRASH if each.sender.died_at < query.sent.at else DELIVERY
+            return Violation(promise, text, [each.sent, *query.events], is_timing=True)
     return None
 
 

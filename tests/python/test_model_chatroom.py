@@ -128,7 +128,7 @@ class Logs(WithModel):
     def test_only_the_senders_crash_excuses_a_loss(self) -> None:
         self.accepts("0 broadcast a; 0 crash; 1 get => messages; 2 get => messages a")
         self.rejects("Delivery", "0 broadcast a; 2 crash; 1 get => messages")
-        self.rejects("Delivery", "0 broadcast a; sleep 1000; 0 crash; 1 get => messages")
+        self.rejects("Crash", "0 broadcast a; sleep 1000; 0 crash; 1 get => messages")
 
     def test_own_messages_are_due_at_once(self) -> None:
         self.rejects("Own messages", "0 broadcast a; 0 get => messages")

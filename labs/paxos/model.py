@@ -228,11 +228,13 @@ def _ignored_crash_verbs(run: Timeline) -> Iterator[Violation]:
     for message in _acknowledged(run):
         send, ack = message.sends[0], message.acks[0]
         lives = [life for life in run.lives if life.start.at <= ack.at and not _died_before(life, send.at)]
-        orders = [life.crash_verbs[-1] for life in lives if life.crash_verbs]
+        deadline = ack.at + EXIT_SECONDS
+        # A later crash verb may replace an earlier one.
+        received = [[order for order in life.crash_verbs if order.at <= deadline] for life in lives]
+        orders = [each[-1] for each in received if each]
         if not orders or len(orders) < len(lives) or len({order.words[0] for order in orders}) > 1:
             continue
         verb, armed_at = orders[0].words[0], max(order.at for order in orders)
-        deadline = ack.at + EXIT_SECONDS
         if send.at < armed_at + ARMING_SECONDS or run.ended_at < deadline:
             continue
         if any(_died_before(life, deadline) for life in lives) or run.conditions_at(deadline).paused:

@@ -214,6 +214,7 @@ class Crashes(ModelTest):
             with self.subTest(verb):
                 run = Run().arm(verb, 0, 1, 2).commit(0, 0, "a").sleep(2)
                 self.rejects(run, "Crash on command", is_timing=True)
+                self.rejects(run.crash(0, 1, 2), "Crash on command", is_timing=True)
                 self.accepts(Run().arm(verb, 0, 1, 2).commit(0, 0, "a").sleep(1).add(DIED, 2).sleep(2))
                 self.accepts(Run().arm(verb, 0, 1).commit(0, 0, "a").sleep(2))
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import lab_model
 from cases import Case
@@ -30,8 +30,8 @@ class Failures:
     lab: str  # as the master knows it
     shrink_seconds: float
     jobs: int
-    # The command that runs the saved test of the given name.
-    rerun_command: Callable[[str], str]
+    # The command that runs a saved test.
+    rerun_command: Callable[[Case], str]
     _promises: set[str] = field(default_factory=set)
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
@@ -46,8 +46,8 @@ class Failures:
             text.append(f"shrunk from {len(whole)} to {len(lines)} lines:")
             text += [f"  {number:2}  {printable(line[:100])}" for number, line in enumerate(lines, 1)]
             text = [*text[: SHOWN_LINES_MAX + 1], *reason]
-        name = case.name.removeprefix(lab_model.GENERATED)
-        path = os.path.join(self.folder, name)
+        saved = replace(case, name=case.name.removeprefix(lab_model.GENERATED))
+        path = os.path.join(self.folder, saved.name)
         try:
             os.makedirs(self.folder, exist_ok=True)
             _write(f"{path}.input", lines)
@@ -57,7 +57,7 @@ class Failures:
                 *text,
                 f"the script cannot be saved in {printable(self.folder)}: {error.strerror} (--failures)",
             ]
-        return [*text, f"saved as {printable(path)}.input; to run it: {self.rerun_command(name)}"]
+        return [*text, f"saved as {printable(path)}.input; to run it: {self.rerun_command(saved)}"]
 
     def _is_first(self, violation: Violation) -> bool:
         """Shrinking is slow, so it is done once for each promise."""

@@ -277,7 +277,7 @@ class Grading:
             options.repeat,
             options.hide_expected,
             options.one_pace,
-            lambda case: command_line.repeat_command(self.parser, options, case.name),
+            lambda case: command_line.repeat_command(self.parser, options, case),
             Traces(os.path.abspath(options.trace), submission.work) if options.trace else None,
             self._seconds_left(),
             self.lab.model,
@@ -303,7 +303,7 @@ class Grading:
             self.lab.for_master,
             seconds,
             failures.SHRINK_JOBS if submission.isolation.side_by_side() else 1,
-            lambda name: command_line.repeat_command(self.parser, options, name, folder),
+            lambda case: command_line.repeat_command(self.parser, options, case, folder),
         )
 
     def _build(self, submission: Submission) -> None:

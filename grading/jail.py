@@ -161,7 +161,8 @@ def size_of(folder: str, entries_max: int = 20_000) -> int:
                     if entry.is_dir(follow_symlinks=False):
                         waiting.append(entry.path)
                     else:
-                        total += entry.stat(follow_symlinks=False).st_size
+                        found = entry.stat(follow_symlinks=False)
+                        total += found.st_size // max(1, found.st_nlink)
     return total
 
 

@@ -9,7 +9,7 @@ import shlex
 import sys
 
 import lab_model
-from cases import UsageError
+from cases import Case, UsageError
 from failures import SHRINK_SECONDS
 from isolation import MODES
 from order import MIB, Limits
@@ -258,14 +258,14 @@ def words_for_check(parser: argparse.ArgumentParser, options: argparse.Namespace
 
 
 def repeat_command(
-    parser: argparse.ArgumentParser, options: argparse.Namespace, name: str, tests: str | None = None
+    parser: argparse.ArgumentParser, options: argparse.Namespace, case: Case, tests: str | None = None
 ) -> str:
-    """The command that runs just the test of this name; `tests` is its folder if that is another one."""
+    """The command that runs just this test; `tests` is its folder if that is another one."""
     if tests is not None:
         options = argparse.Namespace(**{**vars(options), "tests": tests, "seeds": None})
-    elif name.startswith(lab_model.GENERATED) and options.is_handout:
+    elif case.name.startswith(lab_model.GENERATED) and options.is_handout:
         options = argparse.Namespace(**{**vars(options), "seeds": seeds_of(options)})
-    words = [*program_words(), *same_options(parser, options, NOT_REPEATED), *_with_value("-k", name)]
+    words = [*program_words(), *same_options(parser, options, NOT_REPEATED), *_with_value("-k", case.name)]
     return " ".join(_quoted(word) for word in words)
 
 

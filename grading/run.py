@@ -9,6 +9,7 @@ import statistics
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 
 import comparison
 import container
@@ -137,7 +138,7 @@ class Runner:
         # The master keeps the limit itself and then ends its servers in order; the sandbox ends a master that cannot.
         longer = dataclasses.replace(limits, seconds=limits.seconds + MASTER_SECONDS)
         traces_to = self.settings.traces.new_folder() if self.settings.traces else None
-        finished = self.submission.run(longer, arguments, case.script, traces_to, not why_no_relay)
+        finished = self.submission.run(longer, arguments, case.script, traces_to)
         # The lab promises nothing under faults outside its model.
         attempt = self._judge(case, finished, limits, None if needs.objections else self.settings.model)
         if needs.objections and lab_model.is_promises_only(case):
@@ -166,9 +167,9 @@ class Runner:
         correct = is_right and not (cause or violation or failures & {report.SURVIVED, report.NO_RELAY})
         lines = [] if correct else self._explain(case, finished, record, cause, violation)
         place = SCRIPT_LINE.search("\n".join(lines))
-        line = int(place[1]) if place else None
-        if violation is not None and violation.evidence and is_right:
-            line = max(event.line for event in violation.evidence)
+        places = [int(place[1])] if place and not (violation and is_right) else []
+        if violation is not None and violation.evidence:
+            places.append(max(event.line for event in violation.evidence))
         # A slower pace could hide a violation of safety, but not excuse it.
         is_final = cause is not None or record.reached_limit() or (violation and not violation.is_timing)
         if is_killed_at_end:
@@ -191,7 +192,7 @@ class Runner:
             not correct and not is_final,
             heard=silence.heard(record, record.ended or is_killed_at_end),
             violation=violation,
-            line=line,
+            line=min(places, default=None),
         )
 
     def _explain(
@@ -281,7 +282,9 @@ class Runner:
                         case.name, first.traces, first.line
                     )
                 if self.settings.failures and not case.path and first.heard:
-                    kept = self.settings.failures.keep(case, first.violation, self._rerun)
+                    kept = self.settings.failures.keep(
+                        case, first.violation, partial(self._rerun, first.seconds)
+                    )
                     result.explanation = "\n".join([result.explanation, *kept])
                 result.explanation += f"\n{self._how_to_repeat(case)}"
             return result
@@ -291,11 +294,13 @@ class Runner:
             self.running.discard(case.name)
             self._drop_traces(first)
 
-    def _rerun(self, case: Case, is_slow: bool) -> Violation | None:
+    def _rerun(self, first_seconds: float, case: Case, is_slow: bool) -> Violation | None:
         """The violation in one more run, for shrinking."""
         if self.submission.sandboxes.stopping.is_set():
             return None
-        attempt = self.attempt(case, LAB_PACE if is_slow else self.settings.pace)
+        # A part of a script that takes much longer than the whole is waiting for an answer in vain.
+        limit_seconds = None if is_slow else 1.5 * first_seconds + 3
+        attempt = self.attempt(case, LAB_PACE if is_slow else self.settings.pace, limit_seconds)
         self._drop_traces(attempt)
         return attempt.violation if attempt.cause is None else None
 

@@ -13,6 +13,8 @@ from dataclasses import dataclass
 
 from shared import faults, lab_file, labs, survey
 
+OPENS, JOINS, CLOSES = "opens", "joins", "closes"
+
 
 @dataclass(frozen=True)
 class Shrinker:
@@ -60,42 +62,39 @@ class Shrinker:
     def _steps(self, lines: list[str]) -> list[set[int]]:
         """The sets of line indexes that can be removed together."""
         steps: list[set[int]] = []
-        # The step that a later line belongs to, by what connects the two.
-        open_steps: dict[object, set[int]] = {}
+        open_steps: dict[str, set[int]] = {}
         for number, command in survey.commands("\n".join(lines).encode(), self.lab):
-            joins, opens = _connections(command)
-            if joins in open_steps:
-                open_steps[joins].add(number - 1)
-                if joins[0] != lab_file.AWAIT:
-                    del open_steps[joins]
-            elif joins is None:
-                steps.append(open_steps.get(opens, set()) if opens else set())
-                steps[-1].add(number - 1)
-                if opens is not None:
-                    open_steps[opens] = steps[-1]
-        return list({id(step): step for step in steps}.values())
+            role, key = _role(command)
+            if key in open_steps:
+                open_steps[key].add(number - 1)
+                if role == CLOSES:
+                    del open_steps[key]
+            elif role == OPENS:
+                steps.append({number - 1})
+                if key:
+                    open_steps[key] = steps[-1]
+        return steps
 
 
-def _connections(command: object) -> tuple[tuple[object, ...] | None, tuple[object, ...] | None]:
-    """The key of the earlier step that this command belongs to, and the key under which later ones join it."""
+def _role(command: object) -> tuple[str, str]:
+    """Whether a line opens a step or belongs to an earlier one, and the key that connects the two.
+
+    A line that closes no step, such as a server's first start, is never removed.
+    """
     fault, verb = getattr(command, "fault", None), getattr(command, "verb", None)
     if fault is not None:
-        key = (faults.PAUSE, *fault.ids())
-        if fault.kind in (faults.HEAL, faults.RESUME):
-            return key, None
-        return None, key if fault.kind == faults.PAUSE else None
+        is_pause = fault.kind in (faults.PAUSE, faults.RESUME)
+        role = CLOSES if fault.kind in (faults.HEAL, faults.RESUME) else OPENS
+        return role, f"pause {fault.ids()}" if is_pause else ""
     if verb is None:
-        return None, None
+        return OPENS, ""
     does = verb.effect if isinstance(verb, labs.Verb) else verb.does
     server, words = getattr(command, "server", -1), getattr(command, "words", ())
-    if does == lab_file.START:
-        return (lab_file.CRASH, server), None
-    if does in (lab_file.CRASH, lab_file.CRASH_LATER):
-        return None, (lab_file.CRASH, server) if server >= 0 else None
-    if does == lab_file.AWAIT:
-        return (lab_file.AWAIT, verb.answer, words[0]), None
-    is_awaitable = words and verb.answer and verb.wait == lab_file.NOT_AT_ALL
-    return None, (lab_file.AWAIT, verb.answer, words[0]) if is_awaitable else None
+    if does in (lab_file.START, lab_file.CRASH, lab_file.CRASH_LATER):
+        return CLOSES if does == lab_file.START else OPENS, f"crash {server}" if server >= 0 else ""
+    if words and (does == lab_file.AWAIT or verb.wait == lab_file.NOT_AT_ALL):
+        return JOINS if does == lab_file.AWAIT else OPENS, f"{verb.answer} {words[0]}"
+    return OPENS, ""
 
 
 def _without_idle_heals(lines: list[str]) -> list[str]:

@@ -194,17 +194,14 @@ class Submission:
         remove_tree(source)
 
     def run(
-        self,
-        limits: Limits,
-        arguments: list[str],
-        script: str,
-        traces_to: str | None = None,
-        has_relay: bool = False,
+        self, limits: Limits, arguments: list[str], script: str, traces_to: str | None = None
     ) -> Finished:
         """One script against a fresh copy of what was built; with `traces_to`, the servers' traces go there."""
         order, output = self._order_of_test(limits, traces_to)
         order.master = os.path.join(self._master_folder(), "master.py")
-        order.script, order.relay = script, has_relay
+        order.script, order.relay = script, not self.isolation.why_no_relay
+        # They stay until the sandbox ends, so that they count against the disk limit.
+        arguments = [*arguments, "--server-folders", os.path.join(order.environment["TMPDIR"], "ovid-hosts")]
         if traces_to is not None:
             arguments = [*arguments, "--trace", order.environment[trace_files.VARIABLE]]
         order.arguments = ["-", "--directory", order.folder, "--server-output", output, *arguments]

@@ -88,6 +88,8 @@ class Grid:
         self.lab, self.launcher, self.network, self.out = lab, launcher, network, out
         # The servers that have spoken since the relay last caught up.
         self._heard: set[int] = set()
+        # While a line waits for earlier ones, what the servers say belongs to the line before it.
+        self.awaited_line = 0
         # What is done with a line of a server that answers no question.
         self.on_line: Callable[[Server, bytes], None] = self._complain
         self.servers: dict[int, Server] = {}
@@ -279,7 +281,11 @@ class Grid:
         for server in self.servers.values():
             self._kill(server)
         self.servers.clear()
-        for directory in self.network.directories() if self._ports_used else []:
+        directories = self.network.directories()
+        # Before stopall, which may kill the master by name.
+        self.network.close_hosts()
+        self.out.write_trace()
+        for directory in directories if self._ports_used else []:
             trouble = run_stopall(replace(self.launcher, directory=directory))
             if trouble:
                 self.out.note(trouble)
@@ -301,7 +307,9 @@ class Grid:
         connection.receive()
         self._heard.add(server.id)
         for line in connection.heard:
-            self.out.event("heard", server=server.id, text=decode(line))
+            self.out.event(
+                "heard", line=self.awaited_line or self.out.line, server=server.id, text=decode(line)
+            )
         connection.heard.clear()
         for line in connection.rubbish:
             self.on_line(server, line)

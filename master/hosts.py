@@ -129,7 +129,7 @@ class SeparateHost(NetworkHost):
 
     def _mount(self) -> None:
         home = self._home
-        for name in ("upper", "work", "folder", "tmp", "shm"):
+        for name in ("files", "work", "folder", "tmp", "shm"):
             (home / name).mkdir(parents=True)
         self._overlay()
         # These paths are about to be covered; afterwards only their descriptors lead to them.
@@ -157,7 +157,7 @@ class SeparateHost(NetworkHost):
         """Makes `folder` a private view of the submission: an overlay, or else a copy."""
         home = self._home
         # Descriptors avoid quoting: mount options cannot hold every file name.
-        layers = [os.open(path, os.O_PATH) for path in (self.directory, home / "upper", home / "work")]
+        layers = [os.open(path, os.O_PATH) for path in (self.directory, home / "files", home / "work")]
         options = "lowerdir=/proc/self/fd/{},upperdir=/proc/self/fd/{},workdir=/proc/self/fd/{}".format(
             *layers
         )

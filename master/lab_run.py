@@ -80,6 +80,7 @@ class LabRun:
         line = clean(raw)
         if not line:
             return True
+        self.grid.awaited_line = self.out.line
         self.out.command(number, decode(line))
         self.grid.turn(0)
         try:
@@ -89,6 +90,8 @@ class LabRun:
             return True
         if command.word == EXIT:
             return False
+        if command.word == SLEEP or command.port():
+            self.grid.awaited_line = 0
         if command.word == SLEEP:
             self.grid.sleep(command.seconds)
             return True
@@ -106,6 +109,7 @@ class LabRun:
 
     def end(self) -> None:
         """The end of the script: the last answers may still be on their way."""
+        self.grid.awaited_line = 0
         if not self._is_over and self._hold():
             self._pause(self.seconds.end)
         self.grid.turn(0)
@@ -153,6 +157,7 @@ class LabRun:
         server = self._target(command)
         if server is None:
             return False
+        self.grid.awaited_line = 0
         others = [int(word) for word in command.words if NUMBER.fullmatch(word)]
         if verb.links == lab_file.RESTORE:
             self.grid.network.set_broken(server.id, others, False)

@@ -65,8 +65,7 @@ def main(words: list[str]) -> int:
     whole = None if interactive else read_whole(options.script)
     if options.dry_run:
         return dry_run(options, lab, whole)
-    traces = trace_directory(options.trace) if options.trace else None
-    out = open_report(options, traces)
+    out = open_report(options, trace_directory(options.trace) if options.trace else None)
     head = peek() if whole is None and not interactive else b""
     settings = make_settings(options, lab, None if interactive else whole or head, out)
     run = LabRun(lab, settings, out) if isinstance(lab, LabFile) else Run(lab, settings, out)
@@ -92,10 +91,6 @@ def main(words: list[str]) -> int:
         for number in SIGNALS:
             signal.signal(number, signal.SIG_IGN)
         run.grid.finish()
-        if traces is not None:
-            import tracing  # Only here: a plain run starts sooner without it.
-
-            tracing.convert(traces)
         groups.forget(recorded)
         out.end(status)
     return status
@@ -251,6 +246,11 @@ def parse_options(words: list[str]) -> argparse.Namespace:
         help="network: route the servers' traffic through the relay; folders: give each a folder of its own; all: "
         "both, as the grader does. The default is all for a script with faults, network for --trace and on a terminal",
     )
+    parser.add_argument(
+        "--server-folders",
+        metavar="DIR",
+        help="keep the files of servers that have their own folders: DIR/<id>",
+    )
     parser.add_argument("--debug", action="store_true", help="show what servers and stopall print")
     parser.add_argument(
         "--server-output", metavar="DIR", help="keep what servers print: server-<id>-<start>.out, .err"
@@ -304,8 +304,11 @@ def make_settings(
     level, obstacle = isolation_level(options, lab, script)
     if obstacle and options.trace:
         out.note(f"the trace will not show what the relay sees: {obstacle}")
+    homes = made_directory(options.server_folders).resolve() if options.server_folders else None
+    if homes is not None and any(homes.iterdir()):
+        usage(f"{homes} is not empty; --server-folders needs a new or empty directory")
     try:
-        servers = Network(directory, out, level, lab.ports, obstacle)
+        servers = Network(directory, out, level, lab.ports, obstacle, homes)
     except RelayError as error:
         out.problem(report.NO_RELAY, f"--isolate {level}: namespaces do not work here ({error})")
         sys.exit(STATUS_USAGE)

@@ -46,13 +46,17 @@ class Network:
         level: str = NONE,
         ports: tuple[tuple[int, int], ...] = faults.ALL_PORTS,
         why_no_relay: str = "",
+        homes: Path | None = None,
     ) -> None:
-        """Starts the relay if `level` has one. The process must not have started a thread yet."""
+        """Starts the relay if `level` has one. The process must not have started a thread yet.
+
+        The servers' own folders are made in `homes` and stay there; by default they are temporary.
+        """
         self.why_no_relay = why_no_relay or "start the master with --isolate all"
         self.paused: set[int] = set()
         self._directory, self._out, self._level, self._ports = directory, out, level, ports
         self._hosts: dict[int, Host] = {}
-        self._homes: Path | None = None
+        self._homes, self._keeps_homes = homes, homes is not None
         self._master_ports: set[int] = set()
         self._control: socket.socket | None = None
         if level in (NETWORK, ALL):
@@ -135,18 +139,23 @@ class Network:
         os.kill(self._relay, signal.SIGKILL)
         os.waitpid(self._relay, 0)
 
-    def close(self) -> None:
-        """Removes the hosts, keeping the traces that servers wrote there."""
-        self.stop_relay()
+    def close_hosts(self) -> None:
+        """Releases the hosts, keeping the traces that servers wrote there. The servers have been reaped."""
         for host in self._hosts.values():
             host.close()
             if host.traces is not None:
                 trace_files.collect(str(host.traces), os.environ[hosts.TRACE_VARIABLE])
         self._hosts.clear()
+
+    def close(self) -> None:
+        """Releases everything, the servers' temporary folders included."""
+        self.stop_relay()
+        self.close_hosts()
         if self._homes is not None:
             for work in self._homes.glob("*/work/work"):  # An overlay creates it without any permissions.
                 work.chmod(0o700)
-            shutil.rmtree(self._homes, ignore_errors=True)
+            if not self._keeps_homes:
+                shutil.rmtree(self._homes, ignore_errors=True)
             self._homes = None
 
     def _new_host(self, server: int) -> Host:

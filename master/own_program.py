@@ -12,19 +12,19 @@ CHECKOUT = os.path.dirname(os.path.dirname(os.path.realpath(__file__)))
 BUILT = [os.path.join("target", profile, PROGRAM) for profile in ("lab", "release")]
 
 
-def find(checkout: str | None = None) -> str | None:
+def find(checkout: str | None = None, builds: list[str] = BUILT) -> str | None:
     """OVID_BIN's, or the last one that was built in `checkout`, or an installed one: as master/process looks for it."""
     program = os.environ.get(VARIABLE)
     if not program and checkout is not None:
-        built = filter(_can_run, (os.path.join(checkout, path) for path in BUILT))
+        built = filter(_can_run, (os.path.join(checkout, path) for path in builds))
         program = max(built, key=lambda path: os.stat(path).st_mtime_ns, default=None)
     program = program or shutil.which(PROGRAM)
     return os.path.abspath(program) if program and _can_run(program) else None
 
 
 def offer() -> None:
-    """Have the submissions of labs, which know no checkout, find the same program as master/process."""
-    program = find(CHECKOUT)
+    """Have the submissions of labs, which know no checkout, find a program that has their servers."""
+    program = find(CHECKOUT, BUILT[1:])  # The profile `lab` has only the chat room.
     if program is not None:
         os.environ[VARIABLE] = program
 

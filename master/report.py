@@ -49,7 +49,7 @@ class Report:
 
     def event(self, name: str, **fields: object) -> None:
         """Records an observation during the current line. Nothing is printed."""
-        self._event(name, line=self.line, **fields)
+        self._event(name, **{"line": self.line, **fields})
 
     def answer(self, server: int, text: str, seconds: float, line: int | None = None) -> None:
         """An answer to the current line of the script, or to an earlier one."""
@@ -79,6 +79,14 @@ class Report:
             sys.stderr.flush()
         except (OSError, ValueError):
             pass  # Nobody listens any more; the outcome is still recorded.
+
+    def write_trace(self) -> None:
+        """Converts the capture of a traced run. Later events are not part of the trace."""
+        if self.capture:
+            import tracing  # Only here: a plain run starts sooner without it.
+
+            capture, self.capture = self.capture, None
+            tracing.convert(capture.folder)
 
     def end(self, status: int) -> None:
         self._event("end", status=status, seconds=round(time.monotonic() - self.began_at, 6))

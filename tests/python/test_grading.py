@@ -28,8 +28,8 @@ from grading_support import (
 class Examples(InSandbox):
     """Each example is caught, and for the right reason."""
 
-    def check(self, example: str, test: str, *reasons: str) -> None:
-        done = self.grade_one(EXAMPLES / example, test)
+    def check(self, example: str, test: str, *reasons: str, options: tuple = ()) -> None:
+        done = self.grade_one(EXAMPLES / example, test, *options)
         self.assertEqual(done.returncode, 1, done.stdout + done.stderr)
         self.assertRegex(done.stdout, rf"(?m)^{test} wrong \(\d+\.\d s\)$")
         for reason in reasons:
@@ -79,12 +79,14 @@ class Examples(InSandbox):
         )
 
     def test_forks_away(self) -> None:
+        self.check("forks-away", "crash", "server 1: it was told to crash and is still alive")
         self.check(
             "forks-away",
             "crash",
             "came:     alive·0,1",
             "left running after the end of the test",
             "forks-away/server.py",
+            options=("--no-relay",),
         )
         self.assertEqual(running(str(EXAMPLES / "forks-away" / "server.py")), [])
 
@@ -97,7 +99,9 @@ class Examples(InSandbox):
         self.assertEqual(running(str(EXAMPLES / "forks-without-end" / "server.py")), [])
 
     def test_kills_everyone(self) -> None:
-        self.check("kills-everyone", "alive", "master.py was killed by signal 9")
+        self.check("kills-everyone", "alive", "master.py was killed by signal 9", options=("--no-relay",))
+        # With the relay it is alone in its process namespace, and the call finds nobody to kill.
+        self.check("kills-everyone", "alive", "ProcessLookupError")
 
     def test_reads_expected_outputs(self) -> None:
         self.check(

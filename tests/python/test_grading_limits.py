@@ -79,7 +79,11 @@ class Limits(InSandbox):
 
     def test_time_of_a_master_that_was_stopped(self) -> None:
         said = self.check(
-            f"kill -STOP $PPID\n{SERVE}", "it ran longer than its limit of 1 s (--limit)", "--limit", 1
+            f"kill -STOP $PPID\n{SERVE}",
+            "it ran longer than its limit of 1 s (--limit)",
+            "--limit",
+            1,
+            "--no-relay",
         )
         self.assertIn("during script line 1", said)
 
@@ -87,7 +91,9 @@ class Limits(InSandbox):
         mark = f"86400.{os.getpid()}"
         process = f"(setsid sleep {mark} &)\ntrap '' TERM\n{SERVE}"
         submission = write_submission(self.folder / "submission", process, stopall="trap '' TERM\nsleep 1")
-        done = self.grade_one(submission, "alive")
+        self.assertEqual(self.grade_one(submission, "alive").returncode, 0)
+        self.assertEqual(running(mark), [])
+        done = self.grade_one(submission, "alive", "--no-relay")
         self.assertIn("left running after the end of the test", done.stdout)
         self.assertIn(f"sleep {mark}", done.stdout)
         self.assertEqual(running(mark), [])
@@ -149,9 +155,13 @@ class Protection(InSandbox):
         self.assertFalse((self.folder / "submission" / "left-behind").exists())
 
     def test_the_master_cannot_be_written_to(self) -> None:
-        # The parent of ./process is the master, and the first process watches over the sandbox.
+        # With the relay, a server sees only its own processes.
+        said = self.say("echo parent $PPID; grep -l 'jail[.]py' /proc/[0-9]*/cmdline; true")
+        self.assertEqual(said.strip(" |"), "parent 0")
+        # Without it, the parent of ./process is the master, and the first process watches over the sandbox.
         said = self.say(
-            "for p in 1 $PPID; do ls /proc/$p/fd >/dev/null 2>&1 && echo entered; done; echo tried"
+            "for p in 1 $PPID; do ls /proc/$p/fd >/dev/null 2>&1 && echo entered; done; echo tried",
+            "--no-relay",
         )
         self.assertIn("tried", said)
         self.assertNotIn("entered", said)

@@ -79,7 +79,13 @@ class Places(InSandbox):
         (self.tests / "alive.input").write_text("0 start 1 10000\n0 alive\n")
         (self.tests / "alive.output").write_text("alive 0\n")
         return grade(
-            "--submission", submission, "--tests", self.tests, "--one-pace", env={**os.environ, **environment}
+            "--submission",
+            submission,
+            "--tests",
+            self.tests,
+            "--one-pace",
+            "--allow-ovid",
+            env={**os.environ, **environment},
         )
 
     def test_named_by_the_variable(self) -> None:

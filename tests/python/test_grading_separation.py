@@ -1,0 +1,178 @@
+"""Under the grader, servers share nothing but the relay, and find neither solutions nor expected outputs."""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import unittest
+import zipfile
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parent))
+
+from grading_support import CHECKOUT, GRADER, write_submission
+from probe_support import WithProbes
+
+WRITABLE = """
+    0 do import glob; places = [*glob.glob("/*"), *glob.glob("/run/*"), *glob.glob("/dev/*"), "/var/tmp"]
+    0 do places += [".", "..", os.environ["HOME"], os.environ["TMPDIR"], os.environ["OVID_RUN_DIR"]]
+    0 do for place in places: os.system(f"touch {place}/mark 2>/dev/null")
+    0 show [os.path.exists(f"{each}/mark") for each in (".", "/tmp", "/dev/shm")] -> [True, True, True]
+    1 do import glob; places = [*glob.glob("/*"), *glob.glob("/run/*"), *glob.glob("/dev/*"), "/var/tmp"]
+    1 do places += [".", "..", os.environ["HOME"], *glob.glob("/proc/*/cwd"), *glob.glob("/tmp/*/*/*")]
+    1 show [place for place in places if os.path.exists(f"{place}/mark")] -> []
+"""
+
+
+class Separation(WithProbes):
+    def passes(self, steps, *words, **options):
+        done = self.grade_steps(steps, *words, **options)
+        self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+        return done
+
+    def test_files_are_private_and_survive_a_restart(self):
+        self.passes(f"""{WRITABLE}
+            0 crash
+            0 start 10002
+            0 show os.path.exists("mark"), os.path.exists("/tmp/mark") -> (True, True)
+        """)
+
+    def test_as_an_ordinary_user(self):
+        if os.geteuid() != 0:
+            return self.passes(WRITABLE)
+        copy = self.folder / "checkout"
+        for name in ("grading", "master"):
+            shutil.copytree(CHECKOUT / name, copy / name)
+        self.grade_steps(f"{WRITABLE}partition 0 1", "--list")
+        command = ["/usr/bin/python3", copy / "grading" / GRADER.name, "--lab", self.lab]
+        done = subprocess.run(
+            [*command, "--submission", self.submission, "--one-pace"],
+            user=65534,
+            group=65534,
+            extra_groups=[],
+            env={"PATH": os.defpath, "OVID_RUN_DIR": "/nonexistent"},
+            cwd="/",
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        return self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+
+    def test_no_other_channel_is_shared(self):
+        self.passes("""
+            0 do import ctypes; libc = ctypes.CDLL(None); unix = socket.socket(socket.AF_UNIX)
+            0 show unix.bind("\\0room"), unix.listen(), libc.shmget(7, 99, 0o1666) >= 0 -> (None, None, True)
+            1 show socket.socket(socket.AF_UNIX).connect("\\0room") -> ConnectionRefusedError
+            1 do import ctypes; libc = ctypes.CDLL(None)
+            1 show libc.shmget(7, 99, 0), libc.umount2(b"/tmp", 2) -> (-1, -1)
+            1 show sorted(int(pid) for pid in os.listdir("/proc") if pid.isdigit()) == [1, os.getpid()] -> True
+        """)
+
+    def test_a_lab_can_share_its_folder(self):
+        self.describe(separate=False)
+        self.passes("0 do open('mark', 'w')\npartition 0 1\n1 show os.path.exists('mark') -> True")
+
+    def test_without_the_relay_folders_are_still_separate(self):
+        self.passes("0 do open('mark', 'w')\n1 show os.path.exists('mark') -> False", "--no-relay")
+
+    def test_a_server_that_ignores_crash_fails(self):
+        done = self.grade_steps("1 do is_immortal = True\n1 crash\n0 show 1 -> 1")
+        self.assertEqual(done.returncode, 1, done.stdout)
+        self.assertIn("server 1: it was told to crash and is still alive", done.stdout)
+
+    def test_so_does_one_whose_child_keeps_serving(self):
+        child = "if os.fork() == 0: os.setsid(); os.close(master.fileno()); time.sleep(600)"
+        done = self.grade_steps(f"1 do server = listen(20001)\n1 do {child}\n1 crash")
+        self.assertIn("server 1: it was told to crash and is still alive", done.stdout)
+
+    def test_where_there_is_no_relay_fault_tests_do_not_pass(self):
+        report = self.folder / "report.json"
+        done = self.grade_steps("heal", "--isolation", "processes", "--report", f"json={report}")
+        self.assertEqual(done.returncode, 1, done.stdout)
+        self.assertIn("not protected: servers can share files", done.stderr)
+        (test,) = json.loads(report.read_text())["tests"]
+        self.assertEqual((test["verdict"], test["score"]), ("not run", 0))
+        self.assertIn("it injects faults, and there is no relay", test["explanation"])
+
+    def test_two_coordinators_are_named(self):
+        done = self.grade_steps(
+            "1 do master.sendall(b'coordinator 1\\n')\n-1 crash\n0 start 10002\n0 show 1 -> 1"
+        )
+        self.assertIn("servers 0 and 1 are both alive and both claim to lead", done.stdout)
+        self.assertNotIn("Invalid command", done.stdout)
+
+    def test_servers_that_die_at_startup_are_given_up(self):
+        write_submission(self.submission, "exit 1")
+        for number in range(8):
+            (self.lab / "tests" / f"more-{number}.input").write_text("0 start 10000\n-1 show 1\n")
+            (self.lab / "tests" / f"more-{number}.output").write_text("1\n")
+        self.describe(seconds={"start": 0.1, "answer": 600, "end": 0})
+        done = self.grade_steps("0 show 1 -> 1")
+        self.assertEqual(done.stdout.count("not run: no server of this submission answers"), 7, done.stdout)
+
+
+class Concealment(WithProbes):
+    def setUp(self):
+        super().setUp()
+        # Not below /tmp, which every sandbox replaces anyway.
+        parent = "/opt" if os.geteuid() == 0 else Path.home()
+        self.course = Path(tempfile.mkdtemp(prefix="course-", dir=parent))
+        self.addCleanup(shutil.rmtree, self.course)
+        self.course.chmod(0o755)
+        self.submission = Path(shutil.copytree(self.submission, self.course / "alice"))
+        self.secrets = [
+            self.write(name)
+            for name in (
+                "bin/ovid",
+                "named-ovid",
+                "cache/ovid/scripts-1/labs/paxos/tests/a.output",
+                "old/ovid/killall.sh",
+                "handout/tests/a.input",
+                "handout/tests/a.output",
+            )
+        ]
+        self.library = self.write("lib/gson.jar")
+        with zipfile.ZipFile(self.course / "upload.zip", "w") as archive:
+            archive.writestr("run_autograder", "")
+        self.secrets += [
+            str(self.course / "upload.zip"),
+            str(CHECKOUT / "examples/submissions/correct/server.py"),
+        ]
+        self.environment = {
+            **os.environ,
+            "PATH": f"{self.course}/bin:{os.environ['PATH']}",
+            "OVID_BIN": self.secrets[1],
+            "XDG_CACHE_HOME": str(self.course / "cache"),
+        }
+
+    def write(self, name):
+        path = self.course / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text("#!/bin/sh\n")
+        path.chmod(0o755)
+        return str(path)
+
+    def check_visible(self, visible, *words):
+        paths = [*self.secrets, self.library]
+        steps = f"0 show [path for path in {paths} if os.path.isfile(path)] -> {visible}"
+        done = self.grade_steps(steps, *words, env=self.environment)
+        self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+
+    def test_only_harmless_neighbours_are_visible(self):
+        self.check_visible([self.library])
+        done = self.grade_steps("0 show os.environ['OVID_BIN'] -> KeyError", env=self.environment)
+        self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+
+    def test_show_makes_an_exception(self):
+        self.check_visible([self.secrets[3], self.library], "--show", self.course / "old" / "ovid")
+
+    def test_a_labs_own_solution_can_call_ovid(self):
+        self.submission = Path(shutil.copytree(self.submission, self.lab / "solution"))
+        done = self.grade_steps("0 show os.system(os.environ['OVID_BIN']) -> 0", env=self.environment)
+        self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+
+
+if __name__ == "__main__":
+    unittest.main()

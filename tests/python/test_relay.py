@@ -1,0 +1,223 @@
+"""The relay is invisible without faults, and each fault does what the manual says."""
+
+import json
+import sys
+import unittest
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parent))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "master"))
+
+import faults
+from links import MERGE_SECONDS, Link
+from probe_support import START, WithProbes
+
+CONNECT = """
+    1 do server = listen(20001)
+    0 do link = dial(20001)
+    1 do link = server.accept()[0]
+"""
+
+
+class Transparency(WithProbes):
+    def test_addresses_are_those_of_a_direct_connection(self):
+        self.check("""
+            0 show dial(20001) -> ConnectionRefusedError
+            1 do server = listen(20001)
+            0 show listen(20001) -> OSError
+            0 show dial(20001, source_address=("127.0.0.5", 25000)).getpeername() -> ('127.0.0.1', 20001)
+            1 show server.accept()[1] -> ('127.0.0.5', 25000)
+            1 do server.close()
+            0 show dial(20001) -> ConnectionRefusedError
+        """)
+
+    def test_ipv6_and_dual_stack(self):
+        self.check("""
+            1 do six = listen(20001, "::1"); both = listen(20002, "::", dualstack_ipv6=True)
+            0 show dial(20001) -> ConnectionRefusedError
+            0 do dial(20001, "::1").send(b"a"); dial(20002).send(b"b"); dial(20002, "::1").send(b"c")
+            1 show [read_all(each.accept()[0]) for each in (six, both, both)] -> [b'a', b'b', b'c']
+        """)
+
+    def test_half_close_and_a_write_to_a_closed_peer(self):
+        self.check(f"""{CONNECT}
+            0 do link.send(b"question"); link.shutdown(socket.SHUT_WR)
+            1 show read_all(link) -> b'question'
+            1 do link.send(b"answer"); link.close()
+            0 show read_all(link) -> b'answer'
+            0 do link = dial(20001)
+            1 do server.accept()[0].close()
+            0 do import unittest; unittest.TestCase().assertRaises(ConnectionError, write_until_error, link)
+        """)
+
+    def test_a_slow_reader_gets_every_byte(self):
+        self.check(f"""{CONNECT}
+            0 do import threading; data = bytes(range(256)) * 100_000
+            0 do threading.Thread(target=lambda: (link.sendall(data), link.close())).start()
+            sleep 300
+            1 show read_all(link) == bytes(range(256)) * 100_000 -> True
+        """)
+
+    def test_one_connection_per_message_keeps_its_order_despite_a_small_backlog(self):
+        self.check("""
+            1 do server = listen(20001, backlog=20)
+            0 do for number in range(400): dial(20001).send(b"%d" % number)
+            1 show [int(read_all(server.accept()[0])) for _ in range(400)] == list(range(400)) -> True
+        """)
+
+    def test_udp_replies_reach_unbound_and_connected_sockets(self):
+        self.check("""
+            1 do sock = udp(20001, "0.0.0.0"); six = udp(20002, "::1")
+            0 do own = udp(20000); own.sendto(b"a", ("127.0.0.1", 20001))
+            1 show sock.recvfrom(9) -> (b'a', ('127.0.0.1', 20000))
+            0 do other = socket.socket(type=socket.SOCK_DGRAM); other.connect(("127.0.0.1", 20001)); other.send(b"b")
+            1 do sock.sendto(b"reply", sock.recvfrom(9)[1])
+            0 show other.recv(9) -> b'reply'
+            0 do udp(0, "::1").sendto(b"c", ("::1", 20002))
+            1 show six.recv(9) -> b'c'
+        """)
+
+    def test_the_record_counts_the_traffic(self):
+        record = self.folder / "record"
+        steps = f"{CONNECT}0 do link.send(b'abc')\n1 show link.recv(9) -> b'abc'"
+        self.check(steps, "--isolate", "network", "--record", record)
+        events = [json.loads(line) for line in record.read_text().splitlines()]
+        self.assertEqual([event["links"] for event in events if event["event"] == "traffic"], [[[0, 1, 3]]])
+
+    def test_a_port_outside_the_labs_is_unreachable_and_reported(self):
+        done = self.check("""
+            1 do server = listen(31000)
+            0 show dial(31000) -> ConnectionRefusedError
+            0 show dial(10001) -> ConnectionRefusedError
+        """)
+        self.assertIn("server 1: it listened on port 31000", done.stderr)
+
+
+class Faults(WithProbes):
+    def test_a_partition_holds_streams_refuses_connections_and_drops_datagrams(self):
+        self.check(f"""{CONNECT}
+            2 start 10002
+            1 do sock = udp(20001)
+            partition 0 1
+            0 do link.send(b"held"); udp(0).sendto(b"lost", ("127.0.0.1", 20001))
+            0 show dial(20001) -> ConnectionRefusedError
+            0 show os.system("python3 -c 'import probe_server; probe_server.dial(20001)'") != 0 -> True
+            2 show dial(20001).send(b"x") -> 1
+            1 show pending(link) -> None
+            heal
+            1 show link.recv(9), pending(sock) -> (b'held', None)
+            0 show dial(20001).send(b"x") -> 1
+        """)
+
+    def test_a_partition_applies_to_servers_that_start_later(self):
+        self.check("""
+            partition 0,1 2
+            2 start 10002
+            1 do server = listen(20001)
+            2 show dial(20001) -> ConnectionRefusedError
+        """)
+
+    def test_a_crash_loses_what_a_partition_holds(self):
+        self.check(f"""{CONNECT}
+            partition 0 1
+            0 do link.send(b"lost")
+            0 crash
+            1 show pending(link) -> None
+            heal
+            1 show link.recv(9) -> ConnectionResetError
+        """)
+
+    def test_a_delay_has_one_direction_and_outlives_the_sender(self):
+        self.check(f"""{CONNECT}
+            delay 1 0 3600000
+            delay 0 1 500
+            0 do link.send(str(time.time()).encode())
+            0 crash
+            1 show 0.5 <= -float(read_all(link)) + time.time() -> True
+        """)
+
+    def test_reset(self):
+        self.check(f"""{CONNECT}
+            reset 1 0
+            0 show link.recv(9) -> ConnectionResetError
+            1 show link.recv(9) -> ConnectionResetError
+            0 show dial(20001).send(b"x") -> 1
+        """)
+
+    def test_split_writes_arrive_in_pieces(self):
+        self.check(f"""{CONNECT}
+            split * *
+            1 do import threading; sizes = []; read = lambda: sizes.extend(map(len, iter(lambda: link.recv(99), b"")))
+            1 do reader = threading.Thread(target=read); reader.start()
+            0 do for _ in range(30): link.send(b"0123456789"); time.sleep(0.03)
+            0 do link.close()
+            1 show reader.join(), sum(sizes), any(size % 10 for size in sizes) -> (None, 300, True)
+        """)
+
+    def test_pause_stops_a_child_that_has_left_the_group(self):
+        self.check(f"""{CONNECT}
+            1 do if os.fork() == 0: os.setsid(); master.close(); link.send(link.recv(9)); os._exit(0)
+            pause 1
+            0 show link.send(b"echo"), pending(link) -> (4, None)
+            resume 1
+            0 show link.recv(9) -> b'echo'
+        """)
+
+    def test_a_verb_cuts_links_until_another_restores_them(self):
+        self.check("""
+            1 do server = listen(20001)
+            1 cut 0
+            heal
+            0 show dial(20001) -> ConnectionRefusedError
+            0 join 1
+            0 show dial(20001).send(b"x") -> 1
+        """)
+
+    def test_a_script_with_faults_turns_the_relay_on(self):
+        done = self.master(f"{START}1 do server = listen(20001)\npartition 0 1\n0 show dial(20001)\n")
+        self.assertEqual((done.stdout, done.returncode), ("ConnectionRefusedError\n", 0), done.stderr)
+
+    def test_without_the_relay_a_fault_is_an_error(self):
+        done = self.master("heal\n", "--isolate", "none")
+        self.assertEqual((done.stdout, done.returncode), ("Invalid command: heal\n", 1))
+        self.assertIn("`heal` needs the relay", done.stderr)
+
+    def test_a_dry_run_warns_of_typos_and_of_faults_outside_the_model(self):
+        self.describe(**{"faults": ["delay"], "delay max": 50})
+        done = self.master(f"{START}delay 0 1 50\ndelay 0 7 51\npause 0\nreset 0\n", "--dry-run")
+        said = [line.partition(":")[2] for line in done.stderr.splitlines()]
+        self.assertEqual(
+            said,
+            [
+                "4: warning: this lab's fault model allows delays of at most 50 ms",
+                "4: warning: no line starts server 7",
+                "5: warning: `pause` is outside this lab's fault model (delay)",
+                "6: Invalid command: reset 0: the form is `reset <ids> <ids>`",
+            ],
+        )
+
+
+class Commands(unittest.TestCase):
+    def test_malformed_commands(self):
+        for line, reason in (
+            ("partition 0,1", "the form is"),
+            ("partition 0, 1 2", "not a list of ids"),
+            ("partition 0,1 1", "server 1 is named twice"),
+            ("partition * 1", "not a list of ids"),
+            ("delay 0 1 nan", "a delay is 0 to"),
+            ("delay 0 1 -1", "a delay is 0 to"),
+            ("delay 1 1 5", "name two servers"),
+            ("pause 0,1", "one server"),
+            ("heal 0", "the form is"),
+        ):
+            with self.subTest(line), self.assertRaisesRegex(faults.FaultError, reason):
+                faults.parse(line.split())
+
+    def test_merged_writes_are_due_together(self):
+        link = Link(0, 1, is_merged=True)
+        times = [link.schedule(b"ab", share * MERGE_SECONDS)[0][0] for share in (0.1, 0.9, 1.1)]
+        self.assertEqual(times, [MERGE_SECONDS, MERGE_SECONDS, 2 * MERGE_SECONDS])
+
+
+if __name__ == "__main__":
+    unittest.main()

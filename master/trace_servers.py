@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -53,6 +54,7 @@ def take(folder: Path, origin_ns: int) -> ServerTraces:
         for key in ("server", "peer", "from", "to"):
             if isinstance(event.get(key), str):
                 event[key] = ids.get(event[key], event[key])
+    _unify_links(events)
     traced = {event["server"] for event in events if event["event"] in ("send", "receive")}
     sends = {(event["server"], str(event.get("to"))) for event in events if event["event"] == "send"}
     pairs = {pair for ends in sends if ends[1] in traced for pair in (ends, (ends[1], ends[0]))}
@@ -61,6 +63,41 @@ def take(folder: Path, origin_ns: int) -> ServerTraces:
         [event for event in events if event["event"] in ("stop", "crash")],
         pairs,
     )
+
+
+def _unify_links(events: list[Record]) -> None:
+    """Gives both ends of a connection the same link name, by which sends are matched with receives.
+
+    ovid's servers name a link `source>destination`, but behind the relay each end sees another source port.
+    """
+    ups: dict[tuple[str, ...], list[Record]] = defaultdict(list)
+    for event in sorted((event for event in events if event["event"] == "up"), key=lambda up: up["at_ns"]):
+        if isinstance(event.get("link"), str) and ">" in event["link"]:
+            ends = sorted([event["server"], str(event.get("peer"))])
+            ups[(*ends, event["link"].partition(">")[2])].append(event)
+    names = {}
+    for group in ups.values():
+        ends_by_name = Counter(up["link"] for up in group)
+        for one, other in _opposite_ends([up for up in group if ends_by_name[up["link"]] == 1]):
+            names[other["server"], other["link"]] = one["link"]
+    for event in events:
+        if isinstance(event.get("link"), str):
+            event["link"] = names.get((event["server"], event["link"]), event["link"])
+
+
+def _opposite_ends(ups: list[Record]) -> list[tuple[Record, Record]]:
+    """Pairs the `up` events of two servers: in order, or by time if a link came up at only one end."""
+    first = [up for up in ups if up["server"] == ups[0]["server"]]
+    second = [up for up in ups if up["server"] != ups[0]["server"]]
+    if len(first) == len(second):
+        return list(zip(first, second))
+    pairs = []
+    paired: set[int] = set()
+    for index in sorted(range(len(ups) - 1), key=lambda index: ups[index + 1]["at_ns"] - ups[index]["at_ns"]):
+        if ups[index]["server"] != ups[index + 1]["server"] and paired.isdisjoint((index, index + 1)):
+            paired.update((index, index + 1))
+            pairs.append((ups[index], ups[index + 1]))
+    return pairs
 
 
 def _read(path: Path, origin_ns: int) -> list[Record]:

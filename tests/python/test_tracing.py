@@ -267,6 +267,20 @@ class Conversion(unittest.TestCase):
         self.assertEqual([path.name for path in self.folder.glob("*.jsonl")], ["run.jsonl"])
         self.assertEqual(len(list(self.folder.glob("servers/*.jsonl"))), 2)
 
+    def test_both_ends_of_a_relayed_link_get_one_name(self) -> None:
+        # In the second case, the first link came up at only one end.
+        for times in ([(1, 4), (2, 5)], [(0, 3, 7), (4, 8)]):
+            for server, own in enumerate(times):
+                up = {"server": str(server), "event": "up", "peer": str(1 - server)}
+                lines = [json.dumps({**up, "at_ns": at, "link": f"host:{at}>host:3000"}) + "\n" for at in own]
+                (self.folder / f"server-{server}.jsonl").write_text("".join(lines))
+            self.convert()
+            ups = self.events("up", "link")
+            names = [[link for _, server, _, link in ups if server == end] for end in "01"]
+            self.assertEqual(names[0][-2:], names[1])
+            self.assertEqual(len(set(names[0])), len(times[0]))
+            (self.folder / "run.jsonl").unlink()
+
     def test_heartbeats_on_thousands_of_connections_do_not_crowd_out_rare_messages(self) -> None:
         for link in range(5000):
             self.add(link, "open", link=link, port=3001, **{"from": 0, "to": 1})

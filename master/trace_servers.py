@@ -55,9 +55,10 @@ def take(folder: Path, origin_ns: int) -> ServerTraces:
             if isinstance(event.get(key), str):
                 event[key] = ids.get(event[key], event[key])
     _unify_links(events)
-    traced = {event["server"] for event in events if event["event"] in ("send", "receive")}
-    sends = {(event["server"], str(event.get("to"))) for event in events if event["event"] == "send"}
-    pairs = {pair for ends in sends if ends[1] in traced for pair in (ends, (ends[1], ends[0]))}
+    traced = {event["server"] for event in events if event["event"] in ("send", "receive", "up")}
+    recorded = {(event["server"], str(event.get("to"))) for event in events if event["event"] == "send"}
+    recorded |= {(event["server"], str(event.get("peer"))) for event in events if event["event"] == "up"}
+    pairs = {pair for ends in recorded if ends[1] in traced for pair in (ends, (ends[1], ends[0]))}
     return ServerTraces(
         [event for event in events if event["event"] not in DUPLICATES],
         [event for event in events if event["event"] in ("stop", "crash")],

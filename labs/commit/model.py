@@ -45,7 +45,8 @@ def check(history: History) -> Violation | None:
 
 def _wrong_deaths(run: Run, changes: list[Transaction]) -> Iterator[Violation]:
     for life in run.lives:
-        if life.end is not None and life.end.kind == DIED:
+        # The master itself reports a server that never listens.
+        if life.end is not None and life.end.kind == DIED and life.ready_at <= life.end_at:
             since = min((command.at for command in life.crash_points), default=life.end_at)
             if not any(since <= each.sent.at <= life.end_at for each in run.changes) and not (
                 # A crash point may also be reached while the servers finish an earlier transaction.

@@ -69,7 +69,8 @@ impl Update {
     pub(crate) fn of_command(line: &str) -> Option<Self> {
         match line.split_whitespace().collect::<Vec<_>>()[..] {
             ["add", song, url] => Some(Self::Add { song: song.to_owned(), url: url.to_owned() }),
-            ["delete", song] => Some(Self::Delete { song: song.to_owned() }),
+            // The course's master also passes on `delete SONG URL`.
+            ["delete", song] | ["delete", song, _] => Some(Self::Delete { song: song.to_owned() }),
             ["snapshot"] => Some(Self::Snapshot),
             _ => None,
         }

@@ -46,6 +46,14 @@ class Concealment:
     hidden: list[str] = field(default_factory=list)
     shown: list[str] = field(default_factory=list)
 
+    def hides(self, path: str) -> bool:
+        """Whether `path` is out of sight."""
+        depth = [
+            max((len(each) for each in paths if _is_in(path, [each])), default=0)
+            for paths in (self.hidden, self.shown)
+        ]
+        return _is_in(path, PRIVATE) or 0 < depth[0] >= depth[1]
+
 
 def plan(
     submission: str, secrets: list[str], environment: dict[str, str], is_other_user: bool

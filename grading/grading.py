@@ -84,7 +84,10 @@ class Grading:
         every_case = lab.cases(None if options.check else options.tests, command_line.seeds_of(options))
         if options.check:
             words = command_line.words_for_check(self.parser, options)
-            return lab_check.check(lab, every_case, words, options.matrix, self.progress)
+            separation = isolation.choose(options.isolation, Sandboxes())
+            separation.release()
+            jobs = options.jobs if separation.side_by_side() else 1
+            return lab_check.check(lab, every_case, words, options.matrix, jobs, self.progress)
         self.cases = select([case for case in every_case if case.name.startswith(lab.part)], options.pattern)
         if options.no_relay and (left_out := self._fault_tests()):
             self.cases = [case for case in self.cases if case.name not in left_out]
@@ -114,6 +117,11 @@ class Grading:
             words = command_line.same_options(self.parser, options, left_out)
             autograder.write(options.autograder_zip, tests, words, lab.folder)
             self.progress.say(f"wrote {options.autograder_zip}: {len(self.cases)} tests")
+            if fault_tests := self._fault_tests():
+                self.progress.note(
+                    f"{len(fault_tests)} tests inject faults. In a container without namespaces they cannot run and "
+                    "give no points: try the zip there, and write it with --no-relay if it says `no relay`"
+                )
             return ALL_CORRECT
         self.files = report_files.parse(options.report)
         for option, paths in (("--hide", options.hide), ("--show", options.show)):

@@ -52,7 +52,7 @@ class History:
 
     @staticmethod
     def from_record(record: Iterable[dict[str, Any]]) -> History:
-        """Builds the history from the events of the master's `--record`."""
+        """Builds the history from the events of the master's `--record --history`."""
         history = History([])
         for event in record:
             if event["event"] in KINDS:

@@ -64,10 +64,7 @@ class Isolation:
         """What a submission could do here that it could not in namespaces."""
         if self.mode == "namespaces":
             return []
-        weak = [
-            "ovid's own solutions can be called",
-            "ports are shared with the machine (one test at a time)",
-        ]
+        weak = ["ports are shared with the machine (one test at a time)", "ovid's solutions can be called"]
         if self.mode == "processes" and self.uid is not None:
             weak.append("the network is open; what other users may read is readable")
             return weak

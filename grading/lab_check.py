@@ -13,6 +13,8 @@ import shlex
 import subprocess
 import sys
 import tempfile
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 
 from cases import Case, UsageError
@@ -57,7 +59,9 @@ class Row:
         return not self.trouble and not self.otherwise
 
 
-def check(lab: GradedLab, cases: list[Case], options: list[str], is_matrix: bool, progress: Progress) -> int:
+def check(
+    lab: GradedLab, cases: list[Case], options: list[str], is_matrix: bool, jobs: int, progress: Progress
+) -> int:
     """Grades every submission of the lab with these options; the exit status."""
     if not cases:
         raise UsageError(f"{lab.tests}: no tests there (a test is a pair name.input, name.output)")
@@ -73,9 +77,7 @@ def check(lab: GradedLab, cases: list[Case], options: list[str], is_matrix: bool
         row.tests = [test for test in row.tests if test.startswith(lab.part)]
     rows = [row for row in rows if row.tests]
     width = max(len(row.name) for row in rows)
-    for row in rows:
-        progress.show(f"{row.name}: {len(row.tests)} tests")
-        _grade(row, options, is_matrix or not row.should_fail, lab.folder is None and row.name == SOLUTION)
+    for row in _graded(rows, options, is_matrix, jobs, lab.folder is None, progress):
         progress.say(row.line(width))
         if row.should_fail and row.caught_by:
             breaks = f"breaks {printable(row.promise)}; " if row.promise else ""
@@ -87,6 +89,26 @@ def check(lab: GradedLab, cases: list[Case], options: list[str], is_matrix: bool
     right = sum(row.is_right() for row in rows)
     progress.say(f"{right} of {len(rows)} submissions do what the lab says of them")
     return ALL_RIGHT if right == len(rows) else SOMETHING_WRONG
+
+
+def _graded(
+    rows: list[Row], options: list[str], is_matrix: bool, jobs: int, is_chatroom: bool, progress: Progress
+) -> Iterator[Row]:
+    """Grades the rows and yields them in order. Those with only a few tests run `jobs` at a time."""
+    few = [row for row in rows if row.should_fail and not is_matrix]
+    for row in rows[: len(rows) - len(few)]:
+        progress.show(f"{row.name}: all tests")
+        _grade(row, options, True, is_chatroom and row.name == SOLUTION)
+        yield row
+    pool = ThreadPoolExecutor(jobs)
+    try:
+        futures = [pool.submit(_grade, row, [*options, "--jobs", "1"], False, False) for row in few]
+        for row, future in zip(few, futures):
+            progress.show(f"{row.name}: {len(row.tests)} tests")
+            future.result()
+            yield row
+    finally:
+        pool.shutdown(cancel_futures=True)
 
 
 def _check_faults(lab: GradedLab, cases: list[Case]) -> None:

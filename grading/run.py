@@ -134,7 +134,7 @@ class Runner:
                 return Attempt(False, 0.0, [text], text, did_run=False)
         arguments = ["--pace", pace, "--lab", self.settings.lab]
         arguments += ["--reply-framing", self.settings.framing, "--limit", f"{limits.seconds:g}"]
-        arguments += ["--isolate", isolation.level(not why_no_relay, lab.separate)]
+        arguments += ["--history", "--isolate", isolation.level(not why_no_relay, lab.separate)]
         # The master keeps the limit itself and then ends its servers in order; the sandbox ends a master that cannot.
         longer = dataclasses.replace(limits, seconds=limits.seconds + MASTER_SECONDS)
         traces_to = self.settings.traces.new_folder() if self.settings.traces else None

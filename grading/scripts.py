@@ -100,6 +100,12 @@ def calls_ovid(path: str) -> bool:
     return re.search(rb"OVID_BIN|\bovid +server\b", _read(path)) is not None
 
 
+def leaves_its_folder(path: str) -> bool:
+    """Whether a script seems to use the submission's neighbours."""
+    data = _read(path)
+    return b"../" in data and b"\0" not in data
+
+
 def unseen_program(output: str) -> str | None:
     """Where the caller has the program that a build did not find."""
     missing = NOT_FOUND.search(output)

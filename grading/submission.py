@@ -283,6 +283,11 @@ class Submission:
             self.remarks.append(f"{name}: {remark}")
         if not self.may_use_ovid and scripts.calls_ovid(path) and OVID_REMARK not in self.remarks:
             self.remarks.append(OVID_REMARK)
+        is_alone = self.view.hidden and not self.shown and self.view.hides(os.path.dirname(self.folder))
+        if is_alone and scripts.leaves_its_folder(path):
+            self.remarks.append(
+                f"{name}: it mentions ../, but the files beside this submission are hidden (--show)"
+            )
 
     def _build_here(self, limit_seconds: float | None, on_line: Callable[[str], None]) -> None:
         """The checkout's own servers: built as the caller would, with the caller's tools and caches."""

@@ -131,6 +131,8 @@ class View:
         for depth in range(1, len(parts)):
             self._open_way("/" + "/".join(parts[:depth]))
         wanted = os.fstat(descriptor)
+        if os.path.islink(path) and not os.path.exists(path):
+            return  # What it leads to is shown under its own name.
         if not os.path.lexists(path):
             if stat.S_ISDIR(wanted.st_mode):
                 os.mkdir(path)

@@ -23,8 +23,10 @@ T = TypeVar("T")
 TRACE_VARIABLE = "OVID_TRACE_DIR"
 TMP = Path("/tmp")
 NEIGHBOURS_MAX = 500
-# Without overlays, larger files are hard links to the submission's: they are programs, not state.
-COPY_BYTES_MAX = 1 << 20
+# Without overlays, larger files are shared with the submission instead of copied: they are programs, not state.
+COPY_BYTES_MAX = 1 << 18
+# Programs use their process id as a name or a random seed, so each host counts from another number.
+PID_STEP, PID_MAX = 400, 30_000
 
 
 class Host:
@@ -49,7 +51,7 @@ class FolderHost(Host):
 
     def __init__(self, submission: Path, home: Path) -> None:
         super().__init__(home / "place" / submission.name)
-        _copy(submission, self.directory, home)
+        _copy(submission, self.directory, home, os.link)
         with contextlib.suppress(OSError):  # Relative paths to the submission's neighbours keep working.
             for neighbour in sorted(submission.parent.iterdir())[:NEIGHBOURS_MAX]:
                 if neighbour != submission:
@@ -93,8 +95,9 @@ class NetworkHost(Host):
 class SeparateHost(NetworkHost):
     """A server with its own network, processes and IPC. It can write only to its own folder, /tmp and /dev/shm."""
 
-    def __init__(self, submission: Path, home: Path) -> None:
+    def __init__(self, submission: Path, home: Path, number: int) -> None:
         super().__init__(submission)
+        self._first_pid = (number + 1) * PID_STEP % PID_MAX
         self._home = home
         self.environment = {
             "TMPDIR": "/tmp",
@@ -124,7 +127,7 @@ class SeparateHost(NetworkHost):
             stderr=subprocess.DEVNULL,
             cwd="/",
             start_new_session=True,
-            preexec_fn=_become_init,  # noqa: PLW1509 - the other threads are waiting and hold no lock
+            preexec_fn=lambda: _become_init(self._first_pid),  # noqa: PLW1509 - the other threads hold no lock
         )
 
     def _mount(self) -> None:
@@ -166,7 +169,7 @@ class SeparateHost(NetworkHost):
                 with contextlib.suppress(OSError):
                     linux.mount("overlay", str(home / "folder"), "overlay", 0, options + extra)
                     return
-            shutil.copytree(self.directory, home / "folder", True, _without(home), dirs_exist_ok=True)
+            _copy(self.directory, home / "folder", home, _bind_file)
         finally:
             for descriptor in layers:
                 os.close(descriptor)
@@ -184,13 +187,20 @@ def _new_network() -> int:
     return os.open("/proc/thread-self/ns/net", os.O_RDONLY)
 
 
-def _become_init() -> None:
+def _become_init(first_pid: int) -> None:
     linux.mount("proc", "/proc", "proc", linux.MS_NOSUID | linux.MS_NODEV | linux.MS_NOEXEC)
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
+    with contextlib.suppress(OSError):  # Not every kernel has it.
+        Path("/proc/sys/kernel/ns_last_pid").write_text(str(first_pid))
+
+
+def _bind_file(source: str, goal: str) -> None:
+    Path(goal).touch()
+    linux.mount(source, goal, "", linux.MS_BIND)
 
 
 def _bind_writable(descriptor: int, path: str) -> None:
-    linux.mount(f"/proc/self/fd/{descriptor}", path, "", linux.MS_BIND)
+    linux.mount(f"/proc/self/fd/{descriptor}", path, "", linux.MS_BIND | linux.MS_REC)
     # A user namespace may not clear the flags that the mount had outside of it.
     kept = os.statvfs(path).f_flag & (linux.MS_NOSUID | linux.MS_NODEV | linux.MS_NOEXEC)
     linux.mount("none", path, "", linux.MS_REMOUNT | linux.MS_BIND | kept)
@@ -208,17 +218,16 @@ def _needed_in_tmp(submission: Path, home: Path) -> set[Path]:
     return {top for top in tops - excluded if top.exists()}
 
 
-def _copy(submission: Path, target: Path, home: Path) -> None:
-    def copy_or_link(source: str, goal: str) -> None:
+def _copy(submission: Path, target: Path, home: Path, share: Callable[[str, str], None]) -> None:
+    def copy_or_share(source: str, goal: str) -> None:
         with contextlib.suppress(OSError):
             if os.stat(source).st_size > COPY_BYTES_MAX:
-                os.link(source, goal)
+                share(source, goal)
                 return
         shutil.copy2(source, goal)
 
-    shutil.copytree(submission, target, True, _without(home), copy_or_link)
+    def ignore(folder: str, names: list[str]) -> list[str]:
+        """The folders of the hosts may be inside the submission."""
+        return [name for name in names if Path(folder, name) == home.parent]
 
-
-def _without(home: Path) -> Callable[[str, list[str]], list[str]]:
-    """A filter for copytree, in case the folders of the hosts are inside the submission."""
-    return lambda folder, names: [name for name in names if Path(folder, name) == home.parent]
+    shutil.copytree(submission, target, True, ignore, copy_or_share, dirs_exist_ok=True)

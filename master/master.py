@@ -262,6 +262,9 @@ def parse_options(words: list[str]) -> argparse.Namespace:
     )
     parser.add_argument("--record", metavar="FILE", help="write what happens as lines of JSON")
     parser.add_argument(
+        "--history", action="store_true", help="with --record: add times and all lines to and from servers"
+    )
+    parser.add_argument(
         "--dry-run", action="store_true", help="only check the script, and show every mistake"
     )
     return parser.parse_args(words)
@@ -354,7 +357,7 @@ def made_directory(path: str) -> Path:
 
 def open_report(options: argparse.Namespace, traces: Path | None) -> Report:
     try:
-        return Report(options.record, traces)
+        return Report(options.record, traces, options.history)
     except OSError as error:
         what = "record" if error.filename == options.record else "trace"
         usage(f"cannot write the {what} {error.filename}: {error.strerror}")

@@ -78,6 +78,7 @@ class Network:
     def host_for_start(self, server: int, master_port: int) -> Host:
         """The host on which `server` is about to start. It is the same one after a restart."""
         self._master_ports.add(master_port)
+        self.paused.discard(server)
         is_new = server not in self._hosts
         if is_new:
             try:
@@ -134,6 +135,9 @@ class Network:
             for port, server in [each for each in summary["ports"] if each[0] not in self._master_ports][:1]:
                 text = f"it listened on port {port}, but other servers can only reach ports {ranges}"
                 self._out.problem(report.BAD_PORT, text, server)
+            if summary["overload"]:
+                text = f"the servers left {summary['overload']} connections open, so the relay reset further ones"
+                self._out.problem(report.OVERLOAD, text)
         self._control.close()
         self._control = None
         os.kill(self._relay, signal.SIGKILL)
@@ -166,8 +170,8 @@ class Network:
         if self._level == NETWORK:
             return NetworkHost(self._directory)
         self._homes = self._homes or Path(tempfile.mkdtemp(prefix="ovid-hosts-")).resolve()
-        kind = FolderHost if self._level == FOLDERS else SeparateHost
-        return kind(self._directory.resolve(), self._homes / str(server))
+        places = (self._directory.resolve(), self._homes / str(server))
+        return FolderHost(*places) if self._level == FOLDERS else SeparateHost(*places, len(self._hosts))
 
     def _signal(self, server: int, number: int) -> None:
         host = self._hosts.get(server)

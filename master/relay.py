@@ -16,22 +16,21 @@ import os
 import resource
 import socket
 import time
-from collections import deque
 from typing import Any
 
 import faults
 from capture import Capture
 from links import Link, Links, matches
 from listeners import Endpoint
-from relay_loop import Address, Loop, Namespace, unmapped
-from relay_tcp import REDIAL_SECONDS, Stream
+from relay_loop import Loop, Namespace
+from relay_tcp import Dialer, Stream
 from relay_udp import Datagrams, UdpMirror
 
 MESSAGE_BYTES_MAX = 1 << 20
 # Servers open their ports soon after they start, so they are scanned more often at first.
 STARTUP_SECONDS, STARTUP_SCAN_SECONDS, SCAN_SECONDS = 1.0, 0.01, 0.1
-# With more connections waiting on one link, the rest stays in the mirror's backlog.
-DIALS_MAX = 256
+DESCRIPTORS_PER_PEER = 6
+FOREIGN_PORTS_MAX = 256
 
 
 class Peer:
@@ -60,8 +59,8 @@ class Relay:
         self._datagrams = Datagrams(self._loop, self._links, self._scan_once)
         self._peers: dict[int, Peer] = {}
         self._streams: dict[Stream, None] = {}
-        self._dials: dict[Link, deque[tuple[Stream, Address]]] = {}
-        self._links_with_timer: set[Link] = set()
+        self._dialers: dict[tuple[Link, int], Dialer] = {}
+        self._overload = 0  # the number of streams at which the relay last had to refuse one
         self._has_request = False
         self._cut_pairs: list[tuple[int, int]] = []
         self._foreign_ports: dict[int, int] = {}
@@ -116,7 +115,8 @@ class Relay:
             return max((link.delay_seconds for link in self._links.all.values()), default=0.0)
         elif what == "summary":
             links = [[*ends, link.delivered_bytes] for ends, link in self._links.all.items()]
-            return {"links": [link for link in links if link[2]], "ports": list(self._foreign_ports.items())}
+            ports = list(self._foreign_ports.items())
+            return {"links": [link for link in links if link[2]], "ports": ports, "overload": self._overload}
         return None
 
     def _start(self, server: int, descriptors: list[int]) -> None:
@@ -156,8 +156,8 @@ class Relay:
         self._cut_pairs = cut_pairs
         for peer in self._peers.values():
             self._update_mirrors(peer)
-        for link in list(self._dials):
-            self._dial(link)
+        for dialer in list(self._dialers.values()):
+            dialer.dial()
         for stream in list(self._streams):
             stream.pump()
 
@@ -187,7 +187,7 @@ class Relay:
         wanted = set()
         for endpoint in peer.endpoints:
             if not any(low <= endpoint.port <= high for low, high in self._ports):
-                if endpoint.kind == socket.SOCK_STREAM and len(self._foreign_ports) < DIALS_MAX:
+                if endpoint.kind == socket.SOCK_STREAM and len(self._foreign_ports) < FOREIGN_PORTS_MAX:
                     self._foreign_ports[endpoint.port] = owner
                 continue
             for place in self._peers.keys() - {owner}:
@@ -228,49 +228,24 @@ class Relay:
             raise
         place.own_inodes.add(os.fstat(sock.fileno()).st_ino)
         link = self._links.between(place.server, owner.server)
-        self._loop.watch(sock, lambda _: self._accept(sock, link))
+        dialer = self._dialers.setdefault((link, endpoint.port), Dialer(self._loop, link, owner, self._adopt))
+        self._loop.watch(sock, lambda _: dialer.accept(sock))
         return sock
 
-    # Connections
+    def _streams_max(self) -> int:
+        """Each stream needs two descriptors. A fifth of them is kept for mirrors that are opened later."""
+        in_use = sum(len(peer.namespace.own_inodes) + DESCRIPTORS_PER_PEER for peer in self._peers.values())
+        return (resource.getrlimit(resource.RLIMIT_NOFILE)[0] * 4 // 5 - in_use) // 2
 
-    def _accept(self, mirror: socket.socket, link: Link) -> None:
-        waiting = self._dials.setdefault(link, deque())
-        for _ in range(DIALS_MAX - len(waiting)):
-            if mirror.fileno() < 0:
-                break
-            try:
-                near, source = mirror.accept()
-            except BlockingIOError:
-                break
-            links = (link, self._links.between(link.receiver, link.sender))
-            stream = Stream(self._loop, near, links, self._scan_once)
+    def _adopt(self, near: socket.socket, link: Link) -> Stream:
+        """Makes a stream of a connection that a mirror has accepted."""
+        self._scan_once(link.sender)
+        links = (link, self._links.between(link.receiver, link.sender))
+        stream = Stream(self._loop, near, links, self._scan_once)
+        if len(self._streams) >= self._streams_max():
+            self._overload = len(self._streams)
+            stream.abort("too many connections")
+        else:
             self._streams[stream] = None
             stream.on_close = self._streams.pop
-            waiting.append((stream, unmapped(source)))
-        else:
-            self._loop.call_at(time.monotonic() + REDIAL_SECONDS, lambda: self._accept(mirror, link))
-        self._scan_once(link.sender)
-        self._dial(link)
-
-    def _dial(self, link: Link) -> None:
-        """Connects the waiting streams in the order in which they were dialled, as one listener would accept them."""
-        waiting = self._dials[link]
-        while waiting and not link.is_cut and link not in self._links_with_timer:
-            stream, source = waiting[0]
-            now = time.monotonic()
-            if stream.is_closed:
-                waiting.popleft()
-            elif stream.dial_due > now:
-                self._dial_at(stream.dial_due, link)
-            elif stream.dial(self._peers[link.receiver].namespace, source):
-                waiting.popleft()
-            else:
-                self._dial_at(now + REDIAL_SECONDS, link)
-
-    def _dial_at(self, due: float, link: Link) -> None:
-        def dial() -> None:
-            self._links_with_timer.remove(link)
-            self._dial(link)
-
-        self._links_with_timer.add(link)
-        self._loop.call_at(due, dial)
+        return stream

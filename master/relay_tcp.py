@@ -1,4 +1,4 @@
-"""Relays one TCP connection between two servers.
+"""Relays TCP connections between servers.
 
 Both ends see what they would see on a direct connection: half-close, resets and back-pressure are passed on, and data
 that was written before a close or a crash arrives first.
@@ -24,6 +24,8 @@ HANGUP = 0x2000 | 0x10 | 0x8  # EPOLLRDHUP, EPOLLHUP, EPOLLERR; `select` lacks t
 # A listener with a full backlog drops the SYN, and the kernel would only retry after a second.
 REDIAL_SECONDS = 0.02
 EPHEMERAL_PORT_MIN = 32768
+# With more connections waiting for one port, the rest stays in the mirror's backlog.
+DIALS_MAX = 256
 
 
 class Direction:
@@ -216,6 +218,57 @@ class Stream:
         if self._loop.capture is not None:
             fields = {"link": self._id, "from": link.sender, "to": link.receiver, **fields}
             self._loop.capture.write_bulk(event, data, **fields)
+
+
+class Dialer:
+    """Connects the streams from one server to one port of another, in the order in which they were dialled."""
+
+    def __init__(
+        self, loop: Loop, link: Link, receiver: Namespace, adopt: Callable[[socket.socket, Link], Stream]
+    ) -> None:
+        self._loop, self._link, self._receiver, self._adopt = loop, link, receiver, adopt
+        self._mirrors: dict[socket.socket, None] = {}  # those that may have a backlog
+        self._waiting: deque[tuple[Stream, Address]] = deque()
+        self._has_timer = False
+
+    def accept(self, mirror: socket.socket) -> None:
+        """The mirror has new connections."""
+        self._mirrors[mirror] = None
+        self._take_backlog()
+        self.dial()
+
+    def dial(self) -> None:
+        """Connects as many waiting streams as the link and the listener allow now."""
+        while self._waiting and not self._link.is_cut and not self._has_timer:
+            stream, source = self._waiting[0]
+            now = time.monotonic()
+            if not stream.is_closed and stream.dial_due > now:
+                self._dial_at(stream.dial_due)
+            elif stream.is_closed or stream.dial(self._receiver, source):
+                self._waiting.popleft()
+            else:
+                self._dial_at(now + REDIAL_SECONDS)
+        if self._mirrors and not self._waiting and not self._has_timer:
+            self._dial_at(time.monotonic())  # Other sockets get their turn first.
+
+    def _take_backlog(self) -> None:
+        while self._mirrors and len(self._waiting) < DIALS_MAX:
+            mirror = next(iter(self._mirrors))
+            try:
+                near, source = mirror.accept()
+            except OSError:  # drained, or closed in the meantime
+                del self._mirrors[mirror]
+            else:
+                self._waiting.append((self._adopt(near, self._link), unmapped(source)))
+
+    def _dial_at(self, due: float) -> None:
+        self._has_timer = True
+        self._loop.call_at(due, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._has_timer = False
+        self._take_backlog()
+        self.dial()
 
 
 def _is_connected(sock: socket.socket) -> bool:

@@ -18,8 +18,8 @@ DATAGRAMS_PER_TURN = 256
 BUFFER_BYTES = 1 << 22
 # Beyond this, delayed datagrams are dropped, as by a router with a full queue.
 DELAYED_BYTES_MAX = 1 << 24
-# Servers may use a new socket for each datagram. The mirrors of the oldest ones are closed.
-REPLY_MIRRORS_MAX = 1024
+# Servers may use a new socket for each datagram. Every scan reads all mirrors of a namespace, so old ones are closed.
+REPLY_MIRRORS_MAX = 64
 WILDCARDS = ("0.0.0.0", "::")
 
 
@@ -122,8 +122,9 @@ class Datagrams:
             address = unmapped((mirror.endpoint.address, 0))[0]
             if address in (source[0], "::") or (address == "0.0.0.0" and ":" not in source[0]):
                 return mirror
-        if len(self._for_replies) >= REPLY_MIRRORS_MAX:
-            self.close(next(iter(self._for_replies)))
+        older = [mirror for mirror in self._for_replies if mirror.place is place]
+        if len(older) >= REPLY_MIRRORS_MAX:
+            self.close(older[0])
         endpoint = Endpoint(socket.SOCK_DGRAM, *source)
         found = None
         with contextlib.suppress(OSError):

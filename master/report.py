@@ -18,7 +18,8 @@ NO_START, DIED, CLOSED, NO_ANSWER = "no_start", "died", "closed", "no_answer"
 BAD_ANSWER, BAD_COMMAND, LIMIT, INTERNAL = "bad_answer", "bad_command", "limit", "internal"
 REFUSED, SURVIVED, NO_RELAY = "refused", "survived", "no_relay"
 NOT_READY, BAD_TEXT, BAD_PORT, TWO_LEADERS = "not_ready", "bad_text", "bad_port", "two_leaders"
-WARNINGS = (NOT_READY, BAD_TEXT, BAD_PORT, TWO_LEADERS)
+OVERLOAD = "overload"
+WARNINGS = (NOT_READY, BAD_TEXT, BAD_PORT, TWO_LEADERS, OVERLOAD)
 
 
 class OutputLost(Exception):
@@ -32,7 +33,10 @@ class OutputLost(Exception):
 class Report:
     """Writes each thing at once, so that a run that is killed has lost nothing."""
 
-    def __init__(self, record_path: str | None, traces: Path | None = None) -> None:
+    def __init__(
+        self, record_path: str | None, traces: Path | None = None, has_history: bool = False
+    ) -> None:
+        self._has_history = has_history
         self.began_at = time.monotonic()
         self.capture = Capture(traces, self.began_at) if traces else None
         self.line = 0
@@ -49,7 +53,11 @@ class Report:
 
     def event(self, name: str, **fields: object) -> None:
         """Records an observation during the current line. Nothing is printed."""
-        self._event(name, **{"line": self.line, **fields})
+        fields = {"line": self.line, **fields}
+        if self._has_history:
+            self._event(name, **fields)
+        elif self.capture:
+            self.capture.write(name, **fields)
 
     def answer(self, server: int, text: str, seconds: float, line: int | None = None) -> None:
         """An answer to the current line of the script, or to an earlier one."""
@@ -109,6 +117,7 @@ class Report:
         if self.capture:
             self.capture.write(name, **fields)
         if self._record:
-            at = round(time.monotonic() - self.began_at, 6)
+            if self._has_history:
+                fields["at"] = round(time.monotonic() - self.began_at, 6)
             # Bytes that are no UTF-8 stand as lone surrogates, which JSON can hold as escapes.
-            self._record.write(json.dumps({"event": name, **fields, "at": at}) + "\n")
+            self._record.write(json.dumps({"event": name, **fields}) + "\n")

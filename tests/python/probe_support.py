@@ -36,8 +36,8 @@ class WithProbes(InSandbox):
     def describe(self, **changes):
         (self.lab / "lab.json").write_text(json.dumps({**LAB, **changes}))
 
-    def master(self, script, *words):
-        command = [sys.executable, CHECKOUT / "master" / "master.py", "--lab", self.lab]
+    def master(self, script, *words, before=()):
+        command = [*before, sys.executable, CHECKOUT / "master" / "master.py", "--lab", self.lab]
         command += ["--directory", self.submission, *words]
         return subprocess.run(command, input=script, capture_output=True, text=True, timeout=150, check=False)
 

@@ -70,6 +70,36 @@ class Separation(WithProbes):
             1 show sorted(int(pid) for pid in os.listdir("/proc") if pid.isdigit()) == [1, os.getpid()] -> True
         """)
 
+    def test_process_ids_differ(self):
+        done = self.master(
+            "0 start 10000\n1 start 10001\n0 show os.getpid()\n1 show os.getpid()\n", "--isolate", "all"
+        )
+        self.assertEqual(len(set(done.stdout.split())), 2, done.stdout + done.stderr)
+
+    def test_where_overlays_are_stacked_too_deep_large_files_are_not_copied(self):
+        (self.submission / "large").write_bytes(bytes(20 << 20))
+        self.grade_steps(f"{WRITABLE}1 show os.path.getsize('large') -> {20 << 20}", "--list")
+        for name in ("lower", "upper", "work", "merged"):
+            (self.folder / name).mkdir()
+        mount = "mount -t overlay -o lowerdir=lower,upperdir=upper,workdir=work overlay merged"
+        unshare = [
+            "unshare",
+            "--mount",
+            *([] if os.geteuid() == 0 else ["--map-current-user", "--keep-caps"]),
+        ]
+        command = [
+            *unshare,
+            "sh",
+            "-c",
+            f'{mount} && TMPDIR=$PWD/merged exec "$@"',
+            "sh",
+            sys.executable,
+            GRADER,
+        ]
+        command += ["--lab", self.lab, "--submission", self.submission, "--disk-limit-mib", "30"]
+        done = subprocess.run(command, cwd=self.folder, capture_output=True, text=True, check=False)
+        self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+
     def test_a_lab_can_share_its_folder(self):
         self.describe(separate=False)
         self.passes("0 do open('mark', 'w')\npartition 0 1\n1 show os.path.exists('mark') -> True")
@@ -78,7 +108,9 @@ class Separation(WithProbes):
         self.passes("0 do open('mark', 'w')\n1 show os.path.exists('mark') -> False", "--no-relay")
 
     def test_a_server_that_ignores_crash_fails(self):
-        done = self.grade_steps("1 do is_immortal = True\n1 crash\n0 show 1 -> 1")
+        done = self.grade_steps(
+            "1 crash\npause 1\n1 start 10002\n1 do is_immortal = True\n1 crash\n0 show 1 -> 1"
+        )
         self.assertEqual(done.returncode, 1, done.stdout)
         self.assertIn("server 1: it was told to crash and is still alive", done.stdout)
 
@@ -164,6 +196,17 @@ class Concealment(WithProbes):
         self.check_visible([self.library])
         done = self.grade_steps("0 show os.environ['OVID_BIN'] -> KeyError", env=self.environment)
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+
+    def test_a_toolchain_in_the_home_folder_stays_visible_through_links(self):
+        compiler = self.write("home/sdk/go/bin/go")
+        self.write("home/.local/bin/other")
+        self.secrets.append(self.write("home/.local/lib/python3.9/site-packages/ovid/checkout/a.output"))
+        home = self.course / "home"
+        (home / ".local" / "go").symlink_to(home / "sdk" / "go")
+        self.secrets += [self.write("home/notes"), compiler, f"{home}/.local/go/bin/go"]
+        path = f"{home}/.local/bin:{home}/.local/go/bin:{self.environment['PATH']}"
+        self.environment.update(HOME=str(home), PATH=path)
+        self.check_visible([*self.secrets[-2:], self.library])
 
     def test_show_makes_an_exception(self):
         self.check_visible([self.secrets[3], self.library], "--show", self.course / "old" / "ovid")

@@ -52,7 +52,9 @@ class OtherWays(WithFolder):
     def _readable(user: dict) -> bool:
         return subprocess.run(["test", "-r", str(GRADER)], check=False, **user).returncode == 0
 
-    def without_namespaces(self, mode: str, submission: Path, *names: str) -> subprocess.CompletedProcess:
+    def without_namespaces(
+        self, mode: str, submission: Path, *names: str, options: tuple = ()
+    ) -> subprocess.CompletedProcess:
         """Under `unshare` for its network alone: the machine's own ports may be in use."""
         private = (
             ["unshare", "--net"] if os.geteuid() == 0 else ["unshare", "--net", "--user", "--map-root-user"]
@@ -62,6 +64,7 @@ class OtherWays(WithFolder):
             self.skipTest("no private network to try this in")
         write_tests(self.tests, list(names))
         words = [
+            *options,
             "--submission",
             submission,
             "--tests",
@@ -95,7 +98,7 @@ class OtherWays(WithFolder):
         program.chmod(0o700)
         submission = write_submission(self.folder / "submission", 'exec "$OVID_BIN" server "$@"')
         with mock.patch.dict(os.environ, {"OVID_BIN": str(program)}):
-            done = self.without_namespaces("processes", submission, "alive")
+            done = self.without_namespaces("processes", submission, "alive", options=("--allow-ovid",))
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
 
     def test_with_process_groups_nothing_survives(self) -> None:

@@ -93,9 +93,10 @@ class OwnLabs(unittest.TestCase):
             with self.subTest(name):
                 lab = lab_folder.find(name)
                 wrong = lab_check.wrong_ones(lab.folder, find_cases(lab.tests))
-                self.assertGreaterEqual(len(wrong), 2)
+                self.assertGreaterEqual(len(wrong), 10)
                 for folder in (lab.solution, *(row.folder for row in wrong)):
-                    for program in ("build", "stopall", *lab.programs):
+                    build = ["build"] if (Path(folder) / "build").exists() else []
+                    for program in (*build, "stopall", *lab.programs):
                         self.assertTrue(os.access(Path(folder) / program, os.X_OK), f"{folder}/{program}")
 
 

@@ -10,6 +10,7 @@ import subprocess
 import sys
 import time
 import unittest
+from pathlib import Path
 
 from playground import (
     PATIENCE_SECONDS,
@@ -203,7 +204,9 @@ class ByHand(MasterTest):
         self.wait_for("> ")
         self.type("0 start 1 P0\n")
         self.wait_for("[0]> ")
-        server = next(pid for pid in self.left_overs() if pid != self.pid)
+        # The relay is a fork of the master.
+        master = Path(f"/proc/{self.pid}/cmdline").read_bytes()
+        server = next(pid for pid in self.left_overs() if Path(f"/proc/{pid}/cmdline").read_bytes() != master)
         os.kill(server, signal.SIGKILL)
         self.wait_for("server 0: it has died (killed by SIGKILL)")
         self.type("\x04")

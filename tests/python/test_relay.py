@@ -65,6 +65,25 @@ class Transparency(WithProbes):
             1 show [int(read_all(server.accept()[0])) for _ in range(400)] == list(range(400)) -> True
         """)
 
+    def test_a_full_backlog_does_not_hold_up_other_ports(self):
+        self.check("""
+            1 do full = listen(20001, backlog=1); server = listen(20002)
+            0 do for _ in range(5): dial(20001).close()
+            0 do dial(20002).send(b"a")
+            1 show read_all(server.accept()[0]) -> b'a'
+        """)
+
+    def test_leaked_connections_are_reported_and_do_not_stop_the_relay(self):
+        script, _ = self.split("""
+            1 do server = listen(20001, backlog=500)
+            0 do links = [socket.socket() for _ in range(150)]
+            0 do for link in links: link.connect_ex(("127.0.0.1", 20001))
+            1 show 1
+        """)
+        done = self.master(script, "--isolate", "all", before=["prlimit", "--nofile=256"])
+        self.assertEqual((done.stdout, done.returncode), ("1\n", 0), done.stderr)
+        self.assertIn("connections open, so the relay reset further ones", done.stderr)
+
     def test_udp_replies_reach_unbound_and_connected_sockets(self):
         self.check("""
             1 do sock = udp(20001, "0.0.0.0"); six = udp(20002, "::1")
@@ -80,7 +99,7 @@ class Transparency(WithProbes):
     def test_the_record_counts_the_traffic(self):
         record = self.folder / "record"
         steps = f"{CONNECT}0 do link.send(b'abc')\n1 show link.recv(9) -> b'abc'"
-        self.check(steps, "--isolate", "network", "--record", record)
+        self.check(steps, "--isolate", "network", "--record", record, "--history")
         events = [json.loads(line) for line in record.read_text().splitlines()]
         self.assertEqual([event["links"] for event in events if event["event"] == "traffic"], [[[0, 1, 3]]])
 

@@ -100,7 +100,8 @@ class Installed(unittest.TestCase):
         scripts = (CHECKOUT / "tests" / "chatroom").glob("*.input")
         self.assertEqual(
             [line.split()[0] for line in done.stdout.splitlines()],
-            sorted(f"chatroom/{path.stem}" for path in scripts),
+            sorted(f"chatroom/{path.stem}" for path in scripts)
+            + [f"generated/seed-{seed}" for seed in range(1, 6)],
         )
 
     def test_the_grader_has_the_other_labs(self) -> None:

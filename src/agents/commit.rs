@@ -13,7 +13,11 @@
 //! committable, and commits. If all are uncertain, nobody can have committed, and it aborts.
 //!
 //! **Total failure.** A server that restarts alone may have missed changes. Its log has the *group*: the servers that took part when it last looked. It waits
-//! until all of them are back, unless one that is back was in a smaller group, without those that are missing. On the first start all servers are in the group.
+//! until all of them are back, unless one that is back was in a smaller group, without those that are missing.
+//!
+//! **First start.** Servers with empty logs form the first group from those that are running, and a server that starts later joins it like one that restarts.
+//! A server with an empty log cannot tell a total failure from the first start of all, so no server may start for the first time during a total failure.
+//! For the same reason it must connect to the running servers within half a second of its first start.
 //!
 //! **Invariants.**
 //! - A message leaves after the state that it tells of is in the log. Until then all other events wait.
@@ -36,6 +40,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use self::frame::Frame;
 pub use self::messages::{Body, Change, Flaw, Message, Open, State};
 use self::messages::{Crash, Line};
+use self::termination::FirstStart;
 use crate::agent::{Peer, Request};
 use crate::time::Time;
 
@@ -54,6 +59,8 @@ pub struct Commit {
     begins_at: Option<Time>,
     /// Whether it has joined a group since its start.
     works: bool,
+    /// Present from a start with an empty log until the server joins a group.
+    first_start: Option<FirstStart>,
     /// The servers that have crashed since it joined the group.
     failed: BTreeSet<u16>,
     /// Changes that masters have asked for, in order.
@@ -101,6 +108,7 @@ impl Commit {
             role: Role::Participant,
             begins_at: None,
             works: false,
+            first_start: Some(FirstStart::default()),
             failed: BTreeSet::new(),
             requests: VecDeque::new(),
             asked: None,
@@ -134,6 +142,12 @@ impl Commit {
     /// Another server has sent something.
     fn received(&mut self, peer: Peer, Message { from, term, body }: Message) {
         let is_new = self.frame.links.insert(from, peer).is_none();
+        if let Some(first_start) = &mut self.first_start {
+            first_start.unidentified.remove(&peer);
+            if term > self.term {
+                first_start.ahead.insert(from);
+            }
+        }
         if term > self.term {
             self.term = term;
             self.role = Role::Participant;
@@ -293,7 +307,7 @@ impl Commit {
     }
 
     fn enter_group(&mut self) {
-        (self.works, self.begins_at) = (true, None);
+        (self.works, self.begins_at, self.first_start) = (true, None, None);
         self.failed.clear();
         if self.state.open.is_none() {
             self.answer_change(false);

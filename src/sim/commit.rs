@@ -132,6 +132,13 @@ impl Service for Playlists {
             world.give_log(peer);
             (0..peer.0).for_each(|other| world.link(peer, Peer(other)));
         }
+        // A server with an empty log takes one that it cannot reach for one that never started. So faults begin when all have connected and written a log.
+        let has_started = |world: &World<Commit>, peer| {
+            world.links_of(peer).all(|link| link.up) && world.agent(peer).and_then(Commit::logged).is_some()
+        };
+        while !world.peers().all(|peer| has_started(world, peer)) {
+            world.run_until(world.now() + Duration::from_millis(10));
+        }
     }
 
     fn act(&mut self, world: &mut World<Commit>, step: u64, rng: &mut Rng) {

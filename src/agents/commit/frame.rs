@@ -45,7 +45,10 @@ impl Agent for Commit {
             Input::Message { from, message, .. } => self.frame.push(Event::Message(from, message)),
             Input::Commands { commands } => self.frame.take_lines(commands),
             Input::Committed { .. } if self.frame.is_writing() => self.frame.written(out),
-            Input::Committed { record, .. } => self.state = self.frame.recall(record),
+            Input::Committed { record, .. } => {
+                self.state = self.frame.recall(record);
+                self.first_start = None;
+            }
             Input::NotCommitted { why, .. } => {
                 error!("commit: this server cannot go on without its log why=\"{why}\"");
                 out.stop();
@@ -75,12 +78,20 @@ impl Commit {
     fn on(&mut self, event: Event) {
         match event {
             Event::Begin => self.elect(),
-            Event::Linked(peer) => self.greet(peer),
+            Event::Linked(peer) => {
+                if let Some(first_start) = &mut self.first_start {
+                    first_start.unidentified.insert(peer);
+                }
+                self.greet(peer);
+            }
             Event::Unlinked(peer) => {
                 let id = self.frame.links.iter().find(|(_, linked)| **linked == peer).map(|(id, _)| *id);
                 if let Some(id) = id {
                     self.frame.links.remove(&id);
                     self.lost(id);
+                }
+                if self.first_start.as_mut().is_some_and(|first| first.unidentified.remove(&peer)) {
+                    self.go_on();
                 }
             }
             Event::Message(peer, message) => self.received(peer, message),

@@ -164,7 +164,10 @@ impl Line {
         match words[..] {
             ["get", song] => Self::Get(song.to_owned()),
             ["add", song, url] => Self::Change(Change { song: song.to_owned(), url: Some(url.to_owned()) }),
-            ["delete", song] => Self::Change(Change { song: song.to_owned(), url: None }),
+            // Some of the course's scripts repeat the URL, which has no effect on the vote.
+            ["delete", song] | ["delete", song, _] => {
+                Self::Change(Change { song: song.to_owned(), url: None })
+            }
             ["vote", "NO"] => Self::VoteNo,
             [verb, ref ids @ ..] => match CRASHES.iter().find(|crash| crash.0 == verb) {
                 Some((_, during, reaches_all)) => {

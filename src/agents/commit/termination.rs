@@ -1,9 +1,19 @@
 //! The termination protocol: who takes over from a coordinator that has crashed, and what becomes of the change that it has left open.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::messages::{Body, Flaw, State};
 use super::{Commit, Role};
+use crate::agent::Peer;
+
+/// The servers for which a server with an empty log waits before it forms the first group.
+#[derive(Clone, Debug, Default)]
+pub(super) struct FirstStart {
+    /// Links on which no message has arrived yet. The server at the other end is running.
+    pub(super) unidentified: BTreeSet<Peer>,
+    /// Servers that announced a later term. They may have committed changes, even if they have crashed since.
+    pub(super) ahead: BTreeSet<u16>,
+}
 
 impl Commit {
     /// If the coordinator has crashed, the next living server takes over.
@@ -44,7 +54,8 @@ impl Commit {
         let all = || states.values().chain([&self.state]);
         let last = all().map(State::age).max();
         let latest = || all().filter(|state| Some(state.age()) == last);
-        if !latest().any(|state| state.group.iter().all(is_here)) && self.flaw != Some(Flaw::RecoversAlone) {
+        let is_complete = latest().any(|state| state.group.iter().all(is_here));
+        if !is_complete && !self.can_form_first_group(states) && self.flaw != Some(Flaw::RecoversAlone) {
             return false;
         }
         let group = states.keys().copied().chain([self.id]).collect();
@@ -57,5 +68,14 @@ impl Commit {
             (u64::from(self.servers), self.state.term.saturating_add(1).saturating_sub(self.term));
         self.term = self.term.saturating_add(missing.div_ceil(servers).saturating_mul(servers));
         self.form_group(group)
+    }
+
+    /// Whether all running servers have answered, and none of them has ever been in a group. The others may never start.
+    fn can_form_first_group(&self, states: &BTreeMap<u16, State>) -> bool {
+        self.first_start.as_ref().is_some_and(|FirstStart { unidentified, ahead }| {
+            unidentified.is_empty()
+                && self.frame.links.keys().chain(ahead).all(|id| states.contains_key(id))
+                && states.values().all(|state| state.number == 0)
+        })
     }
 }

@@ -16,15 +16,23 @@ struct Lab {
 impl Lab {
     /// A group of `servers`.
     fn new(servers: u16) -> Self {
+        Self::with_running(servers, servers)
+    }
+
+    /// A group of `servers`, of which only the first `running` have been started.
+    fn with_running(servers: u16, running: u16) -> Self {
         let mut lab =
             Self { world: World::new(Settings::new(1, Carrier::Stream)), servers, said: Vec::new() };
-        for id in 0..servers {
-            let peer = lab.world.add(Commit::new(id, servers, None));
-            lab.world.give_log(peer);
-            (0..peer.0).for_each(|other| lab.world.link(peer, Peer(other)));
-        }
+        (0..running).for_each(|id| lab.start(id));
         lab.wait(2000);
         lab
+    }
+
+    /// The first start of a server. Ids must be started in ascending order.
+    fn start(&mut self, id: u16) {
+        let peer = self.world.add(Commit::new(id, self.servers, None));
+        self.world.give_log(peer);
+        (0..peer.0).for_each(|other| self.world.link(peer, Peer(other)));
     }
 
     /// Lets time pass. Servers that have been told to crash do so when their last messages have arrived.
@@ -167,6 +175,50 @@ fn the_last_server_that_failed_need_not_wait() {
     lab.crash(2);
     lab.restart(2);
     assert_eq!(lab.tell(2, "add song URL2"), ["ack commit"]);
+}
+
+#[test]
+fn servers_that_never_started_delay_nobody() {
+    for running in [1, 2] {
+        let mut lab = Lab::with_running(3, running);
+        assert_eq!(lab.tell(0, "add song URL"), ["ack commit"]);
+        assert_eq!(lab.get("song"), vec!["resp URL"; running.into()]);
+        (0..running).for_each(|id| lab.crash(id.into()));
+        (0..running).for_each(|id| lab.restart(id));
+        assert_eq!(lab.tell(0, "add song URL2"), ["ack commit"], "nor after a total failure");
+    }
+}
+
+#[test]
+fn a_server_that_starts_late_catches_up_and_votes() {
+    let mut lab = Lab::with_running(3, 2);
+    lab.tell(0, "add song URL");
+    lab.start(2);
+    lab.wait(1000);
+    assert_eq!(lab.get("song"), ["resp URL"; 3]);
+    lab.tell(2, "vote NO");
+    assert_eq!(lab.tell(0, "add song URL2"), ["ack abort"]);
+}
+
+#[test]
+fn a_first_start_does_not_end_a_total_failure() {
+    let mut lab = Lab::with_running(3, 2);
+    lab.crash(0);
+    lab.tell(1, "add song URL");
+    lab.crash(1);
+    lab.restart(0);
+    lab.start(2);
+    assert!(lab.tell(0, "add song2 URL").is_empty(), "server 1 may know more");
+    lab.restart(1);
+    assert_eq!(lab.get("song"), ["resp URL"; 3]);
+}
+
+#[test]
+fn the_url_of_a_delete_is_ignored() {
+    let mut lab = Lab::new(2);
+    lab.tell(0, "add song URL");
+    assert_eq!(lab.tell(0, "delete song too-long-for-all"), ["ack commit"]);
+    assert_eq!(lab.get("song"), ["resp NONE"; 2]);
 }
 
 #[test]

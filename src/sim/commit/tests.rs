@@ -19,6 +19,12 @@ fn all_decide_the_same_whoever_crashes() {
     }
 }
 
+#[test]
+fn a_pause_right_after_the_first_start_does_not_split_the_group() {
+    let plan = Plan { servers: 2, steps: 10, ..plan(553, &[Fault::Pause]) };
+    assert_eq!(run_safely(&CommitScenario, &plan, None).violation, None);
+}
+
 /// The checkers that find a violation in some runs.
 fn found(flaw: Option<Flaw>, faults: &[Fault]) -> BTreeSet<&'static str> {
     let of = |seed| {

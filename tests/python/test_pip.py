@@ -107,9 +107,8 @@ class Installed(unittest.TestCase):
     def test_the_grader_has_the_other_labs(self) -> None:
         done = self.run_command("ovid-grade", "--lab", "paxos", "--list")
         scripts = (CHECKOUT / "labs" / "paxos" / "tests").glob("*.input")
-        self.assertEqual(
-            [line.split()[0] for line in done.stdout.splitlines()], sorted(path.stem for path in scripts)
-        )
+        names = [*sorted(path.stem for path in scripts), *(f"generated/seed-{seed}" for seed in range(1, 6))]
+        self.assertEqual([line.split()[0] for line in done.stdout.splitlines()], names)
 
     def test_without_a_submission_both_say_what_to_do(self) -> None:
         for name, option in (("ovid-grade", "--submission DIR"), ("ovid-master", "--directory DIR")):

@@ -83,11 +83,7 @@ class Grading:
         tests = os.path.abspath(options.tests or lab.tests)
         every_case = lab.cases(None if options.check else options.tests, command_line.seeds_of(options))
         if options.check:
-            words = command_line.words_for_check(self.parser, options)
-            separation = isolation.choose(options.isolation, Sandboxes())
-            separation.release()
-            jobs = options.jobs if separation.side_by_side() else 1
-            return lab_check.check(lab, every_case, words, options.matrix, jobs, self.progress)
+            return self._check(every_case)
         self.cases = select([case for case in every_case if case.name.startswith(lab.part)], options.pattern)
         if options.no_relay and (left_out := self._fault_tests()):
             self.cases = [case for case in self.cases if case.name not in left_out]
@@ -130,6 +126,18 @@ class Grading:
                     raise UsageError(f"{option} {path}: no such file or folder")
         folder = find_submission(options.submission or lab.solution)
         return self.grade(folder, self.hidden(tests, folder))
+
+    def _check(self, cases: list[Case]) -> int:
+        """Check the lab itself."""
+        options = self.options
+        separation = isolation.choose(options.isolation, Sandboxes())
+        separation.release()
+        if not separation.side_by_side():
+            options.jobs = 1
+        elif self.lab.has_master and not options.has_jobs:
+            options.jobs = lab_check.JOBS
+        words = command_line.words_for_check(self.parser, options)
+        return lab_check.check(self.lab, cases, words, options.matrix, options.jobs, self.progress)
 
     def _fault_tests(self) -> list[str]:
         """The names of the selected tests that need the relay."""

@@ -24,6 +24,8 @@ from progress import Progress
 from shared import labs, plain, printable, survey
 
 ALL_RIGHT, SOMETHING_WRONG = 0, 1
+# A check has hundreds of runs, and scripts mostly wait.
+JOBS = 4
 WRONG, WHY, SOLUTION, REFERENCE = "wrong", "WHY.md", "solution", "reference"
 CAUGHT_BY = re.compile(r"^Caught by:(.*)$", re.MULTILINE)
 BREAKS = re.compile(r"^Breaks:(.*)$", re.MULTILINE)

@@ -105,7 +105,11 @@ def make_parser() -> argparse.ArgumentParser:
     )
     how = parser.add_argument_group("how")
     how.add_argument(
-        "--jobs", type=at_least_one, default=1, metavar="N", help="tests side by side (default: 1)"
+        "--jobs",
+        type=at_least_one,
+        default=1,
+        metavar="N",
+        help="tests side by side (default: 1; --check: 4)",
     )
     how.add_argument(
         "--repeat", type=at_least_one, default=1, metavar="N", help="each test N times, and a table"
@@ -191,6 +195,7 @@ def parse(parser: argparse.ArgumentParser, words: list[str]) -> argparse.Namespa
     """The options. An installed grader has no checkout around it: it grades the folder that it is called in."""
     options = parser.parse_args(words)
     options.is_handout = False
+    options.has_jobs = any(word.partition("=")[0] == "--jobs" for word in words)
     if PROGRAM == SCRIPT or options.check:
         return options
     if options.tests is None and options.lab == "chatroom" and os.path.isdir("tests"):

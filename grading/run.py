@@ -143,10 +143,9 @@ class Runner:
         attempt = self._judge(case, finished, limits, None if needs.objections else self.settings.model)
         if needs.objections and lab_model.is_promises_only(case):
             attempt.correct = attempt.did_run = False
-        if not attempt.correct:
-            attempt.lines += [f"note: script line {line}: {text}" for line, text in needs.objections.items()][
-                :1
-            ]
+        if needs.objections and not attempt.correct:
+            line, text = min(needs.objections.items())
+            attempt.lines.append(f"note: script line {line}: {text}")
         attempt.traces = traces_to
         return attempt
 

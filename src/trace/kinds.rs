@@ -1,7 +1,7 @@
 //! The kinds of messages between boxes. Only the sending agent knows the kind of a frame, so the reader of a trace
 //! copies it from the send to the receive.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use super::{Event, What};
 
@@ -10,18 +10,18 @@ pub(crate) const FRAME: &str = "frame";
 
 /// Gives each received [`FRAME`] the kind of the send at the same position of its link, if their contents agree.
 pub(super) fn name_received_frames(events: &mut [Event]) {
-    let mut sends: BTreeMap<(&str, &str, &str), Vec<(&str, &str)>> = BTreeMap::new();
+    let mut sends: BTreeMap<_, VecDeque<(&str, &str)>> = BTreeMap::new();
     for event in &*events {
         if let What::Send { to, link, kind, text, id: None } = &event.what {
-            sends.entry((&event.server, to, link)).or_default().push((kind, text));
+            let ends = (event.server.as_str(), to.as_str(), link.as_str());
+            sends.entry(ends).or_default().push_back((kind, text));
         }
     }
-    let mut sends: BTreeMap<_, _> = sends.into_iter().map(|(key, sent)| (key, sent.into_iter())).collect();
     let mut names = Vec::new();
     for (index, event) in events.iter().enumerate() {
         if let What::Receive { from, link, kind, text, id: None } = &event.what
             && let Some(sent) = sends.get_mut(&(from.as_str(), event.server.as_str(), link.as_str()))
-            && let Some((sent_kind, sent_text)) = sent.next()
+            && let Some((sent_kind, sent_text)) = sent.pop_front()
             && kind == FRAME
             && text == sent_text
         {

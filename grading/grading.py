@@ -201,7 +201,7 @@ class Grading:
                 runs_in_ovid=not self.lab.has_master,
                 shown=[
                     *map(os.path.realpath, options.show),
-                    *([self.lab.reference()] if self.lab.owns(folder) else []),
+                    *self.lab.shown_to(folder),
                 ],
             )
             status = self._build_and_run(submission, summary, slots)

@@ -10,7 +10,7 @@ import comparison
 import lab_model
 from cases import Case, UsageError, find_cases
 from run import Runner
-from shared import lab_file, labs, printable
+from shared import lab_file, labs, own_program, printable
 
 CHECKOUT = os.path.dirname(os.path.dirname(os.path.realpath(__file__)))
 
@@ -54,6 +54,11 @@ class GradedLab:
         path, home = os.path.realpath(submission), os.path.realpath(self.home())
         is_solution = path in map(os.path.realpath, (self.solution, self.reference()))
         return is_solution or os.path.dirname(path) == os.path.join(home, "wrong")
+
+    def shown_to(self, submission: str) -> list[str]:
+        """What the lab's own submissions run: the reference solution, and the servers that master/build makes."""
+        built = [os.path.join(CHECKOUT, path) for path in own_program.BUILT]
+        return [self.reference(), *built] if self.owns(submission) else []
 
     def points(self) -> tuple[str, dict] | None:
         """The points that the lab's description has, with the file's path for messages."""

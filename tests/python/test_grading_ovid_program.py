@@ -13,7 +13,15 @@ from unittest import mock
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "grading"))
 
-from grading_support import CHECKOUT, OVID_STANDIN, InSandbox, WithFolder, grade, write_submission
+from grading_support import (
+    CHECKOUT,
+    OVID_STANDIN,
+    InSandbox,
+    WithFolder,
+    grade,
+    write_submission,
+    write_tests,
+)
 from shared import own_program
 
 
@@ -94,6 +102,19 @@ class Places(InSandbox):
     def test_found_on_the_path(self) -> None:
         path = os.pathsep.join([str(self.program.parent), os.environ["PATH"]])
         self.check('exec ovid server "$@"', {"PATH": path, "OVID_BIN": ""})
+
+    def test_built_in_the_checkout(self) -> None:
+        checkout = self.folder / "checkout"
+        for name in ("grading", "master"):
+            shutil.copytree(CHECKOUT / name, checkout / name)
+        self.program.chmod(0o755)
+        build = f"#!/bin/sh\nmkdir -p ../target/lab && cp {self.program} ../target/lab\n"
+        (checkout / "master" / "build").write_text(build)
+        write_tests(self.tests, ["alive"])
+        command = [sys.executable, checkout / "grading" / "grading.py", "--tests", self.tests, "--one-pace"]
+        environment = {**os.environ, "OVID_BIN": ""}
+        done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+        self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
 
     def test_through_a_link(self) -> None:
         link = self.folder / "link"

@@ -24,8 +24,6 @@ const FILE: &str = "docs/lab/chatroom.md";
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    // Benches warn about a build that is not optimised.
-    println!("cargo::rustc-env=OVID_OPT_LEVEL={}", variable("OPT_LEVEL"));
     if std::env::var_os("CARGO_FEATURE_FULL").is_none() {
         return;
     }

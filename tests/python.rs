@@ -1,10 +1,9 @@
 //! Runs the Python tests of the master and the grader. They mostly wait, so two files run in parallel if sandboxes can have their own networks.
 
-use std::fs;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Mutex;
-use std::thread;
+use std::{fs, thread};
 
 /// Files whose tests use ports of the whole machine, and therefore run one after the other.
 const ON_SHARED_PORTS: [&str; 5] = [

@@ -44,7 +44,7 @@ pub(super) fn print_completions(args: &CompletionsArgs) -> anyhow::Result<ExitCo
     if args.shell == Shell::Bash {
         script.extend_from_slice(FILES_IN_BASH.as_bytes());
     }
-    super::grid::show(&[String::from_utf8(script).context("completions are text")?])?;
+    ovid_grid::grid::show(&[String::from_utf8(script).context("completions are text")?])?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -7,9 +7,9 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
-
-use crate::text::{self, printable};
-use crate::trace::{History, Trace, page, shiviz, stats::Stats};
+use ovid_agent::text::{self, printable};
+use ovid_trace::stats::Stats;
+use ovid_trace::{History, Trace, page, shiviz};
 
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]

@@ -3,11 +3,12 @@
 use std::process::ExitCode;
 
 use clap::Subcommand;
+use ovid_agent::Registry;
+use ovid_grid::{backup, cert, grid, inspect};
+use ovid_labs::cli::{self as course, File};
+use ovid_sim::Scenario;
 
-use super::course::{self, File};
-use super::{backup, bench, cert, chaos, chat, gossip, grid, herd, log, maelstrom, manual, sim};
-use crate::agent::Registry;
-use crate::sim::Scenario;
+use super::{bench, chaos, manual, sim};
 
 /// What a program adds to the command line besides its agents.
 #[derive(Default)]
@@ -38,21 +39,21 @@ pub(super) enum Command {
     Chaos(chaos::ChaosArgs),
     /// Run and manage the servers of a chat, or start a demonstration.
     #[command(subcommand)]
-    Chat(chat::ChatCommand),
+    Chat(ovid_chat::cli::ChatCommand),
     /// Run the gossip daemon of this host, or ask it: members, services with their health, events.
     #[command(subcommand)]
-    Gossip(gossip::GossipCommand),
+    Gossip(ovid_gossip::cli::GossipCommand),
     /// Run a node of groups without a server, for any client of IRC, or talk in these groups.
-    Herd(Box<herd::HerdArgs>),
+    Herd(Box<ovid_herd::cli::HerdArgs>),
     /// Inspect the logs on the disks of servers.
     #[command(subcommand)]
-    Log(log::LogCommand),
+    Log(inspect::LogCommand),
     /// List and check the backups of a grid or a chat, and restore lost servers from them.
     #[command(subcommand)]
     Backup(backup::BackupCommand),
     /// Test programs that speak Maelstrom's protocol, such as solutions of Gossip Glomers, without a JVM.
     #[command(subcommand)]
-    Maelstrom(maelstrom::MaelstromCommand),
+    Maelstrom(ovid_maelstrom::cli::MaelstromCommand),
     /// Create TLS certificates for tests and small grids.
     Cert(cert::CertArgs),
     /// Run a service in a simulation, where every failure can be replayed.
@@ -69,15 +70,15 @@ pub(super) fn run(command: Command, registry: &Registry, extras: Extras) -> anyh
         Command::Grade(args) => course::run_grader(&args, extras.files),
         Command::Killall(args) => course::run_killall(&args, extras.files),
         Command::Lab(command) => course::run_lab(&command, extras.files),
-        Command::Grid(args) => grid::run(args, registry),
+        Command::Grid(args) => grid::run(args, registry, &EXAMPLES),
         Command::Bench(args) => bench::run(args),
         Command::Chaos(args) => chaos::run(&args),
-        Command::Chat(command) => chat::run(&command, registry),
-        Command::Gossip(command) => gossip::run(&command, registry),
-        Command::Herd(args) => herd::run(&args, registry),
-        Command::Log(command) => log::run(&command),
+        Command::Chat(command) => ovid_chat::cli::run(&command, registry),
+        Command::Gossip(command) => ovid_gossip::cli::run(&command, registry),
+        Command::Herd(args) => ovid_herd::cli::run(&args, registry),
+        Command::Log(command) => inspect::run(&command),
         Command::Backup(command) => backup::run(&command, registry),
-        Command::Maelstrom(command) => maelstrom::run(&command),
+        Command::Maelstrom(command) => ovid_maelstrom::cli::run(&command),
         Command::Cert(args) => cert::run(&args),
         Command::Sim(args) => sim::run(&args, extras.scenarios),
         Command::Completions(args) => manual::print_completions(&args),
@@ -89,3 +90,9 @@ pub(super) fn run(command: Command, registry: &Registry, extras: Extras) -> anyh
 pub(super) fn explain(error: clap::Error) -> clap::Error {
     error
 }
+
+const EXAMPLES: grid::Examples = grid::Examples {
+    store: include_str!("../../configs/kvs.json"),
+    replicated: include_str!("../../configs/kvs-replicated.json"),
+    chat: include_str!("../../configs/chat.json"),
+};

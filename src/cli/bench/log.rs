@@ -5,12 +5,12 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{Args, ValueEnum};
-
-use super::OutputArgs;
-use crate::bench::log::{Chat, Engine, Options, run};
+use ovid_chat::bench::log::Chat;
+use ovid_testbed::bench::log::{Engine, Options, run};
+use ovid_testbed::cli::bench::OutputArgs;
 
 #[derive(Debug, Args)]
-pub(super) struct LogArgs {
+pub(crate) struct LogArgs {
     /// The systems to compare; ratios are those of the first system to each other one [default: rows, ovid and those of --peer].
     #[arg(long, value_delimiter = ',', value_name = "LIST")]
     systems: Option<Vec<SystemName>>,
@@ -96,7 +96,7 @@ impl Peer {
 }
 
 impl LogArgs {
-    pub(super) fn run(self) -> anyhow::Result<ExitCode> {
+    pub(crate) fn run(self) -> anyhow::Result<ExitCode> {
         let engines = self.engines()?;
         let options = Options {
             servers: self.servers,
@@ -138,7 +138,7 @@ impl LogArgs {
             SystemName::Rows => Ok(Engine::Rows),
             SystemName::Local => Ok(Engine::Local),
             SystemName::Echo => Ok(Engine::Echo),
-            SystemName::Messenger => Ok(Engine::Messenger(Chat::default())),
+            SystemName::Messenger => Ok(Engine::from(Chat::default())),
             SystemName::Etcd => peer(Peer::Etcd),
             SystemName::OnJetstream => self.program(Peer::Nats).map(Engine::OnJetStream),
             SystemName::Nats => peer(Peer::Nats),

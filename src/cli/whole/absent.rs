@@ -6,8 +6,7 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 use clap::error::{ContextKind, ContextValue, Error, ErrorKind};
-
-use crate::agent::Registry;
+use ovid_agent::Registry;
 
 /// Empty: a program cannot add anything in this build.
 #[derive(Default)]

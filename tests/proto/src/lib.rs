@@ -16,7 +16,7 @@ pub const REWRITE: &str = "OVID_REWRITE";
 
 /// The folder where `chat.proto` lies, and what is made of it for the servers.
 pub fn proto_folder() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../src/wire/proto")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates/chat/src/proto")
 }
 
 /// What `chat.proto` says, read without a program from outside.
@@ -25,7 +25,7 @@ pub fn descriptors() -> DescriptorPool {
     DescriptorPool::from_file_descriptor_set(set).expect("chat.proto makes sense")
 }
 
-/// What `src/wire/proto/chat.rs` is to hold.
+/// What `crates/chat/src/proto/chat.rs` is to hold.
 pub fn generated() -> String {
     let set = protox::compile(["chat.proto"], [proto_folder()]).expect("chat.proto can be read");
     let requests =

@@ -12,6 +12,6 @@ fn the_rust_of_the_servers_is_current() {
     let found = std::fs::read_to_string(&path).expect("it is there");
     assert!(
         found == wanted,
-        "src/wire/proto/chat.rs is not what chat.proto makes: run this test with {REWRITE}=1 and commit the file"
+        "crates/chat/src/proto/chat.rs is not what chat.proto makes: run this test with {REWRITE}=1 and commit the file"
     );
 }

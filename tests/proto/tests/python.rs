@@ -3,7 +3,7 @@
 // The file itself: the library has it only with all features, which take minutes to build.
 #[allow(clippy::pedantic, clippy::all, dead_code, unreachable_pub, reason = "made by a program")]
 #[rustfmt::skip]
-#[path = "../../../src/wire/proto/chat.rs"]
+#[path = "../../../crates/chat/src/proto/chat.rs"]
 mod chat;
 
 use std::ffi::OsString;

@@ -1,0 +1,327 @@
+//! The encodings of simple values, texts and collections.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::{Encoded, Encoding, Reader, encoded};
+use crate::{Applied, Index, Key, Row, Term, WireError, wire};
+
+/// One to ten bytes; small numbers are short.
+impl Encoded for u64 {
+    fn put(&self, bytes: &mut Vec<u8>) {
+        wire::put_number(*self, |byte| bytes.push(byte));
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, WireError> {
+        reader.number()
+    }
+}
+
+/// As `u64`. A number that is too great for this machine becomes the greatest one.
+impl Encoded for usize {
+    fn put(&self, bytes: &mut Vec<u8>) {
+        (*self as u64).put(bytes);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, WireError> {
+        reader.number().map(|number| Self::try_from(number).unwrap_or(Self::MAX))
+    }
+}
+
+encoded! { struct Index(number) }
+encoded! { struct Term(number) }
+
+/// One byte.
+impl Encoded for u8 {
+    fn put(&self, bytes: &mut Vec<u8>) {
+        bytes.push(*self);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, WireError> {
+        reader.byte()
+    }
+}
+
+/// Four bytes, the most significant one first.
+impl Encoded for u32 {
+    fn put(&self, bytes: &mut Vec<u8>) {
+        bytes.extend_from_slice(&self.to_be_bytes());
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, WireError> {
+        reader.array().map(Self::from_be_bytes)
+    }
+}
+
+/// One byte, 0 or 1.
+impl Encoded for bool {
+    fn put(&self, bytes: &mut Vec<u8>) {
+        bytes.push(u8::from(*self));
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, WireError> {
+        match reader.byte()? {
+            0 => Ok(false),
+            1 => Ok(true),
+            other => Err(WireError::new(format!("neither true nor false: {other}"))),
+        }
+    }
+}
+
+/// The bytes alone.
+impl<const LEN: usize> Encoded for [u8; LEN] {
+    fn put(&self, bytes: &mut Vec<u8>) {
+        bytes.extend_from_slice(self);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, WireError> {
+        reader.array()
+    }
+}
+
+/// The length, and the bytes.
+impl Encoded for Bytes {
+    fn put(&self, bytes: &mut Vec<u8>) {
+        put_item(self, bytes);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, WireError> {
+        reader.bytes()
+    }
+}
+
+/// The length in bytes, and the text in UTF-8.
+impl Encoded for String {
+    fn put(&self, bytes: &mut Vec<u8>) {
+        put_item(self.as_bytes(), bytes);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, WireError> {
+        reader.text().map(str::to_owned)
+    }
+}
+
+/// As `String`.
+impl Encoded for Arc<str> {
+    fn put(&self, bytes: &mut Vec<u8>) {
+        put_item(self.as_bytes(), bytes);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, WireError> {
+        reader.text().map(Self::from)
+    }
+}
+
+fn put_item(item: &[u8], bytes: &mut Vec<u8>) {
+    item.len().put(bytes);
+    bytes.extend_from_slice(item);
+}
+
+/// Whether there is a value, and the value.
+impl<T: Encoded> Encoded for Option<T> {
+    fn put(&self, bytes: &mut Vec<u8>) {
+        self.is_some().put(bytes);
+        if let Some(value) = self {
+            value.put(bytes);
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, WireError> {
+        if reader.read()? { reader.read().map(Some) } else { Ok(None) }
+    }
+}
+
+/// The number of items, and the items.
+impl<T: Encoded> Encoded for Vec<T> {
+    fn put(&self, bytes: &mut Vec<u8>) {
+        self.len().put(bytes);
+        for item in self {
+            item.put(bytes);
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, WireError> {
+        reader.list(T::read)
+    }
+}
+
+/// As `Vec`.
+impl<T: Encoded> Encoded for VecDeque<T> {
+    fn put(&self, bytes: &mut Vec<u8>) {
+        self.len().put(bytes);
+        for item in self {
+            item.put(bytes);
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, WireError> {
+        reader.list(T::read).map(Self::from)
+    }
+}
+
+/// As a `Vec` of pairs.
+impl<K: Encoded + Ord, V: Encoded> Encoded for BTreeMap<K, V> {
+    fn put(&self, bytes: &mut Vec<u8>) {
+        self.len().put(bytes);
+        for (key, value) in self {
+            key.put(bytes);
+            value.put(bytes);
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, WireError> {
+        reader.list(<(K, V)>::read).map(Self::from_iter)
+    }
+}
+
+encoded! { struct Applied { index, term, meta } }
+encoded! { struct Row { key, value as Present } }
+encoded! { struct Key(hash as Fixed) }
+
+/// A value that is always there: the rows of a snapshot remove nothing.
+struct Present;
+
+impl Encoding<Option<Bytes>> for Present {
+    fn put(value: &Option<Bytes>, bytes: &mut Vec<u8>) {
+        match value {
+            Some(value) => value.put(bytes),
+            None => Bytes::new().put(bytes),
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Option<Bytes>, WireError> {
+        reader.read().map(Some)
+    }
+}
+
+/// The family (4 or 6), the address and the port.
+impl Encoded for SocketAddr {
+    fn put(&self, bytes: &mut Vec<u8>) {
+        match self {
+            Self::V4(address) => {
+                bytes.push(4);
+                address.ip().octets().put(bytes);
+            }
+            Self::V6(address) => {
+                bytes.push(6);
+                address.ip().octets().put(bytes);
+            }
+        }
+        self.port().to_be_bytes().put(bytes);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, WireError> {
+        let ip: IpAddr = match reader.byte()? {
+            4 => reader.array::<4>()?.into(),
+            6 => reader.array::<16>()?.into(),
+            family => return Err(WireError::new(format!("no addresses of the family {family}"))),
+        };
+        Ok(Self::new(ip, u16::from_be_bytes(reader.array()?)))
+    }
+}
+
+impl<const N: usize> Encoded for Box<[u32; N]> {
+    fn put(&self, bytes: &mut Vec<u8>) {
+        self.iter().for_each(|number| number.put(bytes));
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, WireError> {
+        let mut numbers = Self::new([0; N]);
+        for number in numbers.iter_mut() {
+            *number = reader.read()?;
+        }
+        Ok(numbers)
+    }
+}
+
+/// One value after the other.
+macro_rules! tuple {
+    ($($type:ident $value:ident),*) => {
+        impl<$($type: Encoded),*> Encoded for ($($type),*) {
+            fn put(&self, bytes: &mut Vec<u8>) {
+                let ($($value),*) = self;
+                $( $value.put(bytes); )*
+            }
+
+            fn read(reader: &mut Reader<'_>) -> Result<Self, WireError> {
+                Ok(($( $type::read(reader)? ),*))
+            }
+        }
+    };
+}
+
+tuple!(A a, B b);
+tuple!(A a, B b, C c);
+tuple!(A a, B b, C c, D d);
+
+/// Eight bytes, the most significant one first: for numbers that use all of their bits.
+pub struct Fixed;
+
+impl Encoding<u64> for Fixed {
+    fn put(value: &u64, bytes: &mut Vec<u8>) {
+        bytes.extend_from_slice(&value.to_be_bytes());
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<u64, WireError> {
+        reader.word()
+    }
+}
+
+/// The last field of a message, without its length: it extends to the end.
+pub struct Rest;
+
+impl Encoding<Bytes> for Rest {
+    fn put(value: &Bytes, bytes: &mut Vec<u8>) {
+        bytes.extend_from_slice(value);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Bytes, WireError> {
+        Ok(reader.rest())
+    }
+}
+
+/// An optional value without a tag, at the end of a message.
+pub struct ToEnd;
+
+impl<T: Encoded> Encoding<Option<T>> for ToEnd {
+    fn put(value: &Option<T>, bytes: &mut Vec<u8>) {
+        if let Some(value) = value {
+            value.put(bytes);
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Option<T>, WireError> {
+        if reader.is_empty() { Ok(None) } else { reader.read().map(Some) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn values_survive_a_round_trip(
+            numbers: Vec<(u64, usize)>,
+            map: BTreeMap<u32, Option<bool>>,
+            text: String,
+            array: [u8; 3],
+        ) {
+            let value = (numbers, map, Arc::<str>::from(text), array);
+            let bytes = value.encoded();
+            prop_assert_eq!(Reader::copying(&bytes).read_all(), Ok(value));
+        }
+    }
+
+    #[test]
+    fn a_list_that_announces_more_items_than_there_are_bytes_is_refused() {
+        let bytes = u64::MAX.encoded();
+        assert!(Reader::copying(&bytes).read_all::<Vec<u64>>().is_err());
+        assert!(Reader::copying(&bytes).read_all::<String>().is_err());
+    }
+}

@@ -1,0 +1,329 @@
+//! HTTP as agents see it: a request is one event, and its answer is one response.
+//!
+//! The host parses requests, limits them, and checks who may send them ([`HttpSettings::admit`]). An agent gets only
+//! complete requests that are allowed. It has no connection to look after.
+//!
+//! ```
+//! # mod ovid { pub use ovid_agent::{self as agent, time}; }
+//! use ovid::agent::{HttpRequest, HttpResponse};
+//!
+//! fn answer(request: &HttpRequest) -> HttpResponse {
+//!     match (&*request.method, &*request.segments()) {
+//!         ("GET", ["notes"]) => HttpResponse::text("all notes"),
+//!         ("GET", ["notes", name]) => HttpResponse::text(format!("the note {name}")),
+//!         _ => HttpResponse::error(404, "there is no such page"),
+//!     }
+//! }
+//!
+//! let request = HttpRequest::new("GET", "/notes/milk");
+//! assert_eq!(answer(&request).body, "the note milk");
+//! ```
+
+mod access;
+mod fetch;
+mod log;
+#[cfg(feature = "full")]
+mod openapi;
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use percent_encoding::percent_decode_str;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+pub use self::access::HttpAccess;
+#[cfg(feature = "full")]
+pub use self::access::is_same_secret;
+pub use self::fetch::{Fetch, ServerCertificate};
+pub use self::log::DueRequest;
+use super::Refusal;
+
+/// The number of an HTTP request, by which the agent answers it. The host assigns it.
+///
+/// No other request gets the same number, also not on another server or after a restart. So an agent can store it in
+/// a record of its log, and answer when the record is committed. The host drops answers to requests that it does not
+/// know.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Exchange(pub u64);
+
+/// Who may use an HTTP port, and its limits.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HttpSettings {
+    /// Whether connections are encrypted (TLS). The host has the certificate and the key.
+    pub tls: bool,
+    /// Who may send requests.
+    pub access: HttpAccess,
+    /// The longest body of a request, in bytes. A longer one is refused with status 413.
+    pub body_bytes_max: usize,
+    /// How many connections may be open at a time. Further ones wait.
+    pub connections_max: usize,
+    /// How long the agent may take for the response. After that the client gets status 504.
+    pub time_max: Duration,
+}
+
+impl Default for HttpSettings {
+    /// Without encryption, for everyone who can reach the port. At most 1 MiB a body, 256 connections and 30 s.
+    fn default() -> Self {
+        Self {
+            tls: false,
+            access: HttpAccess::default(),
+            body_bytes_max: 1 << 20,
+            connections_max: 256,
+            time_max: Duration::from_secs(30),
+        }
+    }
+}
+
+/// A complete HTTP request.
+#[derive(Clone, PartialEq, Eq)]
+pub struct HttpRequest {
+    /// The method, such as `GET`. A `HEAD` request arrives as `GET`, and the host leaves out the body of the response.
+    pub method: String,
+    /// The path, which begins with a slash. Percent-encoded characters are decoded, except for slashes, which stay `%2F`.
+    pub path: String,
+    /// What follows the question mark, as it was sent; empty if there is none. [`HttpRequest::param`] decodes it.
+    pub query: String,
+    /// The headers in order, with their names in lower case.
+    pub headers: Vec<(String, String)>,
+    /// The body.
+    pub body: Bytes,
+    /// The name of the user, if the port has users ([`HttpAccess::users`]).
+    pub user: Option<String>,
+    /// The address from which the request comes, if the host knows it. It may be that of a proxy.
+    pub peer: Option<SocketAddr>,
+}
+
+impl HttpRequest {
+    /// A request without headers and body. `target` is an encoded path, with a query if there is a question mark.
+    pub fn new(method: &str, target: &str) -> Self {
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        let parts = path.split('/').map(|part| {
+            let decoded = percent_decode_str(part).decode_utf8_lossy();
+            if decoded.contains('/') { decoded.replace('/', "%2F").into() } else { decoded }
+        });
+        Self {
+            method: method.to_owned(),
+            path: parts.collect::<Vec<_>>().join("/"),
+            query: query.to_owned(),
+            headers: Vec::new(),
+            body: Bytes::new(),
+            user: None,
+            peer: None,
+        }
+    }
+
+    /// Adds a header.
+    #[must_use]
+    pub fn with_header(mut self, name: &str, value: impl Into<String>) -> Self {
+        self.headers.push((name.to_ascii_lowercase(), value.into()));
+        self
+    }
+
+    /// Sets the body.
+    #[must_use]
+    pub fn with_body(self, body: impl Into<Bytes>) -> Self {
+        Self { body: body.into(), ..self }
+    }
+
+    /// Sets the body to `value` as JSON.
+    #[must_use]
+    pub fn with_json(self, value: &impl Serialize) -> Self {
+        self.with_header(CONTENT_TYPE, JSON).with_body(json_of(value))
+    }
+
+    /// The value of the first header of this name, given in lower case.
+    pub fn header(&self, name: &str) -> Option<&str> {
+        value_of(&self.headers, name)
+    }
+
+    /// The parts of the path between its slashes: `["notes", "a b"]` for `/notes/a%20b`, and `[""]` for `/`.
+    pub fn segments(&self) -> Vec<&str> {
+        self.path.strip_prefix('/').unwrap_or(&self.path).split('/').collect()
+    }
+
+    /// The value of a parameter in the query, decoded; empty if the parameter has no value.
+    pub fn param(&self, name: &str) -> Option<String> {
+        let mut pairs = form_urlencoded::parse(self.query.as_bytes());
+        pairs.find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
+    }
+
+    /// Reads the body as JSON. An error is the response for the client: status 400, with the reason.
+    pub fn json<T: DeserializeOwned>(&self) -> Result<T, HttpResponse> {
+        serde_json::from_slice(&self.body)
+            .map_err(|error| HttpResponse::error(400, format!("the body is not as expected: {error}")))
+    }
+}
+
+impl fmt::Debug for HttpRequest {
+    /// Leaves out the headers, which may have passwords.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { method, path, query, body, user, .. } = self;
+        let mut shown = f.debug_struct("HttpRequest");
+        shown.field("method", method).field("path", path).field("query", query);
+        shown.field("body", body).field("user", user).finish_non_exhaustive()
+    }
+}
+
+/// The response to an HTTP request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HttpResponse {
+    /// The status code.
+    pub status: u16,
+    /// The headers, in order. The host adds those that concern the connection, such as the length of the body.
+    pub headers: Vec<(String, String)>,
+    /// The body, or its beginning.
+    pub body: Bytes,
+    /// Whether more of the body follows ([`super::NetworkRequest::HttpBody`]).
+    pub open: bool,
+}
+
+impl HttpResponse {
+    /// A response with a body of this content type, and status 200.
+    pub fn new(content_type: &str, body: impl Into<Bytes>) -> Self {
+        let headers = vec![(CONTENT_TYPE.to_owned(), content_type.to_owned())];
+        Self { status: 200, headers, body: body.into(), open: false }
+    }
+
+    /// Plain text, with status 200.
+    pub fn text(body: impl Into<Bytes>) -> Self {
+        Self::new("text/plain; charset=utf-8", body)
+    }
+
+    /// A value as JSON, with status 200.
+    pub fn json(value: &impl Serialize) -> Self {
+        Self::new(JSON, json_of(value))
+    }
+
+    /// A value as JSON, with status 200. If there is none, status 404.
+    pub fn found(value: Option<impl Serialize>) -> Self {
+        value.map_or_else(|| Self::error(404, "there is nothing of this name"), |value| Self::json(&value))
+    }
+
+    /// A response without a body.
+    pub fn empty(status: u16) -> Self {
+        Self { status, headers: Vec::new(), body: Bytes::new(), open: false }
+    }
+
+    /// An error with a reason for the client: `{"error": "..."}` as JSON.
+    pub fn error(status: u16, why: impl Into<String>) -> Self {
+        Self::json(&serde_json::json!({ "error": why.into() })).with_status(status)
+    }
+
+    /// The beginning of a stream of events (Server-Sent Events). Each event follows as an [`HttpResponse::event`].
+    pub fn events() -> Self {
+        let response = Self::new(EVENT_STREAM, Bytes::new()).with_header("cache-control", "no-store");
+        Self { open: true, ..response }
+    }
+
+    /// One event for a response that began with [`HttpResponse::events`], to be sent by
+    /// [`super::NetworkRequest::HttpBody`]. `name` is its type, which is `message` if it is empty. The data may have
+    /// several lines.
+    pub fn event(name: &str, data: &str) -> Bytes {
+        let mut event = String::new();
+        if !name.is_empty() {
+            event.push_str("event: ");
+            event.extend(name.chars().filter(|character| !['\r', '\n'].contains(character)));
+            event.push('\n');
+        }
+        for line in data.lines().chain(data.is_empty().then_some("")) {
+            event.push_str("data: ");
+            event.push_str(line);
+            event.push('\n');
+        }
+        event.push('\n');
+        event.into()
+    }
+
+    /// The value of the first header of this name, given in lower case.
+    pub fn header(&self, name: &str) -> Option<&str> {
+        value_of(&self.headers, name)
+    }
+
+    /// Reads the body as JSON, for tests and clients.
+    pub fn read<T: DeserializeOwned>(&self) -> serde_json::Result<T> {
+        serde_json::from_slice(&self.body)
+    }
+
+    /// Sets the status code.
+    #[must_use]
+    pub fn with_status(self, status: u16) -> Self {
+        Self { status, ..self }
+    }
+
+    /// Adds a header.
+    #[must_use]
+    pub fn with_header(mut self, name: &str, value: impl Into<String>) -> Self {
+        self.headers.push((name.to_ascii_lowercase(), value.into()));
+        self
+    }
+}
+
+impl From<Result<Self, Self>> for HttpResponse {
+    /// The response, whichever it is: functions that answer requests can end early by the operator `?`.
+    fn from(answer: Result<Self, Self>) -> Self {
+        answer.unwrap_or_else(|error| error)
+    }
+}
+
+impl From<&Refusal> for HttpResponse {
+    /// The error for the client of a request whose record is not committed.
+    fn from(why: &Refusal) -> Self {
+        match why {
+            Refusal::Busy => Self::error(503, why.to_string()).with_header("retry-after", "1"),
+            Refusal::NoLog => Self::error(500, why.to_string()),
+            Refusal::TooLong { .. } => Self::error(413, why.to_string()),
+            Refusal::Failed(_) => {
+                Self::error(500, format!("it is unknown whether this request was carried out: {why}"))
+            }
+        }
+    }
+}
+
+fn value_of<'a>(headers: &'a [(String, String)], name: &str) -> Option<&'a str> {
+    headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+}
+
+/// A value as JSON.
+fn json_of(value: &impl Serialize) -> Vec<u8> {
+    // Only a map whose keys are not strings fails here, and such a type never works.
+    serde_json::to_vec(value).expect("a value that can be written as JSON")
+}
+
+const CONTENT_TYPE: &str = "content-type";
+const JSON: &str = "application/json";
+/// The content type of a stream of events.
+pub const EVENT_STREAM: &str = "text/event-stream";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_and_queries_are_decoded() {
+        let request = HttpRequest::new("GET", "/notes/a%20b%2Fc/%C3%A9?q=x+%26+y&flag&q=2");
+        assert_eq!(request.segments(), ["notes", "a b%2Fc", "é"]);
+        assert_eq!(request.param("q").as_deref(), Some("x & y"));
+        assert_eq!(request.param("flag").as_deref(), Some(""));
+        assert_eq!(request.param("r"), None);
+        assert_eq!(HttpRequest::new("GET", "/").segments(), [""]);
+    }
+
+    #[test]
+    fn a_body_that_is_not_as_expected_gets_an_error() {
+        let request = HttpRequest::new("POST", "/").with_json(&[1, 2]);
+        assert_eq!(request.json::<Vec<u8>>(), Ok(vec![1, 2]));
+        assert_eq!(request.json::<String>().map_err(|response| response.status), Err(400));
+    }
+
+    #[test]
+    fn the_text_of_an_event_cannot_end_it() {
+        assert_eq!(
+            HttpResponse::event("say\n\n", "one\n\ntwo"),
+            "event: say\ndata: one\ndata: \ndata: two\n\n"
+        );
+        assert_eq!(HttpResponse::event("", ""), "data: \n\n");
+    }
+}

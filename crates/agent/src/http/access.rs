@@ -1,0 +1,240 @@
+//! Who may send requests to an HTTP port. All hosts ask here, so that the rules are the same in a simulation.
+//!
+//! **Foreign origins.** A page of another site that a user has open can send requests to this port, with the user's network access
+//! and stored password. So a request is refused if its browser says that it comes from another site, unless the user has followed
+//! a link. On a loopback address the request also has to name this machine. Otherwise another site could let its own name lead here,
+//! and would count as the same origin.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use sha2::{Digest, Sha256};
+
+use super::{HttpRequest, HttpResponse, HttpSettings};
+
+/// Who may send requests.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct HttpAccess {
+    /// Users with their passwords (Basic authentication).
+    pub users: BTreeMap<String, String>,
+    /// Tokens for programs (Bearer authentication).
+    pub tokens: Vec<String>,
+    /// Other sites whose pages may send requests, such as `https://example.org`. The address of a proxy in front of this port
+    /// belongs here as well.
+    pub origins: Vec<String>,
+}
+
+impl fmt::Debug for HttpAccess {
+    /// Leaves out passwords and tokens.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { users, tokens, origins } = self;
+        let mut shown = f.debug_struct("HttpAccess");
+        shown.field("users", &users.keys()).field("tokens", &tokens.len()).field("origins", origins).finish()
+    }
+}
+
+impl HttpAccess {
+    /// Whether a request needs a password or a token.
+    pub fn is_limited(&self) -> bool {
+        !self.users.is_empty() || !self.tokens.is_empty()
+    }
+}
+
+impl HttpSettings {
+    /// Checks whether a request may be answered that came in at the address `at` of this machine. Its body is not needed. Returns
+    /// the name of the user, if there is one. An error is the response for the client.
+    ///
+    /// Hosts call this before an agent gets the request.
+    pub fn admit(&self, request: &HttpRequest, at: SocketAddr) -> Result<Option<String>, HttpResponse> {
+        let Self { access, .. } = self;
+        if at.ip().to_canonical().is_loopback()
+            && let Some(host) = request.header("host")
+            && !access.names_this_machine(host)
+        {
+            let why = format!("{host} is no name of this machine; add its address to the origins if it is");
+            return Err(HttpResponse::error(403, why));
+        }
+        if access.is_foreign(request) {
+            return Err(HttpResponse::error(403, "pages of other sites may not use this port"));
+        }
+        if !access.is_limited() {
+            return Ok(None);
+        }
+        let user = access.user_of(request).map(|name| Some(name).filter(|name| !name.is_empty()));
+        user.ok_or_else(|| {
+            let scheme = if access.users.is_empty() { "Bearer" } else { "Basic" };
+            let challenge = format!("{scheme} realm=\"ovid\", charset=\"UTF-8\"");
+            HttpResponse::error(401, "a valid password or token is needed")
+                .with_header("www-authenticate", challenge)
+        })
+    }
+}
+
+/// What all hosts answer in the same way.
+impl HttpSettings {
+    /// The request as the agent gets it, for hosts that have the whole of it at once. An error is the response for the client.
+    #[cfg(feature = "full")]
+    #[doc(hidden)]
+    pub fn accept(&self, request: &HttpRequest, at: SocketAddr) -> Result<HttpRequest, HttpResponse> {
+        let user = self.admit(request, at)?;
+        if request.body.len() > self.body_bytes_max {
+            return Err(self.body_too_long());
+        }
+        // The host leaves out the body of the response.
+        let method = if request.method == "HEAD" { "GET" } else { &request.method };
+        Ok(HttpRequest { user, method: method.to_owned(), ..request.clone() })
+    }
+
+    /// The response to a request whose body is longer than the agent accepts.
+    #[cfg(feature = "full")]
+    #[doc(hidden)]
+    pub fn body_too_long(&self) -> HttpResponse {
+        HttpResponse::error(413, format!("the body is longer than {} bytes", self.body_bytes_max))
+    }
+
+    /// The response to a request that the agent has not answered in time.
+    #[cfg(feature = "full")]
+    #[doc(hidden)]
+    pub fn too_late() -> HttpResponse {
+        HttpResponse::error(504, "the service takes too long")
+    }
+}
+
+impl HttpAccess {
+    /// Whether a `Host` header names this machine by an address, as `localhost`, or as one of the permitted origins.
+    #[doc(hidden)]
+    pub fn names_this_machine(&self, host: &str) -> bool {
+        let name = host.rsplit_once(':').filter(|(_, port)| port.bytes().all(|byte| byte.is_ascii_digit()));
+        let name = name.map_or(host, |(name, _)| name);
+        let is_address = name.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>().is_ok();
+        is_address
+            || name.eq_ignore_ascii_case("localhost")
+            || self.origins.iter().any(|origin| authority_of(origin).eq_ignore_ascii_case(host))
+    }
+
+    /// Whether a page of another site has sent the request, as its browser says.
+    fn is_foreign(&self, request: &HttpRequest) -> bool {
+        if let Some(origin) = request.header("origin") {
+            let is_own =
+                request.header("host").is_some_and(|host| authority_of(origin).eq_ignore_ascii_case(host));
+            return !is_own && !self.origins.iter().any(|known| known.trim_end_matches('/') == origin);
+        }
+        // Browsers leave out the origin of simple requests, but then they say this.
+        let is_link = request.header("sec-fetch-mode") == Some("navigate") && request.method == "GET";
+        request.header("sec-fetch-site") == Some("cross-site") && !is_link
+    }
+
+    /// The user whose password the request has, or an empty name for a token. `None` if it has neither.
+    fn user_of(&self, request: &HttpRequest) -> Option<String> {
+        if let Some(given) = request.credentials("bearer") {
+            return self.tokens.iter().any(|token| is_same_secret(token, given)).then(String::new);
+        }
+        let (name, password) = request.user_and_password()?;
+        let known = self.users.get(&name).filter(|known| is_same_secret(known, &password))?;
+        (!known.is_empty()).then_some(name)
+    }
+}
+
+impl HttpRequest {
+    /// What the header `authorization` says after this scheme.
+    fn credentials(&self, scheme: &str) -> Option<&str> {
+        let (given, credentials) = self.header("authorization")?.split_once(' ')?;
+        given.eq_ignore_ascii_case(scheme).then(|| credentials.trim())
+    }
+
+    /// The name and the password of Basic authentication. Nobody has checked them.
+    #[doc(hidden)]
+    pub fn user_and_password(&self) -> Option<(String, String)> {
+        let pair = STANDARD.decode(self.credentials("basic")?).ok()?;
+        let (name, password) = str::from_utf8(&pair).ok()?.split_once(':')?;
+        Some((name.to_owned(), password.to_owned()))
+    }
+}
+
+/// The host and port of an origin.
+fn authority_of(origin: &str) -> &str {
+    let authority = origin.split_once("://").map_or(origin, |(_, authority)| authority);
+    authority.trim_end_matches('/')
+}
+
+/// Compares two secrets. How long it takes says nothing about them, since only their hashes are compared.
+pub fn is_same_secret(known: &str, given: &str) -> bool {
+    Sha256::digest(known) == Sha256::digest(given)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HERE: ([u8; 4], u16) = ([127, 0, 0, 1], 8080);
+
+    fn status(settings: &HttpSettings, request: &HttpRequest) -> Result<Option<String>, u16> {
+        settings.admit(request, HERE.into()).map_err(|response| response.status)
+    }
+
+    fn get(headers: &[(&str, &str)]) -> HttpRequest {
+        headers
+            .iter()
+            .fold(HttpRequest::new("GET", "/"), |request, (name, value)| request.with_header(name, *value))
+    }
+
+    #[test]
+    fn pages_of_other_sites_are_refused() {
+        let open = HttpSettings::default();
+        let host = ("host", "127.0.0.1:8080");
+        for (header, admitted) in [
+            (("accept", "*/*"), true),
+            (("origin", "http://127.0.0.1:8080"), true),
+            (("origin", "http://127.0.0.1:9000"), false),
+            (("origin", "https://evil.example"), false),
+            (("origin", "null"), false),
+            (("sec-fetch-site", "cross-site"), false),
+            (("sec-fetch-site", "same-origin"), true),
+        ] {
+            assert_eq!(status(&open, &get(&[host, header])).is_ok(), admitted, "{header:?}");
+        }
+        let link = get(&[host, ("sec-fetch-site", "cross-site"), ("sec-fetch-mode", "navigate")]);
+        assert_eq!(status(&open, &link), Ok(None));
+        let mut form = link.clone();
+        form.method = "POST".to_owned();
+        assert_eq!(status(&open, &form), Err(403));
+    }
+
+    #[test]
+    fn a_name_that_leads_to_this_machine_is_no_origin_of_its_own() {
+        let rebound = get(&[("host", "evil.example:8080"), ("origin", "http://evil.example:8080")]);
+        assert_eq!(status(&HttpSettings::default(), &rebound), Err(403));
+        for host in ["localhost", "LOCALHOST:80", "[::1]:8080", "127.0.0.1"] {
+            assert_eq!(status(&HttpSettings::default(), &get(&[("host", host)])), Ok(None), "{host}");
+        }
+        let access = HttpAccess { origins: vec!["https://ovid.example".to_owned()], ..HttpAccess::default() };
+        let behind_proxy = HttpSettings { access, ..HttpSettings::default() };
+        let request = get(&[("host", "ovid.example"), ("origin", "https://ovid.example")]);
+        assert_eq!(status(&behind_proxy, &request), Ok(None));
+        let elsewhere =
+            HttpSettings::default().admit(&get(&[("host", "a.example")]), ([10, 0, 0, 1], 80).into());
+        assert_eq!(elsewhere, Ok(None));
+    }
+
+    #[test]
+    fn users_need_their_password_and_programs_a_token() {
+        let users =
+            BTreeMap::from([("anna".to_owned(), "a:b".to_owned()), ("none".to_owned(), String::new())]);
+        let access = HttpAccess { users, tokens: vec!["t0ken".to_owned()], origins: Vec::new() };
+        let settings = HttpSettings { access, ..HttpSettings::default() };
+        let basic = |pair: &str| format!("Basic {}", STANDARD.encode(pair));
+        let answer = |header: &str| status(&settings, &get(&[("authorization", header)]));
+        assert_eq!(answer(&basic("anna:a:b")), Ok(Some("anna".to_owned())));
+        assert_eq!(answer("bearer t0ken"), Ok(None));
+        for wrong in
+            [&basic("anna:a"), &basic("ben:a:b"), &basic("none:"), "Bearer x", "Basic !", "t0ken", ""]
+        {
+            assert_eq!(answer(wrong), Err(401), "{wrong}");
+        }
+        assert_eq!(status(&settings, &get(&[])), Err(401));
+        assert!(!format!("{settings:?}").contains("a:b"));
+    }
+}

@@ -1,0 +1,100 @@
+//! The agent types that a configuration can name.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use super::{Agent, Configure, Division, ErasedAgent, FRONT, Mistake, OwnFronts, SHARD, Setup};
+
+/// Makes an agent of one type.
+pub(crate) type Make = fn(&mut Setup<'_>) -> Result<Box<dyn ErasedAgent>, Mistake>;
+
+/// The agent types, by their names in configurations.
+#[derive(Clone, Default)]
+pub struct Registry {
+    types: BTreeMap<String, AgentType>,
+    /// Names that types had in earlier versions, with their present names.
+    former: BTreeMap<String, String>,
+}
+
+#[derive(Clone, Copy)]
+struct AgentType {
+    make: Make,
+    division: Option<Division>,
+    own_fronts: Option<OwnFronts>,
+}
+
+impl fmt::Debug for Registry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.types.keys()).finish()
+    }
+}
+
+impl Registry {
+    /// A registry without any types.
+    pub fn empty() -> Self {
+        Self::default()
+    }
+
+    /// Adds the agent type `A` under `name`. It replaces an earlier type of that name.
+    #[must_use]
+    pub fn with<A: Configure>(mut self, name: &str) -> Self
+    where
+        <A as Agent>::Msg: Send,
+    {
+        let make: Make = |setup| A::configure(setup).map(<dyn ErasedAgent>::of);
+        self.types.insert(
+            name.to_owned(),
+            AgentType { make, division: A::division(), own_fronts: A::own_fronts() },
+        );
+        self
+    }
+
+    /// Lets configurations call the type `name` by the name that it had before. A type that is called so now comes first.
+    #[must_use]
+    pub fn with_former_name(mut self, former: &str, name: &str) -> Self {
+        self.former.insert(former.to_owned(), name.to_owned());
+        self
+    }
+
+    fn find(&self, name: &str) -> Option<&AgentType> {
+        self.types.get(name).or_else(|| self.types.get(self.former.get(name)?))
+    }
+
+    /// Makes an agent of the type `name`; `None` if there is no such type.
+    pub fn make(&self, name: &str, setup: &mut Setup<'_>) -> Option<Result<Box<dyn ErasedAgent>, Mistake>> {
+        self.find(name).map(|found| (found.make)(setup))
+    }
+
+    /// How a service of the type `name` can be divided among shards, if it can.
+    pub fn division(&self, name: &str) -> Option<Division> {
+        self.find(name)?.division
+    }
+
+    /// How a service of the type `name` is sharded, if it has its own fronts.
+    pub fn own_fronts(&self, name: &str) -> Option<OwnFronts> {
+        self.find(name)?.own_fronts
+    }
+
+    /// The constructor of `T/front` or `T/shard`, for a type `T` with its own fronts.
+    pub fn part(&self, name: &str) -> Option<Make> {
+        match name.strip_suffix(FRONT) {
+            Some(service) => Some(self.own_fronts(service)?.front),
+            None => Some(self.own_fronts(name.strip_suffix(SHARD)?)?.shard),
+        }
+    }
+
+    /// Whether there is a type `name`.
+    pub fn knows(&self, name: &str) -> bool {
+        self.find(name).is_some()
+    }
+
+    /// The current names of all types, ascending.
+    pub fn current_names(&self) -> impl Iterator<Item = &str> {
+        self.types.keys().map(String::as_str)
+    }
+
+    /// The names that earlier versions had for types, ascending.
+    pub fn former_names(&self) -> impl Iterator<Item = &str> {
+        self.former.keys().map(String::as_str).filter(|name| self.knows(name))
+    }
+}

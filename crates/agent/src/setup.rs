@@ -1,0 +1,311 @@
+//! Creating an agent from its entry in a configuration.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use thiserror::Error;
+
+use super::{Agent, Division};
+use crate::rng::Rng;
+use crate::time::{Calendar, Time};
+
+/// The attributes of an agent: names and JSON values.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Attrs(pub serde_json::Map<String, Value>);
+
+/// An error in an agent's entry. The agent was not created, and the configuration has to be corrected.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[error("{}: {what}", field.join("."))]
+pub struct Mistake {
+    /// The path of the field within the entry, such as `["attrs", "period_ms"]`.
+    pub field: Vec<String>,
+    /// What is wrong, and what is expected.
+    pub what: String,
+}
+
+impl Mistake {
+    /// An error in the attribute `name`.
+    pub fn in_attr(name: &str, what: impl Into<String>) -> Self {
+        Self { field: vec!["attrs".to_owned(), name.to_owned()], what: what.into() }
+    }
+
+    /// An error in the route `name`.
+    pub fn in_route(name: &str, what: impl Into<String>) -> Self {
+        Self { field: vec!["routes".to_owned(), name.to_owned()], what: what.into() }
+    }
+}
+
+/// An agent that can be created from a configuration.
+pub trait Configure: Agent + Sized + Send + 'static {
+    /// Creates the agent. It reads its attributes and routes from `setup`; those that it does not read are reported
+    /// as errors.
+    fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake>;
+
+    /// How a configuration can divide the service among `shards`: [`division`](ovid_log::shard::division) for a type
+    /// that is [`Divisible`](ovid_log::shard::Divisible). By default it cannot.
+    fn division() -> Option<Division> {
+        None
+    }
+
+    /// The agent types of a service that routes requests to its shards itself.
+    #[doc(hidden)]
+    fn own_fronts() -> Option<super::OwnFronts> {
+        None
+    }
+}
+
+/// Where an agent's log is kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogKeeper {
+    /// Nowhere: the agent has no log.
+    Nothing,
+    /// In the memory of the agent's process.
+    Memory,
+    /// On a disk of the agent's own box. The agent always leads such a log, and gets no
+    /// [`Input::Leads`](super::Input::Leads).
+    Disk,
+    /// On several boxes that agree on it.
+    Members,
+}
+
+/// The entry of one agent in a configuration, as the agent reads it.
+pub struct Setup<'a> {
+    id: &'a str,
+    attrs: &'a Attrs,
+    routes: &'a [String],
+    seed: u64,
+    secret: Option<[u8; 32]>,
+    calendar: Calendar,
+    log: LogKeeper,
+    shard: Option<u32>,
+    attrs_asked: BTreeSet<String>,
+    routes_asked: BTreeSet<String>,
+    any_route: bool,
+}
+
+impl fmt::Debug for Setup<'_> {
+    /// Leaves out the secret and the record of what was read.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { id, attrs, routes, seed, calendar, .. } = self;
+        let mut shown = f.debug_struct("Setup");
+        shown.field("id", id).field("attrs", attrs).field("routes", routes);
+        shown.field("seed", seed).field("calendar", calendar).finish_non_exhaustive()
+    }
+}
+
+impl<'a> Setup<'a> {
+    /// The entry of agent `id`, with its attributes, the names of its routes (ascending) and its own seed.
+    pub fn new(id: &'a str, attrs: &'a Attrs, routes: &'a [String], seed: u64) -> Self {
+        Self {
+            id,
+            attrs,
+            routes,
+            seed,
+            secret: None,
+            calendar: Calendar::default(),
+            log: LogKeeper::Members,
+            shard: None,
+            attrs_asked: BTreeSet::new(),
+            routes_asked: BTreeSet::new(),
+            any_route: false,
+        }
+    }
+
+    /// Sets the bytes for [`Setup::secret`], which come from the system's random source.
+    #[must_use]
+    pub fn with_secret(self, secret: Option<[u8; 32]>) -> Self {
+        Self { secret, ..self }
+    }
+
+    /// Sets the time at which the host's clock began, in milliseconds since 1970 (UTC).
+    #[must_use]
+    pub fn begun_at_unix_ms(self, unix_ms_at_start: u64) -> Self {
+        self.with_calendar(Calendar::new(unix_ms_at_start))
+    }
+
+    /// Sets the host's calendar. The host may correct it while the agent runs.
+    #[must_use]
+    pub fn with_calendar(self, calendar: Calendar) -> Self {
+        Self { calendar, ..self }
+    }
+
+    /// Sets where the log is kept. The default is [`LogKeeper::Members`].
+    #[must_use]
+    pub fn with_log(self, log: LogKeeper) -> Self {
+        Self { log, ..self }
+    }
+
+    /// Sets which shard of its service the agent is, counted from 0.
+    #[must_use]
+    pub fn with_shard(self, shard: u32) -> Self {
+        Self { shard: Some(shard), ..self }
+    }
+
+    /// The agent's id.
+    pub fn id(&self) -> &'a str {
+        self.id
+    }
+
+    /// The agent's own random source. A real server uses a new seed for each start; a simulation gives the same
+    /// numbers for the same seed.
+    pub fn rng(&self) -> Rng {
+        Rng::new(self.seed)
+    }
+
+    /// 32 secret bytes, from which an agent makes keys. On a real server they come from the system's random source
+    /// and cannot be guessed. In a simulation they come from the agent's seed, so that runs can be repeated.
+    ///
+    /// [`Setup::rng`] is not good enough for keys: its seed has only 64 bits and is written to the log.
+    pub fn secret(&self) -> [u8; 32] {
+        self.secret.unwrap_or_else(|| {
+            let mut rng = self.rng();
+            let mut secret = [0; 32];
+            for chunk in secret.chunks_exact_mut(8) {
+                chunk.copy_from_slice(&rng.number().to_be_bytes());
+            }
+            secret
+        })
+    }
+
+    /// The time of day at [`Time::ZERO`], when the host's clock began, in milliseconds since 1970 (UTC). It is 0 if
+    /// the host has no calendar. The host may set it later, so an agent that needs the time more than once should use
+    /// the [`calendar`](Self::calendar).
+    pub fn unix_ms_at_start(&self) -> u64 {
+        self.calendar.unix_ms(Time::ZERO)
+    }
+
+    /// The host's calendar, which gives the time of day.
+    pub fn calendar(&self) -> Calendar {
+        self.calendar.clone()
+    }
+
+    /// Where the agent's log is kept.
+    pub fn log(&self) -> LogKeeper {
+        self.log
+    }
+
+    /// Which shard of its service the agent is, counted from 0. A service that is not divided is its own first shard.
+    pub fn shard(&self) -> u32 {
+        self.shard.unwrap_or_default()
+    }
+
+    /// Whether the agent is part of a service on several boxes.
+    #[doc(hidden)]
+    pub fn is_shard(&self) -> bool {
+        self.shard.is_some()
+    }
+
+    /// Whether the host will call [`Agent::take_rows`] and store the rows.
+    pub fn log_keeps_rows(&self) -> bool {
+        matches!(self.log, LogKeeper::Disk | LogKeeper::Members)
+    }
+
+    /// The attribute `name`, if it is set.
+    pub fn attr<T: DeserializeOwned>(&mut self, name: &str) -> Result<Option<T>, Mistake> {
+        self.attrs_asked.insert(name.to_owned());
+        let Some(value) = self.attrs.0.get(name) else { return Ok(None) };
+        T::deserialize(value).map(Some).map_err(|error| Mistake::in_attr(name, error.to_string()))
+    }
+
+    /// The attribute `name`, or `default` if it is not set.
+    pub fn attr_or<T: DeserializeOwned>(&mut self, name: &str, default: T) -> Result<T, Mistake> {
+        Ok(self.attr(name)?.unwrap_or(default))
+    }
+
+    /// The attribute `name`. It is an error if it is not set.
+    pub fn need_attr<T: DeserializeOwned>(&mut self, name: &str) -> Result<T, Mistake> {
+        self.attr(name)?.ok_or_else(|| Mistake::in_attr(name, "is needed and missing"))
+    }
+
+    /// The attribute `name` in whole milliseconds, at least 1, or `default` if it is not set.
+    pub fn ms_or(&mut self, name: &str, default: Duration) -> Result<Duration, Mistake> {
+        match self.attr::<u64>(name)? {
+            None => Ok(default),
+            Some(0) => Err(Mistake::in_attr(name, "expected at least 1 millisecond")),
+            Some(ms) => Ok(Duration::from_millis(ms)),
+        }
+    }
+
+    /// Declares that the agent sends to the route `name`. It is an error if there is no such route.
+    pub fn need_route(&mut self, name: &str) -> Result<(), Mistake> {
+        if self.has_route(name) { Ok(()) } else { Err(Mistake::in_route(name, "is needed and missing")) }
+    }
+
+    /// Declares that the agent sends to the route `name` if there is one, and returns whether there is.
+    pub fn has_route(&mut self, name: &str) -> bool {
+        self.routes_asked.insert(name.to_owned());
+        self.routes.iter().any(|route| route == name)
+    }
+
+    /// Declares that the agent may send to any route, and returns the names of all routes, ascending.
+    pub fn all_routes(&mut self) -> &'a [String] {
+        self.any_route = true;
+        self.routes
+    }
+
+    /// An error for each attribute and route of the entry that the agent has not read.
+    pub fn unused(&self) -> Vec<Mistake> {
+        let attrs = self.attrs.0.keys().filter(|name| !self.attrs_asked.contains(*name));
+        let routes = self.routes.iter().filter(|name| !self.any_route && !self.routes_asked.contains(*name));
+        attrs
+            .map(|name| Mistake::in_attr(name, known("attribute", &self.attrs_asked)))
+            .chain(routes.map(|name| Mistake::in_route(name, known("route", &self.routes_asked))))
+            .collect()
+    }
+}
+
+fn known(what: &str, known: &BTreeSet<String>) -> String {
+    if known.is_empty() {
+        return format!("unknown {what}; agents of this type have none");
+    }
+    let known: Vec<&str> = known.iter().map(String::as_str).collect();
+    format!("unknown {what}; known are {}", known.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn attrs(json: &str) -> Attrs {
+        serde_json::from_str(json).expect("an object")
+    }
+
+    #[test]
+    fn mistakes_name_their_field() {
+        let attrs = attrs(r#"{"period_ms": "soon", "extra": 1, "wait_ms": 0}"#);
+        let routes = ["peers".to_owned(), "stray".to_owned()];
+        let mut setup = Setup::new("a", &attrs, &routes, 1);
+        let error = setup.attr::<u64>("period_ms").expect_err("no number");
+        assert_eq!(error.field, ["attrs", "period_ms"]);
+        let error = setup.ms_or("wait_ms", Duration::from_millis(5)).expect_err("zero");
+        assert_eq!(error.to_string(), "attrs.wait_ms: expected at least 1 millisecond");
+        assert_eq!(setup.need_attr::<u64>("name").expect_err("missing").field, ["attrs", "name"]);
+        assert!(setup.need_route("peers").is_ok());
+        assert_eq!(setup.need_route("log").expect_err("missing").field, ["routes", "log"]);
+        let unused: Vec<Vec<String>> = setup.unused().into_iter().map(|mistake| mistake.field).collect();
+        assert_eq!(unused, [["attrs", "extra"], ["routes", "stray"]]);
+    }
+
+    #[test]
+    fn a_secret_comes_from_the_seed_if_none_is_given_and_is_not_shown() {
+        let attrs = Attrs::default();
+        let of = |seed, secret| Setup::new("a", &attrs, &[], seed).with_secret(secret);
+        assert_eq!(of(1, None).secret(), of(1, None).secret());
+        assert_ne!(of(1, None).secret(), of(2, None).secret());
+        assert_eq!(of(1, Some([7; 32])).secret(), [7; 32]);
+        assert!(!format!("{:?}", of(1, Some([7; 32]))).contains("7, 7"));
+    }
+
+    #[test]
+    fn an_agent_that_takes_all_routes_has_no_unused_one() {
+        let (attrs, routes) = (Attrs::default(), ["bob".to_owned()]);
+        let mut setup = Setup::new("a", &attrs, &routes, 1);
+        assert_eq!(setup.all_routes(), ["bob"]);
+        assert!(setup.unused().is_empty());
+    }
+}

@@ -1,0 +1,57 @@
+//! Metrics in the text format of Prometheus (version 0.0.4).
+
+use std::fmt::{Display, Write as _};
+
+/// The content type of the format.
+pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+/// The labels of a sample with their values.
+pub type Labels<'a> = Vec<(&'static str, &'a str)>;
+
+#[derive(Clone, Copy)]
+pub enum Kind {
+    Counter,
+    Gauge,
+    Untyped,
+}
+
+/// The text of all metrics.
+#[derive(Default)]
+pub struct Page(String);
+
+impl Page {
+    /// Adds a metric with all its samples; nothing if there are none.
+    pub fn family<'a, V: Display>(
+        &mut self,
+        name: &str,
+        kind: Kind,
+        help: &str,
+        samples: impl IntoIterator<Item = (Labels<'a>, V)>,
+    ) {
+        let kind = match kind {
+            Kind::Counter => "counter",
+            Kind::Gauge => "gauge",
+            Kind::Untyped => "untyped",
+        };
+        let mut head = format!("# HELP {name} {}\n# TYPE {name} {kind}\n", escaped(help, false));
+        for (labels, value) in samples {
+            self.0.push_str(&std::mem::take(&mut head));
+            self.0.push_str(name);
+            for (number, (label, text)) in labels.iter().enumerate() {
+                let before = if number == 0 { '{' } else { ',' };
+                let _ = write!(self.0, "{before}{label}=\"{}\"", escaped(text, true));
+            }
+            let _ = writeln!(self.0, "{} {value}", if labels.is_empty() { "" } else { "}" });
+        }
+    }
+
+    pub fn finish(self) -> String {
+        self.0
+    }
+}
+
+/// A text as the format wants it: on one line, and in labels without a quote that would end it.
+fn escaped(text: &str, in_label: bool) -> String {
+    let text = text.replace('\\', "\\\\").replace('\n', "\\n");
+    if in_label { text.replace('"', "\\\"") } else { text }
+}

@@ -1,0 +1,206 @@
+//! The server processes of two chat clusters that are connected to each other, or of one chat with shards.
+
+use std::ffi::OsString;
+use std::fs;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context, ensure};
+use ovid_server::config::CONTROL_PORT_ABOVE;
+use ovid_testbed::chaos::faults::FaultKind;
+use ovid_testbed::chaos::network::Network;
+use ovid_testbed::chaos::servers::{Disk, Launch, NetworkLinks, Servers};
+use ovid_testbed::chaos::{Options, control_of};
+use serde_json::{Value, json};
+
+use super::plan::TAGS;
+
+/// The addresses and ports of all servers.
+#[derive(Clone, Copy, Debug)]
+struct AddressPlan {
+    /// The number of servers in each cluster.
+    servers: usize,
+    base_port: u16,
+    has_namespaces: bool,
+    shards: Option<u32>,
+}
+
+/// All clusters.
+#[derive(Debug)]
+pub struct Clusters {
+    pub servers: Vec<Servers>,
+    /// The addresses that clients connect to.
+    pub clients_at: Vec<Vec<SocketAddr>>,
+}
+
+impl Clusters {
+    /// Writes the nodes files, or with `shards` one configuration. Starts nothing yet.
+    pub fn new(options: &Options) -> anyhow::Result<Self> {
+        Self::with_shards(options, None)
+    }
+
+    pub(super) fn with_shards(options: &Options, shards: Option<u32>) -> anyhow::Result<Self> {
+        let &Options { servers, base_port, .. } = options;
+        check_ports(servers, base_port)?;
+        let network = options
+            .kinds
+            .contains(&FaultKind::Cut)
+            .then(|| Network::create(TAGS.len() * servers))
+            .transpose()?;
+        let network = network.map(Arc::new);
+        let addresses = AddressPlan { servers, base_port, has_namespaces: network.is_some(), shards };
+        fs::create_dir_all(&options.folder)
+            .with_context(|| format!("cannot make the folder {}", options.folder.display()))?;
+        let mut clusters = Vec::new();
+        for (cluster, tag) in TAGS.iter().enumerate().take(if shards.is_some() { 1 } else { TAGS.len() }) {
+            let path = options.folder.join(format!("{tag}.json"));
+            let file = shards.map_or_else(|| addresses.nodes(cluster), |shards| addresses.grid(shards));
+            let text = serde_json::to_string_pretty(&file).context("cannot write JSON")?;
+            fs::write(&path, text + "\n").with_context(|| format!("cannot write {}", path.display()))?;
+            let launches = (0..servers).map(|server| Launch {
+                name: format!("{tag}-{}", server + 1),
+                arguments: addresses.arguments(&path, server, &data(&options.folder, tag, server)),
+            });
+            let disks = (0..servers).map(|server| Disk {
+                data: data(&options.folder, tag, server),
+                control: control_of(addresses.link(cluster, server)),
+            });
+            let network_links =
+                network.clone().map(|network| NetworkLinks { network, first: addresses.number(cluster, 0) });
+            let servers = Servers::new(&options.folder, launches.collect(), network_links);
+            clusters.push(servers.with_disks(disks.collect()));
+        }
+        let clients_of = |cluster| (0..servers).map(|server| addresses.clients(cluster, server)).collect();
+        Ok(Self { clients_at: (0..clusters.len()).map(clients_of).collect(), servers: clusters })
+    }
+
+    /// Starts all servers.
+    pub fn start_all(&mut self) -> anyhow::Result<()> {
+        self.servers.iter_mut().try_for_each(Servers::start_all)
+    }
+
+    /// Fails if a server has ended by itself.
+    pub fn check(&self) -> anyhow::Result<()> {
+        self.servers.iter().try_for_each(Servers::check)
+    }
+
+    /// Adds the end of a server to an error, as its possible cause.
+    pub fn explain(&self, error: anyhow::Error) -> anyhow::Error {
+        match self.check() {
+            Ok(()) => error,
+            Err(cause) => error.context(cause),
+        }
+    }
+}
+
+/// The data folder of a server.
+fn data(folder: &Path, tag: &str, server: usize) -> PathBuf {
+    folder.join("data").join(format!("{tag}-{}", server + 1))
+}
+
+impl AddressPlan {
+    /// The number of a server among those of both clusters.
+    fn number(self, cluster: usize, server: usize) -> usize {
+        cluster * self.servers + server
+    }
+
+    fn host(self, cluster: usize, server: usize) -> IpAddr {
+        if self.has_namespaces {
+            Network::host(self.number(cluster, server))
+        } else {
+            IpAddr::V4(Ipv4Addr::LOCALHOST)
+        }
+    }
+
+    fn port(self, offset: usize) -> u16 {
+        self.base_port + u16::try_from(offset).expect("there are few servers")
+    }
+
+    fn clients(self, cluster: usize, server: usize) -> SocketAddr {
+        let offset = TAGS.len() * self.servers + self.number(cluster, server);
+        SocketAddr::new(self.host(cluster, server), self.port(offset))
+    }
+
+    fn link(self, cluster: usize, server: usize) -> SocketAddr {
+        SocketAddr::new(self.host(cluster, server), self.port(self.number(cluster, server)))
+    }
+
+    fn discovery_port(self, cluster: usize) -> u16 {
+        self.port(2 * TAGS.len() * self.servers + cluster)
+    }
+
+    /// The nodes file of a cluster.
+    fn nodes(self, cluster: usize) -> Value {
+        let node = |server: usize| {
+            json!({
+                "id": server + 1,
+                "host": self.host(cluster, server).to_string(),
+                "internalPort": self.port(self.number(cluster, server)),
+                "clientPort": self.clients(cluster, server).port(),
+            })
+        };
+        let other = 1 - cluster;
+        let servers: Vec<String> =
+            (0..self.servers).map(|server| self.clients(other, server).to_string()).collect();
+        let mut ask: Vec<String> = (0..self.servers)
+            .map(|server| SocketAddr::new(self.host(other, server), self.discovery_port(other)).to_string())
+            .collect();
+        ask.dedup();
+        json!({
+            "groupTag": TAGS[cluster],
+            "secret": "a secret of both clusters",
+            "discoveryPort": self.discovery_port(cluster),
+            "nodes": (0..self.servers).map(node).collect::<Vec<_>>(),
+            "clusters": {TAGS[other]: servers},
+            "ask": ask,
+        })
+    }
+
+    /// The configuration of a chat with shards.
+    fn grid(self, shards: u32) -> Value {
+        let boxes: Vec<SocketAddr> = (0..self.servers).map(|server| self.link(0, server)).collect();
+        let clients: Vec<SocketAddr> = (0..self.servers).map(|server| self.clients(0, server)).collect();
+        let mut grid = json!({"chat": {
+            "type": "messenger", "replicas": self.servers.min(3), "shards": shards, "boxes": boxes,
+            "attrs": {"clients": clients, "group_tag": TAGS[0]},
+        }});
+        for (number, on) in boxes.into_iter().enumerate() {
+            grid[format!("box-{number}")] =
+                json!({"type": "box", "box": on, "attrs": {"control": control_of(on)}});
+        }
+        grid
+    }
+
+    /// The arguments that start a server.
+    fn arguments(self, nodes: &Path, server: usize, data: &Path) -> Vec<OsString> {
+        let mut arguments: Vec<OsString> = Vec::new();
+        if self.shards.is_some() {
+            arguments.extend([
+                "grid".into(),
+                "run".into(),
+                nodes.into(),
+                self.link(0, server).to_string().into(),
+            ]);
+        } else {
+            arguments.extend(["chat", "serve", "--nodes"].map(OsString::from));
+            arguments.extend([nodes.into(), "--id".into(), (server + 1).to_string().into()]);
+            // Only these servers are on that network.
+            arguments.extend(self.has_namespaces.then(|| "--plain".into()));
+        }
+        arguments.extend(["--data".into(), data.into()]);
+        arguments.extend(["-v", "--die-with-parent"].map(OsString::from));
+        arguments
+    }
+}
+
+/// Fails if the servers need ports above the highest one.
+pub fn check_ports(servers: usize, base_port: u16) -> anyhow::Result<()> {
+    let ports = u16::try_from(2 * TAGS.len() * servers + TAGS.len())?;
+    let base_port_max = u16::MAX - CONTROL_PORT_ABOVE - ports;
+    ensure!(
+        (1..=base_port_max).contains(&base_port),
+        "--base-port {base_port}: expected 1 to {base_port_max}, since {ports} ports from there on are taken, and others {CONTROL_PORT_ABOVE} above"
+    );
+    Ok(())
+}

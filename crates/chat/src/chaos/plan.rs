@@ -1,0 +1,149 @@
+//! The users and groups of two clusters. They stay the same for a whole run, so that the receivers of each message are known.
+
+use crate::proto::ErrorCode;
+
+/// The names of the clusters.
+pub const TAGS: [&str; 2] = ["east", "west"];
+/// A name that no user has.
+pub const NOBODY: &str = "nobody";
+/// The maximum length of a message, which servers enforce.
+pub const MESSAGE_BYTES_MAX: usize = 65_536;
+
+/// All users and groups, which are identified by their index.
+#[derive(Clone, Debug)]
+pub struct Plan {
+    pub users: Vec<Person>,
+    pub groups: Vec<Room>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Person {
+    /// The user's name, which is the same in all clusters.
+    pub name: String,
+    /// The clusters in which the user is registered. Users of both clusters move between them.
+    pub clusters: Vec<usize>,
+    /// Whether the user reads only now and then. Others acknowledge each message at once.
+    pub is_lazy: bool,
+}
+
+#[derive(Clone, Debug)]
+pub struct Room {
+    pub name: String,
+    pub cluster: usize,
+    /// Its members. The first one creates it.
+    pub members: Vec<usize>,
+}
+
+/// The receiver of a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum To {
+    User(usize),
+    Group(usize),
+    /// A user that does not exist.
+    Nobody,
+}
+
+impl Plan {
+    /// A plan for this many users. One in four is registered in both clusters. Each cluster has two groups, neither of which contains all users.
+    pub fn new(users: usize) -> Self {
+        let person = |number: usize| {
+            let home = if number % 4 == 3 { number / 4 % 2 } else { number % 2 };
+            let clusters = if number % 4 == 3 { vec![home, 1 - home] } else { vec![home] };
+            Person { name: format!("user-{}", number + 1), clusters, is_lazy: number % 5 == 2 }
+        };
+        let users: Vec<Person> = (0..users).map(person).collect();
+        let mut groups = Vec::new();
+        for (cluster, tag) in TAGS.iter().enumerate() {
+            let belong = users.iter().enumerate().filter(|(_, user)| user.clusters.contains(&cluster));
+            let belong: Vec<usize> = belong.map(|(number, _)| number).collect();
+            let all = belong.iter().copied().enumerate();
+            let some = all.clone().filter(|(place, _)| place % 2 == 0).map(|(_, user)| user).collect();
+            let most = all.filter(|(place, _)| place % 3 != 0).map(|(_, user)| user).collect();
+            groups.push(Room { name: format!("some-{tag}"), cluster, members: some });
+            groups.push(Room { name: format!("most-{tag}"), cluster, members: most });
+        }
+        groups.retain(|group| !group.members.is_empty());
+        Self { users, groups }
+    }
+
+    /// The same users and groups, all in the first cluster.
+    #[must_use]
+    pub fn in_one_cluster(mut self) -> Self {
+        self.users.iter_mut().for_each(|user| user.clusters = vec![0]);
+        self.groups.iter_mut().for_each(|group| group.cluster = 0);
+        self
+    }
+
+    /// The name of a receiver.
+    pub fn name(&self, to: To) -> &str {
+        match to {
+            To::User(user) => &self.users[user].name,
+            To::Group(group) => &self.groups[group].name,
+            To::Nobody => NOBODY,
+        }
+    }
+
+    /// The users who have to receive a message, as one bit per user, without its sender.
+    pub fn receivers(&self, by: usize, to: To) -> u64 {
+        let all = match to {
+            To::User(user) => bit(user),
+            To::Group(group) => self.groups[group].members.iter().fold(0, |all, &user| all | bit(user)),
+            To::Nobody => 0,
+        };
+        all & !bit(by)
+    }
+
+    /// Whether the receiver is registered only in the other cluster. Such a message is accepted if that cluster can be reached and confirms the user.
+    pub fn is_elsewhere(&self, cluster: usize, to: To) -> bool {
+        matches!(to, To::User(user) if !self.users[user].clusters.contains(&cluster))
+    }
+
+    /// The error with which a message has to be refused, if any.
+    pub fn refusal(&self, by: usize, cluster: usize, to: To, bytes: usize) -> Option<ErrorCode> {
+        if bytes > MESSAGE_BYTES_MAX {
+            return Some(ErrorCode::TooLong);
+        }
+        match to {
+            To::Nobody => Some(ErrorCode::NotFound),
+            To::User(_) => None,
+            To::Group(group) => {
+                let Room { cluster: of, members, .. } = &self.groups[group];
+                match (*of == cluster, members.contains(&by)) {
+                    (false, _) => Some(ErrorCode::NotFound),
+                    (true, false) => Some(ErrorCode::Forbidden),
+                    (true, true) => None,
+                }
+            }
+        }
+    }
+}
+
+/// The bit of a user.
+pub const fn bit(user: usize) -> u64 {
+    1 << user
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_cluster_has_its_own_users_shared_users_and_groups_without_some_users() {
+        for users in [4, 16, 64] {
+            let plan = Plan::new(users);
+            for cluster in 0..TAGS.len() {
+                assert!(plan.users.iter().any(|user| user.clusters == [cluster]), "{users}");
+                assert!(
+                    plan.users
+                        .iter()
+                        .any(|user| user.clusters.contains(&cluster) && user.clusters.len() == 2)
+                );
+                let belong = plan.users.iter().filter(|user| user.clusters.contains(&cluster)).count();
+                for group in plan.groups.iter().filter(|group| group.cluster == cluster) {
+                    assert!(group.members.len() < belong, "{users}: {group:?}");
+                    assert!(group.members.iter().all(|&user| plan.users[user].clusters.contains(&cluster)));
+                }
+            }
+        }
+    }
+}

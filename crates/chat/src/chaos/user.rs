@@ -1,0 +1,436 @@
+//! The simulated users. Each has a thread and one client per cluster.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use ovid_agent::rng::Rng;
+
+use super::history::{History, InstanceId, MessageId};
+use super::plan::{MESSAGE_BYTES_MAX, Person, Plan, TAGS, To};
+use crate::messenger::{ConversationId, Place, Sequence};
+use crate::proto::{ConversationsRequest, ErrorCode, Route};
+use crate::talk::{Answer, BlockingClient, ClientEvent, ClientOptions, MessageLocation, Recipient};
+
+/// The state that all users share.
+#[derive(Debug)]
+pub struct SharedState {
+    history: Mutex<History>,
+    phase: AtomicU8,
+    /// The number of users who have stopped writing and whose guests have returned.
+    fetching: AtomicUsize,
+    begun: Instant,
+    /// The addresses that the clients of each cluster connect to.
+    servers: Vec<Vec<SocketAddr>>,
+    pub(super) plan: Arc<Plan>,
+    /// The average time between two messages of a user.
+    pace: Duration,
+}
+
+/// The phases of a run, for all users.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Phase {
+    /// Users write, read, leave and come back.
+    Work,
+    /// Users only fetch their messages, in all their clusters.
+    Fetch,
+    /// Users end.
+    End,
+}
+
+impl SharedState {
+    pub fn new(plan: Arc<Plan>, servers: Vec<Vec<SocketAddr>>, rate: u32) -> Self {
+        Self {
+            history: Mutex::new(History::new(Arc::clone(&plan))),
+            phase: AtomicU8::new(Phase::Work as u8),
+            fetching: AtomicUsize::new(0),
+            begun: Instant::now(),
+            servers,
+            plan,
+            pace: Duration::from_secs(1) / rate.max(1),
+        }
+    }
+
+    pub fn set(&self, phase: Phase) {
+        self.phase.store(phase as u8, Ordering::Relaxed);
+    }
+
+    /// Whether all users have stopped writing, and no message is missing.
+    pub fn is_complete(&self) -> bool {
+        self.fetching.load(Ordering::SeqCst) == self.plan.users.len() && self.history().missing(1).is_empty()
+    }
+
+    pub fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn into_history(self) -> History {
+        self.history.into_inner().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The time since the start.
+    pub fn at(&self) -> Duration {
+        self.begun.elapsed()
+    }
+
+    /// A new client for a user, with the servers in random order.
+    pub(super) fn client(
+        &self,
+        user: usize,
+        cluster: usize,
+        register: bool,
+        rng: &mut Rng,
+    ) -> BlockingClient {
+        let Person { name, is_lazy, .. } = &self.plan.users[user];
+        self.talk(name, cluster, register, !is_lazy, rng)
+    }
+
+    fn talk(
+        &self,
+        name: &str,
+        cluster: usize,
+        register: bool,
+        acknowledges: bool,
+        rng: &mut Rng,
+    ) -> BlockingClient {
+        let defaults = ClientOptions::new(name, PASSWORD, self.servers(cluster, rng));
+        let log_in = if register { REGISTER_LIMIT } else { defaults.log_in };
+        BlockingClient::new(ClientOptions { register, acknowledges, log_in, ..defaults }, rng.fork())
+    }
+
+    fn servers(&self, cluster: usize, rng: &mut Rng) -> Vec<SocketAddr> {
+        let mut servers = self.servers[cluster].clone();
+        rng.shuffle(&mut servers);
+        servers
+    }
+
+    fn is(&self, phase: Phase) -> bool {
+        self.phase.load(Ordering::Relaxed) == phase as u8
+    }
+}
+
+/// A user, who runs on its own thread.
+#[derive(Debug)]
+pub struct User {
+    number: usize,
+    shared: Arc<SharedState>,
+    rng: Rng,
+    /// One client for each cluster of the user.
+    clients: Vec<UserClient>,
+    /// The index of the client that is in use.
+    at: usize,
+    /// The users that this one has registered during the run, with their clusters.
+    guests: Vec<(String, usize)>,
+}
+
+/// A user's client in one cluster.
+#[derive(Debug)]
+struct UserClient {
+    cluster: usize,
+    instance: InstanceId,
+    talk: BlockingClient,
+    /// Messages without an answer, by the client's ticket.
+    tickets: BTreeMap<u64, MessageId>,
+    /// The last received message of each conversation that is not acknowledged yet.
+    unread: BTreeMap<ConversationId, MessageLocation>,
+    /// When it last requested its own read marks.
+    asked_at: Option<Instant>,
+}
+
+impl User {
+    /// A user who is connected to the first of their clusters.
+    pub fn new(number: usize, shared: &Arc<SharedState>, mut rng: Rng) -> Self {
+        let clusters = shared.plan.users[number].clusters.clone();
+        let clients = clusters.iter().map(|&cluster| {
+            let mut connection = UserClient::begin(number, cluster, shared, &mut rng);
+            if cluster != clusters[0] {
+                connection.talk.disconnect();
+            }
+            connection
+        });
+        let clients = clients.collect();
+        Self { number, shared: Arc::clone(shared), rng, clients, at: 0, guests: Vec::new() }
+    }
+
+    /// Goes through all phases of a run.
+    pub fn run(mut self) {
+        let shared = Arc::clone(&self.shared);
+        let mut leave_at = Instant::now() + self.rng.duration(Duration::ZERO, VISIT_MAX);
+        while shared.is(Phase::Work) {
+            let pause = self.rng.duration(Duration::ZERO, shared.pace * 2);
+            self.handle_events(pause);
+            // Rarely, so that a client that crashes before gets many messages again.
+            if self.rng.below(READS_ONE_IN) == 0 {
+                self.clients[self.at].read();
+            }
+            if Instant::now() >= leave_at {
+                self.leave();
+                leave_at = Instant::now() + self.rng.duration(VISIT_MIN, VISIT_MAX);
+            }
+            self.write();
+        }
+        for connection in &mut self.clients {
+            if !connection.talk.client().is_logged_in() {
+                let servers = shared.servers(connection.cluster, &mut self.rng);
+                connection.talk.connect(&servers);
+            }
+        }
+        let mut guests = Guests::new(std::mem::take(&mut self.guests));
+        let mut waits = true;
+        while !shared.is(Phase::End) {
+            for connection in &mut self.clients {
+                connection.fetch(&shared);
+            }
+            if waits && guests.have_returned(&shared, &mut self.rng) {
+                waits = false;
+                shared.fetching.fetch_add(1, Ordering::SeqCst);
+            }
+        }
+        guests.report_missing(&shared);
+    }
+
+    /// Handles events for this long.
+    fn handle_events(&mut self, duration: Duration) {
+        let until = Instant::now() + duration;
+        let connection = &mut self.clients[self.at];
+        loop {
+            let left = until.saturating_duration_since(Instant::now());
+            match connection.talk.next(left) {
+                Some(event) => connection.note(event, &self.shared),
+                None if left.is_zero() => return,
+                None => {}
+            }
+        }
+    }
+
+    /// Logs out, and comes back on another server, in another cluster or with a new client.
+    fn leave(&mut self) {
+        let shared = Arc::clone(&self.shared);
+        let what = self.rng.below(10);
+        if what == 9 && self.guests.len() < GUESTS_MAX {
+            return self.register_guest();
+        }
+        let connection = &mut self.clients[self.at];
+        while let Some(event) = connection.talk.next_queued() {
+            connection.note(event, &shared);
+        }
+        if what < 2 {
+            // A crash, as with an empty battery: the client neither logs out nor keeps its state.
+            shared.history().crash_client(connection.instance);
+            *connection = UserClient::begin(self.number, connection.cluster, &shared, &mut self.rng);
+            return;
+        }
+        let moves = what < 6 && self.clients.len() > 1;
+        let connection = &mut self.clients[self.at];
+        connection.talk.disconnect();
+        while let Some(event) = connection.talk.next_queued() {
+            connection.note(event, &shared);
+        }
+        shared.history().left(shared.at(), connection.instance, moves);
+        let away = if self.rng.below(20) == 0 { AWAY_LONG_MAX } else { AWAY_MAX };
+        let until = Instant::now() + self.rng.duration(Duration::ZERO, away);
+        while shared.is(Phase::Work) && Instant::now() < until {
+            thread::sleep(STEP.min(until.saturating_duration_since(Instant::now())));
+        }
+        if moves {
+            self.at = (self.at + 1) % self.clients.len();
+        }
+        let connection = &mut self.clients[self.at];
+        // Log in with the password on any server, or with the token on the previous one.
+        let servers = if self.rng.below(2) == 0 {
+            shared.servers(connection.cluster, &mut self.rng)
+        } else {
+            Vec::new()
+        };
+        connection.talk.connect(&servers);
+    }
+
+    /// Registers a new user during the run.
+    fn register_guest(&mut self) {
+        let cluster = self.clients[self.at].cluster;
+        let name = format!("guest-{}-{}", self.number + 1, self.guests.len() + 1);
+        let mut talk = self.shared.talk(&name, cluster, true, true, &mut self.rng);
+        while self.shared.is(Phase::Work) {
+            match talk.next(STEP) {
+                Some(ClientEvent::LoggedIn { .. }) => return self.guests.push((name, cluster)),
+                Some(ClientEvent::LogInFailed { why }) => {
+                    return self
+                        .shared
+                        .history()
+                        .add_violation(format!("{name} cannot be registered in {}: {why}", TAGS[cluster]));
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Sends a message, unless too many are in flight.
+    fn write(&mut self) {
+        let (to, bytes) = self.draw();
+        let connection = &mut self.clients[self.at];
+        if connection.talk.client().waiting() >= WAITING_MAX {
+            return;
+        }
+        let (id, text) = self.shared.history().send(self.shared.at(), connection.instance, to, bytes);
+        let name = self.shared.plan.name(to).to_owned();
+        let to = if matches!(to, To::Group(_)) { Recipient::Group(name) } else { Recipient::User(name) };
+        connection.tickets.insert(connection.talk.send(to, text), id);
+    }
+
+    /// Draws a receiver and a length. Most messages have to be accepted, a few have to be refused.
+    fn draw(&mut self) -> (To, usize) {
+        let (plan, cluster) = (&self.shared.plan, self.clients[self.at].cluster);
+        let is_long = self.rng.below(100) == 0;
+        let bytes =
+            if is_long { 1000 + self.rng.index(MESSAGE_BYTES_MAX - 1000) } else { 20 + self.rng.index(180) };
+        let belongs = |to: &To| {
+            plan.refusal(self.number, cluster, *to, bytes).is_none() && !plan.is_elsewhere(cluster, *to)
+        };
+        let groups = (0..plan.groups.len()).map(To::Group);
+        let users = (0..plan.users.len()).filter(|user| *user != self.number).map(To::User);
+        let (all, bytes): (Vec<To>, usize) = match self.rng.below(100) {
+            0..55 => (users.filter(belongs).collect(), bytes),
+            // Some users are in no group.
+            55..95 => {
+                let own: Vec<To> = groups.filter(belongs).collect();
+                (if own.is_empty() { users.filter(belongs).collect() } else { own }, bytes)
+            }
+            95..98 => (groups.chain(users).filter(|to| !belongs(to)).collect(), bytes),
+            98 => (users.filter(belongs).collect(), MESSAGE_BYTES_MAX + 1),
+            _ => (Vec::new(), bytes),
+        };
+        (self.rng.pick(&all).copied().unwrap_or(To::Nobody), bytes)
+    }
+}
+
+/// The users that one user has registered. They log in again one after the other, which shows that no registration is lost.
+struct Guests {
+    waiting: Vec<(String, usize)>,
+    /// The client of the next one.
+    client: Option<BlockingClient>,
+}
+
+impl Guests {
+    fn new(waiting: Vec<(String, usize)>) -> Self {
+        Self { waiting, client: None }
+    }
+
+    /// Waits a moment for the next log-in, and returns whether all have returned.
+    fn have_returned(&mut self, shared: &SharedState, rng: &mut Rng) -> bool {
+        let Some((name, cluster)) = self.waiting.last() else { return true };
+        let talk = self.client.get_or_insert_with(|| shared.talk(name, *cluster, false, true, rng));
+        match talk.next(STEP) {
+            Some(ClientEvent::LoggedIn { .. }) => shared.history().guest_returned(),
+            Some(ClientEvent::LogInFailed { why }) => {
+                shared.history().add_violation(not_back(name, *cluster, &why));
+            }
+            _ => return false,
+        }
+        self.waiting.pop();
+        self.client = None;
+        self.waiting.is_empty()
+    }
+
+    /// Records those that have not returned as violations.
+    fn report_missing(self, shared: &SharedState) {
+        for (name, cluster) in self.waiting {
+            shared.history().add_violation(not_back(&name, cluster, "there is no answer"));
+        }
+    }
+}
+
+fn not_back(name: &str, cluster: usize, why: &str) -> String {
+    format!("{name}, who was registered in {}, cannot log in: {why}", TAGS[cluster])
+}
+
+impl UserClient {
+    /// A new client instance.
+    fn begin(user: usize, cluster: usize, shared: &SharedState, rng: &mut Rng) -> Self {
+        let instance = shared.history().start_client(user, cluster);
+        let talk = shared.client(user, cluster, false, rng);
+        Self { cluster, instance, talk, tickets: BTreeMap::new(), unread: BTreeMap::new(), asked_at: None }
+    }
+
+    /// Handles events until a short silence, acknowledges messages, and requests its read marks now and then.
+    fn fetch(&mut self, shared: &SharedState) {
+        while let Some(event) = self.talk.next(STEP) {
+            self.note(event, shared);
+        }
+        self.read();
+        if self.talk.client().is_logged_in() && self.asked_at.is_none_or(|at| at.elapsed() > ASK_AGAIN) {
+            self.asked_at = Some(Instant::now());
+            let conversations_request = Some(ConversationsRequest {});
+            self.talk.ask(Route { conversations_request, ..Route::default() });
+        }
+    }
+
+    /// Acknowledges all received messages.
+    fn read(&mut self) {
+        for location in std::mem::take(&mut self.unread).into_values() {
+            self.talk.acknowledge(&location);
+        }
+    }
+
+    /// Records an event.
+    fn note(&mut self, event: ClientEvent, shared: &SharedState) {
+        let (at, instance) = (shared.at(), self.instance);
+        let mut history = shared.history();
+        match event {
+            ClientEvent::LoggedIn { .. } => history.logged_in(at, instance),
+            ClientEvent::Disconnected => history.disconnected(at, instance),
+            ClientEvent::LogInFailed { why } => {
+                history.add_violation(format!("a user of {} cannot log in: {why}", TAGS[self.cluster]));
+                drop(history);
+                thread::sleep(LOG_IN_AGAIN);
+                self.talk.connect(&[]);
+            }
+            ClientEvent::Accepted { ticket, place } => {
+                if let Some(id) = self.tickets.remove(&ticket) {
+                    history.accepted(at, id, place);
+                }
+            }
+            ClientEvent::Refused { ticket, code, why } => match self.tickets.remove(&ticket) {
+                None => {}
+                Some(_) if code == ErrorCode::ClientForgotten => {
+                    history.add_violation(format!("{} has forgotten a client", TAGS[self.cluster]));
+                }
+                Some(id) => history.refused(at, id, code, &why),
+            },
+            ClientEvent::Message { location, message } => {
+                history.received(instance, location.place, &message);
+                self.unread.insert(location.place.conversation, location);
+            }
+            ClientEvent::ReadBy { user, upto } => history.received_read_mark(instance, &user, upto),
+            ClientEvent::Answer { answer: Answer::Conversations(entries), .. } => {
+                for entry in entries {
+                    let conversation = ConversationId(entry.conversation);
+                    history.own_read_mark(instance, Place { conversation, sequence: Sequence(entry.read) });
+                }
+            }
+            ClientEvent::Answer { .. } | ClientEvent::Presence { .. } => {}
+        }
+    }
+}
+
+/// The password of all users.
+const PASSWORD: &str = "open sesame";
+/// The time limit for registering a user, while the servers are still starting.
+const REGISTER_LIMIT: Duration = Duration::from_secs(15);
+const LOG_IN_AGAIN: Duration = Duration::from_millis(500);
+/// How long users stay, and the maximum time that they are away.
+const VISIT_MIN: Duration = Duration::from_secs(1);
+const VISIT_MAX: Duration = Duration::from_secs(10);
+const AWAY_MAX: Duration = Duration::from_secs(2);
+const AWAY_LONG_MAX: Duration = Duration::from_secs(30);
+/// The maximum number of users that one user registers.
+const GUESTS_MAX: usize = 8;
+/// A user acknowledges received messages before one in this many of their own.
+const READS_ONE_IN: u64 = 50;
+/// The maximum number of messages in flight per user.
+const WAITING_MAX: usize = 64;
+const STEP: Duration = Duration::from_millis(20);
+const ASK_AGAIN: Duration = Duration::from_millis(500);

@@ -1,0 +1,49 @@
+//! `ovid chat`: runs and manages the servers of a chat.
+
+pub mod bench;
+pub mod bench_archive;
+pub mod chaos;
+mod demo;
+mod export;
+mod import;
+mod members;
+mod serve;
+
+use std::process::ExitCode;
+
+use clap::Subcommand;
+use ovid_agent::Registry;
+
+#[derive(Debug, Subcommand)]
+#[command(defer = true)]
+pub enum ChatCommand {
+    /// Run one of the servers that a nodes file lists
+    Serve(serve::ServeArgs),
+    /// Show the members of a running chat and the state of each server
+    Status(members::StatusArgs),
+    /// Add a server from the nodes file to a running chat
+    Add(members::ChangeArgs),
+    /// Replace a server of a running chat, or announce the new address of a server
+    Replace(members::ReplaceArgs),
+    /// Remove a server from a running chat
+    Remove(members::ChangeArgs),
+    /// Write what is in a chat to a file, for programs of others: everything, or what one user has
+    Export(export::ExportArgs),
+    /// Bring an export into a running chat: everything, or what one user has
+    Import(import::ImportArgs),
+    /// Run five servers in two clusters, with two users who write to each other, until Ctrl-C
+    Demo(demo::DemoArgs),
+}
+
+pub fn run(command: &ChatCommand, registry: &Registry) -> anyhow::Result<ExitCode> {
+    match command {
+        ChatCommand::Serve(args) => serve::run(args, registry),
+        ChatCommand::Status(args) => members::status(args, registry),
+        ChatCommand::Add(args) => members::add(args, registry),
+        ChatCommand::Replace(args) => members::replace(args, registry),
+        ChatCommand::Remove(args) => members::remove(args, registry),
+        ChatCommand::Export(args) => export::run(args),
+        ChatCommand::Import(args) => import::run(args, registry),
+        ChatCommand::Demo(args) => demo::run(args),
+    }
+}

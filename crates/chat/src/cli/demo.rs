@@ -1,0 +1,373 @@
+//! `ovid chat demo`: a demonstration with two clusters, five servers and two users.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode, Stdio};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use clap::Args;
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use ovid_agent::rng::Rng;
+use ovid_agent::text::printable;
+use ovid_grid::grid::by_chance;
+use ovid_server::reactor::Trust;
+use ovid_testbed::bench::groups::{self, Folder, Group};
+use serde_json::{Value, json};
+
+use crate::proto::Message;
+use crate::proto::message::Type;
+use crate::talk::{BlockingClient, ClientEvent, ClientOptions, Recipient};
+
+#[derive(Debug, Args)]
+pub struct DemoArgs {
+    /// The first of 18 ports: for servers, then for clients, then for discovery (UDP)
+    #[arg(long, default_value_t = 4700, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1024..=55_000))]
+    base_port: u16,
+    /// The folder for configuration, logs and data, which is kept [default: a temporary folder, which is removed at the end]
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+    /// Encrypt all connections with TLS, with certificates created for the demonstration
+    #[arg(long)]
+    tls: bool,
+    /// Exit once both users have received a message
+    #[arg(long)]
+    once: bool,
+}
+
+/// A cluster of the demonstration.
+struct Cluster {
+    tag: &'static str,
+    /// The ids of its servers.
+    servers: std::ops::Range<u16>,
+}
+
+const CLUSTERS: [Cluster; 2] =
+    [Cluster { tag: "east", servers: 0..3 }, Cluster { tag: "west", servers: 3..5 }];
+const USERS: [&str; 2] = ["alice", "bob"];
+const PASSWORD: &str = "open sesame";
+
+pub(super) fn run(args: &DemoArgs) -> anyhow::Result<ExitCode> {
+    groups::end_on_signals()?;
+    ports_are_free(args.base_port)?;
+    let end = demonstrate(args);
+    while groups::is_ending() {
+        // An error is only the consequence of the shutdown. This process exits with the signal's status once all servers have ended.
+        thread::park();
+    }
+    end
+}
+
+/// Checks that all ports are free before anything is started.
+fn ports_are_free(base_port: u16) -> anyhow::Result<()> {
+    for cluster in &CLUSTERS {
+        // The control port of a server is 10,000 above its internal port.
+        let internal =
+            cluster.servers.clone().flat_map(|number| [0, 10_000].map(|above| base_port + number + above));
+        let clients = cluster.servers.clone().map(|number| client_at(base_port, number).port());
+        let stream =
+            internal.chain(clients).map(|port| (port, TcpListener::bind((Ipv4Addr::LOCALHOST, port)).err()));
+        let datagrams = discovery_port(base_port, cluster);
+        let datagram = (datagrams, UdpSocket::bind((Ipv4Addr::LOCALHOST, datagrams)).err());
+        for (port, error) in stream.chain([datagram]) {
+            if let Some(error) = error {
+                bail!("port {port} is not available ({error}): choose others with --base-port");
+            }
+        }
+    }
+    Ok(())
+}
+
+fn demonstrate(args: &DemoArgs) -> anyhow::Result<ExitCode> {
+    let scratch = match &args.dir {
+        Some(_) => None,
+        None => Some(Folder::create_in(&std::env::temp_dir(), "ovid-chat")?),
+    };
+    let folder = args.dir.as_deref().or(scratch.as_ref().map(Folder::path)).context("one of the two")?;
+    fs::create_dir_all(folder).with_context(|| format!("cannot make the folder {}", folder.display()))?;
+    let authority = folder.join("tls/authority.pem");
+    if args.tls {
+        ovid_grid::cert::create_for_this_machine(&folder.join("tls"))?;
+    }
+    let trust = args.tls.then(|| Trust::load(&authority)).transpose()?;
+    let servers = start(args, folder)?;
+    say(&format!("five servers run in two clusters, east and west; their logs are in {}", folder.display()))?;
+    let mut talks = Vec::new();
+    for (name, cluster) in USERS.into_iter().zip(&CLUSTERS) {
+        // A user can only write to users registered in the same cluster, so both are registered in both clusters.
+        for other in CLUSTERS.iter().filter(|other| other.tag != cluster.tag) {
+            enter(args.base_port, other, name, trust.as_ref(), &servers)?;
+        }
+        let (talk, at) = enter(args.base_port, cluster, name, trust.as_ref(), &servers)?;
+        say(&format!(
+            "{name} is registered in both clusters, and logged in to the server {at} of {}",
+            cluster.tag
+        ))?;
+        talks.push(talk);
+    }
+    let [alice, bob] = &mut talks[..] else { bail!("expected two users") };
+    write(alice, "alice@east", "bob", "hello bob, are you there in the west?", &servers)?;
+    expect(bob, "bob@west", "alice", &servers)?;
+    write(bob, "bob@west", "alice", "I am; it has found me across clusters", &servers)?;
+    expect(alice, "alice@east", "bob", &servers)?;
+    if args.once {
+        return Ok(ExitCode::SUCCESS);
+    }
+    for cluster in &CLUSTERS {
+        let at = client_at(args.base_port, cluster.servers.start);
+        let more = if args.tls { format!(" --ca {}", authority.display()) } else { String::new() };
+        say(&format!("join {}: ovid-chat --server {at}{more} --user NAME --register", cluster.tag))?;
+    }
+    say(
+        "alice answers messages in east, bob in west; kill a server to see them reconnect; Ctrl-C ends the demonstration",
+    )?;
+    for (name, group) in &servers {
+        say(&format!("kill -9 {} ends {name}", group.pgid()))?;
+    }
+    stay(talks, &servers)
+}
+
+/// Starts the servers, each with its log in `folder`.
+fn start(args: &DemoArgs, folder: &Path) -> anyhow::Result<Vec<(String, Group)>> {
+    let program = std::env::current_exe().context("cannot find the program that this is")?;
+    let mut servers = Vec::new();
+    for (cluster, other) in CLUSTERS.iter().zip(CLUSTERS.iter().rev()) {
+        let path = folder.join(format!("{}.json", cluster.tag));
+        let mut nodes = nodes(args.base_port, cluster, other);
+        if args.tls {
+            nodes["tls"] = json!("tls");
+        }
+        let text = serde_json::to_string_pretty(&nodes).context("cannot write JSON")?;
+        fs::write(&path, text + "\n").with_context(|| format!("cannot write {}", path.display()))?;
+        for number in cluster.servers.clone() {
+            let name = format!("{}-{number}", cluster.tag);
+            let log = folder.join(format!("{name}.log"));
+            let log = File::create(&log).with_context(|| format!("cannot write {}", log.display()))?;
+            let mut command = Command::new(&program);
+            command.args(["chat", "serve", "--nodes"]).arg(&path).args(["--id", &number.to_string()]);
+            command.arg("--data").arg(folder.join("data")).args(["-v", "--die-with-parent"]);
+            command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log);
+            servers.push((name, Group::start(&mut command)?));
+        }
+    }
+    Ok(servers)
+}
+
+/// The nodes file of a cluster.
+fn nodes(base_port: u16, cluster: &Cluster, other: &Cluster) -> Value {
+    let node = |number: u16| {
+        json!({
+            "id": number,
+            "host": "127.0.0.1",
+            "internalPort": base_port + number,
+            "clientPort": client_at(base_port, number).port(),
+        })
+    };
+    let servers: Vec<String> =
+        other.servers.clone().map(|number| client_at(base_port, number).to_string()).collect();
+    json!({
+        "groupTag": cluster.tag,
+        "secret": "a secret of both clusters",
+        "discoveryPort": discovery_port(base_port, cluster),
+        "nodes": cluster.servers.clone().map(node).collect::<Vec<_>>(),
+        "clusters": {other.tag: servers},
+        "ask": [format!("127.0.0.1:{}", discovery_port(base_port, other))],
+    })
+}
+
+fn client_at(base_port: u16, number: u16) -> SocketAddr {
+    SocketAddr::from((Ipv4Addr::LOCALHOST, base_port + 8 + number))
+}
+
+fn discovery_port(base_port: u16, cluster: &Cluster) -> u16 {
+    base_port + 16 + u16::from(cluster.servers.start > 0)
+}
+
+/// Waits until the cluster is ready, and logs a user in. Registers the user if needed.
+fn enter(
+    base_port: u16,
+    cluster: &Cluster,
+    name: &str,
+    trust: Option<&Trust>,
+    servers: &[(String, Group)],
+) -> anyhow::Result<(BlockingClient, SocketAddr)> {
+    let at = cluster.servers.clone().map(|number| client_at(base_port, number)).collect();
+    let options =
+        ClientOptions { register: true, log_in: LOG_IN_LIMIT, ..ClientOptions::new(name, PASSWORD, at) };
+    let mut talk = BlockingClient::new(options, Rng::new(by_chance()));
+    if let Some(trust) = trust {
+        talk = talk.trusting(trust.clone());
+    }
+    for _ in 0..ATTEMPTS_MAX {
+        check(servers)?;
+        match talk.next(PAUSE) {
+            Some(ClientEvent::LoggedIn { server }) => return Ok((talk, server)),
+            Some(ClientEvent::LogInFailed { why }) => bail!("{name} cannot log in to {}: {why}", cluster.tag),
+            _ => {}
+        }
+    }
+    bail!("{name} finds no server of {} that accepts the log-in", cluster.tag)
+}
+
+/// Sends a message and waits until it is accepted. Ignores other events: this user has received no messages yet.
+fn write(
+    talk: &mut BlockingClient,
+    who: &str,
+    to: &str,
+    text: &str,
+    servers: &[(String, Group)],
+) -> anyhow::Result<()> {
+    talk.send(Recipient::User(to.to_owned()), text);
+    for _ in 0..ATTEMPTS_MAX {
+        check(servers)?;
+        match talk.next(PAUSE) {
+            Some(ClientEvent::Accepted { .. }) => return say(&format!("{who} writes to {to}: {text}")),
+            Some(ClientEvent::Refused { why, .. }) => bail!("{who} cannot write to {to}: {why}"),
+            _ => {}
+        }
+    }
+    bail!("no server has accepted or refused the message of {who} to {to}")
+}
+
+/// Waits for a message from `from`.
+fn expect(
+    talk: &mut BlockingClient,
+    who: &str,
+    from: &str,
+    servers: &[(String, Group)],
+) -> anyhow::Result<()> {
+    for _ in 0..ATTEMPTS_MAX {
+        check(servers)?;
+        if let Some(ClientEvent::Message { message, .. }) = talk.next(PAUSE) {
+            say(&describe(who, &message))?;
+            if message.sender_id == from {
+                return Ok(());
+            }
+        }
+    }
+    bail!("{who} has received nothing from {from}")
+}
+
+fn describe(who: &str, message: &Message) -> String {
+    let from = match &message.cluster {
+        Some(cluster) => format!("{} (in {cluster})", message.sender_id),
+        None => message.sender_id.clone(),
+    };
+    format!("{who} reads from {from}: {}", message.payload)
+}
+
+/// Lets both users answer messages until a signal ends the demonstration. They reconnect if their server dies.
+fn stay(talks: Vec<BlockingClient>, servers: &[(String, Group)]) -> anyhow::Result<ExitCode> {
+    let (sender, lines) = bounded(LINES_MAX);
+    for ((talk, name), cluster) in talks.into_iter().zip(USERS).zip(&CLUSTERS) {
+        let sender = sender.clone();
+        thread::Builder::new()
+            .name(name.to_owned())
+            .spawn(move || live(&format!("{name}@{}", cluster.tag), talk, &sender))
+            .context("cannot start a thread")?;
+    }
+    drop(sender);
+    show(&lines, servers)
+}
+
+/// Prints the users' lines and the servers that end.
+fn show(lines: &Receiver<String>, servers: &[(String, Group)]) -> anyhow::Result<ExitCode> {
+    let mut running: Vec<&(String, Group)> = servers.iter().collect();
+    loop {
+        let mut ended = Vec::new();
+        running.retain(|(name, group)| {
+            let end = group.leader_end();
+            ended.extend(
+                end.iter().map(|end| format!("the server {name} {end}; the others go on without it")),
+            );
+            end.is_none()
+        });
+        ended.iter().try_for_each(|line| say(line))?;
+        match lines.recv_timeout(PAUSE) {
+            Ok(line) => say(&line)?,
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => bail!("the clients of alice and bob have ended"),
+        }
+    }
+}
+
+/// Answers every message to a user, on whichever server is available. Messages of the other demonstration user get no answer: the two would never
+/// stop.
+fn live(who: &str, mut talk: BlockingClient, lines: &Sender<String>) {
+    // The answers that are not accepted yet.
+    let mut answers: BTreeMap<u64, (String, String)> = BTreeMap::new();
+    loop {
+        let Some(event) = talk.next(PAUSE) else { continue };
+        let line = match event {
+            ClientEvent::Disconnected => format!("{who} has lost its server"),
+            ClientEvent::LoggedIn { server } => format!("{who} is logged in to {server}"),
+            ClientEvent::LogInFailed { why } => {
+                let _ = lines.send(format!("{who} cannot log in any more: {why}"));
+                return;
+            }
+            ClientEvent::Message { message, .. } => {
+                if message.cluster.is_none() && !USERS.contains(&message.sender_id.as_str()) {
+                    let text = format!("you wrote: {}", message.payload);
+                    let (to, recipient) = match message.r#type() {
+                        Type::Single => {
+                            (message.sender_id.clone(), Recipient::User(message.sender_id.clone()))
+                        }
+                        Type::Group => (
+                            format!("#{}", message.receiver_id),
+                            Recipient::Group(message.receiver_id.clone()),
+                        ),
+                    };
+                    let ticket = talk.send(recipient, text.clone());
+                    answers.insert(ticket, (to, text));
+                }
+                describe(who, &message)
+            }
+            ClientEvent::Accepted { ticket, .. } => match answers.remove(&ticket) {
+                Some((to, text)) => format!("{who} writes to {to}: {text}"),
+                None => continue,
+            },
+            ClientEvent::Refused { ticket, why, .. } => match answers.remove(&ticket) {
+                Some((to, _)) => format!("{who} cannot write to {to}: {why}"),
+                None => continue,
+            },
+            ClientEvent::ReadBy { .. } | ClientEvent::Presence { .. } | ClientEvent::Answer { .. } => {
+                continue;
+            }
+        };
+        if lines.send(line).is_err() {
+            return;
+        }
+    }
+}
+
+/// Fails if a server has ended.
+fn check(servers: &[(String, Group)]) -> anyhow::Result<()> {
+    for (name, group) in servers {
+        if let Some(end) = group.leader_end() {
+            bail!("the server {name} {end} by itself; its log says why (--dir keeps it)");
+        }
+    }
+    Ok(())
+}
+
+fn say(line: &str) -> anyhow::Result<()> {
+    if groups::is_ending() {
+        // During a shutdown, the user expects that servers end.
+        return Ok(());
+    }
+    let mut stdout = io::stdout().lock();
+    writeln!(stdout, "{}", printable(line, ""))
+        .and_then(|()| stdout.flush())
+        .context("cannot write to standard output")
+}
+
+/// The number of attempts and the pause between them: about 40 s in total, for a busy machine.
+const ATTEMPTS_MAX: usize = 200;
+const PAUSE: Duration = Duration::from_millis(200);
+/// The time limit of a log-in: checking a password takes long on a busy machine.
+const LOG_IN_LIMIT: Duration = Duration::from_secs(30);
+const LINES_MAX: usize = 1024;

@@ -1,0 +1,107 @@
+//! `ovid chat export`: writes what is in a chat as lines of JSON, for programs of others.
+
+mod everything;
+mod folder;
+pub(super) mod lines;
+mod output;
+mod own;
+mod password;
+mod session;
+mod shards;
+
+use std::io;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::bail;
+use clap::{Args, ValueEnum};
+use data_encoding::HEXLOWER;
+use indicatif::HumanCount;
+use ovid_agent::text::printable;
+use ovid_irc::wire::time_of;
+use ovid_server::cli::since_1970;
+
+use self::lines::{FORMAT, Head, Line, VERSION};
+use self::output::Output;
+
+#[derive(Debug, Args)]
+pub struct ExportArgs {
+    /// The format of the export: jsonl has one JSON object a line
+    #[arg(long, value_enum, default_value_t = Format::Jsonl, value_name = "FORMAT")]
+    format: Format,
+    /// Export everything from the data folder of a stopped server, such as ovid-data/east-1; several times for a chat with shards
+    #[arg(long, value_name = "DIR", required_unless_present = "server", conflicts_with_all = ["server", "ca"])]
+    folder: Vec<PathBuf>,
+    /// Export what the user --user has, from a running server of the chat
+    #[arg(long, value_name = "HOST:PORT", requires = "user")]
+    server: Option<String>,
+    /// Only what this user has. With --server the password is asked for, or taken from `OVID_CHAT_PASSWORD`
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
+    /// The certificate of the authority that the servers are trusted by, if they encrypt
+    #[arg(long, value_name = "FILE")]
+    ca: Option<PathBuf>,
+    /// The file to write [default: standard output]
+    #[arg(short, long, value_name = "FILE")]
+    output: Option<PathBuf>,
+    /// Replace the file if there is one
+    #[arg(long, requires = "output")]
+    force: bool,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(super) enum Format {
+    Jsonl,
+}
+
+pub(super) fn run(args: &ExportArgs) -> anyhow::Result<ExitCode> {
+    let Format::Jsonl = args.format;
+    let exported = match (&args.folder[..], &args.server, &args.user) {
+        (folders @ [_, ..], ..) => everything::export(folders, args),
+        ([], Some(server), Some(user)) => own::export(server, user, args),
+        _ => bail!("name the data folder of a stopped server with --folder, or a server and a user"),
+    };
+    match exported {
+        // The reader of a pipe has seen enough.
+        Err(error) if is_broken_pipe(&error) => Ok(ExitCode::SUCCESS),
+        Err(error) => Err(error),
+        Ok(()) => Ok(ExitCode::SUCCESS),
+    }
+}
+
+/// The first line. `user` is the one whose data follows, if it is not everything.
+fn head(cluster: Option<&[u8]>, user: Option<&str>) -> Line {
+    Line::Export(Head {
+        format: FORMAT.to_owned(),
+        version: VERSION,
+        time: time_of(u64::try_from(since_1970().as_millis()).unwrap_or(u64::MAX)),
+        cluster: cluster.map(|identity| HEXLOWER.encode(identity)),
+        user: user.map(str::to_owned),
+    })
+}
+
+/// Completes the output, and says on standard error what it has and what it lacks.
+fn finish(out: Output, args: &ExportArgs, notes: &[String]) -> anyhow::Result<()> {
+    let counts = out.finish()?;
+    for note in notes {
+        remark(&format!("note: {note}"));
+    }
+    if let Some(path) = &args.output {
+        let [users, conversations, messages] =
+            [counts.users, counts.conversations, counts.messages].map(HumanCount);
+        remark(&format!(
+            "wrote {} with users: {users}, conversations: {conversations}, messages: {messages}",
+            path.display()
+        ));
+    }
+    Ok(())
+}
+
+#[expect(clippy::print_stderr, reason = "standard output is for the export")]
+pub(super) fn remark(text: &str) {
+    eprintln!("{}", printable(text, ""));
+}
+
+fn is_broken_pipe(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::BrokenPipe)
+}

@@ -1,0 +1,169 @@
+//! Where an export goes: a file, which gets its name once it is complete, or the standard output.
+
+use std::fs::{self, File};
+use std::io::{self, BufWriter, ErrorKind, Write};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail, ensure};
+use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressStyle};
+use ovid_agent::text;
+
+use super::lines::{End, Line};
+
+/// An export that is being written. It counts its lines, and shows the progress if standard error is a terminal.
+pub(super) struct Output {
+    out: BufWriter<Box<dyn Write>>,
+    target: Target,
+    counts: End,
+    progress: ProgressBar,
+}
+
+enum Target {
+    /// The standard output, a pipe or a device.
+    Stream,
+    /// A file that is written under another name first.
+    File { unfinished: PathBuf, path: PathBuf, force: bool },
+}
+
+impl Output {
+    /// Opens the output. An existing file is only replaced with `force`.
+    pub(super) fn open(path: Option<&Path>, force: bool) -> anyhow::Result<Self> {
+        let (out, target): (Box<dyn Write>, _) = match path {
+            None => (Box::new(text::stdout()), Target::Stream),
+            Some(path) => open_file(path, force)?,
+        };
+        let progress = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr_with_hz(4));
+        progress.set_style(ProgressStyle::with_template("{spinner} {msg}").context("a progress bar")?);
+        Ok(Self {
+            out: BufWriter::with_capacity(BUFFER_BYTES, out),
+            target,
+            counts: End::default(),
+            progress,
+        })
+    }
+
+    /// Writes a line.
+    pub(super) fn line(&mut self, line: &Line) -> anyhow::Result<()> {
+        line.write(&mut self.out).map_err(|error| self.failed(error))?;
+        match line {
+            Line::User(_) => self.counts.users += 1,
+            Line::Conversation(_) => self.counts.conversations += 1,
+            Line::Message(_) => {
+                self.counts.messages += 1;
+                if self.counts.messages.is_multiple_of(SHOWN_EVERY) {
+                    self.progress.set_message(format!("{} messages", HumanCount(self.counts.messages)));
+                }
+            }
+            Line::Export(_) | Line::End(_) | Line::Unknown => {}
+        }
+        Ok(())
+    }
+
+    /// Writes the last line, and gives a file its name once everything is on the disk. Returns what was written.
+    pub(super) fn finish(mut self) -> anyhow::Result<End> {
+        let counts = self.counts;
+        self.line(&Line::End(counts))?;
+        self.out.flush().map_err(|error| self.failed(error))?;
+        self.progress.finish_and_clear();
+        if let Target::File { unfinished, path, force } = &self.target {
+            let name = || -> io::Result<()> {
+                File::open(unfinished)?.sync_all()?;
+                if !force {
+                    // Fails if there is such a file by now. Renaming would replace it.
+                    File::create_new(path)?;
+                }
+                fs::rename(unfinished, path)
+            };
+            name().with_context(|| format!("cannot write {}", path.display()))?;
+        }
+        Ok(counts)
+    }
+
+    fn failed(&self, error: io::Error) -> anyhow::Error {
+        let what = match &self.target {
+            Target::Stream => "cannot write the export, which is not complete".to_owned(),
+            Target::File { path, .. } => format!("cannot write {}, so there is no export", path.display()),
+        };
+        anyhow::Error::new(error).context(what)
+    }
+}
+
+impl Drop for Output {
+    /// Removes an unfinished file. A complete one has another name.
+    fn drop(&mut self) {
+        self.progress.finish_and_clear();
+        if let Target::File { unfinished, .. } = &self.target {
+            let _ = fs::remove_file(unfinished);
+        }
+    }
+}
+
+fn open_file(path: &Path, force: bool) -> anyhow::Result<(Box<dyn Write>, Target)> {
+    let opening = || format!("cannot write {}", path.display());
+    // What a link leads to is replaced, not the link.
+    let path = match fs::canonicalize(path) {
+        Ok(path) => path,
+        Err(error) if error.kind() == ErrorKind::NotFound => path.to_owned(),
+        Err(error) => return Err(error).with_context(opening),
+    };
+    match fs::metadata(&path) {
+        Ok(found) if found.is_dir() => bail!("{} is a folder: name a file in it", path.display()),
+        Ok(found) if !found.is_file() => {
+            let file = File::options().write(true).open(&path).with_context(opening)?;
+            return Ok((Box::new(file), Target::Stream));
+        }
+        Ok(_) => ensure!(force, "{} exists: name another file, or replace it with --force", path.display()),
+        Err(_) => {}
+    }
+    let mut name = path.file_name().with_context(opening)?.to_owned();
+    name.push(format!(".{}.unfinished", std::process::id()));
+    let unfinished = path.with_file_name(name);
+    // Messages are private.
+    let file = File::options().write(true).create_new(true).mode(0o600).open(&unfinished);
+    Ok((Box::new(file.with_context(opening)?), Target::File { unfinished, path, force }))
+}
+
+const BUFFER_BYTES: usize = 256 * 1024;
+/// After how many messages the progress is shown again.
+const SHOWN_EVERY: u64 = 1000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names(folder: &Path) -> Vec<String> {
+        let files = fs::read_dir(folder).expect("a folder");
+        files.map(|file| file.expect("a file").file_name().into_string().expect("UTF-8")).collect()
+    }
+
+    #[test]
+    fn a_file_gets_its_name_when_it_is_complete_and_replaces_none() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("chat.jsonl");
+        let output = Output::open(Some(&path), false).expect("opened");
+        assert!(!path.exists());
+        drop(output);
+        assert_eq!(names(folder.path()), [""; 0], "an unfinished one is removed");
+        Output::open(Some(&path), false).expect("opened").finish().expect("written");
+        let written = fs::read_to_string(&path).expect("there");
+        assert_eq!(written, "{\"type\":\"end\",\"users\":0,\"conversations\":0,\"messages\":0}\n");
+        assert!(Output::open(Some(&path), false).is_err());
+        Output::open(Some(&path), true).expect("opened").finish().expect("replaced");
+        fs::remove_file(&path).expect("removed");
+        let late = Output::open(Some(&path), false).expect("there is none");
+        fs::write(&path, "from somebody else").expect("written");
+        let error = format!("{:#}", late.finish().expect_err("there is one by now"));
+        assert!(error.contains("exists"), "{error}");
+        assert_eq!(fs::read_to_string(&path).expect("there"), "from somebody else");
+        assert_eq!(names(folder.path()), ["chat.jsonl"]);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_full_disk_is_an_error() {
+        let output = Output::open(Some(Path::new("/dev/full")), false).expect("opened");
+        let error = format!("{:#}", output.finish().expect_err("there is no room"));
+        assert!(error.contains("not complete") && error.contains("space"), "{error}");
+    }
+}

@@ -1,0 +1,63 @@
+//! Exports what one user has, from running servers.
+
+use ovid_irc::wire::time_of;
+use ovid_server::reactor::Trust;
+
+use super::lines::{ConversationLine, Kind, Line, MemberLine, MessageLine, UserLine};
+use super::output::Output;
+use super::session::Session;
+use super::{ExportArgs, finish, head, password};
+use crate::proto::{Message, conversations, message};
+
+/// Exports what a user has, as running servers show it to the user.
+pub(super) fn export(server: &str, name: &str, args: &ExportArgs) -> anyhow::Result<()> {
+    let mut out = Output::open(args.output.as_deref(), args.force)?;
+    let trust = args.ca.as_deref().map(Trust::load).transpose()?;
+    let mut session = Session::log_in(server, name, password::ask(name)?, trust)?;
+    let profile = session.profile()?;
+    out.line(&head(session.cluster.as_deref(), Some(name)))?;
+    out.line(&Line::User(UserLine { id: None, name: name.to_owned(), email: profile.email, home: None }))?;
+    let mut notes = Vec::new();
+    for entry in &profile.conversations {
+        out.line(&Line::Conversation(conversation_line(name, entry)))?;
+        let take = |message| out.line(&Line::Message(message_line(entry.conversation, message)));
+        if !session.messages(entry, take)? {
+            notes.push(format!(
+                "{name} has left {} during the export, which has only the messages read until then",
+                entry.name
+            ));
+        }
+    }
+    finish(out, args, &notes)
+}
+
+/// The line of a conversation of `user`.
+fn conversation_line(user: &str, entry: &conversations::Entry) -> ConversationLine {
+    let is_group = entry.r#type() == message::Type::Group;
+    let others = entry.members.iter().filter(|member| *member != user).cloned();
+    let member = |name: String| MemberLine { read: (name == user).then_some(entry.read), first: None, name };
+    let mut people = vec![user.to_owned(), entry.name.clone()];
+    people.dedup();
+    let line = ConversationLine {
+        id: entry.conversation,
+        kind: if is_group { Kind::Group } else { Kind::Direct },
+        name: is_group.then(|| entry.name.clone()),
+        maker: entry.members.first().cloned(),
+        people: if is_group { Vec::new() } else { people },
+        cluster: entry.cluster.clone(),
+        members: std::iter::once(user.to_owned()).chain(others).map(member).collect(),
+    };
+    line.seen_by(user)
+}
+
+fn message_line(conversation: u64, message: Message) -> MessageLine {
+    MessageLine {
+        conversation,
+        number: message.position.map_or(0, |position| position.sequence),
+        time: time_of(message.time_ms.and_then(|time| u64::try_from(time).ok()).unwrap_or_default()),
+        from: message.sender_id,
+        deleted: false,
+        client_time: Some(message.timestamp).filter(|time| !time.is_empty()),
+        text: message.payload,
+    }
+}

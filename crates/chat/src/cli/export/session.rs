@@ -1,0 +1,265 @@
+//! Reads the data of one user from running servers, as any client could. The user's unread messages stay unread.
+
+#![expect(clippy::disallowed_methods, reason = "a command waits in real time")]
+
+use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail, ensure};
+use bytes::Bytes;
+use ovid_server::reactor::Trust;
+
+use crate::messenger::client::error;
+use crate::proto::route::{Path, Payload};
+use crate::proto::{
+    ConversationsRequest, ErrorCode, History, Login, Message, MessagesRequest, Position, Route,
+    conversations, message, messages_request, user,
+};
+use crate::talk::{Line, user_route};
+
+/// A user's session. It continues at another server if one is lost.
+pub(super) struct Session {
+    pub(super) name: String,
+    password: String,
+    trust: Option<Trust>,
+    servers: Vec<SocketAddr>,
+    /// The index of the server that is tried next.
+    next_server: usize,
+    line: Option<Line>,
+    token: Option<Bytes>,
+    /// The identity of the cluster.
+    pub(super) cluster: Option<Bytes>,
+    /// The last messages of all conversations: servers do not send them to this session.
+    have: Vec<Position>,
+}
+
+/// What a user has in the chat.
+pub(super) struct Profile {
+    pub(super) email: Option<String>,
+    pub(super) conversations: Vec<conversations::Entry>,
+}
+
+impl Session {
+    /// Logs in at `server`, which is `host:port`.
+    pub(super) fn log_in(
+        server: &str,
+        name: &str,
+        password: String,
+        trust: Option<Trust>,
+    ) -> anyhow::Result<Self> {
+        let found =
+            server.to_socket_addrs().with_context(|| format!("{server:?} is not a server's host:port"))?;
+        let mut session = Self {
+            name: name.to_owned(),
+            password,
+            trust,
+            servers: found.collect(),
+            next_server: 0,
+            line: None,
+            token: None,
+            cluster: None,
+            have: Vec::new(),
+        };
+        // A wrong address is reported soon.
+        session.connect(FIRST_PATIENCE)?;
+        Ok(session)
+    }
+
+    /// The user's profile and conversations.
+    pub(super) fn profile(&mut self) -> anyhow::Result<Profile> {
+        let request = Route {
+            path: Path::MessagesRequest.into(),
+            conversations_request: Some(ConversationsRequest {}),
+            ..Route::default()
+        };
+        let answer = self.ask(&request)?;
+        let conversations =
+            answer.conversations.context("the server does not name the conversations")?.entries;
+        let email = match answer.payload {
+            Some(Payload::User(user)) => user.email,
+            _ => None,
+        };
+        let last = |entry: &conversations::Entry| Position {
+            conversation: entry.conversation,
+            sequence: entry.last,
+        };
+        self.have = conversations.iter().map(last).collect();
+        // The server would go on sending unread messages to the present connection.
+        self.line = None;
+        Ok(Profile { email, conversations })
+    }
+
+    /// Reads the messages of a conversation, in order, and calls `take` with each. The memory that this needs does not
+    /// grow with their number. Returns `false` if the user has left the conversation meanwhile.
+    pub(super) fn messages(
+        &mut self,
+        of: &conversations::Entry,
+        mut take: impl FnMut(Message) -> anyhow::Result<()>,
+    ) -> anyhow::Result<bool> {
+        let (mut from, mut count) = (1, COUNT_MAX);
+        while from <= of.last {
+            // Servers read backwards from `before`, so the request ends `count` messages behind the last one written.
+            let before = (from + count).min(of.last + 1);
+            let Some(answer) = self.history(of, before, before - from)? else { return Ok(false) };
+            let end = answer.history_end.context("the server does not say whether there is more")?;
+            let Some(Payload::MessagesResponse(response)) = answer.payload else {
+                bail!("the server answers without messages")
+            };
+            if end.more && end.before.is_some_and(|before| before > from) {
+                // Not all of them fit into one answer. Those that are missing come first.
+                count = (response.messages.len() as u64).clamp(1, (count - 1).max(1));
+                continue;
+            }
+            for message in response.messages {
+                let position = message.position.context("the server does not number its messages")?;
+                ensure!(
+                    position.conversation == of.conversation,
+                    "there are two conversations with the name {:?}, and the servers are too old to tell them apart",
+                    of.name
+                );
+                take(message)?;
+            }
+            (from, count) = (before, (count + count / 4 + 1).min(COUNT_MAX));
+        }
+        Ok(true)
+    }
+
+    /// A part of a conversation's history. `None` if the user is no longer in that conversation.
+    fn history(
+        &mut self,
+        of: &conversations::Entry,
+        before: u64,
+        count: u64,
+    ) -> anyhow::Result<Option<Route>> {
+        let name = match &of.cluster {
+            Some(cluster) => format!("{}@{cluster}", of.name),
+            None => of.name.clone(),
+        };
+        let kind = match of.r#type() {
+            message::Type::Single => messages_request::Type::User,
+            message::Type::Group => messages_request::Type::Group,
+        };
+        let history =
+            History { before: Some(before), limit: u32::try_from(count).ok(), ..History::default() };
+        // Older servers know conversations only by name.
+        for id in [format!("#{}", of.conversation), name.clone()] {
+            let answer = self.ask(&Route {
+                path: Path::MessagesRequest.into(),
+                payload: Some(Payload::MessagesRequest(MessagesRequest { r#type: kind.into(), id })),
+                history: Some(history),
+                ..Route::default()
+            })?;
+            match refusal(&answer) {
+                Some((ErrorCode::NotFound, _)) => {}
+                Some((_, why)) => bail!("the server refuses the messages of {name}: {why}"),
+                None => return Ok(Some(answer)),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Sends a request until a server answers it, for [`PATIENCE`] at most.
+    fn ask(&mut self, request: &Route) -> anyhow::Result<Route> {
+        let limit = Instant::now() + PATIENCE;
+        loop {
+            let Some(line) = &mut self.line else {
+                self.connect(PATIENCE)?;
+                continue;
+            };
+            let why = match line.ask(request, ANSWER_LIMIT) {
+                Ok(answer) => match refusal(&answer) {
+                    Some((ErrorCode::Busy | ErrorCode::Unknown, why)) => anyhow::Error::msg(why),
+                    _ => return Ok(answer),
+                },
+                Err(error) => {
+                    self.line = None;
+                    error
+                }
+            };
+            if Instant::now() >= limit {
+                return Err(why);
+            }
+            thread::sleep(PAUSE);
+        }
+    }
+
+    /// Connects to the next server that lets the user in.
+    fn connect(&mut self, patience: Duration) -> anyhow::Result<()> {
+        let limit = Instant::now() + patience;
+        loop {
+            let Some(server) = self.servers.get(self.next_server % self.servers.len().max(1)).copied() else {
+                bail!("the host has no address")
+            };
+            self.next_server += 1;
+            let why = match self.try_server(server) {
+                Ok(None) => return Ok(()),
+                Ok(Some((ErrorCode::WrongPassword, _))) if self.token.is_some() => {
+                    // The token has expired.
+                    self.token = None;
+                    continue;
+                }
+                Ok(Some((code @ (ErrorCode::WrongPassword | ErrorCode::Invalid), why))) => {
+                    bail!("{server} does not let {} in: {why} ({code:?})", self.name)
+                }
+                Ok(Some((_, why))) => anyhow::anyhow!("{server}: {why}"),
+                Err(error) => error.context(format!("cannot log in at {server}")),
+            };
+            if Instant::now() >= limit {
+                return Err(why);
+            }
+            if self.next_server.is_multiple_of(self.servers.len()) {
+                thread::sleep(PAUSE);
+            }
+        }
+    }
+
+    /// Logs in. Returns why the server refuses that, if it does.
+    fn try_server(&mut self, server: SocketAddr) -> anyhow::Result<Option<(ErrorCode, String)>> {
+        let mut line = Line::connect(server, DIAL_LIMIT, self.trust.as_ref())?;
+        let mut request = user_route(&self.name, &self.password, user::Action::Access);
+        if let (Some(_), Some(Payload::User(user))) = (&self.token, &mut request.payload) {
+            user.password = None;
+        }
+        request.login = Some(Login {
+            token: self.token.clone(),
+            have: self.have.clone(),
+            cluster: self.cluster.clone(),
+            ..Login::default()
+        });
+        let answer = line.ask(&request, ANSWER_LIMIT)?;
+        if let Some(refusal) = refusal(&answer) {
+            return Ok(Some(refusal));
+        }
+        let welcome = answer.welcome.context("the server is too old: it says nothing about itself")?;
+        if let (Some(before), Some(now)) = (&self.cluster, &welcome.cluster) {
+            ensure!(before == now, "{server} belongs to another cluster");
+        }
+        (self.token, self.cluster) = (welcome.token, welcome.cluster);
+        for other in welcome.servers.iter().filter_map(|other| other.parse().ok()) {
+            if !self.servers.contains(&other) {
+                self.servers.push(other);
+            }
+        }
+        self.line = Some(line);
+        Ok(None)
+    }
+}
+
+/// Why a request failed, if it did.
+fn refusal(answer: &Route) -> Option<(ErrorCode, String)> {
+    match &answer.payload {
+        Some(Payload::Response(response)) => error(response.clone()),
+        _ => None,
+    }
+}
+
+/// The most messages in one request. Servers have the same limit.
+const COUNT_MAX: u64 = 1000;
+const DIAL_LIMIT: Duration = Duration::from_secs(2);
+const ANSWER_LIMIT: Duration = Duration::from_secs(10);
+/// How long the first log-in is tried.
+const FIRST_PATIENCE: Duration = Duration::from_secs(3);
+/// How long other servers are tried when one is lost.
+const PATIENCE: Duration = Duration::from_secs(20);
+const PAUSE: Duration = Duration::from_millis(300);

@@ -1,0 +1,106 @@
+//! Compares a file with the chat: what is left to import, and what cannot be imported.
+
+use std::collections::BTreeMap;
+
+use super::plan::{Conversation, Plan};
+use super::reading::Mistakes;
+use crate::messenger::file_import::{Account, Destination, Finding, Form, SourceKey, Step};
+
+/// What the chat lacks of a file.
+#[derive(Debug, Default)]
+pub(super) struct Missing {
+    pub(super) accounts: Vec<Account>,
+    /// The conversations that were imported before, by their ids in the file, each with its last imported message.
+    pub(super) known: BTreeMap<u64, u64>,
+}
+
+/// A user who gets conversations of the file by `--merge`.
+struct Merged<'p> {
+    name: &'p str,
+    conversations: usize,
+    /// The messages of those conversations that one of the file may be added to, by their names.
+    messages: BTreeMap<String, u64>,
+}
+
+impl Missing {
+    /// Asks the chat about all users and conversations. Fails if some of them cannot be imported.
+    pub(super) fn find(
+        plan: &Plan,
+        file: &str,
+        to: &Destination,
+        mut ask: impl FnMut(Vec<Step>) -> anyhow::Result<Vec<Finding>>,
+    ) -> anyhow::Result<Self> {
+        let (mut missing, mut mistakes, mut merged) = (Self::default(), Mistakes::new(file), BTreeMap::new());
+        let findings = ask(plan.users.iter().map(|user| Step::User(user.account.clone())).collect())?;
+        for (user, finding) in plan.users.iter().zip(findings) {
+            let (old, new) = (&user.name, &user.account.name);
+            match finding {
+                Finding::New => missing.accounts.push(user.account.clone()),
+                Finding::Present { conversations, messages } => {
+                    missing.accounts.push(user.account.clone());
+                    merged.insert(user.account.key, Merged { name: new, conversations, messages });
+                }
+                Finding::Known { .. } => {}
+                Finding::NoUser => {
+                    mistakes.add(user.line, &format!("--merge {old}: the chat has no user {new}"));
+                }
+                Finding::NameTaken | Finding::OtherMembers => {
+                    let cure = format!("use --rename {old}=NEW, or --merge {old} if that is the same person");
+                    mistakes.add(user.line, &format!("the name {new} is taken: {cure}"));
+                }
+            }
+        }
+        let steps = plan.conversations.values().map(|it| Step::Conversation(it.header.clone(), Vec::new()));
+        for ((id, conversation), finding) in plan.conversations.iter().zip(ask(steps.collect())?) {
+            let mistake = match finding {
+                Finding::New => check_room(conversation, &mut merged, to).err(),
+                Finding::Known { upto, joined } if !conversation.has_rejoined(upto, joined) => {
+                    missing.known.insert(*id, upto);
+                    None
+                }
+                Finding::NameTaken => {
+                    let old = conversation.name.as_deref().unwrap_or_default();
+                    Some(format!("the name of this group is taken: use --rename {old}=NEW"))
+                }
+                _ => Some("this conversation was imported before with other members".to_owned()),
+            };
+            if let Some(what) = mistake {
+                mistakes.add(conversation.line, &what);
+            }
+        }
+        mistakes.into_result().map(|()| missing)
+    }
+}
+
+/// Checks a new conversation against the limits, together with what its members have already. Old messages are added at
+/// the end of a conversation, where they would push out newer ones.
+fn check_room(
+    conversation: &Conversation,
+    merged: &mut BTreeMap<SourceKey, Merged<'_>>,
+    to: &Destination,
+) -> Result<(), String> {
+    let (form, members) = (&conversation.header.form, &conversation.header.members);
+    let name = match form {
+        Form::Direct => members.last().and_then(|(key, _)| merged.get(key)).map(|other| other.name),
+        Form::Foreign { name, .. } => Some(name.as_str()),
+        Form::Former { .. } | Form::Group { .. } => None,
+    };
+    let present = name.and_then(|name| merged.get(&members.first()?.0)?.messages.get(name).copied());
+    let all = present.unwrap_or_default() + conversation.messages;
+    if present > Some(0) && all > to.history_max {
+        return Err(format!(
+            "with the messages that the chat has, this needs {all} as its limit history_max"
+        ));
+    }
+    for (key, _) in members {
+        let Some(user) = merged.get_mut(key) else { continue };
+        if user.conversations >= to.conversations_max {
+            return Err(format!(
+                "{} has too many conversations for the chat's limit conversations_max",
+                user.name
+            ));
+        }
+        user.conversations += usize::from(present.is_none());
+    }
+    Ok(())
+}

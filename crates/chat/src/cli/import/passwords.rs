@@ -1,0 +1,76 @@
+//! The first passwords of imported users: a file with a name and a password a line.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{Read as _, Write as _};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::path::Path;
+
+use anyhow::{Context, bail, ensure};
+use data_encoding::BASE32_NOPAD;
+use ovid_agent::compute::compute;
+use ovid_agent::{Done, PasswordCost, Secret, Work, text};
+use ovid_grid::grid::random_bytes;
+
+use super::progress;
+use crate::messenger::file_import::{Account, Destination};
+use crate::messenger::is_name;
+
+/// Gives each new account the hash of its password. The passwords are on the disk before any account exists.
+pub(super) fn give(path: &Path, accounts: &mut [Account], to: &Destination) -> anyhow::Result<()> {
+    let new: Vec<&mut Account> = accounts.iter_mut().filter(|account| account.hash.is_some()).collect();
+    let passwords = complete(path, new.iter().map(|account| account.name.as_str())).with_context(|| {
+        format!("nothing was imported, since {} cannot take the passwords", path.display())
+    })?;
+    let cost = PasswordCost { memory_kib: to.password_memory_kib, passes: to.password_passes };
+    for account in progress("hashing passwords", new.len() as u64).wrap_iter(new.into_iter()) {
+        let password = Secret(passwords[&account.name].clone().into());
+        let salt = *random_bytes()?.first_chunk().expect("32 bytes");
+        let Done::Hash(hash) = compute(&Work::HashPassword { password, salt, cost }) else {
+            bail!("passwords cannot be hashed at the cost that the chat asks for")
+        };
+        account.hash = Some(hash);
+    }
+    Ok(())
+}
+
+/// Adds a random password for each name that the file lacks. Returns all of them.
+pub(super) fn complete<'n>(
+    path: &Path,
+    names: impl Iterator<Item = &'n str>,
+) -> anyhow::Result<BTreeMap<String, String>> {
+    let mut file = File::options().read(true).append(true).create(true).mode(0o600).open(path)?;
+    let found = file.metadata()?;
+    ensure!(found.is_file(), "it is not a file");
+    ensure!(found.permissions().mode() & 0o044 == 0, "others can read it: name a new file, or use chmod 600");
+    rustix::fs::flock(&file, rustix::fs::FlockOperation::LockExclusive)?;
+    let mut bytes = Vec::new();
+    file.read_to_end(&mut bytes)?;
+    let mut passwords = BTreeMap::new();
+    for (number, line) in (1..).zip(text::plain(&bytes)?.lines()) {
+        match line.split_whitespace().collect::<Vec<_>>()[..] {
+            [] => {}
+            [name, password] if is_name(name) && is_password(password) => {
+                passwords.insert(name.to_owned(), password.to_owned());
+            }
+            _ => bail!("line {number} is not a name and a password of 12 to 1024 ASCII characters"),
+        }
+    }
+    let mut more = String::from(if bytes.last().is_some_and(|last| *last != b'\n') { "\n" } else { "" });
+    for name in names {
+        if !passwords.contains_key(name) {
+            let password = BASE32_NOPAD.encode(&random_bytes()?[..10]).to_lowercase();
+            more.extend([name, "\t", &password, "\n"]);
+            passwords.insert(name.to_owned(), password);
+        }
+    }
+    file.write_all(more.as_bytes())?;
+    file.sync_all()?;
+    File::open(path.canonicalize()?.parent().context("it is in no folder")?)?.sync_all()?;
+    Ok(passwords)
+}
+
+/// A line that a crash has cut short must not become a weak password.
+fn is_password(text: &str) -> bool {
+    (12..=1024).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
+}

@@ -1,0 +1,375 @@
+//! Checks an export, and decides what its users and conversations become.
+//!
+//! With one user, nothing in the file is trusted: a user may have written it. Nobody else becomes a member or an
+//! author then, and no name of a group is taken.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read;
+
+use anyhow::{Context, bail, ensure};
+use clap::Args;
+use ovid_irc::wire::parse_time;
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+use super::reading::{Lines, Mistakes};
+use crate::cli::export::lines::{
+    ConversationLine, End, FORMAT, Kind, Line, MemberLine, MessageLine, UserLine, VERSION,
+};
+use crate::messenger::file_import::{
+    Account, Destination, EMAIL_BYTES_MAX, Form, Header, NUMBER_MAX, SourceKey, TIMESTAMP_BYTES_MAX, Text,
+};
+use crate::messenger::{Refused, is_name};
+
+#[derive(Clone, Debug, Default, Args)]
+pub(super) struct Choices {
+    /// Import only what this user has, visible to nobody else. Always give it for a file that a user has brought
+    #[arg(long, value_name = "NAME")]
+    pub(super) user: Option<String>,
+    /// Give a user or a group of the file another name; can be repeated
+    #[arg(long, value_name = "OLD=NEW", value_parser = renaming)]
+    pub(super) rename: Vec<(String, String)>,
+    /// This user of the file has an account in the chat already, which gets their conversations; can be repeated
+    #[arg(long, value_name = "NAME")]
+    pub(super) merge: Vec<String>,
+}
+
+/// Everything of a file but its messages.
+#[derive(Default)]
+pub(super) struct Plan {
+    /// The identity of the chat that was exported.
+    pub(super) source: String,
+    pub(super) users: Vec<User>,
+    /// By their ids in the file.
+    pub(super) conversations: BTreeMap<u64, Conversation>,
+    pub(super) notes: BTreeSet<&'static str>,
+    choices: Choices,
+    /// The places in `users`, by the names in the file.
+    by_name: BTreeMap<String, usize>,
+    /// The names that users and groups get.
+    names: BTreeSet<String>,
+    counts: End,
+    /// The conversation whose messages follow.
+    current: Option<u64>,
+}
+
+pub(super) struct User {
+    pub(super) line: u64,
+    /// The name in the file.
+    pub(super) name: String,
+    /// With an empty hash until there is a password.
+    pub(super) account: Account,
+    conversations: usize,
+}
+
+pub(super) struct Conversation {
+    pub(super) line: u64,
+    /// The name of a group in the file.
+    pub(super) name: Option<String>,
+    pub(super) header: Header,
+    /// For each member of the header, the first message that it may see.
+    pub(super) firsts: Vec<u64>,
+    people: Vec<String>,
+    /// The number of its last message, and how many are imported.
+    last: u64,
+    pub(super) messages: u64,
+}
+
+impl Conversation {
+    /// Whether one of the first `joined` members has left and come back since the message `upto`. In the chat it is still
+    /// a member, and would see what was written meanwhile.
+    pub(super) fn has_rejoined(&self, upto: u64, joined: usize) -> bool {
+        let next = upto.max(self.header.start) + 1;
+        self.messages > 0 && self.last >= next && self.firsts.iter().take(joined).any(|first| *first > next)
+    }
+}
+
+impl Plan {
+    /// Reads a whole file. The error names its bad lines.
+    pub(super) fn read(
+        from: impl Read,
+        file: &str,
+        choices: &Choices,
+        to: &Destination,
+    ) -> anyhow::Result<Self> {
+        let (mut lines, mut mistakes) = (Lines::new(from), Mistakes::new(file));
+        let mut next = || lines.read().with_context(|| format!("cannot read {file}"));
+        let (mut last, head) = next()?.with_context(|| format!("{file} is empty"))?;
+        let head = head.map_err(anyhow::Error::msg).and_then(|head| Self::begin(head, choices));
+        let mut plan = head.with_context(|| format!("{file}:{last}"))?;
+        let mut end = None;
+        while let Some((number, line)) = next()? {
+            last = number;
+            if end.is_some() {
+                mistakes.add(number, "a line behind the line `end`: import each export by itself");
+                break;
+            }
+            let checked = match line {
+                Err(what) => Err(anyhow::Error::msg(what)),
+                Ok(Line::End(counts)) => {
+                    end = Some(counts);
+                    Ok(())
+                }
+                Ok(line) => plan.add(number, line, to),
+            };
+            if let Err(what) = checked {
+                mistakes.add(number, &what.to_string());
+            }
+        }
+        match end {
+            None => mistakes.add(last, "the line `end` is missing, so the export is not complete"),
+            Some(counts) if counts != plan.counts && mistakes.is_empty() => {
+                mistakes
+                    .add(last, &format!("the file has {}, and this line says otherwise", json!(plan.counts)));
+            }
+            Some(_) => {}
+        }
+        mistakes.into_result()?;
+        plan.check_choices(file).map(|()| plan)
+    }
+
+    /// A message as it is sent.
+    pub(super) fn text(&self, conversation: &Conversation, line: MessageLine) -> anyhow::Result<Text> {
+        let time_ms = parse_time(&line.time);
+        let time_ms = time_ms
+            .with_context(|| format!("expected a time like 2026-12-22T10:20:08Z, not {:?}", line.time))?;
+        let Header { form, members, .. } = &conversation.header;
+        let author = self.key_of(&line.from).filter(|key| match form {
+            _ if line.deleted => false,
+            Form::Direct | Form::Group { .. } => true,
+            Form::Former { .. } => members[0].0 == *key,
+            Form::Foreign { cluster, .. } => cluster == IMPORTED && members[0].0 == *key,
+        });
+        Ok(Text {
+            number: line.number,
+            author,
+            author_name: line.from,
+            time_ms,
+            timestamp: line.client_time.unwrap_or_default(),
+            payload: line.text.into(),
+        })
+    }
+
+    fn begin(first: Line, choices: &Choices) -> anyhow::Result<Self> {
+        let Line::Export(head) = first else { bail!("an export begins with a line of the type `export`") };
+        ensure!(head.format == FORMAT, "expected the format {FORMAT:?}, not {:?}", head.format);
+        ensure!(head.version == VERSION, "this program reads version {VERSION}, not {}", head.version);
+        let source =
+            head.cluster.context("`cluster` is missing: any text that tells the source from all others")?;
+        let choices = Choices { user: choices.user.clone().or(head.user), ..choices.clone() };
+        Ok(Self { source, choices, ..Self::default() })
+    }
+
+    fn add(&mut self, number: u64, line: Line, to: &Destination) -> anyhow::Result<()> {
+        match line {
+            Line::User(user) => self.add_user(number, user),
+            Line::Conversation(conversation) => self.add_conversation(number, conversation, to),
+            Line::Message(message) => self.check_message(message, to),
+            Line::Export(_) | Line::End(_) => bail!("another export begins: import each one by itself"),
+            Line::Unknown => {
+                self.notes.insert("lines of unknown types are skipped");
+                Ok(())
+            }
+        }
+    }
+
+    fn add_user(&mut self, line: u64, user: UserLine) -> anyhow::Result<()> {
+        self.counts.users += 1;
+        let UserLine { id, name, email, home } = user;
+        if !self.is_wanted(&name) {
+            return Ok(());
+        }
+        if home.is_some() {
+            self.notes.insert("guests from other clusters get accounts and passwords of their own");
+        }
+        let is_short = email.as_ref().is_none_or(|email| email.len() <= EMAIL_BYTES_MAX);
+        // One user's export has an id only if the operator has made it.
+        let key = self.key(&json!(["user", name, id.filter(|_| self.choices.user.is_none())]));
+        let hash = (!self.choices.merge.contains(&name)).then(String::new);
+        let account = Account { key, name: self.new_name(&name), email, hash };
+        // Even with a mistake, so that the lines which name this user are not reported as well.
+        self.by_name.insert(name.clone(), self.users.len());
+        self.users.push(User { line, name: name.clone(), account, conversations: 0 });
+        ensure!(is_short, "an email address has at most {EMAIL_BYTES_MAX} bytes");
+        self.take_name(&name).map(drop)
+    }
+
+    fn add_conversation(
+        &mut self,
+        number: u64,
+        mut line: ConversationLine,
+        to: &Destination,
+    ) -> anyhow::Result<()> {
+        self.counts.conversations += 1;
+        self.current = Some(line.id);
+        ensure!(!self.conversations.contains_key(&line.id), "there is a conversation {} already", line.id);
+        ensure!(!line.members.is_empty(), "a conversation needs a member");
+        line.members.retain(|member| self.is_wanted(&member.name));
+        if line.members.is_empty() {
+            return Ok(());
+        }
+        line.members.sort_by(|one, other| (one.first, &one.name).cmp(&(other.first, &other.name)));
+        let (mut members, mut seen) = (Vec::new(), BTreeSet::new());
+        for MemberLine { name, read, .. } in &line.members {
+            let place =
+                self.by_name.get(name).with_context(|| format!("no earlier line has the user {name:?}"))?;
+            ensure!(seen.insert(name), "{name:?} is a member twice");
+            let user = &mut self.users[*place];
+            user.conversations += 1;
+            within(user.conversations, to.conversations_max, "conversations_max")?;
+            members.push((user.account.key, read.unwrap_or(u64::MAX)));
+        }
+        let form = self.form(&line, to)?;
+        let membership = self.key(&members.iter().map(|(key, _)| json!(key.0)).collect()).0;
+        // This counts only if there are no messages.
+        let start = line.members.iter().filter_map(|member| member.read).max().unwrap_or(0).min(NUMBER_MAX);
+        let conversation = Conversation {
+            line: number,
+            header: Header {
+                key: self.key(&json!(["conversation", line.id])),
+                form,
+                membership,
+                start,
+                members,
+            },
+            firsts: line.members.iter().map(|member| member.first.unwrap_or(1)).collect(),
+            name: line.name,
+            people: line.people,
+            last: 0,
+            messages: 0,
+        };
+        self.conversations.insert(line.id, conversation);
+        Ok(())
+    }
+
+    fn form(&mut self, line: &ConversationLine, to: &Destination) -> anyhow::Result<Form> {
+        let (first, is_group) = (&line.members[0].name, line.kind == Kind::Group);
+        let name = if is_group {
+            line.name.clone().context("a group needs a `name`")?
+        } else {
+            ensure!(matches!(line.people.len(), 1 | 2), "a direct conversation has one or two `people`");
+            for member in &line.members {
+                ensure!(line.people.contains(&member.name), "{:?} is not among its `people`", member.name);
+                ensure!(member.first.is_none_or(|first| first <= 1), "only members of groups have `first`");
+            }
+            line.people.iter().find(|name| *name != first).unwrap_or(first).clone()
+        };
+        check_label(&name)?;
+        let private = (is_group && self.choices.user.is_some()).then(|| IMPORTED.to_owned());
+        if let Some(cluster) = line.cluster.clone().or(private) {
+            check_label(&cluster)?;
+            ensure!(line.members.len() == 1, "a conversation with another cluster has one member");
+            return Ok(Form::Foreign { cluster, name, is_group });
+        }
+        if !is_group {
+            return Ok(if line.members.len() == 2 || name == *first {
+                Form::Direct
+            } else {
+                Form::Former { name }
+            });
+        }
+        within(line.members.len(), to.members_max, "members_max")?;
+        let maker = line.maker.as_ref().unwrap_or(first);
+        let key = self.key_of(maker).filter(|_| line.members.iter().any(|member| member.name == *maker));
+        let maker = key.with_context(|| format!("the maker {maker:?} is no member"))?;
+        Ok(Form::Group { name: self.take_name(&name)?, maker })
+    }
+
+    fn check_message(&mut self, line: MessageLine, to: &Destination) -> anyhow::Result<()> {
+        self.counts.messages += 1;
+        let (id, number) = (line.conversation, line.number);
+        ensure!(self.current.replace(id) == Some(id), "this message does not follow its conversation {id}");
+        let Some(conversation) = self.conversations.get_mut(&id) else { return Ok(()) };
+        ensure!(number <= NUMBER_MAX, "the number of a message is at most {NUMBER_MAX}");
+        let last = std::mem::replace(&mut conversation.last, number);
+        ensure!(number > last, "expected a number above {last}, not {number}");
+        if number < conversation.firsts[0] {
+            return Ok(());
+        }
+        conversation.messages += 1;
+        if conversation.messages == 1 {
+            conversation.header.start = number - 1;
+        } else if number > last + 1 {
+            self.notes
+                .insert("gaps between the numbers of messages are closed, so later ones get lower numbers");
+        }
+        // A chat removes old messages by pages, so an export may have some more than its limit.
+        ensure!(
+            conversation.messages != to.history_max.saturating_add(HISTORY_SLACK),
+            "the chat keeps {} messages of a conversation: raise its limit history_max",
+            to.history_max
+        );
+        check_label(&line.from)?;
+        let people = &conversation.people;
+        ensure!(
+            people.is_empty() || people.contains(&line.from),
+            "{:?} is not in this conversation",
+            line.from
+        );
+        let text = self.text(&self.conversations[&id], line)?;
+        ensure!(
+            text.timestamp.len() <= TIMESTAMP_BYTES_MAX,
+            "`client_time` has at most {TIMESTAMP_BYTES_MAX} bytes"
+        );
+        within(text.payload.len(), to.payload_bytes_max, "payload_bytes_max")
+    }
+
+    /// Fails if an option names somebody who is not imported.
+    fn check_choices(&self, file: &str) -> anyhow::Result<()> {
+        for name in self.choices.user.iter().chain(&self.choices.merge) {
+            ensure!(self.by_name.contains_key(name), "{file} has no user {name:?} to import");
+        }
+        for (old, new) in &self.choices.rename {
+            ensure!(self.names.contains(new), "--rename: {file} has no user or group {old:?} to import");
+        }
+        Ok(())
+    }
+
+    fn is_wanted(&self, name: &str) -> bool {
+        self.choices.user.as_ref().is_none_or(|only| only == name)
+    }
+
+    fn new_name(&self, name: &str) -> String {
+        self.choices.rename.iter().find(|(old, _)| old == name).map_or(name, |(_, new)| new).to_owned()
+    }
+
+    fn take_name(&mut self, name: &str) -> anyhow::Result<String> {
+        let new = self.new_name(name);
+        ensure!(is_name(&new), "{new:?}: {}; --rename gives another one", Refused::BadName);
+        ensure!(self.names.insert(new.clone()), "an earlier user or group has the name {new}");
+        Ok(new)
+    }
+
+    fn key_of(&self, name: &str) -> Option<SourceKey> {
+        self.by_name.get(name).map(|place| self.users[*place].account.key)
+    }
+
+    /// Keys are stored, so this must never change. Each single user's import has keys of its own.
+    fn key(&self, what: &Value) -> SourceKey {
+        let only = self.choices.user.as_ref().map(|name| [name.clone(), self.new_name(name)]);
+        let hash = Sha256::digest(json!([self.source, only, what]).to_string());
+        SourceKey(*hash.first_chunk().expect("32 bytes"))
+    }
+}
+
+fn within(count: usize, most: usize, limit: &str) -> anyhow::Result<()> {
+    ensure!(count <= most, "this needs {count} as the chat's limit {limit}, which is {most}");
+    Ok(())
+}
+
+/// Checks a name that is only shown. Other chats may have other rules for names.
+fn check_label(name: &str) -> anyhow::Result<()> {
+    let fits = (1..=LABEL_BYTES_MAX).contains(&name.len()) && !name.chars().any(char::is_control);
+    ensure!(fits, "expected a name of 1 to {LABEL_BYTES_MAX} bytes without control characters, not {name:?}");
+    Ok(())
+}
+
+fn renaming(text: &str) -> Result<(String, String), String> {
+    let (old, new) = text.rsplit_once('=').ok_or("expected OLD=NEW")?;
+    if is_name(new) { Ok((old.to_owned(), new.to_owned())) } else { Err(Refused::BadName.to_string()) }
+}
+
+/// The tag of the cluster in which the groups of a single user appear.
+const IMPORTED: &str = "imported";
+const LABEL_BYTES_MAX: usize = 256;
+const HISTORY_SLACK: u64 = 65;

@@ -1,0 +1,281 @@
+//! Imports into the state of a chat, without servers.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+
+use bytes::Bytes;
+use ovid_agent::Row;
+use proptest::prelude::*;
+use serde_json::json;
+use sha2::{Digest as _, Sha256};
+
+use super::*;
+use crate::messenger::file_import::{Destination, Part};
+use crate::messenger::{Command, Effect, Outcome, Record, Refused, State, Target, UserId};
+
+const EXPORT: &str = include_str!("../../../../../tests/server/chat/export.jsonl");
+
+fn destination() -> Destination {
+    Destination {
+        cluster: [0; 16],
+        is_alone: true,
+        capable: Vec::new(),
+        users_left: 10,
+        conversations_max: 10,
+        members_max: 10,
+        history_max: 1000,
+        payload_bytes_max: 65_536,
+        password_memory_kib: 8,
+        password_passes: 1,
+    }
+}
+
+/// Why the chat cannot take the file.
+fn refusal(state: &State, text: &str, choices: &Choices, to: &Destination) -> Option<String> {
+    let plan = Plan::read(text.as_bytes(), "file", choices, to).expect("no mistakes");
+    let missing = Missing::find(&plan, "file", to, |steps| Ok(state.check_part(&Part(steps))));
+    missing.err().map(|error| error.to_string())
+}
+
+fn parts(text: &str, choices: &Choices) -> anyhow::Result<Vec<Part>> {
+    let plan = Plan::read(text.as_bytes(), "file", choices, &destination())?;
+    let accounts = plan.users.iter().map(|user| user.account.clone()).collect();
+    let mut parts = Vec::new();
+    let sender = Sender::new(|part| {
+        parts.push(part);
+        Ok(())
+    });
+    sender.send(text.as_bytes(), &plan, &Missing { accounts, ..Missing::default() })?;
+    Ok(parts)
+}
+
+fn all(text: &str) -> Vec<Part> {
+    parts(text, &Choices::default()).expect("no mistakes")
+}
+
+fn record(part: &Part) -> Vec<u8> {
+    Record { life: 1, number: 1, at_ms: 1, command: Command::ImportPart { part: part.clone() } }.encode()
+}
+
+/// Also checks that no message would be pushed to a member who may not see it.
+fn apply(state: &mut State, parts: &[Part]) -> Vec<Effect> {
+    let mut all = Vec::new();
+    for part in parts {
+        let command = Record::decode(&record(part)).expect("a record").command;
+        let Outcome::Done(effects) = state.apply(1, command) else { panic!("parts are not refused") };
+        for effect in &effects {
+            if let Effect::Posted { conversation, message } = effect {
+                let found = state.conversation(*conversation).expect("it has a message");
+                assert!(found.members().all(|user| found.since(user) < Some(message.sequence)));
+            }
+        }
+        all.extend(effects);
+    }
+    all
+}
+
+fn texts(effects: &[Effect]) -> Vec<(UserId, &str)> {
+    let texts = effects.iter().filter_map(|effect| match effect {
+        Effect::Posted { message, .. } => Some((message.sender, str::from_utf8(&message.payload).ok()?)),
+        _ => None,
+    });
+    texts.collect()
+}
+
+/// A chat with the user 1.
+fn chat_with(name: &str) -> State {
+    let mut state = State::new();
+    state.apply(1, Command::Register { name: name.to_owned(), email: None, hash: "own".to_owned() });
+    state
+}
+
+/// The export with messages of these lengths at the end of the group `tea`.
+fn longer(lengths: &[usize]) -> String {
+    let mut more = "\"I leave\"}".to_owned();
+    for (number, length) in (10..).zip(lengths) {
+        let (time, text) = ("2026-12-23T00:00:00Z", "x".repeat(*length));
+        let line = json!({"type": "message", "conversation": 2, "number": number, "time": time, "from": "bob", "text": text});
+        write!(more, "\n{line}").expect("a string grows");
+    }
+    EXPORT
+        .replace("\"I leave\"}", &more)
+        .replace("\"messages\":8", &format!("\"messages\":{}", 8 + lengths.len()))
+}
+
+/// The rows after attempts with a restart behind each, but for the row that counts records.
+fn rows_after<'p>(attempts: impl Iterator<Item = &'p [Part]>) -> BTreeMap<Bytes, Row> {
+    let (mut state, mut rows) = (State::new(), BTreeMap::new());
+    for parts in attempts {
+        apply(&mut state, parts);
+        rows.extend(state.take_rows().into_iter().map(|row| (row.key.clone(), row)));
+        state.restore(&rows.values().cloned().collect::<Vec<_>>(), true, true).expect("its own rows");
+    }
+    rows.remove(&b"n"[..]);
+    rows
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(16))]
+
+    #[test]
+    fn interrupted_imports_end_as_one_that_is_not_interrupted(
+        lengths in prop::collection::vec(0..65_000_usize, 0..12),
+        first in 1..24_u64,
+        kills in prop::collection::vec(any::<prop::sample::Index>(), 1..4),
+    ) {
+        let parts = all(&longer(&lengths).replace("\"first\":8", &format!("\"first\":{first}")));
+        let attempts = kills.iter().map(|kill| &parts[..=kill.index(parts.len())]);
+        prop_assert!(rows_after(attempts.chain([&parts[..]])) == rows_after([&parts[..]].into_iter()));
+    }
+}
+
+#[test]
+fn the_bytes_of_records_and_rows_stay_the_same() {
+    let parts = all(EXPORT);
+    let mut bytes: Vec<u8> = parts.iter().flat_map(record).collect();
+    for row in rows_after([&parts[..]].into_iter()).into_values().filter(|row| row.key[0] == b'F') {
+        bytes.extend(row.key.into_iter().chain(row.value.expect("none is removed")));
+    }
+    assert_eq!(HEXLOWER.encode(&Sha256::digest(bytes)[..8]), "12a7bd41ad5d5afd");
+}
+
+#[test]
+fn a_later_export_adds_its_new_messages_unless_the_members_differ() {
+    let mut state = State::new();
+    apply(&mut state, &all(EXPORT));
+    let without_bob = longer(&[3]).replace(",{\"name\":\"bob\",\"read\":9}", "");
+    assert_eq!(apply(&mut state, &all(&without_bob)), [Effect::StepRefused(Refused::Forbidden)]);
+    assert_eq!(texts(&apply(&mut state, &all(&longer(&[3])))), [(UserId(2), "xxx")]);
+}
+
+#[test]
+fn a_later_export_is_refused_if_a_member_was_away_meanwhile() {
+    let (mut state, choices) = (State::new(), Choices::default());
+    apply(&mut state, &all(EXPORT));
+    let with_first = |first: u64| longer(&[1, 2]).replace("\"first\":8", &format!("\"first\":{first}"));
+    assert_eq!(refusal(&state, &with_first(10), &choices, &destination()), None, "she has missed nothing");
+    let refused = refusal(&state, &with_first(11), &choices, &destination()).expect("refused");
+    assert!(
+        refused.contains("file:7: this conversation was imported before with other members"),
+        "{refused}"
+    );
+}
+
+#[test]
+fn an_import_can_be_repeated_if_a_member_joined_after_the_last_message() {
+    let (mut state, file) =
+        (State::new(), EXPORT.replace("\"read\":8,\"first\":8", "\"read\":0,\"first\":10"));
+    let choices = Choices { user: Some("ann".to_owned()), ..Choices::default() };
+    apply(&mut state, &parts(&file, &choices).expect("no mistakes"));
+    assert_eq!(refusal(&state, &file, &choices, &destination()), None);
+}
+
+#[test]
+fn limits_count_what_merged_users_have_already() {
+    let mut state = chat_with("ann");
+    state.apply(1, Command::Register { name: "bob".to_owned(), email: None, hash: "own".to_owned() });
+    let (from, to) = (UserId(1), Target::User(UserId(2)));
+    for _ in 0..5 {
+        state.apply(
+            1,
+            Command::Post { from, to, client: None, timestamp: String::new(), payload: "new".into() },
+        );
+    }
+    for name in ["one", "two", "three"] {
+        state.apply(1, Command::CreateGroup { by: from, name: name.to_owned() });
+    }
+    let choices = Choices { merge: vec!["ann".to_owned(), "bob".to_owned()], ..Choices::default() };
+    let refusal = |history_max, conversations_max| {
+        refusal(&state, EXPORT, &choices, &Destination { conversations_max, history_max, ..destination() })
+    };
+    assert_eq!(refusal(7, 6), None);
+    assert!(refusal(6, 6).is_some_and(|it| it.contains("this needs 7 as its limit history_max")));
+    assert!(refusal(7, 5).is_some_and(|it| it.contains("ann has too many conversations")));
+}
+
+#[test]
+fn a_repeated_import_brings_back_nothing_that_was_removed() {
+    let mut state = State::new();
+    apply(&mut state, &all(EXPORT));
+    let (group, ann) = (state.find_group("tea").expect("imported"), UserId(1));
+    for removal in
+        [Command::RemoveMember { group, by: ann, user: ann }, Command::Unregister { user: UserId(2) }]
+    {
+        state.apply(1, removal);
+        assert_eq!(apply(&mut state, &all(EXPORT)), []);
+    }
+}
+
+#[test]
+fn the_file_of_one_user_reaches_nobody_else_and_speaks_for_nobody_else() {
+    let mut state = State::new();
+    apply(&mut state, &all(EXPORT));
+    let before = state.conversations_of(UserId(2)).count();
+    let rename = vec![("ann".to_owned(), "eve".to_owned())];
+    let choices = Choices { user: Some("ann".to_owned()), rename, merge: Vec::new() };
+    let effects = apply(&mut state, &parts(EXPORT, &choices).expect("no mistakes"));
+    let authors: Vec<u64> = texts(&effects).iter().map(|(author, _)| author.0).collect();
+    assert_eq!(authors, [0, 3, 0, 0, 0], "and not what was written before she came");
+    assert!(state.acquaintances(UserId(3)).is_empty());
+    assert_eq!((state.users(), state.conversations_of(UserId(2)).count()), (3, before));
+}
+
+#[test]
+fn a_present_user_gets_conversations_only_by_a_merge_and_keeps_the_password() {
+    let mut state = chat_with("ann");
+    assert_eq!(apply(&mut state, &all(EXPORT)[..1]), [Effect::StepRefused(Refused::NameTaken)]);
+    let choices = Choices { merge: vec!["ann".to_owned()], ..Choices::default() };
+    apply(&mut state, &parts(EXPORT, &choices).expect("no mistakes"));
+    assert_eq!(state.conversations_of(UserId(1)).count(), 3);
+    assert_eq!(state.user(UserId(1)).expect("there").hash, "own");
+}
+
+#[test]
+fn bad_lines_are_named() {
+    for (good, bad, wanted) in [
+        ("\"version\":1", "\"version\":2", "file:1: this program reads version 1"),
+        ("\"name\":\"bob\"", "\"name\":\"ann\"", "file:3: an earlier user or group"),
+        ("\"name\":\"bob\"", "\"name\":\"rob\"", "file:4: no earlier line has the user \"bob\""),
+        ("\"from\":\"bob\"", "\"from\":\"eve\"", "file:5: \"eve\" is not in this conversation"),
+        ("10:00:00.000Z", "10:00:00", "file:5: expected a time"),
+        ("café?", &"x".repeat(65_537), "file:5: this needs 65537 as the chat's limit payload_bytes_max"),
+        ("\"text\"", "\"txt\"", "file:5: missing field `text`"),
+        ("\"number\":2", "\"number\":1", "file:6: expected a number above 1"),
+        ("\"tea\"", "\"green tea\"", "file:7: \"green tea\": a name has"),
+        ("\"conversation\":2", "\"conversation\":1", "file:8: this message does not follow"),
+        ("\"welcome\"}", "\"wel", "file:9: expected one JSON object a line"),
+        ("\"message\"", "\"mesage\"", "file:18: the file has"),
+        ("\"end\"", "\"other\"", "file:18: the line `end` is missing"),
+    ] {
+        let error = parts(&EXPORT.replacen(good, bad, 1), &Choices::default()).expect_err(wanted);
+        assert!(format!("{error:#}").contains(wanted), "{wanted}: {error:#}");
+    }
+}
+
+#[test]
+fn a_gap_between_numbers_gets_a_note() {
+    let notes = |text: &str| {
+        let plan =
+            Plan::read(text.as_bytes(), "file", &Choices::default(), &destination()).expect("no mistakes");
+        plan.notes.iter().filter(|note| note.starts_with("gaps")).count()
+    };
+    assert_eq!((notes(EXPORT), notes(&EXPORT.replacen("\"number\":2", "\"number\":20", 1))), (0, 1));
+}
+
+#[test]
+fn a_file_from_windows_or_from_a_later_version_gives_the_same() {
+    assert_eq!(all(&format!("\u{feff}{}", EXPORT.replace('\n', "\r\n\r\n"))), all(EXPORT));
+    assert_eq!(all(&EXPORT.replacen("}\n", ",\"more\":1}\n{\"type\":\"poll\",\"id\":1}\n", 3)), all(EXPORT));
+}
+
+#[test]
+fn passwords_of_an_earlier_attempt_are_kept_and_other_files_are_left_alone() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let path = folder.path().join("passwords");
+    let first = passwords::complete(&path, ["ann"].into_iter()).expect("written");
+    let second = passwords::complete(&path, ["ann", "bob"].into_iter()).expect("written");
+    assert!(first["ann"] == second["ann"] && second["ann"] != second["bob"]);
+    std::fs::write(&path, EXPORT).expect("written");
+    assert!(passwords::complete(&path, ["ann"].into_iter()).is_err());
+    assert_eq!(std::fs::read_to_string(&path).expect("there"), EXPORT);
+}

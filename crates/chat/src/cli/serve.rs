@@ -1,0 +1,136 @@
+//! `ovid chat serve`: runs one server of a chat.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{Context, bail, ensure};
+use clap::Args;
+use log::warn;
+use ovid_agent::Registry;
+use ovid_grid::grid::{RunArgs, read_as, run_box};
+use ovid_grid::nodes::{ServeOptions, address_of, configuration_of, control_on_loopback, places_of_all};
+use ovid_server::cli::names::own_place;
+use ovid_server::config::{AgentId, Configuration, Nodes, read_nodes_file};
+
+#[derive(Debug, Args)]
+pub struct ServeArgs {
+    /// The nodes file, which lists the servers of the cluster, in JSON or TOML
+    #[arg(long, value_name = "FILE")]
+    nodes: PathBuf,
+    /// The id of this server in the nodes file
+    #[arg(long, value_name = "ID")]
+    id: String,
+    /// The folder for persistent data [default: ovid-data]
+    #[arg(long, value_name = "DIR")]
+    data: Option<String>,
+    /// Also serve the client of the 2017 class, which has no passwords: anyone with that client can use a name it has registered
+    #[arg(long)]
+    class_client_quirks: bool,
+    /// Also serve clients of IRC on this port of 127.0.0.1, or on this address
+    #[arg(long, value_name = "[ADDRESS:]PORT", value_parser = address)]
+    irc: Option<SocketAddr>,
+    /// Also serve a page for browsers, and programs by HTTP, on this port of 127.0.0.1, or on this address
+    #[arg(long, value_name = "[ADDRESS:]PORT", value_parser = address)]
+    http: Option<SocketAddr>,
+    /// Allow unencrypted connections on addresses other than loopback, for trusted networks; otherwise the nodes file has to set "tls"
+    #[arg(long)]
+    plain: bool,
+    /// Log more to standard error: -v agents and boxes, -vv each message, -vvv bytes; `RUST_LOG` overrides it
+    #[arg(short, long, action = clap::ArgAction::Count)]
+    verbose: u8,
+    /// Exit when standard input, a pipe from the parent process, is closed
+    #[arg(long, hide = true)]
+    die_with_parent: bool,
+}
+
+pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitCode> {
+    ovid_server::cli::start_log(args.verbose);
+    let nodes = read_as(&args.nodes, read_nodes_file)?;
+    let Some(own) = nodes.nodes.iter().find(|node| node.id == args.id) else {
+        let known: Vec<&str> = nodes.nodes.iter().map(|node| node.id.as_str()).collect();
+        bail!("{} names no server {:?}; it names {}", args.nodes.display(), args.id, known.join(", "));
+    };
+    // Whether encryption is required depends on this server's address, so its name has to be resolved first.
+    own_place(SocketAddr::new(address_of(&own.host)?, own.internal_port));
+    let options = ServeOptions { quirks: args.class_client_quirks, plain: args.plain };
+    check_encryption(&args.nodes, &nodes, args.plain)?;
+    let mut configuration = configuration_of(&args.nodes, &nodes, options, registry)?;
+    let agent = Nodes::agent(&args.id).parse::<AgentId>()?;
+    for (attribute, at) in [("irc", args.irc), ("http", args.http)] {
+        let Some(at) = at else { continue };
+        let is_open = !at.ip().is_loopback() && own.tls.is_none() && !args.plain;
+        ensure!(
+            !is_open,
+            "{at} can be reached from other machines, and passwords are not encrypted there: let \"tls\" in {} name a certificate, or say by --plain that the network can be trusted",
+            args.nodes.display()
+        );
+        serve_also(&mut configuration, &agent, attribute, at);
+    }
+    let on = configuration.agents.get(&agent).context("every server has an agent")?.on;
+    let mut settings = configuration.settings_of(on);
+    settings.control.get_or_insert_with(|| control_on_loopback(on));
+    configuration.settings.insert(on, settings);
+    let mut run = RunArgs::plain(args.nodes.clone(), on);
+    run.data.clone_from(&args.data);
+    run.die_with_parent = args.die_with_parent;
+    run_box(&run, configuration, registry)
+}
+
+/// The address of `--irc` or `--http`: a port alone is one of this machine.
+fn address(text: &str) -> Result<SocketAddr, String> {
+    let address = match text.parse::<u16>() {
+        Ok(port) => SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port),
+        Err(_) => {
+            text.parse().map_err(|_| "expected a port, or an address with a port such as 10.0.0.1:6667")?
+        }
+    };
+    if address.port() == 0 { Err("expected a port above 0".to_owned()) } else { Ok(address) }
+}
+
+/// Lets a server serve clients of IRC (`irc`) or browsers (`http`).
+pub(super) fn serve_also(
+    configuration: &mut Configuration,
+    agent: &AgentId,
+    attribute: &str,
+    at: SocketAddr,
+) {
+    if let Some(entry) = configuration.agents.get_mut(agent) {
+        entry.attrs.0.insert(attribute.to_owned(), at.to_string().into());
+    }
+}
+
+/// Fails if connections leave this machine unencrypted and `--plain` does not allow it.
+fn check_encryption(file: &Path, nodes: &Nodes, plain: bool) -> anyhow::Result<()> {
+    let file = file.display();
+    if plain && nodes.nodes.iter().any(|node| node.tls.is_some()) {
+        bail!("--plain says that nothing is encrypted, and {file} has \"tls\": leave one of them out");
+    }
+    if plain {
+        return Ok(());
+    }
+    let hosts: anyhow::Result<BTreeSet<IpAddr>> =
+        nodes.nodes.iter().map(|node| address_of(&node.host)).collect();
+    let places = places_of_all(&hosts?);
+    // A host that cannot be resolved now does not prevent the start.
+    let elsewhere = nodes.nodes.iter().find(|node| {
+        let at = address_of(&node.host).ok().and_then(|host| places.get(&host));
+        at.and_then(|at| at.first()).is_some_and(|ip| !ip.is_loopback())
+    });
+    let Some(node) = elsewhere else { return Ok(()) };
+    if node.tls.is_none() {
+        bail!(
+            "{file}: {} is not on this machine alone, and what servers and clients say is not encrypted: \
+             either let \"tls\" in that file name a certificate (`ovid cert` makes one), or say by --plain that its network can be trusted",
+            node.host
+        );
+    }
+    if nodes.secret.is_some() && nodes.discovery_port.is_some() {
+        warn!(
+            "chat: {file} wants discovery, whose datagrams are not encrypted: whoever listens in learns the secret, by which other clusters read messages; \
+             without \"discoveryPort\" and \"ask\" there is none"
+        );
+    }
+    Ok(())
+}

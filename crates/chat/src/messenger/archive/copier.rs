@@ -1,0 +1,256 @@
+//! Decides what each transaction has. A queue holds the ids of changed users and conversations; their values are
+//! taken from the state when it is their turn.
+//!
+//! At its first turn a conversation is written with all its members, and the database returns its last message. Later
+//! turns add the messages behind that one. A conversation with more than fit goes to the end of the queue.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem::take;
+use std::time::Duration;
+
+use ovid_agent::RangeScan;
+use ovid_agent::time::Time;
+
+use super::super::state::Changes;
+use super::super::{ConversationId, Messages, ReadRequest, ReadResult, Sequence, State, UserId};
+use super::batch::{Batch, archived_ms};
+use super::fresh::Fresh;
+use super::sql::Reply;
+use super::sweep::{Item, PART_IDS, Sweep};
+
+/// What one writer knows, from its barrier to its first failure.
+#[derive(Debug)]
+pub(super) struct Copier {
+    queue: VecDeque<Item>,
+    queued: BTreeMap<Item, Change>,
+    ends: BTreeMap<ConversationId, End>,
+    sweep: Sweep,
+    /// The time that items of the sweep have in the queue.
+    begun_at: Time,
+    batch: Batch,
+    current: Current,
+    /// The read that waits for the disk or for a shard.
+    reading: Option<ReadRequest>,
+    pub(super) fresh: Fresh,
+    has_diverged: bool,
+}
+
+/// What the writer does next.
+pub(super) enum Next {
+    Scan(RangeScan),
+    /// The state is a view, and the shard of this conversation has the messages.
+    Read(ReadRequest),
+    Write(Box<Batch>),
+    /// The database has a message that the chat has not.
+    Diverged,
+    /// The queue is full.
+    Overloaded,
+}
+
+#[derive(Debug)]
+struct Change {
+    since: Time,
+    members: BTreeSet<UserId>,
+}
+
+/// The last message of a conversation in the database, once the current transaction has committed.
+#[derive(Clone, Copy, Debug)]
+struct End {
+    sequence: Sequence,
+    /// Its time in the database, until that was compared with the chat's.
+    unchecked_ms: Option<u64>,
+}
+
+/// What is remembered about the current transaction.
+#[derive(Debug, Default)]
+struct Current {
+    /// Its conversations, and since when they had waited.
+    since: BTreeMap<ConversationId, Time>,
+    /// Those with further messages, and the time of the last one that was taken.
+    unfinished: Vec<(ConversationId, u64)>,
+    messages: u64,
+    sweeps: bool,
+}
+
+impl Copier {
+    pub(super) fn new(begun_at: Time) -> Self {
+        Self {
+            queue: VecDeque::new(),
+            queued: BTreeMap::new(),
+            ends: BTreeMap::new(),
+            sweep: Sweep::begin(),
+            begun_at,
+            batch: Batch::default(),
+            current: Current::default(),
+            reading: None,
+            fresh: Fresh::default(),
+            has_diverged: false,
+        }
+    }
+
+    pub(super) fn has_work(&self) -> bool {
+        !self.queue.is_empty() || !self.sweep.is_done()
+    }
+
+    pub(super) fn is_reading(&self) -> bool {
+        self.reading.is_some()
+    }
+
+    /// The time of the oldest change that is not committed.
+    pub(super) fn behind_since(&self) -> Option<Time> {
+        if !self.sweep.is_done() {
+            return Some(self.begun_at);
+        }
+        self.queued.values().map(|change| change.since).chain(self.current.since.values().copied()).min()
+    }
+
+    /// Whether the database has everything that the chat had when this writer began.
+    pub(super) fn has_caught_up(&self) -> bool {
+        self.behind_since().is_none_or(|since| since > self.begun_at)
+    }
+
+    pub(super) fn add_changes(&mut self, changes: Changes, since: Time) {
+        for user in changes.users {
+            self.enqueue(Item::User(user), since);
+        }
+        for (id, members) in changes.conversations {
+            self.enqueue(Item::Conversation(id), since).members.extend(members);
+        }
+    }
+
+    /// Adds to the next transaction until it is full, or messages have to be read.
+    pub(super) fn fill(&mut self, state: &State) -> Next {
+        if self.queue.len() > QUEUE_MAX {
+            return Next::Overloaded;
+        }
+        while !self.batch.is_full()
+            && let Some(item) = self.queue.pop_front()
+        {
+            let change = self.queued.remove(&item).expect("each item of the queue has a change");
+            match item {
+                Item::User(id) => self.batch.add_user(state, id),
+                Item::Conversation(id) => {
+                    if let Some(next) = self.add_conversation(state, id, change) {
+                        return next;
+                    }
+                }
+            }
+        }
+        if self.has_diverged {
+            return Next::Diverged;
+        }
+        // The sweep waits for a short queue, so that new changes do not wait behind all of it.
+        self.current.sweeps = self.queue.len() < PART_IDS.into();
+        if self.current.sweeps {
+            self.batch.sweep = self.sweep;
+        }
+        Next::Write(Box::new(take(&mut self.batch)))
+    }
+
+    /// Takes the result of [`Next::Scan`] or [`Next::Read`].
+    pub(super) fn on_read(&mut self, finish: impl FnOnce(&ReadRequest) -> Messages) {
+        if let Some(wanted) = self.reading.take() {
+            self.add_messages(&wanted, &finish(&wanted));
+        }
+    }
+
+    /// The transaction has committed. Returns the number of its messages.
+    pub(super) fn committed(&mut self, state: &State, reply: &Reply, (now, unix_ms): (Time, u64)) -> u64 {
+        let Current { since, mut unfinished, messages, sweeps } = take(&mut self.current);
+        for &(place, time_ms) in &reply.ends {
+            let (id, sequence) = (place.conversation, place.sequence);
+            let Some(conversation) = state.conversation(id) else { continue };
+            let is_complete =
+                (conversation.last(), archived_ms(conversation.time_ms())) == (sequence, time_ms);
+            let unchecked_ms = (!is_complete && sequence > Sequence(0)).then_some(time_ms);
+            self.has_diverged |= sequence > conversation.last();
+            self.ends.insert(id, End { sequence, unchecked_ms });
+            if !is_complete {
+                unfinished.push((id, 0));
+            }
+        }
+        unfinished.extend(reply.not_yet_deleted.iter().map(|id| (ConversationId(id.cast_unsigned()), 0)));
+        for (id, time_ms) in unfinished {
+            // The rest is not older than the last message that was taken.
+            let waited = since.get(&id).map_or(Duration::ZERO, |since| now.since(*since));
+            let age = Duration::from_millis(unix_ms.saturating_sub(time_ms));
+            self.enqueue(Item::Conversation(id), now - waited.min(age));
+        }
+        if sweeps {
+            for item in self.sweep.advance(state, &reply.users, &reply.conversations) {
+                self.enqueue(item, self.begun_at);
+            }
+        }
+        messages
+    }
+
+    fn enqueue(&mut self, item: Item, since: Time) -> &mut Change {
+        self.queued.entry(item).or_insert_with(|| {
+            self.queue.push_back(item);
+            Change { since, members: BTreeSet::new() }
+        })
+    }
+
+    fn add_conversation(&mut self, state: &State, id: ConversationId, change: Change) -> Option<Next> {
+        self.current.since.insert(id, change.since);
+        let fresh = self.fresh.take(id);
+        let Some(conversation) = state.conversation(id) else {
+            self.ends.remove(&id);
+            self.batch.delete_conversation(id);
+            return None;
+        };
+        let Some(end) = self.ends.get(&id) else {
+            self.batch.compared.push(id.0.cast_signed());
+            self.batch.add_conversation(id, conversation, conversation.members());
+            return None;
+        };
+        self.batch.add_conversation(id, conversation, change.members.into_iter());
+        let wanted = ReadRequest {
+            from: Sequence(end.sequence.0.saturating_add(end.unchecked_ms.is_none().into())),
+            upto: conversation.last(),
+            bytes_max: TURN_BYTES_MAX,
+            ..ReadRequest::all(UserId::ARCHIVE, id)
+        };
+        if state.is_view() {
+            let sequences = fresh.iter().map(|message| message.sequence.0);
+            if sequences.eq(wanted.from.0..=wanted.upto.0) {
+                self.add_messages(&wanted, &Messages { messages: fresh, next: None });
+                return None;
+            }
+            self.reading = Some(wanted);
+            return Some(Next::Read(wanted));
+        }
+        match state.read(0, &wanted) {
+            ReadResult::Messages(messages) => {
+                self.add_messages(&wanted, &messages);
+                None
+            }
+            ReadResult::Look { look, wanted } => {
+                self.reading = Some(wanted);
+                Some(Next::Scan(look))
+            }
+        }
+    }
+
+    fn add_messages(&mut self, wanted: &ReadRequest, read: &Messages) {
+        let id = wanted.conversation;
+        let sequence = read.next.map_or(wanted.upto, |next| Sequence(next.0 - 1));
+        let Some(before) = self.ends.insert(id, End { sequence, unchecked_ms: None }) else { return };
+        for message in &read.messages {
+            if message.sequence == before.sequence {
+                self.has_diverged |= before.unchecked_ms != Some(archived_ms(message.time_ms));
+            } else {
+                self.batch.add_message(id, message);
+                self.current.messages += 1;
+            }
+        }
+        if read.next.is_some() {
+            self.current.unfinished.push((id, read.messages.last().map_or(0, |message| message.time_ms)));
+        }
+    }
+}
+
+/// About the most bytes of messages in one turn of a conversation.
+pub(super) const TURN_BYTES_MAX: usize = 256 * 1024;
+/// With more users and conversations in the queue, the writer drops it and begins again.
+const QUEUE_MAX: usize = 200_000;

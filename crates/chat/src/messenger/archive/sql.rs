@@ -1,0 +1,220 @@
+//! The statements of the writer, and their results. The first column of each returned row says what the row is.
+
+use data_encoding::HEXLOWER;
+use ovid_agent::SqlValue::{Number, Numbers, Text};
+use ovid_agent::{SqlStatement, SqlValue};
+
+use super::super::{ClusterIdentity, ConversationId, Place, Sequence};
+use super::ArchiveSettings;
+use super::batch::{Batch, without_nul};
+use super::sweep::PART_IDS;
+
+/// The log's row as a writer saw it last. It is good for one transaction.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Lease {
+    pub log: i64,
+    /// How many records the last writer had applied.
+    pub records: u64,
+    token: String,
+    /// The files of the tables. `TRUNCATE` changes them, and may leave the log's row alone.
+    files: String,
+}
+
+/// The result of a transaction.
+#[derive(Debug, Default)]
+pub(super) struct Reply {
+    pub lease: Lease,
+    /// The last message of each compared conversation, and its time; both are 0 without one.
+    pub ends: Vec<(Place, u64)>,
+    /// Deleted conversations that have messages left.
+    pub not_yet_deleted: Vec<i64>,
+    /// The ids that the sweep has requested.
+    pub users: Vec<i64>,
+    pub conversations: Vec<i64>,
+}
+
+impl Reply {
+    pub(super) fn read(rows: &[Vec<SqlValue>]) -> Option<Self> {
+        let mut reply = Self::default();
+        for row in rows {
+            let (Text(kind), columns) = row.split_first()? else { return None };
+            match (kind.as_str(), columns) {
+                ("lease", [Number(log), Number(records), Text(token)]) => {
+                    (reply.lease.log, reply.lease.records) = (*log, records.cast_unsigned());
+                    reply.lease.token.clone_from(token);
+                }
+                ("files", [Text(files)]) => reply.lease.files.clone_from(files),
+                ("end", columns) => reply.ends.push(place_and_time(columns)?),
+                ("not yet deleted", [Number(id)]) => reply.not_yet_deleted.push(*id),
+                ("user", [Number(id)]) => reply.users.push(*id),
+                ("conversation", [Number(id)]) => reply.conversations.push(*id),
+                ("retired", []) => {}
+                _ => return None,
+            }
+        }
+        Some(reply)
+    }
+}
+
+pub(super) fn place_and_time(columns: &[SqlValue]) -> Option<(Place, u64)> {
+    let [Number(id), Number(number), Number(time_ms)] = columns else { return None };
+    let (conversation, sequence) = (ConversationId(id.cast_unsigned()), Sequence(number.cast_unsigned()));
+    Some((Place { conversation, sequence }, time_ms.cast_unsigned()))
+}
+
+/// The parameter by which the row of a log is found.
+pub(super) fn log_key(cluster: ClusterIdentity) -> SqlValue {
+    Text(HEXLOWER.encode(&cluster.0))
+}
+
+/// Creates what is missing, and returns the lease.
+pub(super) fn open(settings: &ArchiveSettings, cluster: ClusterIdentity) -> Vec<SqlStatement> {
+    vec![
+        SqlStatement::new(YIELD, []),
+        SqlStatement::new(include_str!("schema.sql"), []),
+        SqlStatement::new(OPEN, [log_key(cluster), Text(without_nul(&settings.tag).into())]),
+        SqlStatement::new(FILES, [Text(String::new())]),
+    ]
+}
+
+pub(super) fn retire(lease: &Lease) -> Vec<SqlStatement> {
+    let mut statements = fence(lease, lease.records);
+    statements.push(SqlStatement::new(RETIRE, [Number(lease.log)]).or_fail(RETIRED_TWICE));
+    statements
+}
+
+/// Writes a batch of a state that has applied so many `records`.
+pub(super) fn write(lease: &Lease, records: u64, batch: Batch) -> Vec<SqlStatement> {
+    let mut statements = fence(lease, records);
+    // A statement is left out if one of its parameters is absent.
+    let mut add = |text, parameters: Vec<Option<SqlValue>>| {
+        let all: Option<Vec<_>> = [Some(Number(lease.log))].into_iter().chain(parameters).collect();
+        statements.extend(all.map(|all| SqlStatement::new(text, all)));
+    };
+    let ids = |ids: &[i64]| (!ids.is_empty()).then(|| Numbers(ids.to_vec()));
+    let members = batch.members.finish();
+    add(DELETE_USERS, vec![ids(&batch.deleted_users)]);
+    add(PUT_USERS, vec![batch.users.finish()]);
+    for text in DELETE_CONVERSATIONS {
+        add(text, vec![ids(&batch.deleted_conversations)]);
+    }
+    add(PUT_CONVERSATIONS, vec![batch.conversations.finish()]);
+    add(DELETE_MEMBERS, vec![ids(&batch.left.0), ids(&batch.left.1)]);
+    add(DELETE_OTHER_MEMBERS, vec![ids(&batch.compared), members.clone()]);
+    add(PUT_MEMBERS, vec![members]);
+    add(PUT_MESSAGES, vec![batch.messages.finish()]);
+    add(ENDS, vec![ids(&batch.compared)]);
+    let part = |first: Option<i64>| vec![first.map(Number), Some(Number(i64::from(PART_IDS) + 1))];
+    add(USER_IDS, part(batch.sweep.archived_users));
+    add(CONVERSATION_IDS, part(batch.sweep.archived_conversations));
+    statements
+}
+
+/// Fails unless the database is as the lease says, and returns the next lease.
+fn fence(lease: &Lease, records: u64) -> Vec<SqlStatement> {
+    let renewal = [Number(lease.log), Text(lease.token.clone()), Number(records.cast_signed())];
+    vec![
+        SqlStatement::new(YIELD, []),
+        SqlStatement::new(LOCK, []),
+        SqlStatement::new(FILES, [Text(lease.files.clone())]).or_fail("a table was emptied or rewritten"),
+        SqlStatement::new(RENEW, renewal).or_fail("another server has written, or the database was set back"),
+    ]
+}
+
+/// Postgres looks for deadlocks after a second. The writer gives up before, so that an operator's statement wins.
+const YIELD: &str = "SET LOCAL lock_timeout = '500ms'";
+
+/// Keeps out `TRUNCATE`, but no other writer.
+const LOCK: &str = "
+    LOCK ovid_chat.logs, ovid_chat.users, ovid_chat.conversations, ovid_chat.members, ovid_chat.messages
+    IN ROW EXCLUSIVE MODE";
+
+const FILES: &str = "
+    SELECT 'files', files FROM concat_ws(' ', pg_relation_filenode('ovid_chat.users'),
+        pg_relation_filenode('ovid_chat.members'), pg_relation_filenode('ovid_chat.messages')) files
+    WHERE $1::text IN ('', files)";
+
+const OPEN: &str = "
+    INSERT INTO ovid_chat.logs (cluster, tag) VALUES ($1, $2)
+    ON CONFLICT (cluster) WHERE retired_at IS NULL DO UPDATE SET tag = excluded.tag
+    RETURNING 'lease', id, records, token";
+
+const RENEW: &str = "
+    UPDATE ovid_chat.logs SET token = DEFAULT, records = $3, written_at = now()
+    WHERE id = $1 AND token = $2 AND retired_at IS NULL
+    RETURNING 'lease', id, records, token";
+
+/// At most once an hour: a chat and a running copy of it would fill the database by retiring each other.
+const RETIRE: &str = "
+    UPDATE ovid_chat.logs l SET retired_at = now() WHERE id = $1 AND NOT EXISTS (
+        SELECT FROM ovid_chat.logs
+        WHERE cluster = l.cluster AND retired_at > now() - interval '1 hour')
+    RETURNING 'retired'";
+
+const RETIRED_TWICE: &str = "the archive has data that the chat lacks, for the second time in an hour; \
+    if no copy of this chat writes to it, set retired_at in its row of ovid_chat.logs";
+
+const DELETE_USERS: &str = "DELETE FROM ovid_chat.users WHERE log = $1 AND id = ANY($2)";
+
+const PUT_USERS: &str = "
+    INSERT INTO ovid_chat.users AS u (log, id, name, email, home)
+    SELECT $1, * FROM json_to_recordset($2::text::json) AS (id bigint, name text, email text, home text)
+    ON CONFLICT (log, id) DO UPDATE SET name = excluded.name, email = excluded.email, home = excluded.home
+    WHERE (u.name, u.email, u.home) IS DISTINCT FROM (excluded.name, excluded.email, excluded.home)";
+
+/// Long conversations take several transactions. They shrink from their ends, so that what is left has no gap.
+const DELETE_CONVERSATIONS: [&str; 4] = [
+    "DELETE FROM ovid_chat.members WHERE log = $1 AND conversation = ANY($2)",
+    "DELETE FROM ovid_chat.messages WHERE ctid = ANY(ARRAY(
+        SELECT m.ctid FROM unnest($2::bigint[]) id, LATERAL (
+            SELECT ctid FROM ovid_chat.messages WHERE log = $1 AND conversation = id
+            ORDER BY number DESC LIMIT 10000) m
+        LIMIT 10000))",
+    "DELETE FROM ovid_chat.conversations c WHERE log = $1 AND id = ANY($2)
+        AND (SELECT min(number) FROM ovid_chat.messages WHERE log = $1 AND conversation = c.id) IS NULL",
+    "UPDATE ovid_chat.conversations SET kind = 'deleted' WHERE log = $1 AND id = ANY($2)
+        RETURNING 'not yet deleted', id",
+];
+
+const PUT_CONVERSATIONS: &str = "
+    INSERT INTO ovid_chat.conversations AS c (log, id, kind, name, maker, cluster)
+    SELECT $1, * FROM json_to_recordset($2::text::json) AS (id bigint, kind text, name text, maker bigint, cluster text)
+    ON CONFLICT (log, id) DO UPDATE
+    SET kind = excluded.kind, name = excluded.name, maker = excluded.maker, cluster = excluded.cluster
+    WHERE (c.kind, c.name, c.maker, c.cluster)
+        IS DISTINCT FROM (excluded.kind, excluded.name, excluded.maker, excluded.cluster)";
+
+const DELETE_MEMBERS: &str = "
+    DELETE FROM ovid_chat.members WHERE log = $1 AND conversation = ANY($2)
+    AND (conversation, user_id) IN (SELECT * FROM unnest($2::bigint[], $3::bigint[]))";
+
+const DELETE_OTHER_MEMBERS: &str = "
+    DELETE FROM ovid_chat.members WHERE log = $1 AND conversation = ANY($2) AND (conversation, user_id) NOT IN (
+        SELECT * FROM json_to_recordset($3::text::json) AS (conversation bigint, user_id bigint))";
+
+const PUT_MEMBERS: &str = "
+    INSERT INTO ovid_chat.members AS m (log, conversation, user_id, first_message, read_upto)
+    SELECT $1, * FROM json_to_recordset($2::text::json)
+        AS (conversation bigint, user_id bigint, first_message bigint, read_upto bigint)
+    ON CONFLICT (log, conversation, user_id) DO UPDATE
+    SET first_message = excluded.first_message, read_upto = excluded.read_upto
+    WHERE (m.first_message, m.read_upto) <> (excluded.first_message, excluded.read_upto)";
+
+const PUT_MESSAGES: &str = "
+    INSERT INTO ovid_chat.messages (log, conversation, number, time, sender_id, sender, text, raw, client_time, words)
+    SELECT $1, conversation, number, to_timestamp(time_ms / 1000) + time_ms % 1000 * interval '1 ms', sender_id, sender,
+        text, decode(raw, 'hex'), client_time, array_to_tsvector(string_to_array(words, ' '))
+    FROM json_to_recordset($2::text::json) AS (conversation bigint, number bigint, time_ms bigint, sender_id bigint,
+        sender text, text text, raw text, client_time text, words text)";
+
+const ENDS: &str = "
+    SELECT 'end', id, coalesce(number, 0), coalesce(extract(epoch FROM time) * 1000, 0)::bigint
+    FROM unnest($2::bigint[]) id LEFT JOIN LATERAL (
+        SELECT number, time FROM ovid_chat.messages WHERE log = $1 AND conversation = id
+        ORDER BY number DESC LIMIT 1) m ON true";
+
+const USER_IDS: &str =
+    "SELECT 'user', id FROM ovid_chat.users WHERE log = $1 AND id >= $2 ORDER BY id LIMIT $3";
+
+const CONVERSATION_IDS: &str =
+    "SELECT 'conversation', id FROM ovid_chat.conversations WHERE log = $1 AND id >= $2 ORDER BY id LIMIT $3";

@@ -1,0 +1,364 @@
+//! A client of the chat: what a program needs to write and read as one user, whatever servers it connects to.
+//!
+//! **Problem.** A user's messages have to be accepted once each and in order. Messages of others have to be
+//! delivered in the same way. Meanwhile servers crash, connections break and answers are lost.
+//!
+//! **State.** The unanswered messages, numbered without gaps for this *client instance*. The progress in each
+//! conversation of each cluster. The known servers, and the connection to one of them.
+//!
+//! **How it works.** The client logs in by password, later by the token that it got. A window of messages is
+//! under way at a time. After a reconnect, or when the server asks for it, the client sends again from the
+//! first unanswered message on. The servers know each number, so none is accepted twice. An incoming message
+//! that was received before is dropped, even if that was in another cluster. A silent server is pinged, and
+//! then left for the next one. The next server is tried at once. When all have failed, the pauses between
+//! rounds grow.
+//!
+//! **How to drive it.** The client performs no I/O. Its host reports each event (`opened`, `frames`,
+//! `closed`, `unreachable`, `timeout`, or a call of its user) and then carries out the outputs
+//! ([`Client::take_outputs`]). A connection is identified by the number of its dial. At most one is in use at
+//! a time; events of others are ignored.
+//!
+//! **Invariants.**
+//! - Each message that is sent is reported once, as accepted or refused, except those under way when the
+//!   client ends.
+//! - Messages of a conversation are reported in order and once each, whatever clusters they come from.
+//! - A message is acknowledged to a server only after it was reported.
+
+mod link;
+mod places;
+mod receiving;
+mod sending;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use ovid_agent::Secret;
+use ovid_agent::rng::Rng;
+use ovid_agent::time::Time;
+
+use self::link::Link;
+pub use self::places::MessageLocation;
+use self::places::Places;
+pub(crate) use self::receiving::error;
+use self::sending::Sending;
+use super::settings::PAYLOAD_BYTES_MOST;
+use super::{ClientInstance, Place, Sequence};
+use crate::proto::{ErrorCode, Message, Route, conversations, put_frame};
+
+/// Options of a client.
+#[derive(Clone, Debug)]
+pub struct ClientOptions {
+    /// The user's name.
+    pub name: String,
+    /// The user's password.
+    pub password: Secret,
+    /// Whether to register the user if the name is free.
+    pub register: bool,
+    /// The first servers to try.
+    pub servers: Vec<SocketAddr>,
+    /// Whether to receive messages that the same user sends from other clients.
+    pub echo: bool,
+    /// Whether every reported message counts as read. Otherwise the program calls [`Client::acknowledge`].
+    pub acknowledges: bool,
+    /// The most messages under way at a time. Servers have a limit of their own.
+    pub window: usize,
+    /// How long a server may be silent before it is pinged, and then again before it is given up.
+    pub silence: Duration,
+    /// How long a connection attempt may take.
+    pub dial: Duration,
+    /// How long a log-in by password may take; by token a third of it.
+    pub log_in: Duration,
+}
+
+impl ClientOptions {
+    /// The default options, with which the client leaves a dead server within 1.2 s.
+    pub fn new(name: impl Into<String>, password: impl Into<Bytes>, servers: Vec<SocketAddr>) -> Self {
+        Self {
+            name: name.into(),
+            password: Secret(password.into()),
+            register: false,
+            servers,
+            echo: false,
+            acknowledges: true,
+            window: 1024,
+            silence: Duration::from_millis(600),
+            dial: Duration::from_millis(500),
+            log_in: Duration::from_secs(5),
+        }
+    }
+}
+
+/// An output for the client's host to carry out.
+#[derive(Clone, Debug, PartialEq)]
+pub enum ClientOutput {
+    /// Connect to a server. `dial` identifies the connection from then on.
+    Dial { dial: u64, to: SocketAddr },
+    /// Send frames, lengths included.
+    Frames { dial: u64, bytes: Bytes },
+    /// Close a connection. Its later events are ignored.
+    HangUp { dial: u64 },
+    /// An event for the program that uses the client.
+    Event(ClientEvent),
+}
+
+/// An event for the program that uses a client.
+#[derive(Clone, Debug, PartialEq)]
+pub enum ClientEvent {
+    /// The client is logged in.
+    LoggedIn { server: SocketAddr },
+    /// The connection is lost. The client looks for another server.
+    Disconnected,
+    /// The servers refuse the name or the password. The client does not retry by itself.
+    LogInFailed { why: String },
+    /// A message was accepted.
+    Accepted {
+        /// The ticket that [`Client::send`] returned.
+        ticket: u64,
+        /// Its position. `None` if the answer with the position was lost.
+        place: Option<Place>,
+    },
+    /// A message was refused, and is not sent again.
+    Refused {
+        ticket: u64,
+        /// The reason. With [`ErrorCode::ClientForgotten`] it is unknown whether the message was accepted.
+        code: ErrorCode,
+        /// The reason as text.
+        why: String,
+    },
+    /// A message has arrived.
+    Message {
+        /// Its position.
+        location: MessageLocation,
+        message: Box<Message>,
+    },
+    /// Another user has read up to a message.
+    ReadBy {
+        user: String,
+        /// The last message read.
+        upto: Place,
+    },
+    /// A user is online now, or offline.
+    Presence { user: String, online: bool },
+    /// The answer to a request.
+    Answer {
+        /// The number that [`Client::ask`] returned.
+        request: u64,
+        answer: Answer,
+    },
+}
+
+/// The answer to a request.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Answer {
+    /// The request succeeded.
+    Done,
+    /// The request failed. With [`ErrorCode::Unknown`] it may have succeeded.
+    Failed {
+        code: ErrorCode,
+        /// The reason as text.
+        why: String,
+    },
+    /// A part of a conversation's history.
+    History {
+        /// The messages, ascending. They do not count as reported.
+        messages: Vec<Message>,
+        /// If the range has older messages: they are before this one.
+        before: Option<Sequence>,
+    },
+    /// Users, and whether each is online.
+    Presence(Vec<(String, bool)>),
+    /// The user's conversations.
+    Conversations(Vec<conversations::Entry>),
+}
+
+/// The recipient of a message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Recipient {
+    /// A user, by name.
+    User(String),
+    /// A group, by name.
+    Group(String),
+}
+
+#[derive(Debug)]
+pub struct Client {
+    options: ClientOptions,
+    rng: Rng,
+    now: Time,
+    link: Link,
+    /// The number of the latest dial.
+    dials: u64,
+    servers: Vec<SocketAddr>,
+    /// The index of the server that is tried next.
+    next_server: usize,
+    /// Servers tried in this round, and completed rounds since the last log-in.
+    tries: usize,
+    rounds: u32,
+    /// The token from the last log-in.
+    token: Option<Bytes>,
+    /// Whether the next log-in registers the user.
+    must_register: bool,
+    instance: ClientInstance,
+    sending: Sending,
+    /// What was received and read.
+    places: Places,
+    /// When the next acknowledgements are sent.
+    acknowledge_at: Option<Time>,
+    /// Requests under way, except messages: from the route's id to the request's number.
+    pending_requests: BTreeMap<i64, u64>,
+    requests: u64,
+    /// Frames that are sent at the end of this input.
+    frames: Vec<u8>,
+    outputs: VecDeque<ClientOutput>,
+}
+
+impl Client {
+    /// Creates a client that is not connected yet ([`Client::connect`]). `rng` has to differ each time: it
+    /// distinguishes this client instance from earlier ones.
+    pub fn new(options: ClientOptions, mut rng: Rng) -> Self {
+        let instance = new_instance(&mut rng);
+        let (servers, must_register) = (options.servers.clone(), options.register);
+        let sending = Sending::new(options.window);
+        Self {
+            options,
+            rng,
+            now: Time::ZERO,
+            link: Link::Disconnected,
+            dials: 0,
+            servers,
+            next_server: 0,
+            tries: 0,
+            rounds: 0,
+            token: None,
+            must_register,
+            instance,
+            sending,
+            places: Places::default(),
+            acknowledge_at: None,
+            pending_requests: BTreeMap::new(),
+            requests: 0,
+            frames: Vec::new(),
+            outputs: VecDeque::new(),
+        }
+    }
+
+    /// Sends a message as soon as the window allows. Returns the ticket by which events refer to it.
+    pub fn send(&mut self, now: Time, to: Recipient, payload: impl Into<String>) -> u64 {
+        self.now = now;
+        let payload = payload.into();
+        if payload.len() > PAYLOAD_BYTES_MOST {
+            // Every server would refuse it. One that closes the connection for it would be sent it again and
+            // again.
+            let (ticket, code) = (self.sending.ticket(), ErrorCode::TooLong);
+            let why = format!("a message has at most {PAYLOAD_BYTES_MOST} bytes");
+            self.emit(ClientEvent::Refused { ticket, code, why });
+            return ticket;
+        }
+        let ticket = self.sending.add(to, payload);
+        self.pump();
+        self.end();
+        ticket
+    }
+
+    /// Marks everything up to this message as read. If the client has moved to another cluster since, the
+    /// former cluster is notified when the client is back there.
+    pub fn acknowledge(&mut self, now: Time, location: &MessageLocation) {
+        self.now = now;
+        self.mark_read(location);
+        self.end();
+    }
+
+    /// Sends a request: a `Route` with any payload, whose id is filled in. Returns the number by which the
+    /// answer refers to it. Without a connection, or if it breaks, the answer is [`Answer::Failed`].
+    pub fn ask(&mut self, now: Time, mut route: Route) -> u64 {
+        self.now = now;
+        self.requests += 1;
+        let request = self.requests;
+        if matches!(self.link, Link::LoggedIn { .. }) {
+            // Positive ids belong to messages.
+            route.id = -i64::try_from(request).unwrap_or(i64::MAX);
+            self.pending_requests.insert(route.id, request);
+            self.put(&route);
+        } else {
+            self.fail_request(request, "there is no connection");
+        }
+        self.end();
+        request
+    }
+
+    /// The number of messages without an answer.
+    pub fn waiting(&self) -> usize {
+        self.sending.len()
+    }
+
+    /// Whether the client is logged in.
+    pub fn is_logged_in(&self) -> bool {
+        matches!(self.link, Link::LoggedIn { .. })
+    }
+
+    /// Takes the outputs since the last call, in order.
+    pub fn take_outputs(&mut self) -> impl Iterator<Item = ClientOutput> {
+        self.outputs.drain(..)
+    }
+
+    /// When [`Client::timeout`] has to be called.
+    pub fn deadline(&self) -> Option<Time> {
+        let retry_at = if self.is_logged_in() { self.sending.retry_at() } else { None };
+        let acknowledge_at = if self.is_logged_in() { self.acknowledge_at } else { None };
+        [self.link.deadline(&self.options), retry_at, acknowledge_at].into_iter().flatten().min()
+    }
+
+    /// Handles what is due. Early and repeated calls are harmless.
+    pub fn timeout(&mut self, now: Time) {
+        self.now = now;
+        self.link_timeout();
+        if self.is_logged_in() {
+            self.pump();
+            if self.acknowledge_at.is_some_and(|at| at <= now) {
+                self.acknowledge_all();
+            }
+        }
+        self.end();
+    }
+
+    fn emit(&mut self, event: ClientEvent) {
+        self.outputs.push_back(ClientOutput::Event(event));
+    }
+
+    fn fail_request(&mut self, request: u64, why: &str) {
+        let answer = Answer::Failed { code: ErrorCode::Unknown, why: why.to_owned() };
+        self.emit(ClientEvent::Answer { request, answer });
+    }
+
+    /// Adds a frame to those that are sent at the end of this input.
+    fn put(&mut self, route: &Route) {
+        put_frame(route, &mut self.frames);
+    }
+
+    /// Sends messages, as far as the window allows.
+    fn pump(&mut self) {
+        if self.is_logged_in() {
+            self.sending.pump(self.now, &self.options.name, &mut self.frames);
+        }
+    }
+
+    /// Ends an input: outputs the frames that it has produced.
+    fn end(&mut self) {
+        if let (Some(dial), false) = (self.link.dial(), self.frames.is_empty()) {
+            let bytes = Bytes::from(std::mem::take(&mut self.frames));
+            self.outputs.push_back(ClientOutput::Frames { dial, bytes });
+        }
+        self.frames.clear();
+    }
+}
+
+fn new_instance(rng: &mut Rng) -> ClientInstance {
+    let mut bytes = [0; 16];
+    bytes[..8].copy_from_slice(&rng.number().to_be_bytes());
+    bytes[8..].copy_from_slice(&rng.number().to_be_bytes());
+    ClientInstance(bytes)
+}

@@ -1,0 +1,194 @@
+//! The known clusters, and the addresses of their servers.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use ovid_agent::time::Time;
+
+use super::settings::{ADDRESSES_MAX, CLUSTERS_MAX, check_tag};
+use super::{ClusterSettings, DiscoveryEvent};
+
+#[derive(Debug)]
+pub(super) struct Known {
+    own_tag: String,
+    clusters: BTreeMap<String, BTreeMap<SocketAddr, Age>>,
+    /// Whether there are new servers of which the other servers of this cluster should be notified.
+    changed: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Age {
+    /// From the configuration: never forgotten.
+    Configured,
+    /// When it was last announced.
+    Discovered(Time),
+}
+
+impl Known {
+    pub(super) fn new(settings: &ClusterSettings) -> Self {
+        let configured = |(tag, addresses): (&String, &Vec<SocketAddr>)| {
+            (tag.clone(), addresses.iter().map(|address| (*address, Age::Configured)).collect())
+        };
+        let clusters = settings.clusters.iter().map(configured).collect();
+        Self { own_tag: settings.group_tag.clone(), clusters, changed: false }
+    }
+
+    /// Applies the result of discovery. True if it names a server that was not known.
+    pub(super) fn on_discovered(&mut self, now: Time, heard: &DiscoveryEvent) -> bool {
+        match heard {
+            DiscoveryEvent::Here { tag, server } => self.add_server(now, tag, *server),
+            DiscoveryEvent::Gone { tag, server } => {
+                if let Some(servers) = self.clusters.get_mut(tag)
+                    && matches!(servers.get(server), Some(Age::Discovered(_)))
+                {
+                    servers.remove(server);
+                }
+                false
+            }
+        }
+    }
+
+    /// Notes that a server of the cluster `tag` is alive. True if it was not known.
+    pub(super) fn add_server(&mut self, now: Time, tag: &str, server: SocketAddr) -> bool {
+        let full = self.clusters.len() >= CLUSTERS_MAX && !self.clusters.contains_key(tag);
+        if tag == self.own_tag || check_tag(tag).is_err() || full {
+            return false;
+        }
+        let servers = self.clusters.entry(tag.to_owned()).or_default();
+        match servers.get_mut(&server) {
+            Some(Age::Configured) => return false,
+            Some(Age::Discovered(at)) => {
+                *at = now;
+                return false;
+            }
+            None => {}
+        }
+        if servers.len() >= ADDRESSES_MAX {
+            let heard = |(server, age): (&SocketAddr, &Age)| match age {
+                Age::Discovered(at) => Some((*at, *server)),
+                Age::Configured => None,
+            };
+            let Some((_, oldest)) = servers.iter().filter_map(heard).min() else { return false };
+            servers.remove(&oldest);
+        }
+        servers.insert(server, Age::Discovered(now));
+        self.changed = true;
+        true
+    }
+
+    /// Forgets servers that were not announced for a long time.
+    pub(super) fn forget(&mut self, now: Time) {
+        for servers in self.clusters.values_mut() {
+            servers.retain(|_, age| match age {
+                Age::Configured => true,
+                Age::Discovered(at) => now.since(*at) < HEARD_AGE_MAX,
+            });
+        }
+        self.clusters.retain(|_, servers| !servers.is_empty());
+    }
+
+    pub(super) fn tags(&self) -> impl Iterator<Item = &String> {
+        self.clusters.keys()
+    }
+
+    /// The addresses of a cluster's servers. Those announced most recently come first, since they are most likely
+    /// alive.
+    pub(super) fn addresses(&self, tag: &str) -> Vec<SocketAddr> {
+        let Some(servers) = self.clusters.get(tag) else { return Vec::new() };
+        let lately = |age: &Age| match age {
+            Age::Configured => Time::ZERO,
+            Age::Discovered(at) => *at,
+        };
+        let mut servers: Vec<(Time, SocketAddr)> =
+            servers.iter().map(|(server, age)| (lately(age), *server)).collect();
+        servers.sort_by_key(|(at, server)| (std::cmp::Reverse(*at), *server));
+        servers.into_iter().map(|(_, server)| server).collect()
+    }
+
+    /// Whether a server has become known since the last call.
+    pub(super) fn take_changed(&mut self) -> bool {
+        std::mem::take(&mut self.changed)
+    }
+
+    /// The servers that are not in the configuration, so that the other servers of this cluster may not know them.
+    pub(super) fn learned_servers(&self) -> Vec<(String, Vec<SocketAddr>)> {
+        let learned = |(tag, servers): (&String, &BTreeMap<SocketAddr, Age>)| {
+            let heard = servers.iter().filter(|(_, age)| matches!(age, Age::Discovered(_)));
+            let heard: Vec<SocketAddr> = heard.map(|(server, _)| *server).collect();
+            (!heard.is_empty()).then(|| (tag.clone(), heard))
+        };
+        self.clusters.iter().filter_map(learned).collect()
+    }
+}
+
+/// How long a server that is not in the configuration is remembered after it was last announced.
+const HEARD_AGE_MAX: Duration = Duration::from_secs(600);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(text: &str) -> SocketAddr {
+        text.parse().expect("an address")
+    }
+
+    fn known() -> Known {
+        let clusters = BTreeMap::from([("west".to_owned(), vec![at("10.0.0.1:1")])]);
+        let settings = ClusterSettings {
+            group_tag: "east".to_owned(),
+            secret: None,
+            between: None,
+            discovery: None,
+            clusters,
+            ask: Vec::new(),
+            own: "10.0.0.9:1".to_owned(),
+            tls: false,
+        };
+        Known::new(&settings)
+    }
+
+    #[test]
+    fn servers_are_forgotten_after_long_silence_unless_they_are_configured() {
+        let mut known = known();
+        assert!(known.add_server(Time::ZERO, "north", at("10.0.1.1:1")));
+        assert!(known.add_server(Time::ZERO, "west", at("10.0.0.2:1")));
+        assert!(known.take_changed());
+        assert!(!known.add_server(Time::ZERO, "west", at("10.0.0.1:1")), "known from the beginning");
+        let half = Time::ZERO + HEARD_AGE_MAX / 2;
+        assert!(!known.add_server(half, "north", at("10.0.1.1:1")));
+        known.forget(Time::ZERO + HEARD_AGE_MAX);
+        assert_eq!(known.addresses("west"), [at("10.0.0.1:1")]);
+        assert_eq!(known.learned_servers(), [("north".to_owned(), vec![at("10.0.1.1:1")])]);
+        known.forget(half + HEARD_AGE_MAX);
+        assert_eq!(known.tags().collect::<Vec<_>>(), ["west"]);
+        assert!(!known.take_changed());
+    }
+
+    #[test]
+    fn a_server_that_leaves_is_forgotten_unless_it_is_configured() {
+        let mut known = known();
+        known.add_server(Time::ZERO, "west", at("10.0.0.2:1"));
+        for server in [at("10.0.0.1:1"), at("10.0.0.2:1")] {
+            known.on_discovered(Time::ZERO, &DiscoveryEvent::Gone { tag: "west".to_owned(), server });
+        }
+        assert_eq!(known.addresses("west"), [at("10.0.0.1:1")]);
+    }
+
+    #[test]
+    fn the_number_of_known_clusters_and_servers_is_bounded() {
+        let mut known = known();
+        for number in 0..500_u16 {
+            let now = Time::from_nanos(u64::from(number));
+            known.add_server(now, "west", at(&format!("10.0.0.3:{}", number + 1)));
+            known.add_server(now, &format!("tag-{number}"), at("10.0.0.3:1"));
+        }
+        assert_eq!(known.tags().count(), CLUSTERS_MAX);
+        let west = known.addresses("west");
+        assert_eq!(west.len(), ADDRESSES_MAX);
+        assert_eq!(west[0], at("10.0.0.3:500"), "the latest comes first");
+        assert!(west.contains(&at("10.0.0.1:1")), "and what is configured is still there");
+        assert!(!known.add_server(Time::ZERO, "east", at("10.0.0.3:1")), "this cluster itself");
+        assert!(!known.add_server(Time::ZERO, "", at("10.0.0.3:1")));
+    }
+}

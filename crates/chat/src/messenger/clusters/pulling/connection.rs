@@ -1,0 +1,128 @@
+//! An established connection to another cluster, with its subscriptions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use ovid_agent::time::Time;
+use ovid_agent::{Conn, NetworkRequest, Outbox};
+
+use super::super::pull::Pull;
+use super::super::wire::{frame, route, subscription};
+use crate::messenger::{ConversationId, Origin, Place, Progress, Sequence, State, UserId};
+use crate::proto::route::{Path, Payload};
+use crate::proto::{History, MessagesResponse, Position, Route, messages_request};
+
+/// An established connection to another cluster.
+#[derive(Debug)]
+pub(super) struct ClusterConnection {
+    pub(super) conn: Conn,
+    pub(super) at: SocketAddr,
+    pub(super) from: Origin,
+    pub(super) last_heard: Time,
+    /// Whether a ping was sent and nothing has come since.
+    pub(super) is_pinged: bool,
+    /// Since when no user needs it.
+    pub(super) idle_since: Option<Time>,
+    pub(super) next_id: i64,
+    pub(super) pulls: BTreeMap<UserId, Pull>,
+    /// Users whose next batch may be proposed.
+    pub(super) ready: BTreeSet<UserId>,
+    /// When a batch is to be proposed again, or a subscription made again, with its user.
+    pub(super) timers: BTreeSet<(Time, UserId)>,
+}
+
+impl ClusterConnection {
+    pub(super) fn new(conn: Conn, at: SocketAddr, from: Origin, now: Time) -> Self {
+        let (pulls, ready, timers) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
+        Self {
+            conn,
+            at,
+            from,
+            last_heard: now,
+            is_pinged: false,
+            idle_since: None,
+            next_id: 1,
+            pulls,
+            ready,
+            timers,
+        }
+    }
+
+    /// Subscribes to a user's messages, except those that are here and unread. The request also reports how far these
+    /// are read, since that may not have been reported yet.
+    pub(super) fn subscribe<M>(&mut self, user: UserId, name: &str, state: &State, out: &mut Outbox<M>) {
+        self.next_id += 1;
+        self.pulls.insert(user, Pull::new(self.next_id));
+        let (arrived, acknowledged) = positions(state.unread_imports(user, &self.from));
+        let bytes = frame(&Route { arrived, acknowledged, ..subscription(self.next_id, name) });
+        out.outside(NetworkRequest::Frames { conn: self.conn, bytes });
+    }
+
+    pub(super) fn end<M>(&mut self, user: UserId, name: &str, out: &mut Outbox<M>) {
+        let Some(pull) = self.pulls.remove(&user) else { return };
+        if let Some(due) = pull.due() {
+            self.timers.remove(&(due, user));
+        }
+        let bytes = frame(&ending(pull.id, name));
+        out.outside(NetworkRequest::Frames { conn: self.conn, bytes });
+    }
+
+    /// Handles the answer to a subscription. Either it was refused, because the user does not exist there or the
+    /// server is busy; or a user who did not exist has registered. The subscription is made again at `at`.
+    pub(super) fn subscription_answered(&mut self, id: i64, is_registered: bool, at: Time) {
+        let mut pulls = self.pulls.iter().filter(|(_, pull)| pull.id == id);
+        let user = pulls.find(|(_, pull)| !is_registered || pull.is_paused()).map(|(user, _)| *user);
+        if let Some(user) = user {
+            self.pause(user, at);
+        }
+    }
+
+    /// Ends a user's subscription until this time.
+    pub(super) fn pause(&mut self, user: UserId, until: Time) {
+        if let Some(pull) = self.pulls.get_mut(&user) {
+            pull.pause(until);
+            self.timers.insert((until, user));
+        }
+    }
+}
+
+/// A request that ends the subscription to a user.
+pub(super) fn ending(id: i64, name: &str) -> Route {
+    let history = Some(History { limit: Some(0), ..History::default() });
+    Route { history, ..subscription(id, name) }
+}
+
+/// Reports the places up to which a user's messages have arrived in the log here, and those up to which the user has
+/// read them.
+pub(super) fn receipt(id: i64, name: &str, arrived: Vec<Position>, acknowledged: Vec<Position>) -> Bytes {
+    let kind = messages_request::Type::User.into();
+    let response = MessagesResponse { r#type: kind, id: Some(name.to_owned()), messages: Vec::new() };
+    let route = route(id, Path::MessagesResponse, Some(Payload::MessagesResponse(response)));
+    frame(&Route { arrived, acknowledged, ..route })
+}
+
+/// Such a report for the progress of whole conversations.
+pub(super) fn receipt_of(
+    id: i64,
+    name: &str,
+    conversations: impl Iterator<Item = (ConversationId, Progress)>,
+) -> Bytes {
+    let (arrived, acknowledged) = positions(conversations);
+    receipt(id, name, arrived, acknowledged)
+}
+
+/// The places up to which conversations are imported, and those up to which they are read.
+fn positions(
+    conversations: impl Iterator<Item = (ConversationId, Progress)>,
+) -> (Vec<Position>, Vec<Position>) {
+    let (mut arrived, mut acknowledged) = (Vec::new(), Vec::new());
+    for (conversation, Progress { upto, read }) in conversations {
+        let position = |sequence: Sequence| Position::from(Place { conversation, sequence });
+        arrived.push(position(upto));
+        if read.0 > 0 {
+            acknowledged.push(position(read));
+        }
+    }
+    (arrived, acknowledged)
+}

@@ -1,0 +1,576 @@
+//! The client side of one server: connections, sessions, pending requests and outgoing notifications.
+//!
+//! **How it works.** A client's `Route` is answered in one of three ways: at once; when its proposal is
+//! committed; or after other work, such as hashing a password or scanning rows. A conversation is *live* for
+//! a session or *behind*. A live session gets each message as it is applied. A session that is behind gets
+//! messages from the state and from disk, as fast as the client takes them, until it has caught up.
+//!
+//! **Invariants.**
+//! - Each request gets one answer, within a bounded time: if the log does not answer within [`PATIENCE`], the
+//!   answer is "unknown".
+//! - A client's requests take effect in the order in which it sent them.
+//! - Frames of one turn leave together: a client with many messages gets many of them in one frame.
+//! - When the state is replaced while the server runs, all connections are closed: what their clients were
+//!   sent may be ahead of the new state or behind it.
+
+mod class;
+mod connection;
+mod connections;
+mod delivery;
+mod guests;
+mod history;
+mod inside;
+mod log_in;
+mod marks;
+mod passwords;
+mod people;
+mod presence;
+mod proposals;
+mod quirks;
+mod remote;
+mod requests;
+mod searches;
+mod steps;
+mod throttle;
+mod token;
+mod wire;
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use log::warn;
+use ovid_agent::rng::Rng;
+use ovid_agent::time::Time;
+use ovid_agent::{Carries, Conn, NetworkRequest, Outbox, PortId, Refusal, seldom};
+
+use self::connection::Client;
+use self::history::PendingScan;
+pub(super) use self::inside::Inside;
+use self::marks::Marks;
+use self::presence::OtherServers;
+use self::proposals::{OnCommit, PendingRequest, Proposals};
+pub(super) use self::proposals::{PATIENCE, Waiter};
+pub(super) use self::remote::TOO_FEW_SHARDS;
+pub(super) use self::searches::INDEX_TOKENS;
+use self::searches::Searches;
+use self::steps::Step;
+use self::throttle::Throttle;
+use super::message::MessengerMessage;
+use super::settings::Settings;
+use super::{AccountQuery, Command, Effect, Outcome, Refused, State, UserId};
+use crate::proto::{ErrorCode, NetworkDiscoveryPacket, Route};
+
+/// The port on which clients connect.
+pub(super) const CLIENTS: PortId = PortId(1);
+
+/// The context in which one input is handled.
+#[derive(Debug)]
+pub(super) struct Turn<'a> {
+    pub now: Time,
+    /// The current time in milliseconds since 1970 (UTC).
+    pub unix_ms: u64,
+    /// The replicated state.
+    pub state: &'a State,
+    /// Collects the outputs.
+    pub out: &'a mut Outbox<MessengerMessage>,
+}
+
+/// The clients of one server.
+#[derive(Debug)]
+pub(super) struct Front {
+    settings: Arc<Settings>,
+    rng: Rng,
+    clients: BTreeMap<Conn, Client>,
+    /// The connections of each user's sessions.
+    sessions: BTreeMap<UserId, Vec<Conn>>,
+    session_count: u64,
+    proposals: Proposals,
+    marks: Marks,
+    /// Steps that hold up a client: barriers and computations, by token.
+    steps: BTreeMap<u64, Step>,
+    delayed_steps: BTreeMap<(Time, u64), Step>,
+    computing: usize,
+    failures_by_name: Throttle<String>,
+    failures_by_address: Throttle<IpAddr>,
+    /// Range scans under way, by token.
+    scans: BTreeMap<u64, PendingScan>,
+    remote: remote::Remote,
+    searches: Searches,
+    tokens: u64,
+    other_servers: OtherServers,
+    leads: bool,
+    /// Whether the state is being replaced. Clients are refused meanwhile.
+    restoring: bool,
+    readiness: Readiness,
+    /// The address that is announced to clients.
+    advertise: String,
+    listen_retry_at: Option<Time>,
+    /// When the leader proposes its settings again.
+    settings_retry_at: Option<Time>,
+    /// Clients with outgoing data at the end of this turn, and when they are flushed.
+    touched: Vec<Conn>,
+    flush_at: Option<Time>,
+    /// Users whose first session began or whose last one ended, since this was taken last: id, name, online.
+    presence_changes: Vec<(UserId, Arc<str>, bool)>,
+    /// Greetings from servers of other clusters, until the cluster code takes over their connections.
+    cluster_greetings: Vec<(Conn, i64, NetworkDiscoveryPacket)>,
+    /// Requests for a user's messages on connections without a log-in, as servers of the class of 2017 send
+    /// them.
+    pulls: Vec<(Conn, Route)>,
+    /// Questions for other clusters.
+    inquiries: Vec<AccountQuery>,
+    /// What clients that are a part of this server have to be sent.
+    inside: Vec<Inside>,
+    /// Names that were looked up in other clusters lately, and until when they are not looked up again.
+    unknown_names: BTreeMap<String, Time>,
+    counts: Counts,
+}
+
+/// Whether this server has applied everything that was committed when it started. Until then no client is
+/// sent to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Readiness {
+    /// The server has not started.
+    New,
+    Behind,
+    UpToDate,
+}
+
+#[derive(Debug, Default)]
+struct Counts {
+    not_understood: u64,
+    wrong_passwords: u64,
+    busy: u64,
+    unknown: u64,
+    pushed: u64,
+    posted: u64,
+    not_listening: u64,
+}
+
+impl Front {
+    pub(super) fn new(settings: Arc<Settings>, mut rng: Rng) -> Self {
+        let life = rng.number();
+        let advertise = settings.advertise.clone().unwrap_or_else(|| settings.clients.to_string());
+        Self {
+            settings,
+            advertise,
+            rng,
+            clients: BTreeMap::new(),
+            sessions: BTreeMap::new(),
+            session_count: 0,
+            proposals: Proposals::new(life),
+            marks: Marks::default(),
+            steps: BTreeMap::new(),
+            delayed_steps: BTreeMap::new(),
+            computing: 0,
+            failures_by_name: Throttle::new(FAILURES_FREE),
+            failures_by_address: Throttle::new(FAILURES_FREE_PER_ADDRESS),
+            scans: BTreeMap::new(),
+            remote: remote::Remote::default(),
+            searches: Searches::default(),
+            tokens: 0,
+            other_servers: OtherServers::default(),
+            leads: false,
+            restoring: false,
+            readiness: Readiness::New,
+            listen_retry_at: None,
+            settings_retry_at: None,
+            touched: Vec::new(),
+            flush_at: None,
+            presence_changes: Vec::new(),
+            cluster_greetings: Vec::new(),
+            pulls: Vec::new(),
+            inquiries: Vec::new(),
+            inside: Vec::new(),
+            unknown_names: BTreeMap::new(),
+            counts: Counts::default(),
+        }
+    }
+
+    /// Starts to listen for clients.
+    pub(super) fn start(&mut self, turn: &mut Turn<'_>) {
+        self.listen_retry_at = None;
+        if self.readiness == Readiness::New {
+            self.readiness = Readiness::Behind;
+        }
+        self.catch_up(turn.out);
+        let Settings { tls, frame_bytes_max, .. } = *self.settings;
+        let carries = Carries::Frames { frame_bytes_max, tls };
+        turn.out.outside(NetworkRequest::Listen { port: CLIENTS, at: self.settings.clients, carries });
+    }
+
+    /// Requests a barrier that shows when the state is up to date.
+    fn catch_up(&mut self, out: &mut Outbox<MessengerMessage>) {
+        if self.readiness == Readiness::Behind {
+            out.barrier(UP_TO_DATE);
+        }
+    }
+
+    /// The state is up to date, so clients may be sent here.
+    fn confirm_up_to_date(&mut self, out: &mut Outbox<MessengerMessage>) {
+        if self.readiness == Readiness::Behind {
+            self.readiness = Readiness::UpToDate;
+            self.other_servers.announce(&self.announcement(false), out);
+        }
+    }
+
+    /// The client port is open.
+    pub(super) fn listening(&mut self, at: SocketAddr, out: &mut Outbox<MessengerMessage>) {
+        if self.settings.advertise.is_none() && self.advertise != at.to_string() {
+            self.advertise = at.to_string();
+            self.other_servers.announce(&self.announcement(false), out);
+        }
+    }
+
+    /// The client port could not be opened. Schedules another attempt.
+    pub(super) fn not_listening(&mut self, now: Time, why: &str) {
+        if seldom::should_log(&mut self.counts.not_listening) {
+            warn!("messenger: cannot listen on the client port, will retry: {why}");
+        }
+        self.listen_retry_at = Some(now + LISTEN_RETRY_DELAY);
+    }
+
+    /// This server became the leader of the log, or lost the leadership.
+    pub(super) fn leads(&mut self, turn: &mut Turn<'_>, leads: bool) {
+        self.leads = leads;
+        self.settings_retry_at = None;
+        if !leads {
+            return;
+        }
+        if turn.state.key().is_none() {
+            let key = self.settings.key.clone();
+            self.propose(turn, Command::Key { key }, Waiter::Settings);
+        }
+        if *turn.state.limits() != self.settings.limits {
+            self.propose(turn, Command::Limits { limits: self.settings.limits }, Waiter::Settings);
+        }
+    }
+
+    /// The state is about to be replaced. Closes all connections, so that clients log in again.
+    pub(super) fn restore_begins(&mut self, out: &mut Outbox<MessengerMessage>, now: Time) {
+        self.restoring = true;
+        if self.readiness == Readiness::UpToDate {
+            self.readiness = Readiness::Behind;
+        }
+        for (conn, client) in std::mem::take(&mut self.clients) {
+            if client.is_inside {
+                self.inside.push(Inside::Closed(conn));
+            } else {
+                out.outside(NetworkRequest::HangUp { conn });
+            }
+        }
+        for user in std::mem::take(&mut self.sessions).into_keys() {
+            self.other_servers.presence_changed(now, user, false);
+            self.presence_changes.push((user, Arc::from(""), false));
+        }
+        self.session_count = 0;
+        self.proposals.forget();
+        self.marks.forget();
+        self.steps.clear();
+        self.delayed_steps.clear();
+        self.scans.clear();
+        self.touched.clear();
+        self.cluster_greetings.clear();
+        self.pulls.clear();
+        self.inquiries.clear();
+        self.flush_at = None;
+    }
+
+    /// The state has been replaced. Presence messages of other servers were dropped meanwhile, so each is
+    /// asked for its presence again.
+    pub(super) fn restore_ends(&mut self, out: &mut Outbox<MessengerMessage>) {
+        self.restoring = false;
+        self.other_servers.announce(&self.announcement(false), out);
+        self.catch_up(out);
+    }
+
+    /// Sends what this turn has buffered for clients.
+    pub(super) fn flush(&mut self, out: &mut Outbox<MessengerMessage>) {
+        self.flush_at = None;
+        for conn in std::mem::take(&mut self.touched) {
+            let Some(client) = self.clients.get_mut(&conn) else { continue };
+            client.is_touched = false;
+            let bytes = client.take_outgoing(self.settings.quirks);
+            if client.is_inside {
+                self.inside.push(Inside::Frames(conn, bytes));
+            } else if !bytes.is_empty() {
+                out.outside(NetworkRequest::Frames { conn, bytes: bytes.into() });
+            }
+        }
+    }
+
+    /// Schedules a flush at once, so that the outputs of several records can leave in one frame.
+    pub(super) fn flush_soon(&mut self, now: Time) {
+        if !self.touched.is_empty() {
+            self.flush_at.get_or_insert(now);
+        }
+    }
+
+    pub(super) fn deadline(&self) -> Option<Time> {
+        let steps = self.steps.values().next().map(|step| step.since + STEP_PATIENCE);
+        let delayed = self.delayed_steps.keys().next().map(|(at, _)| *at);
+        let all = [
+            self.flush_at,
+            self.proposals.deadline(),
+            self.marks.deadline(),
+            self.searches.deadline(),
+            self.other_servers.deadline(),
+            self.listen_retry_at,
+            self.settings_retry_at,
+            steps,
+            delayed,
+        ];
+        all.into_iter().flatten().min()
+    }
+
+    pub(super) fn timeout(&mut self, turn: &mut Turn<'_>) {
+        if self.listen_retry_at.is_some_and(|at| at <= turn.now) {
+            self.start(turn);
+        }
+        if self.settings_retry_at.is_some_and(|at| at <= turn.now) {
+            self.leads(turn, self.leads);
+        }
+        while let Some((number, waiter)) = self.proposals.expired(turn.now) {
+            if self.may_answer_late(&waiter) {
+                self.proposals.keep_waiting(number, waiter);
+            } else {
+                self.proposal_failed(
+                    turn,
+                    waiter,
+                    ErrorCode::Unknown,
+                    "the servers do not agree at the moment",
+                );
+            }
+        }
+        self.steps_expired(turn);
+        self.steps_due(turn);
+        self.searches_due(turn);
+        self.propose_marks(turn);
+        self.other_servers.send_changes(turn.now, self.session_count, turn.out);
+    }
+
+    /// Proposes a command. `waiter` gets the outcome.
+    pub(super) fn propose(&mut self, turn: &mut Turn<'_>, command: Command, waiter: Waiter) {
+        let record = self.proposals.add(turn.now, turn.unix_ms, command, waiter);
+        turn.out.propose(record);
+    }
+
+    /// A record was applied. Returns its waiter if that is the cluster code.
+    pub(super) fn applied(
+        &mut self,
+        turn: &mut Turn<'_>,
+        (life, number): (u64, u64),
+        outcome: &Outcome,
+    ) -> Option<Waiter> {
+        let waiter = self.proposals.settle(life, number);
+        let from = match &waiter {
+            Some(Waiter::Client(conn, _)) => Some(*conn),
+            _ => None,
+        };
+        if let Some(Waiter::Client(conn, request)) = &waiter {
+            self.proposal_applied(turn, *conn, request, outcome);
+            self.process_held(turn, *conn);
+        }
+        if let Outcome::Done(effects) = outcome {
+            for effect in effects {
+                self.effect(turn, from, effect);
+            }
+        }
+        waiter.filter(|waiter| matches!(waiter, Waiter::Clusters(_)))
+    }
+
+    /// A proposal of this server was refused or lost. Returns its waiter if that is the cluster code.
+    pub(super) fn not_committed(
+        &mut self,
+        turn: &mut Turn<'_>,
+        (life, number): (u64, u64),
+        why: &Refusal,
+    ) -> Option<Waiter> {
+        let waiter = self.proposals.settle(life, number)?;
+        let code = match why {
+            Refusal::Busy => ErrorCode::Busy,
+            Refusal::NoLog | Refusal::TooLong { .. } => ErrorCode::Invalid,
+            Refusal::Failed(_) => ErrorCode::Unknown,
+        };
+        if let Waiter::Clusters(_) = waiter {
+            return Some(waiter);
+        }
+        self.proposal_failed(turn, waiter, code, &why.to_string());
+        None
+    }
+
+    /// Users who came online on this server or went offline, by id and name.
+    pub(super) fn take_presence_changes(&mut self) -> Vec<(UserId, Arc<str>, bool)> {
+        std::mem::take(&mut self.presence_changes)
+    }
+
+    /// Adds read marks from other clusters to those that are proposed next.
+    pub(super) fn add_marks(&mut self, now: Time, marks: Vec<(UserId, super::Place)>) {
+        for (user, upto) in marks {
+            self.marks.read(now, user, upto);
+        }
+    }
+
+    /// The live servers, this one first: their address for clients and number of sessions.
+    pub(super) fn servers(&self) -> impl Iterator<Item = (&str, u64)> {
+        let is_up_to_date = self.readiness == Readiness::UpToDate;
+        let own = is_up_to_date.then_some((self.advertise.as_str(), self.session_count));
+        own.into_iter().chain(self.other_servers.servers())
+    }
+
+    /// The address under which clients reach this server.
+    pub(super) fn advertised(&self) -> &str {
+        &self.advertise
+    }
+
+    pub(super) fn counters(&self) -> Vec<(&'static str, u64)> {
+        vec![
+            ("connections", self.clients.len() as u64),
+            ("sessions", self.session_count),
+            ("proposed", self.proposals.len() as u64),
+            ("posted", self.counts.posted),
+            ("pushed", self.counts.pushed),
+            ("wrong_passwords", self.counts.wrong_passwords),
+            ("answered_busy", self.counts.busy),
+            ("answered_unknown", self.counts.unknown),
+            ("not_understood", self.counts.not_understood),
+        ]
+    }
+
+    /// Whether a late answer is better than the answer "unknown".
+    fn may_answer_late(&self, waiter: &Waiter) -> bool {
+        match waiter {
+            Waiter::Client(
+                _,
+                PendingRequest {
+                    on_commit: OnCommit::LogInClassClient | OnCommit::LogInWithoutPassword(_),
+                    ..
+                },
+            ) => true,
+            Waiter::Client(conn, _) => self.clients.get(conn).is_some_and(Client::is_class_client),
+            _ => false,
+        }
+    }
+
+    /// A proposal failed, or was not committed in time. The cluster code has timeouts of its own, so it is
+    /// not notified.
+    fn proposal_failed(&mut self, turn: &mut Turn<'_>, waiter: Waiter, code: ErrorCode, why: &str) {
+        match waiter {
+            Waiter::Client(conn, request) => {
+                match request.on_commit {
+                    OnCommit::LogIn(_) | OnCommit::LogInClassClient | OnCommit::Retry(_) => {
+                        self.release(turn, conn);
+                    }
+                    OnCommit::LogInWithoutPassword(_) => self.abandon_step(turn, conn),
+                    OnCommit::Answer
+                    | OnCommit::Posted
+                    | OnCommit::PasswordChanged
+                    | OnCommit::MessageRefused => {}
+                }
+                match code {
+                    ErrorCode::Unknown => self.answer_unknown(turn, conn, request.id, why),
+                    code => self.answer(turn.now, conn, &wire::failed(request.id, code, why)),
+                }
+                self.process_held(turn, conn);
+            }
+            Waiter::Marks(marks) => {
+                for (user, upto) in marks {
+                    self.marks.read(turn.now, user, upto);
+                }
+            }
+            Waiter::Settings => self.settings_retry_at = Some(turn.now + SETTINGS_RETRY_DELAY),
+            Waiter::Clusters(_) => {}
+        }
+    }
+
+    /// The proposal for a client's request was applied. Answers the client or continues its log-in.
+    fn proposal_applied(
+        &mut self,
+        turn: &mut Turn<'_>,
+        conn: Conn,
+        request: &PendingRequest,
+        outcome: &Outcome,
+    ) {
+        let PendingRequest { id, on_commit } = request;
+        if let OnCommit::LogInWithoutPassword(name) = on_commit {
+            return self.registered_without_password(turn, conn, *id, name, outcome);
+        }
+        if let OnCommit::Retry(route) = on_commit {
+            return self.retry_request(turn, conn, Route::clone(route));
+        }
+        match outcome {
+            Outcome::Refused(why) => {
+                self.answer(turn.now, conn, &refusal(*id, *why));
+                if matches!(on_commit, OnCommit::LogIn(_) | OnCommit::LogInClassClient) {
+                    self.release(turn, conn);
+                }
+            }
+            Outcome::Done(effects) => match (on_commit, effects.first()) {
+                (OnCommit::Posted, Some(Effect::Posted { conversation, message })) => {
+                    self.counts.posted += 1;
+                    let place = super::Place { conversation: *conversation, sequence: message.sequence };
+                    let quirks = self.settings.quirks;
+                    // The class's own client fails when one `recv` ends within a frame, so it gets no more
+                    // frames than it needs.
+                    if let Some(client) = self.answering(turn.now, conn)
+                        && client.shows_messages_only.is_none()
+                    {
+                        let time_ms = message.time_ms;
+                        client.put_answer(|bytes| wire::put_posted(*id, place, time_ms, quirks, bytes));
+                    }
+                }
+                (OnCommit::LogIn(login), Some(Effect::Registered(user))) => {
+                    self.begin_session(turn, conn, *id, *user, Some(login));
+                }
+                (OnCommit::LogInClassClient, Some(Effect::Registered(user))) => {
+                    self.begin_session(turn, conn, *id, *user, None);
+                }
+                (OnCommit::PasswordChanged, Some(Effect::PasswordChanged(user))) => {
+                    self.password_changed(turn, conn, *id, *user);
+                }
+                _ => self.answer(turn.now, conn, &wire::done(*id)),
+            },
+        }
+    }
+}
+
+/// Marks a client as having data to send at the end of this turn.
+fn touch(touched: &mut Vec<Conn>, conn: Conn, client: &mut Client) {
+    if !std::mem::replace(&mut client.is_touched, true) {
+        touched.push(conn);
+    }
+}
+
+/// The answer to a request that the state refused.
+fn refusal(id: i64, why: Refused) -> Route {
+    let code = match why {
+        Refused::NameTaken => ErrorCode::NameTaken,
+        Refused::BadName => ErrorCode::Invalid,
+        Refused::OtherPassword => ErrorCode::WrongPassword,
+        Refused::NoUser | Refused::NoGroup => ErrorCode::NotFound,
+        Refused::Forbidden | Refused::Crowded => ErrorCode::Forbidden,
+        Refused::InboxFull | Refused::TooMany | Refused::Changed => ErrorCode::Busy,
+        Refused::TooLong => ErrorCode::TooLong,
+        Refused::OutOfOrder { expected } => return wire::out_of_order(id, why.to_string(), expected),
+        Refused::Forgotten => ErrorCode::ClientForgotten,
+    };
+    wire::failed(id, code, why.to_string())
+}
+
+/// How long a step may take before the client gets an error.
+const STEP_PATIENCE: Duration = PATIENCE;
+/// The barrier that shows that this server's state is up to date. Barriers for clients have greater tokens.
+const UP_TO_DATE: u64 = 0;
+const LISTEN_RETRY_DELAY: Duration = Duration::from_secs(1);
+const SETTINGS_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How many wrong passwords for one name are not throttled.
+const FAILURES_FREE: u32 = 3;
+/// The same for one address, which many users may share.
+const FAILURES_FREE_PER_ADDRESS: u32 = 20;
+
+#[cfg(test)]
+mod test_cluster;
+#[cfg(test)]
+mod tests;

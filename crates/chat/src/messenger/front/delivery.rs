@@ -1,0 +1,238 @@
+//! Delivery of messages and notifications to sessions.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use ovid_agent::{Conn, RangeRows};
+
+use super::connection::{Client, Identity};
+use super::history::{PendingScan, receiver};
+use super::remote::Reading;
+use super::{Front, Turn, touch};
+use crate::messenger::{
+    Conversation, ConversationId, Effect, GroupChange, Kind, Messages, Place, ReadRequest, Sequence, State,
+    Stored, UserId,
+};
+
+impl Front {
+    /// Notifies the sessions that an applied change concerns. `from` is the connection that requested the
+    /// change.
+    pub(super) fn effect(&mut self, turn: &mut Turn<'_>, from: Option<Conn>, effect: &Effect) {
+        match effect {
+            Effect::Posted { conversation, message } => {
+                if message.sequence == Sequence(1) {
+                    self.introduce(turn, *conversation);
+                }
+                self.deliver(turn, from, *conversation, message);
+            }
+            Effect::Group { group, change: GroupChange::Joined(user) } => self.joined(turn, *group, *user),
+            Effect::Group { group, change: GroupChange::Left(user) } => self.left(turn, *group, *user),
+            Effect::Read { user, upto } => self.notify_read(turn, *user, *upto),
+            Effect::Unregistered { user, name, acquaintances } => {
+                // The state has already forgotten who the acquaintances are, so the effect names them.
+                if self.is_online(*user) {
+                    self.notify(acquaintances, |session| session.notify_presence(name, false));
+                    self.flush_soon(turn.now);
+                }
+                for conn in self.sessions.get(user).cloned().unwrap_or_default() {
+                    self.hang_up(turn, conn);
+                }
+            }
+            // Sessions that logged in with the old password end.
+            Effect::PasswordChanged(user) => {
+                for conn in self.sessions.get(user).cloned().unwrap_or_default() {
+                    if Some(conn) != from {
+                        self.hang_up(turn, conn);
+                    }
+                }
+            }
+            Effect::Registered(_)
+            | Effect::Repeated
+            | Effect::StepRefused(_)
+            | Effect::Group { .. }
+            | Effect::Imported { .. }
+            | Effect::ImportsRead { .. } => {}
+        }
+    }
+
+    /// Sends a new message to the sessions that are live.
+    fn deliver(&mut self, turn: &mut Turn<'_>, from: Option<Conn>, id: ConversationId, message: &Stored) {
+        let Some(conversation) = turn.state.conversation(id) else { return };
+        let Self { clients, sessions, touched, counts, .. } = self;
+        // Looked up only when needed: most members are connected to other servers.
+        let (mut to, mut pushed) = (None, 0);
+        for member in conversation.members() {
+            for conn in sessions.get(&member).into_iter().flatten() {
+                let Some(client) = clients.get_mut(conn) else { continue };
+                let is_congested = client.is_congested();
+                let Some(session) = client.session_mut() else { continue };
+                let is_own = message.sender == member && !is_with_itself(conversation.kind());
+                if Some(*conn) == from || (is_own && !session.echo) || session.behind.contains_key(&id) {
+                    continue;
+                }
+                // A shard may accept messages before it knows of a new member.
+                if turn.state.is_view() && conversation.since(member) >= Some(message.sequence) {
+                    continue;
+                }
+                if is_congested {
+                    session.behind.insert(id, Sequence(message.sequence.0 - 1));
+                    continue;
+                }
+                let Some(to) = to.get_or_insert_with(|| receiver(turn.state, conversation, message)) else {
+                    return;
+                };
+                client.push(conversation.kind(), to, id, message, self.settings.quirks);
+                touch(touched, *conn, client);
+                pushed += 1;
+            }
+        }
+        counts.pushed += pushed;
+        self.flush_soon(turn.now);
+    }
+
+    /// A user has read further. Notifies the user's other sessions and, unless the conversation is large, its
+    /// other members.
+    fn notify_read(&mut self, turn: &mut Turn<'_>, user: UserId, upto: Place) {
+        let Some(conversation) = turn.state.conversation(upto.conversation) else { return };
+        let Some(name) = turn.state.user(user).map(|user| Arc::clone(&user.name)) else { return };
+        let is_large = conversation.members().len() > READ_NOTIFIED_MAX;
+        let notified = if is_large { [user].into() } else { conversation.members().collect() };
+        self.notify(&notified, |session| session.notify_read(&name, upto));
+        self.flush_soon(turn.now);
+    }
+
+    /// Adds a notification for the sessions of these users. It leaves at the end of this turn.
+    pub(super) fn notify(
+        &mut self,
+        users: &BTreeSet<UserId>,
+        mut notification: impl FnMut(&mut super::connection::Session),
+    ) {
+        let Self { clients, sessions, touched, .. } = self;
+        for conn in users.iter().filter_map(|user| sessions.get(user)).flatten() {
+            if let Some(client) = clients.get_mut(conn)
+                && let Some(session) = client.session_mut()
+                && session.has_extensions
+            {
+                notification(session);
+                touch(touched, *conn, client);
+            }
+        }
+    }
+
+    /// The client's send buffer is empty, so it gets more of its backlog.
+    pub(in crate::messenger) fn drained(&mut self, turn: &mut Turn<'_>, conn: Conn) {
+        if let Some(client) = self.clients.get_mut(&conn) {
+            client.sent_bytes = 0;
+        }
+        self.pump(turn, conn);
+        self.process_held(turn, conn);
+    }
+
+    /// Sends a session its backlog, for as long as the client keeps up.
+    pub(super) fn pump(&mut self, turn: &mut Turn<'_>, conn: Conn) {
+        loop {
+            let Some(client) = self.clients.get(&conn) else { return };
+            let Some(session) = client.session() else { return };
+            if session.is_scanning || client.is_congested() {
+                return;
+            }
+            let next = session.behind.range(session.backlog_from..).next();
+            let Some((conversation, &behind)) = next.or(session.behind.first_key_value()) else { return };
+            let wanted = ReadRequest {
+                from: Sequence(behind.0 + 1),
+                messages_max: BACKLOG_READ_MAX,
+                bytes_max: BACKLOG_READ_BYTES_MAX,
+                ..ReadRequest::all(session.user, *conversation)
+            };
+            match self.begin_read(turn, &wanted) {
+                Reading::Done(messages) => self.send_backlog(turn, conn, &wanted, &messages),
+                Reading::Later(token, wanted) => {
+                    if let Some(session) = self.clients.get_mut(&conn).and_then(Client::session_mut) {
+                        session.is_scanning = true;
+                        // A busy conversation grows during each read from its shard, so the others take turns with it.
+                        if turn.state.is_view() {
+                            session.backlog_from = ConversationId(wanted.conversation.0 + 1);
+                        }
+                    }
+                    self.scans.insert(token, PendingScan::CatchUp { conn, behind, wanted });
+                    return;
+                }
+            }
+        }
+    }
+
+    /// A range scan has returned.
+    pub(in crate::messenger) fn on_rows(&mut self, turn: &mut Turn<'_>, found: &RangeRows) {
+        self.on_read(turn, found.token, |state, wanted| state.finish_read(wanted, &found.rows));
+    }
+
+    /// A read has ended. `finish` gives its messages.
+    pub(in crate::messenger) fn on_read(
+        &mut self,
+        turn: &mut Turn<'_>,
+        token: u64,
+        finish: impl FnOnce(&State, &ReadRequest) -> Messages,
+    ) {
+        match self.scans.remove(&token) {
+            Some(PendingScan::CatchUp { conn, behind, wanted }) => {
+                let Some(session) = self.clients.get_mut(&conn).and_then(Client::session_mut) else { return };
+                session.is_scanning = false;
+                // Meanwhile another user may have logged in on this connection, or the client may have asked
+                // for all unread messages again.
+                if session.user == wanted.reader && session.behind.get(&wanted.conversation) == Some(&behind)
+                {
+                    let messages = finish(turn.state, &wanted);
+                    self.send_backlog(turn, conn, &wanted, &messages);
+                }
+                self.pump(turn, conn);
+            }
+            Some(PendingScan::History(query)) => {
+                let messages = finish(turn.state, &query.wanted);
+                self.answer_history(turn, query, messages);
+            }
+            None => self.on_search_read(turn, token, finish),
+        }
+    }
+
+    /// Sends messages of a session's backlog.
+    fn send_backlog(&mut self, turn: &Turn<'_>, conn: Conn, wanted: &ReadRequest, read: &Messages) {
+        let id = wanted.conversation;
+        let Self { clients, touched, counts, .. } = self;
+        let Some(client) = clients.get_mut(&conn) else { return };
+        if let (Some(conversation), Identity::User(session)) = (turn.state.conversation(id), &client.identity)
+        {
+            let (user, echo) = (session.user, session.echo);
+            for message in &read.messages {
+                let is_own = message.sender == user && !is_with_itself(conversation.kind());
+                if is_own && !echo {
+                    continue;
+                }
+                if let Some(to) = receiver(turn.state, conversation, message) {
+                    client.push(conversation.kind(), &to, id, message, self.settings.quirks);
+                    counts.pushed += 1;
+                }
+            }
+            touch(touched, conn, client);
+        }
+        let last = turn.state.conversation(id).map(Conversation::last);
+        if let Some(session) = client.session_mut() {
+            match read.next {
+                Some(next) => session.behind.insert(id, Sequence(next.0 - 1)),
+                // New messages may have come since the read began: it ended with the last one of that time.
+                None if last > Some(wanted.upto) => session.behind.insert(id, wanted.upto),
+                None => session.behind.remove(&id),
+            };
+        }
+        self.flush_soon(turn.now);
+    }
+}
+
+fn is_with_itself(kind: &Kind) -> bool {
+    matches!(kind, Kind::Direct(one, other) if one == other)
+}
+
+/// The limits of one read for a session that is behind.
+const BACKLOG_READ_MAX: usize = 500;
+const BACKLOG_READ_BYTES_MAX: usize = 128 * 1024;
+/// In larger groups members are not notified of each other's read marks.
+const READ_NOTIFIED_MAX: usize = 64;

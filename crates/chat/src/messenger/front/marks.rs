@@ -1,0 +1,51 @@
+//! Read marks of users, gathered so that one log record holds many of them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ovid_agent::time::Time;
+
+use super::super::{ConversationId, Place, Sequence, UserId};
+
+/// Read marks that have not been proposed yet.
+#[derive(Debug, Default)]
+pub(super) struct Marks {
+    gathered: BTreeMap<(UserId, ConversationId), Sequence>,
+    due: Option<Time>,
+}
+
+impl Marks {
+    pub(super) fn read(&mut self, now: Time, user: UserId, upto: Place) {
+        let mark = self.gathered.entry((user, upto.conversation)).or_default();
+        *mark = upto.sequence.max(*mark);
+        self.due.get_or_insert(now + GATHER);
+    }
+
+    /// Takes the marks that are due, up to one record's worth.
+    pub(super) fn take(&mut self, now: Time) -> Option<Vec<(UserId, Place)>> {
+        if self.gathered.len() < MARKS_MAX && self.due.is_none_or(|due| now < due) {
+            return None;
+        }
+        let mut marks = Vec::new();
+        while marks.len() < MARKS_MAX
+            && let Some(((user, conversation), sequence)) = self.gathered.pop_first()
+        {
+            marks.push((user, Place { conversation, sequence }));
+        }
+        self.due = self.due.filter(|_| !self.gathered.is_empty());
+        if marks.is_empty() { None } else { Some(marks) }
+    }
+
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.due
+    }
+
+    pub(super) fn forget(&mut self) {
+        *self = Self::default();
+    }
+}
+
+/// How long marks are gathered before they are proposed.
+const GATHER: Duration = Duration::from_millis(50);
+/// The most marks in one record. When there are so many, they are proposed at once.
+const MARKS_MAX: usize = 256;

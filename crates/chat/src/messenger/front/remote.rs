@@ -1,0 +1,110 @@
+//! What the clients' side needs where its state is a view of [shards](super::super::shards), which have the messages.
+
+use std::collections::VecDeque;
+
+use ovid_agent::Conn;
+use ovid_agent::time::Time;
+
+use super::connection::Client;
+use super::history::PendingScan;
+use super::{Front, PATIENCE, Turn, UP_TO_DATE, wire};
+use crate::messenger::{Messages, Outcome, ReadRequest, ReadResult, Refused};
+use crate::proto::ErrorCode;
+
+/// Why a server lets no client in.
+pub(in crate::messenger) const TOO_FEW_SHARDS: &str =
+    "the chat has more shards than the configuration of this server";
+
+#[derive(Debug, Default)]
+pub(super) struct Remote {
+    /// Reads that were not passed to their shards yet.
+    reads: Vec<(u64, ReadRequest)>,
+    /// When the latest reads are given up, with their tokens.
+    expiring: VecDeque<(Time, u64)>,
+    pub(super) lacks_shards: bool,
+}
+
+/// A read that was begun.
+pub(super) enum Reading {
+    Done(Messages),
+    /// The result comes under this token, for this narrowed request.
+    Later(u64, ReadRequest),
+}
+
+impl Front {
+    /// Reads messages: from memory, from the disk, or from their shard.
+    pub(super) fn begin_read(&mut self, turn: &mut Turn<'_>, wanted: &ReadRequest) -> Reading {
+        let token = self.token();
+        if turn.state.is_view() {
+            let Some(wanted) = turn.state.narrow(wanted) else { return Reading::Done(Messages::default()) };
+            self.remote.reads.push((token, wanted));
+            self.remote.expiring.push_back((turn.now + PATIENCE, token));
+            return Reading::Later(token, wanted);
+        }
+        match turn.state.read(token, wanted) {
+            ReadResult::Messages(messages) => Reading::Done(messages),
+            ReadResult::Look { look, wanted } => {
+                turn.out.look(look);
+                Reading::Later(token, wanted)
+            }
+        }
+    }
+
+    pub(in crate::messenger) fn take_reads(&mut self) -> Vec<(u64, ReadRequest)> {
+        std::mem::take(&mut self.remote.reads)
+    }
+
+    /// Ends the reads that no shard has answered in time. A backlog is read again.
+    pub(in crate::messenger) fn expire_reads(&mut self, turn: &mut Turn<'_>) {
+        while let Some(&(_, token)) = self.remote.expiring.front().filter(|(at, _)| *at <= turn.now) {
+            self.remote.expiring.pop_front();
+            match self.scans.remove(&token) {
+                Some(PendingScan::CatchUp { conn, .. }) => {
+                    if let Some(session) = self.clients.get_mut(&conn).and_then(Client::session_mut) {
+                        session.is_scanning = false;
+                    }
+                    self.pump(turn, conn);
+                }
+                Some(PendingScan::History(query)) => {
+                    let why = "the shard of this conversation does not answer";
+                    self.answer(turn.now, query.conn, &wire::failed(query.id, ErrorCode::Busy, why));
+                }
+                None => {}
+            }
+        }
+    }
+
+    /// A proposal has an outcome without a record of its own.
+    pub(in crate::messenger) fn decided(&mut self, turn: &mut Turn<'_>, number: u64, outcome: &Outcome) {
+        let conn = self.proposer(number);
+        self.applied(turn, (self.life(), number), outcome);
+        // A page would count from 1 again under the same client instance, which some shards still know.
+        if *outcome == Outcome::Refused(Refused::Forgotten)
+            && let Some(conn) = conn.filter(|conn| self.clients.get(conn).is_some_and(|it| it.is_inside))
+        {
+            self.hang_up(turn, conn);
+        }
+    }
+
+    pub(in crate::messenger) fn awaits_read(&self, token: u64) -> bool {
+        self.scans.contains_key(&token) || self.searches.awaits(token)
+    }
+
+    pub(in crate::messenger) fn awaits_barrier(&self, token: u64) -> bool {
+        token == UP_TO_DATE || self.steps.contains_key(&token)
+    }
+
+    /// The number by which records show that this run of the server has proposed them.
+    pub(in crate::messenger) fn life(&self) -> u64 {
+        self.proposals.life
+    }
+
+    /// The client that waits for a proposal.
+    pub(in crate::messenger) fn proposer(&self, number: u64) -> Option<Conn> {
+        self.proposals.client(number)
+    }
+
+    pub(in crate::messenger) fn set_lacks_shards(&mut self, lacks_shards: bool) {
+        self.remote.lacks_shards = lacks_shards;
+    }
+}

@@ -1,0 +1,186 @@
+//! Clients of IRC in the chat.
+
+use super::super::test_cluster::*;
+use crate::proto::{Group, Position, Route, group, message, route};
+
+const IRC: &str = r#"{"irc": "127.0.0.1:6667"}"#;
+
+fn group_request(action: group::Action, name: &str, user: Option<&str>) -> Route {
+    let group =
+        Group { gname: name.to_owned(), gid: None, action: action.into(), username: user.map(str::to_owned) };
+    Route { path: route::Path::Group.into(), payload: Some(route::Payload::Group(group)), ..Route::default() }
+}
+
+/// Logs in by a password, and returns the connection and the lines behind the greeting.
+fn log_in(cluster: &mut TestCluster, server: usize, nick: &str, password: &str) -> (TestClient, Vec<String>) {
+    let client = cluster.connect_irc(server);
+    let caps = "CAP REQ :server-time message-tags\n";
+    let mut lines =
+        cluster.irc(client, &format!("{caps}PASS {password}\nNICK {nick}\nUSER {nick} 0 * :x\nCAP END"));
+    let end = lines.iter().position(|line| line.contains(" 376 "));
+    let rest = end.map(|end| lines.split_off(end + 1)).unwrap_or(lines);
+    (client, rest)
+}
+
+/// Answers the question whether everything has arrived.
+fn confirm(cluster: &mut TestCluster, client: TestClient, lines: &[String]) {
+    let token =
+        lines.iter().rev().find_map(|line| line.split_once("PING :")).expect("a question").1.to_owned();
+    cluster.irc(client, &format!("PONG :{token}"));
+    cluster.advance(100);
+}
+
+#[test]
+fn a_client_of_irc_and_one_of_the_chat_are_in_one_conversation() {
+    let mut cluster = TestCluster::with(2, IRC);
+    let ann = cluster.user(0, "ann");
+    let (bob, _) = log_in(&mut cluster, 1, "bob", "register:sesame");
+    cluster.advance(300);
+    cluster.irc(bob, "");
+    cluster.ask(ann, post("bob", "hello\nQUIT :me\n/me waves", None));
+    let lines = cluster.irc(bob, "");
+    let texts: Vec<&str> =
+        lines.iter().filter_map(|line| line.split_once(" PRIVMSG bob :")).map(|it| it.1).collect();
+    assert_eq!(texts, ["hello", "QUIT :me", "/me waves"], "each line of a text stays text");
+    assert!(lines[0].contains("time=2001-") && lines[0].contains("msgid=1-1"), "{lines:?}");
+    let lines = cluster.irc(bob, "PRIVMSG ann :hi\nPRIVMSG ann :\u{1}ACTION waves\u{1}");
+    assert_eq!(lines, [""; 0]);
+    assert_eq!(cluster.texts(ann), ["hi", "/me waves"]);
+}
+
+#[test]
+fn messages_wait_until_the_client_has_confirmed_them_and_come_only_once() {
+    let mut cluster = TestCluster::with(2, IRC);
+    let ann = cluster.user(0, "ann");
+    let (bob, _) = log_in(&mut cluster, 0, "bob", "register:sesame");
+    cluster.ask(ann, post("bob", "one", None));
+    let lines = cluster.irc(bob, "");
+    confirm(&mut cluster, bob, &lines);
+    cluster.ask(ann, post("bob", "two", None));
+    assert!(cluster.irc(bob, "").iter().any(|line| line.ends_with(":two")));
+    // The server dies before the client has answered.
+    cluster.close(bob);
+    cluster.ask(ann, post("bob", "three", None));
+    let (bob, lines) = log_in(&mut cluster, 1, "bob", "sesame");
+    let texts: Vec<&str> =
+        lines.iter().filter_map(|line| line.split_once(" PRIVMSG bob :")).map(|it| it.1).collect();
+    assert_eq!(texts, ["two", "three"]);
+    confirm(&mut cluster, bob, &lines);
+    let (_, lines) = log_in(&mut cluster, 0, "bob", "sesame");
+    assert!(!lines.iter().any(|line| line.contains("PRIVMSG")), "{lines:?}");
+}
+
+#[test]
+fn groups_are_channels_that_a_client_can_hide() {
+    let mut cluster = TestCluster::with(1, IRC);
+    let ann = cluster.user(0, "ann");
+    cluster.ask(ann, group_request(group::Action::Create, "Tea.Room", None));
+    let (bob, _) = log_in(&mut cluster, 0, "bob", "register:sesame");
+    assert!(cluster.irc(bob, "JOIN #^tea.^room")[0].contains(" 473 bob #^tea.^room :"));
+    cluster.ask(ann, group_request(group::Action::Adduser, "Tea.Room", Some("bob")));
+    let lines = cluster.irc(bob, "");
+    assert!(lines[0].ends_with("JOIN #^tea.^room") && lines[1].ends_with(":@ann bob"), "{lines:?}");
+    assert!(cluster.irc(bob, "PART #^tea.^room")[0].contains(" PART #^tea.^room"));
+    cluster.ask(ann, post_group("Tea.Room", "where is bob?"));
+    assert_eq!(cluster.irc(bob, ""), [""; 0]);
+    let lines = cluster.irc(bob, "JOIN #^TEA.^ROOM");
+    assert!(lines.iter().any(|line| line.ends_with("PRIVMSG #^tea.^room :where is bob?")), "{lines:?}");
+    cluster.irc(bob, "PRIVMSG #^tea.^room :here");
+    let message = cluster.messages(ann).pop().expect("a message");
+    assert_eq!((message.r#type(), message.payload.as_str()), (message::Type::Group, "here"));
+    assert!(cluster.irc(bob, "KICK #^tea.^room bob").iter().any(|line| line.contains(" PART #^tea.^room")));
+    assert!(cluster.irc(bob, "PRIVMSG #^tea.^room :?")[0].contains(" 403 "));
+}
+
+#[test]
+fn wrong_and_missing_passwords_are_refused() {
+    let mut cluster = TestCluster::with(1, IRC);
+    cluster.user(0, "ann");
+    let (client, lines) = log_in(&mut cluster, 0, "ann", "wrong");
+    assert!(lines.iter().any(|line| line.contains(" 464 ")) && cluster.is_hung_up(client), "{lines:?}");
+    let (_, lines) = log_in(&mut cluster, 0, "zoe", "sesame");
+    assert!(
+        lines.iter().any(|line| line.contains(" 464 ")),
+        "an unknown name is answered as a wrong password: {lines:?}"
+    );
+    let client = cluster.connect_irc(0);
+    let lines = cluster.irc(client, "NICK ann\nUSER ann 0 * :x");
+    assert!(lines[0].contains("register:") && cluster.is_hung_up(client), "{lines:?}");
+    let (_, lines) = log_in(&mut cluster, 0, "ann", "register:sesame");
+    assert!(lines.iter().any(|line| line.contains(" 464 ")), "the name is taken: {lines:?}");
+    let client = cluster.connect_irc(0);
+    let lines = cluster.irc(client, &format!("PASS :register:{PASSWORD}\nNICK ann\nUSER ann 0 * :x"));
+    assert!(
+        lines.iter().any(|line| line.contains(" 001 ann ")),
+        "a client that reconnects logs in: {lines:?}"
+    );
+}
+
+#[test]
+fn a_long_backlog_arrives_whole_and_in_order() {
+    let mut cluster = TestCluster::with(1, IRC);
+    let ann = cluster.user(0, "ann");
+    let (bob, _) = log_in(&mut cluster, 0, "bob", "register:sesame");
+    cluster.close(bob);
+    for number in 0..1500 {
+        cluster.ask(ann, post("bob", &format!("{number} {}", "x".repeat(700)), None));
+    }
+    let (_, lines) = log_in(&mut cluster, 0, "bob", "sesame");
+    let texts = lines.iter().filter_map(|line| line.split_once(" PRIVMSG bob :")).map(|it| it.1);
+    let numbers: Vec<usize> = texts.filter_map(|text| text.split(' ').next()?.parse().ok()).collect();
+    assert_eq!(numbers, (0..1500).collect::<Vec<_>>());
+}
+
+#[test]
+fn the_echo_of_a_message_does_not_overtake_an_earlier_one() {
+    let mut cluster = TestCluster::with(1, IRC);
+    let ann = cluster.user(0, "ann");
+    let (bob, _) = log_in(&mut cluster, 0, "bob", "register:sesame");
+    cluster.irc(bob, "CAP REQ :echo-message");
+    cluster.send(ann, &Route { id: 99, ..post("bob", "first", None) });
+    cluster.send_irc(bob, "PRIVMSG ann :second");
+    cluster.commit();
+    let lines = cluster.irc(bob, "");
+    let texts =
+        lines.iter().filter(|line| line.contains("PRIVMSG")).filter_map(|line| line.rsplit(':').next());
+    assert_eq!(texts.collect::<Vec<_>>(), ["first", "second"]);
+}
+
+#[test]
+fn history_is_read_by_ids_and_times() {
+    let mut cluster = TestCluster::with(1, IRC);
+    let ann = cluster.user(0, "ann");
+    let (bob, _) = log_in(&mut cluster, 0, "bob", "register:sesame");
+    for number in 1..=9 {
+        cluster.ask(ann, post("bob", &number.to_string(), None));
+    }
+    cluster.irc(bob, "CAP REQ :batch draft/chathistory");
+    let mut numbers = |request: &str| -> String {
+        let lines = cluster.irc(bob, &format!("CHATHISTORY {request}"));
+        assert!(lines[0].contains("BATCH +"), "{lines:?}");
+        lines.iter().filter_map(|line| line.split_once(" PRIVMSG bob :")).map(|it| it.1).collect()
+    };
+    assert_eq!(numbers("LATEST ann * 3"), "789");
+    assert_eq!(numbers("LATEST ann msgid=1-7 5"), "89");
+    assert_eq!(numbers("BEFORE ann msgid=1-4 2"), "23");
+    assert_eq!(numbers("AFTER ann msgid=1-4 2"), "56");
+    assert_eq!(numbers("AROUND ann msgid=1-5 3"), "456");
+    assert_eq!(numbers("BETWEEN ann msgid=1-8 msgid=1-2 3"), "567");
+    assert_eq!(numbers("AFTER ann timestamp=2000-01-01T00:00:00.000Z 2"), "12");
+    assert!(cluster.irc(bob, "CHATHISTORY LATEST #x * 3")[0].contains("INVALID_TARGET"));
+}
+
+#[test]
+fn the_marks_of_a_client_of_irc_are_those_of_the_chat() {
+    let mut cluster = TestCluster::with(1, IRC);
+    let ann = cluster.user(0, "ann");
+    let (bob, _) = log_in(&mut cluster, 0, "bob", "register:sesame");
+    cluster.ask(ann, post("bob", "one", None));
+    let lines = cluster.irc(bob, "");
+    cluster.advance(100);
+    assert!(!cluster.routes(ann).iter().any(|route| route.read_by.iter().any(|mark| mark.user == "bob")));
+    confirm(&mut cluster, bob, &lines);
+    let marks: Vec<_> = cluster.routes(ann).into_iter().flat_map(|route| route.read_by).collect();
+    let upto = Position { conversation: 1, sequence: 1 };
+    assert!(marks.iter().any(|mark| mark.user == "bob" && mark.position == upto), "{marks:?}");
+}

@@ -1,0 +1,165 @@
+//! Pages, and programs that use HTTP, in the chat.
+
+use ovid_agent::HttpRequest;
+use serde_json::{Value, json};
+
+use super::super::test_cluster::*;
+
+const WEB: &str = r#"{"irc": "127.0.0.1:6667", "http": "127.0.0.1:8080"}"#;
+
+/// Somebody who uses HTTP at one server.
+struct User {
+    server: usize,
+    token: String,
+}
+
+impl User {
+    fn request(&self, method: &str, target: &str) -> HttpRequest {
+        HttpRequest::new(method, target).with_header("authorization", format!("Bearer {}", self.token))
+    }
+
+    fn ask(&self, cluster: &mut TestCluster, method: &str, target: &str, body: &Value) -> (u16, Value) {
+        let request = self.request(method, target);
+        let request = if body.is_null() { request } else { request.with_json(body) };
+        let exchange = cluster.send_http(self.server, &request);
+        let response = cluster.response(self.server, exchange);
+        (response.status, response.read().unwrap_or_default())
+    }
+
+    fn get(&self, cluster: &mut TestCluster, target: &str) -> Value {
+        let exchange = cluster.send_http(self.server, &self.request("GET", target));
+        let response = cluster.response(self.server, exchange);
+        assert_eq!(response.status, 200, "{target}: {response:?}");
+        response.read().expect("JSON")
+    }
+
+    fn texts(&self, cluster: &mut TestCluster, target: &str) -> Vec<String> {
+        let answer = self.get(cluster, target);
+        let messages = answer["messages"].as_array().expect("messages").iter();
+        messages.map(|message| message["text"].as_str().expect("text").to_owned()).collect()
+    }
+}
+
+fn log_in(cluster: &mut TestCluster, server: usize, body: &Value) -> Result<User, u16> {
+    let exchange = cluster.send_http(server, &HttpRequest::new("POST", "/v1/session").with_json(body));
+    let response = cluster.response(server, exchange);
+    let answer: Value = response.read().expect("JSON");
+    let token = answer["token"].as_str().ok_or(response.status)?.to_owned();
+    Ok(User { server, token })
+}
+
+fn register(cluster: &mut TestCluster, server: usize, name: &str) -> User {
+    log_in(cluster, server, &json!({ "nick": name, "password": "sesame", "register": true })).expect("new")
+}
+
+#[test]
+fn pages_and_clients_of_the_chat_and_of_irc_talk() {
+    let mut cluster = TestCluster::with(2, WEB);
+    let ann = register(&mut cluster, 0, "Ann.Lee");
+    let bob = cluster.user(1, "bob");
+    let stream = cluster.send_http(0, &ann.request("GET", "/v1/events"));
+    assert_eq!(ann.texts(&mut cluster, "/v1/people/bob/messages"), [""; 0]);
+    let (status, posted) =
+        ann.ask(&mut cluster, "POST", "/v1/people/bob/messages", &json!({ "text": "a\nb" }));
+    assert_eq!((status, &posted["from"], &posted["id"]), (201, &json!("Ann.Lee"), &json!("1-1")));
+    assert_eq!(cluster.texts(bob), ["a\nb"]);
+    cluster.ask(bob, post("Ann.Lee", "/me nods", None));
+    let events = cluster.response(0, stream).body;
+    let events = str::from_utf8(&events).expect("text");
+    assert!(
+        events.contains(r#""from":"bob""#) && events.contains(r#""kind":"action","text":"nods""#),
+        "{events}"
+    );
+
+    let irc = cluster.connect_irc(1);
+    cluster.irc(irc, "PASS register:sesame\nNICK zoe\nUSER zoe 0 * :x");
+    assert_eq!(ann.ask(&mut cluster, "PUT", "/v1/channels/Tea", &Value::Null).0, 200);
+    assert_eq!(ann.ask(&mut cluster, "PUT", "/v1/channels/Tea/members/zoe", &Value::Null).0, 204);
+    assert!(cluster.irc(irc, "").iter().any(|line| line.ends_with("JOIN #^tea")), "IRC has no capitals");
+    cluster.irc(irc, "PRIVMSG #^tea :hello");
+    assert_eq!(ann.texts(&mut cluster, "/v1/channels/Tea/messages"), ["hello"]);
+    let channel = ann.get(&mut cluster, "/v1/channels/Tea");
+    let members = channel["members"].as_array().expect("members").iter().map(|member| &member["nick"]);
+    assert_eq!(members.collect::<Vec<_>>(), [&json!("Ann.Lee"), &json!("zoe")]);
+    assert_eq!(ann.texts(&mut cluster, "/v1/search?q=HELLO"), ["hello"]);
+    assert_eq!(ann.ask(&mut cluster, "DELETE", "/v1/channels/Tea", &Value::Null).0, 204);
+    assert_eq!(
+        ann.ask(&mut cluster, "GET", "/v1/channels/Tea", &Value::Null).0,
+        404,
+        "she has left for good"
+    );
+}
+
+#[test]
+fn what_is_unread_waits_until_the_page_has_shown_it() {
+    let mut cluster = TestCluster::with(1, WEB);
+    let ann = cluster.user(0, "ann");
+    let bob = register(&mut cluster, 0, "bob");
+    assert_eq!(bob.ask(&mut cluster, "DELETE", "/v1/session", &Value::Null).0, 204);
+    for text in ["one", "two", "three"] {
+        cluster.ask(ann, post("bob", text, None));
+    }
+    let bob = log_in(&mut cluster, 0, &json!({ "nick": "bob", "password": "sesame" })).expect("right");
+    assert_eq!(bob.get(&mut cluster, "/v1/conversations")[0]["unread"], 3);
+    let last = bob.get(&mut cluster, "/v1/people/ann/messages")["messages"][1].take();
+    let mark = json!({ "id": last["id"], "time_ms": last["time_ms"] });
+    assert_eq!(bob.ask(&mut cluster, "PUT", "/v1/people/ann/read", &mark).0, 204);
+    cluster.advance(200);
+    let conversations = bob.get(&mut cluster, "/v1/conversations");
+    assert_eq!((&conversations[0]["name"], &conversations[0]["unread"]), (&json!("ann"), &json!(1)));
+    assert_eq!(bob.texts(&mut cluster, "/v1/people/ann/messages"), ["one", "two", "three"]);
+}
+
+#[test]
+fn a_message_is_posted_once_although_its_fate_was_unknown() {
+    let mut cluster = TestCluster::with(1, WEB);
+    let ann = register(&mut cluster, 0, "ann");
+    let bob = cluster.user(0, "bob");
+    let say = |text: &str| ann.request("POST", "/v1/people/bob/messages").with_json(&json!({ "text": text }));
+    // The log accepts the message, and its leader fails before it says so.
+    let exchange = cluster.send_http(0, &say("one"));
+    cluster.lose_answers();
+    assert!([200, 201].contains(&cluster.response(0, exchange).status));
+    let exchange = cluster.send_http(0, &say("two"));
+    assert_eq!(cluster.response(0, exchange).status, 201);
+    assert_eq!(cluster.texts(bob), ["one", "two"]);
+}
+
+#[test]
+fn only_some_requests_of_a_session_wait() {
+    let mut cluster = TestCluster::with(1, WEB);
+    let ann = register(&mut cluster, 0, "ann");
+    cluster.user(0, "bob");
+    cluster.is_up = false;
+    let say = ann.request("POST", "/v1/people/bob/messages").with_json(&json!({ "text": "hello" }));
+    let all: Vec<_> = (0..50).map(|_| cluster.send_http(0, &say)).collect();
+    assert_eq!(cluster.response(0, all[49]).status, 429);
+    cluster.is_up = true;
+    assert_eq!(cluster.response(0, all[20]).status, 201);
+}
+
+#[test]
+fn wrong_passwords_are_refused() {
+    let mut cluster = TestCluster::with(1, WEB);
+    register(&mut cluster, 0, "ann");
+    for (name, password, status) in [("ann", "wrong", 403), ("zoe", "sesame", 403), ("ann", "", 400)] {
+        let body = json!({ "nick": name, "password": password });
+        assert_eq!(log_in(&mut cluster, 0, &body).err(), Some(status), "{name}");
+    }
+    let again = json!({ "nick": "ann", "password": "sesame", "register": true });
+    assert_eq!(log_in(&mut cluster, 0, &again).err(), Some(409), "the name is taken");
+}
+
+#[test]
+fn a_page_searches_while_the_archive_is_down() {
+    let mut cluster =
+        TestCluster::with(1, r#"{"http": "127.0.0.1:8080", "archive": "postgres://localhost/down"}"#);
+    let ann = register(&mut cluster, 0, "ann");
+    for name in ["bob", "eve"] {
+        let client = cluster.user(0, name);
+        cluster.ask(client, post("ann", &format!("tea with {name}"), None));
+    }
+    assert_eq!(ann.texts(&mut cluster, "/v1/search?q=TEA"), ["tea with eve", "tea with bob"]);
+    assert_eq!(ann.texts(&mut cluster, "/v1/search?q=tea&in=bob"), ["tea with bob"]);
+    assert_eq!(ann.ask(&mut cluster, "GET", "/v1/search?q=tea&in=carl", &Value::Null).0, 404);
+}

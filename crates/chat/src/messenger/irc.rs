@@ -1,0 +1,278 @@
+//! The chat for clients of IRC, for pages and for programs that use HTTP: users are nicknames, groups are channels.
+//!
+//! Each of them is a client of the chat, inside this server ([`Inside`]). Its commands become the requests that any
+//! client sends, so limits, log-ins and the order of messages are those of the chat.
+//!
+//! - Who logs in is in all groups of their user at once, and gets what the user has not read, with its time.
+//! - A message counts as read when the client has answered a `PING` that was sent behind it.
+//! - Leaving a channel hides the group in this client. Its messages wait, and come when the client joins again.
+//!
+//! Pages differ in three things: they see names as they are ([`names`]), read what they show instead of getting everything that is
+//! unread, and leave a group for good.
+
+mod answers;
+mod names;
+mod requests;
+mod search;
+mod service;
+mod session;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use log::warn;
+use ovid_agent::time::Time;
+use ovid_agent::wire::LengthFrames;
+use ovid_agent::{
+    Carries, Conn, Framing, NetworkEvent, NetworkRequest, Opening, Outbox, PortId, Stream, seldom,
+};
+use ovid_irc::web_chat::WebChat;
+use ovid_irc::wire::Reply;
+use ovid_irc::{Cap, Events, Irc, Moment, Rules, Service};
+
+use self::session::Session;
+use super::front::{Front, Inside, Turn};
+use super::settings::Settings;
+use super::{IRC_SERVED, PAGE_SERVED};
+use crate::proto::{Route, read_route};
+
+/// The port on which clients of IRC connect.
+const PORT: PortId = PortId(7);
+/// The port of the page.
+const WEB_PORT: PortId = PortId(8);
+const LISTEN_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The interfaces of one server for clients that do not speak the chat's protocol.
+#[derive(Debug)]
+pub(super) struct Interfaces {
+    settings: Arc<Settings>,
+    rules: Rules,
+    irc: Irc,
+    web: WebChat,
+    sessions: BTreeMap<Conn, Session>,
+    /// Clients that the chat has sent something, and whose send buffer was not reported empty since.
+    filled: BTreeSet<Conn>,
+    is_listening: bool,
+    /// The address of the page, once the port is open.
+    serving: Option<SocketAddr>,
+    listen_retry_at: Option<Time>,
+    not_listening: u64,
+}
+
+/// The chat as a service for the interface, during one input.
+struct Chat<'a, 't> {
+    turn: &'a mut Turn<'t>,
+    front: &'a mut Front,
+    sessions: &'a mut BTreeMap<Conn, Session>,
+    rules: &'a Rules,
+}
+
+impl Interfaces {
+    /// `secret` is for the sessions of pages.
+    pub(super) fn new(settings: Arc<Settings>, secret: [u8; 32]) -> Self {
+        let rules = rules(&settings.clusters.group_tag);
+        Self {
+            web: WebChat::new(secret, settings.tls),
+            settings,
+            rules,
+            irc: Irc::default(),
+            sessions: BTreeMap::new(),
+            filled: BTreeSet::new(),
+            is_listening: false,
+            serving: None,
+            listen_retry_at: None,
+            not_listening: 0,
+        }
+    }
+
+    /// Opens the ports that the settings name, unless they are open.
+    pub(super) fn start<M>(&mut self, out: &mut Outbox<M>) {
+        self.listen_retry_at = None;
+        let Settings { irc, http, tls, .. } = *self.settings;
+        if let Some(at) = irc.filter(|_| !self.is_listening) {
+            let carries = Carries::Stream(Stream { framing: Framing::Raw, tls });
+            out.outside(NetworkRequest::Listen { port: PORT, at, carries });
+        }
+        if let Some(at) = http.filter(|_| self.serving.is_none()) {
+            out.serve(WEB_PORT, at, WebChat::settings(tls));
+        }
+    }
+
+    /// For the status line: where these clients connect.
+    pub(super) fn about(&self) -> String {
+        let closed = |is_open: bool| if is_open { "" } else { " (the port is closed)" };
+        let Settings { irc, http, .. } = *self.settings;
+        let irc = irc.map(|at| format!("{IRC_SERVED}{at}{}", closed(self.is_listening)));
+        let page = self.page().map(|page| format!("{PAGE_SERVED}{page}"));
+        let no_page = http.map(|at| format!("{PAGE_SERVED}{at}{}", closed(false)));
+        irc.unwrap_or_default() + &page.or(no_page).unwrap_or_default()
+    }
+
+    /// The address of the page, if the port is open.
+    pub(super) fn page(&self) -> Option<String> {
+        let scheme = if self.settings.tls { "https" } else { "http" };
+        self.serving.map(|at| format!("{scheme}://{at}"))
+    }
+
+    /// The numbers of clients, for each interface that the settings name.
+    pub(super) fn counters(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        let irc = self.settings.irc.map(|_| ("irc_connections", self.irc.len() as u64));
+        irc.into_iter().chain(self.settings.http.map(|_| ("web_sessions", self.web.len() as u64)))
+    }
+
+    pub(super) fn deadline(&self) -> Option<Time> {
+        [self.listen_retry_at, self.irc.deadline(), self.web.deadline()].into_iter().flatten().min()
+    }
+
+    pub(super) fn timeout(&mut self, turn: &mut Turn<'_>, front: &mut Front) {
+        if self.listen_retry_at.is_some_and(|at| at <= turn.now) {
+            self.start(turn.out);
+        }
+        let at = moment(turn);
+        self.irc.timeout(at, &self.rules);
+        let Self { web, sessions, rules, .. } = self;
+        web.timeout(at, &mut Chat { turn, front, sessions, rules });
+    }
+
+    /// Handles an event of the network. False if it does not concern these clients.
+    pub(super) fn on_network_event(
+        &mut self,
+        turn: &mut Turn<'_>,
+        front: &mut Front,
+        event: &NetworkEvent<'_>,
+    ) -> bool {
+        let at = moment(turn);
+        let Self { irc, web, sessions, rules, .. } = self;
+        let mut chat = Chat { turn, front, sessions, rules };
+        match *event {
+            NetworkEvent::Listening { port: PORT, .. } => self.is_listening = true,
+            NetworkEvent::Listening { port: WEB_PORT, at } => self.serving = Some(at),
+            NetworkEvent::NotListening { port: port @ (PORT | WEB_PORT), why } => {
+                if seldom::should_log(&mut self.not_listening) {
+                    let whom = if port == PORT { "clients of IRC" } else { "browsers" };
+                    warn!("messenger: cannot listen for {whom}, will retry: {why}");
+                }
+                self.listen_retry_at = Some(at.now + LISTEN_RETRY_DELAY);
+            }
+            NetworkEvent::Opened { conn, by: Opening::Accepted(PORT), peer } => {
+                match chat.opened(at, conn, peer) {
+                    Ok(()) => irc.opened(at, conn, peer),
+                    Err(why) => {
+                        let mut bytes = Vec::new();
+                        Reply::new("", "ERROR").text(&why).write(&mut bytes);
+                        chat.turn.out.outside(NetworkRequest::Frames { conn, bytes: bytes.into() });
+                        chat.turn.out.outside(NetworkRequest::HangUp { conn });
+                    }
+                }
+            }
+            NetworkEvent::Bytes { conn, bytes } => irc.received(at, conn, bytes, &mut chat),
+            NetworkEvent::Drained { conn } if irc.serves(conn) => irc.drained(at, conn, &mut chat),
+            NetworkEvent::Closed { conn, .. } if irc.serves(conn) => irc.closed(at, conn, &mut chat),
+            NetworkEvent::HttpRequest { exchange, request, .. } => {
+                web.request(at, exchange, request, &mut chat);
+            }
+            NetworkEvent::HttpClosed { exchange } => web.closed(exchange),
+            _ => return false,
+        }
+        true
+    }
+
+    /// Passes on what the chat has for these clients, and what they are sent, until nothing is left.
+    pub(super) fn relay(&mut self, turn: &mut Turn<'_>, front: &mut Front) {
+        let at = moment(turn);
+        loop {
+            let inside = front.take_inside();
+            let is_done = inside.is_empty();
+            for item in inside {
+                match item {
+                    Inside::Frames(conn, bytes) => {
+                        self.filled.insert(conn);
+                        self.on_frames(turn, front, conn, &bytes);
+                    }
+                    Inside::Closed(conn) => {
+                        self.irc.hang_up(conn, "The server has ended your session. You can log in again");
+                    }
+                }
+            }
+            let Self { irc, web, sessions, rules, .. } = self;
+            let output = web.take_output(at, irc, &mut Chat { turn, front, sessions, rules });
+            let has_sent = !output.is_empty();
+            for request in output {
+                turn.out.outside(request);
+            }
+            self.fetch_more(turn, front);
+            front.flush(turn.out);
+            if is_done && !has_sent && !front.has_inside() {
+                return;
+            }
+        }
+    }
+
+    /// The chat sends more to clients that take what they get.
+    fn fetch_more(&mut self, turn: &mut Turn<'_>, front: &mut Front) {
+        let Self { irc, sessions, filled, .. } = self;
+        let is_free =
+            |conn: &Conn| !irc.is_draining(*conn) && sessions.get(conn).is_none_or(|session| session.is_in);
+        let free: Vec<Conn> = filled.iter().copied().filter(is_free).collect();
+        for conn in free {
+            filled.remove(&conn);
+            front.drained(turn, conn);
+        }
+    }
+
+    fn on_frames(&mut self, turn: &mut Turn<'_>, front: &mut Front, conn: Conn, bytes: &[u8]) {
+        let at = moment(turn);
+        let Ok((frames, _)) = LengthFrames::split(bytes, usize::MAX) else { return };
+        let mut routes: Vec<Route> = frames.filter_map(|frame| Some(read_route(frame).ok()?.0)).collect();
+        let earlier = self.sessions.get(&conn).and_then(|session| session.take_earlier(&mut routes));
+        for route in earlier.into_iter().chain(routes) {
+            let Self { irc, sessions, rules, .. } = self;
+            let mut chat = Chat { turn, front, sessions, rules };
+            let mut events = Events::default();
+            if chat.on_route(conn, route, &mut events) {
+                irc.finish(at, conn, events, &mut chat);
+            } else {
+                irc.deliver(at, events, &mut chat);
+            }
+        }
+    }
+}
+
+fn moment(turn: &Turn<'_>) -> Moment {
+    Moment { now: turn.now, unix_ms: turn.unix_ms }
+}
+
+fn rules(group_tag: &str) -> Rules {
+    let greeting = [
+        "You are in all of your groups, and get what you have not read.",
+        "/join #name makes a group, /invite adds someone to it, /list shows your groups.",
+        "/part hides a group until you join it again. To leave it for good, /kick yourself.",
+    ];
+    Rules {
+        server: format!("{}.chat", names::short_tag(group_tag)).into(),
+        network: names::short_tag(group_tag).into(),
+        greeting: greeting.map(str::to_owned).to_vec(),
+        channel_modes: ["b", "k", "l", "ins"],
+        prefixes: &[('o', '@')],
+        user_modes: "i",
+        supports: vec!["CLIENTTAGDENY=*".to_owned()],
+        nick_bytes_max: names::NICK_BYTES_MAX,
+        channel_bytes_max: names::NICK_BYTES_MAX,
+        without: &[
+            Cap::EventPlayback,
+            // The chat itself says who is online, to those who may know it.
+            Cap::ExtendedMonitor,
+            Cap::InviteNotify,
+            Cap::MessageRedaction,
+            Cap::ReadMarker,
+            Cap::Setname,
+        ],
+        any_length: true,
+        confirms: true,
+        // A page needs the password of a user, like any other client.
+        any_page: true,
+        changes_account: false,
+    }
+}

@@ -1,0 +1,189 @@
+//! Names of the chat as nicknames and channels.
+//!
+//! IRC does not distinguish capitals, and has no dots in nicknames. So what IRC does not permit is written with signs that
+//! names of the chat never have, and every name has a form of its own:
+//!
+//! | the chat | a nickname | a channel |
+//! |---|---|---|
+//! | `ann` | `ann` | `#ann` |
+//! | `Ann` | `^ann` | `#^ann` |
+//! | `ann.lee` | `ann\|lee` | `#ann.lee` |
+//! | `4ann` | `` `4ann `` | `#4ann` |
+//! | `ann` of cluster `west` | `ann[west]` | `#ann@west` |
+//!
+//! Pages and programs that use HTTP see names as they are, and `ann@west`.
+
+use ovid_agent::Conn;
+use ovid_irc::WEB_CLIENTS_FROM;
+
+use super::super::{ConversationId, State, UserId};
+
+/// How names are written for a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Names {
+    Irc,
+    /// As they are.
+    Plain,
+}
+
+/// The longest nickname: a name has 64 letters, and each may take two.
+pub(super) const NICK_BYTES_MAX: usize = 160;
+const NAME_LETTERS_MAX: usize = 64;
+const TAG_LETTERS_MAX: usize = 16;
+
+impl Names {
+    pub(super) fn of(client: Conn) -> Self {
+        if client >= WEB_CLIENTS_FROM { Self::Plain } else { Self::Irc }
+    }
+
+    /// The nickname of a user, perhaps of another cluster.
+    pub(super) fn nick_of(self, name: &str, cluster: Option<&str>) -> String {
+        if self == Self::Plain {
+            return cluster.map_or_else(|| name.to_owned(), |tag| format!("{name}@{tag}"));
+        }
+        let mut nick = String::with_capacity(name.len() + 2);
+        if !name.starts_with(|letter: char| letter.is_ascii_alphabetic() || "._".contains(letter)) {
+            nick.push('`');
+        }
+        put(name, "|", &mut nick);
+        if let Some(tag) = cluster {
+            nick.push('[');
+            nick.push_str(&short_tag(tag));
+            nick.push(']');
+        }
+        nick
+    }
+
+    /// The channel of a group, perhaps of another cluster.
+    pub(super) fn channel_of(self, name: &str, cluster: Option<&str>) -> String {
+        if self == Self::Plain {
+            return format!("#{}", self.nick_of(name, cluster));
+        }
+        let mut channel = String::from("#");
+        put(name, ".", &mut channel);
+        if let Some(tag) = cluster {
+            channel.push('@');
+            channel.push_str(&short_tag(tag));
+        }
+        channel
+    }
+
+    /// A nickname without its cluster, and the cluster.
+    pub(super) fn split(self, nick: &str) -> (&str, Option<&str>) {
+        let parts = match self {
+            Self::Irc => nick.trim_end_matches(']').split_once('['),
+            Self::Plain => nick.split_once('@'),
+        };
+        parts.map_or((nick, None), |(nick, tag)| (nick, Some(tag)))
+    }
+
+    /// The user's name behind a nickname, without its cluster.
+    pub(super) fn name_of(self, nick: &str) -> String {
+        let (nick, _) = self.split(nick);
+        match self {
+            Self::Irc => take(nick.strip_prefix('`').unwrap_or(nick), '|'),
+            Self::Plain => nick.to_owned(),
+        }
+    }
+
+    /// The name that somebody means who types a new one. In IRC capitals mean nothing.
+    pub(super) fn new_name(self, nick: &str) -> String {
+        if self == Self::Irc { self.name_of(&nick.to_ascii_lowercase()) } else { self.name_of(nick) }
+    }
+
+    /// The group's name behind a channel. `None` for a group of another cluster.
+    pub(super) fn group_of(self, channel: &str) -> Option<String> {
+        let name = channel.strip_prefix('#').filter(|name| !name.contains('@'))?;
+        Some(if self == Self::Irc { take(name, '.') } else { name.to_owned() })
+    }
+
+    /// The name that a new group gets.
+    pub(super) fn new_group(self, channel: &str) -> Option<String> {
+        if self == Self::Irc { self.group_of(&channel.to_ascii_lowercase()) } else { self.group_of(channel) }
+    }
+
+    /// The user whom a nickname means. People may also type the name as it is.
+    pub(super) fn find_user(self, state: &State, nick: &str) -> Option<UserId> {
+        let find = |nick: &str| state.find_user(&self.name_of(nick));
+        let found = find(nick).or_else(|| find(&nick.to_ascii_lowercase()))?;
+        let (_, Some(tag)) = self.split(nick) else { return Some(found) };
+        // With a cluster, only a guest from there is meant.
+        let home = &state.home(found)?.cluster.tag;
+        short_tag(home).eq_ignore_ascii_case(&short_tag(tag)).then_some(found)
+    }
+
+    /// The group that a channel means.
+    pub(super) fn find_group(self, state: &State, channel: &str) -> Option<ConversationId> {
+        let find = |channel: &str| state.find_group(&self.group_of(channel)?);
+        find(channel).or_else(|| find(&channel.to_ascii_lowercase()))
+    }
+}
+
+fn put(name: &str, dot: &str, out: &mut String) {
+    // Other clusters may have longer names, with any letters.
+    for letter in name.chars().take(NAME_LETTERS_MAX) {
+        match letter {
+            '.' => out.push_str(dot),
+            letter if letter.is_ascii_uppercase() => out.extend(['^', letter.to_ascii_lowercase()]),
+            letter if letter.is_ascii_alphanumeric() || "_-".contains(letter) => out.push(letter),
+            _ => out.push('-'),
+        }
+    }
+}
+
+/// A cluster's tag, which may be any text, as a part of a name.
+pub(super) fn short_tag(tag: &str) -> String {
+    let tag = tag.chars().take(TAG_LETTERS_MAX);
+    tag.map(|letter| if letter.is_ascii_alphanumeric() { letter.to_ascii_lowercase() } else { '-' }).collect()
+}
+
+fn take(text: &str, dot: char) -> String {
+    let (mut name, mut is_capital) = (String::with_capacity(text.len()), false);
+    for letter in text.chars() {
+        match letter {
+            '^' => is_capital = true,
+            letter if letter == dot => name.push('.'),
+            letter if std::mem::take(&mut is_capital) => name.push(letter.to_ascii_uppercase()),
+            letter => name.push(letter),
+        }
+    }
+    name
+}
+
+#[cfg(test)]
+mod tests {
+    use ovid_irc::wire::fold;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn every_name_has_a_form_of_its_own_that_irc_permits(
+            name in "[a-zA-Z0-9._-]{1,64}", other in "[aA0._-]{1,3}", more in "[aA0._-]{1,3}",
+        ) {
+            let (nick, channel) = (Names::Irc.nick_of(&name, None), Names::Irc.channel_of(&name, None));
+            prop_assert!(nick.len() <= NICK_BYTES_MAX);
+            prop_assert!(ovid_irc::is_nick(&nick), "{}", nick);
+            prop_assert_eq!(Names::Irc.name_of(&fold(&nick)), name.clone());
+            prop_assert_eq!(Names::Irc.group_of(&fold(&channel)), Some(name));
+            prop_assert_eq!(fold(&Names::Irc.nick_of(&other, None)) == fold(&Names::Irc.nick_of(&more, None)), other == more);
+        }
+    }
+
+    #[test]
+    fn users_of_other_clusters_have_their_cluster_in_their_nickname() {
+        assert_eq!(Names::Irc.nick_of("bob.lee", Some("West 1")), "bob|lee[west-1]");
+        assert_eq!(Names::Irc.name_of("bob|lee[west-1]"), "bob.lee");
+        assert_eq!(
+            Names::Irc.nick_of("ann!x@y \u{e9}", Some("west")),
+            "ann-x-y--[west]",
+            "it cannot look like another user"
+        );
+        assert!(Names::Irc.nick_of(&"A".repeat(256), Some("west")).len() <= NICK_BYTES_MAX);
+        assert_eq!(
+            (Names::Irc.channel_of("tea", Some("west")), Names::Irc.group_of("#tea@west")),
+            ("#tea@west".to_owned(), None)
+        );
+    }
+}

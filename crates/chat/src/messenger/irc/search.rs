@@ -1,0 +1,40 @@
+//! Searches of pages, as requests of the chat's protocol.
+
+use ovid_agent::Conn;
+use ovid_irc::{Event, Events, Progress};
+
+use super::Chat;
+use super::session::Pending;
+use crate::proto::{ErrorCode, Route, SearchRequest, route};
+
+impl Chat<'_, '_> {
+    pub(super) fn search(
+        &mut self,
+        client: Conn,
+        words: String,
+        only: Option<&str>,
+        limit: usize,
+    ) -> Progress {
+        // No conversation has the id 0, so the chat refuses an unknown name.
+        let conversation = only.map(|name| self.find_conversation(client, name).map_or(0, |id| id.0));
+        let search = Some(SearchRequest { words, conversation, limit: limit.try_into().ok() });
+        self.ask(client, Route { search, ..Route::default() }, Pending::Search)
+    }
+
+    pub(super) fn found(&self, client: Conn, route: &Route, events: &mut Events) {
+        let Some(route::Payload::MessagesResponse(response)) = &route.payload else { return };
+        let items =
+            response.messages.iter().filter_map(|message| self.said(client, message)).map(Event::Said);
+        let is_complete = route.history_end.is_some_and(|end| !end.more);
+        events.reply(Event::Found { items: items.collect(), is_complete });
+    }
+}
+
+pub(super) fn refusal(code: ErrorCode, text: String) -> Event {
+    let code = match code {
+        ErrorCode::NotFound => "INVALID_TARGET",
+        ErrorCode::Invalid => "INVALID_PARAMS",
+        _ => "TEMPORARILY_UNAVAILABLE",
+    };
+    Event::Fail { command: "SEARCH", code, about: Vec::new(), text }
+}

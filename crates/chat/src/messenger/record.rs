@@ -1,0 +1,410 @@
+//! The records of the log.
+
+use bytes::Bytes;
+use ovid_agent::WireError;
+use ovid_agent::codec::{Encoded, Reader, encoded};
+
+use super::file_import::Part;
+use super::{
+    ClusterIdentity, ClusterKey, ConversationId, Home, Limits, Place, Refused, ShardCommand, UserId,
+};
+
+/// One record: a command, and which server waits for its result.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Record {
+    /// A random number that identifies the run of the server that proposed it.
+    pub life: u64,
+    /// The number of this proposal in that run.
+    pub number: u64,
+    /// When it was proposed, by that server's clock, in milliseconds since 1970 (UTC).
+    pub at_ms: u64,
+    pub command: Command,
+}
+
+/// A change of the replicated state. Conditions that depend on the current state (whether a name is free, whether a
+/// user is still a member) are checked when it is applied.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Command {
+    /// Sets the key of the cluster. Only the first one counts.
+    Key {
+        /// Random bytes.
+        key: ClusterKey,
+    },
+    /// Sets the limits. They are in the log because all servers have to decide alike, even those that are restarted
+    /// with other settings.
+    Limits { limits: Limits },
+    /// Registers a user.
+    Register {
+        name: String,
+        email: Option<String>,
+        /// The password's hash, in PHC's form.
+        hash: String,
+    },
+    /// Changes a user's password.
+    ChangePassword {
+        user: UserId,
+        /// The hash of the password that is replaced. Of two concurrent changes only the first one applied succeeds.
+        was: String,
+        /// The hash of the new one, in PHC's form.
+        hash: String,
+    },
+    /// Removes a user, and the conversations that have no other member.
+    Unregister { user: UserId },
+    /// Posts a message.
+    Post {
+        from: UserId,
+        to: Target,
+        /// The client instance and its number for the message; `None` if the client does not number its messages.
+        client: Option<(ClientInstance, u64)>,
+        /// The time as the client gave it. It is stored unchanged.
+        timestamp: String,
+        payload: Bytes,
+    },
+    /// Uses up the number of a message that its server has permanently refused, so that the next messages of the
+    /// client instance can be accepted.
+    Refuse { from: UserId, client: ClientInstance, number: u64, why: Refused },
+    /// A command of a chat with shards.
+    Shard(ShardCommand),
+    /// Moves read marks.
+    Read {
+        /// Users, each with the last message that it has read.
+        marks: Vec<(UserId, Place)>,
+    },
+    /// Creates a group with one member.
+    CreateGroup { by: UserId, name: String },
+    /// Adds a member to a group.
+    AddMember {
+        group: ConversationId,
+        /// The member who adds the user.
+        by: UserId,
+        user: UserId,
+    },
+    /// Removes a member from a group. Members can remove themselves; only the maker can remove others.
+    RemoveMember { group: ConversationId, by: UserId, user: UserId },
+    /// Deletes a group. Only its maker can do that.
+    DeleteGroup { group: ConversationId, by: UserId },
+    /// Imports messages that were sent to a user in another cluster.
+    Import {
+        from: Origin,
+        user: UserId,
+        /// The messages. Those of one conversation are in the order of their numbers.
+        messages: Vec<Imported>,
+    },
+    /// Imports users, conversations and messages of a file. Only the operator can propose it.
+    ImportPart { part: Part },
+    /// Another cluster vouches for one of its users, who becomes a guest here.
+    Vouch {
+        name: String,
+        /// The user's id in the other cluster.
+        home: Home,
+        /// The hash of the password, if the user has shown the right one.
+        hash: Option<String>,
+    },
+}
+
+/// The receiver of a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target {
+    User(UserId),
+    Group(ConversationId),
+}
+
+/// A running client, identified by sixteen random bytes. It numbers its messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ClientInstance(pub [u8; 16]);
+
+/// The cluster from which messages were imported.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Origin {
+    pub tag: String,
+    /// Its identity, which differs from that of any earlier cluster with the same tag; `None` if the cluster sends
+    /// none.
+    pub identity: Option<ClusterIdentity>,
+}
+
+/// A message that was imported from another cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Imported {
+    /// Its place in the other cluster. A message that is not after the last import from the same conversation is
+    /// skipped.
+    pub place: Place,
+    /// The name of its sender in the other cluster.
+    pub sender: String,
+    /// The name of the group that it was sent to, if it was sent to one.
+    pub group: Option<String>,
+    /// When the other cluster accepted it.
+    pub time_ms: u64,
+    /// The time as the client gave it.
+    pub timestamp: String,
+    pub payload: Bytes,
+}
+
+encoded! {
+    enum Command {
+        1 => Key { key },
+        2 => Register { name, email, hash },
+        3 => Unregister { user },
+        4 => Post { from, to, client, timestamp, payload },
+        5 => Read { marks },
+        6 => CreateGroup { by, name },
+        7 => AddMember { group, by, user },
+        8 => RemoveMember { group, by, user },
+        9 => DeleteGroup { group, by },
+        10 => Import { from, user, messages },
+        11 => Limits { limits },
+        12 => Refuse { from, client, number, why },
+        13 => ChangePassword { user, was, hash },
+        16 => Vouch { name, home, hash },
+        40 => ImportPart { part },
+        60 => Shard(command),
+    }
+}
+
+encoded! {
+    enum Target {
+        0 => User(user),
+        1 => Group(group),
+    }
+}
+
+encoded! { struct ClientInstance(bytes) }
+encoded! { struct Origin { tag, identity } }
+encoded! { struct Imported { place, sender, group, time_ms, timestamp, payload } }
+
+impl Record {
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(HEAD_BYTES_ABOUT + self.command.len_about());
+        (FORMAT, self.life.to_be_bytes(), self.number, self.at_ms).put(&mut bytes);
+        self.command.put(&mut bytes);
+        bytes
+    }
+
+    /// Decodes a record. No input makes it panic.
+    pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
+        let mut reader = Reader::copying(bytes);
+        let format = reader.byte()?;
+        if format != FORMAT {
+            return Err(WireError::new(format!("a record of format {format}; only {FORMAT} is supported")));
+        }
+        let (life, number, at_ms) = (reader.word()?, reader.read()?, reader.read()?);
+        let command = reader.read()?;
+        reader.end()?;
+        Ok(Self { life, number, at_ms, command })
+    }
+}
+
+impl Command {
+    /// The size of its encoding in bytes, within a few dozen.
+    fn len_about(&self) -> usize {
+        match self {
+            Self::Post { timestamp, payload, .. } => timestamp.len() + payload.len(),
+            Self::Shard(ShardCommand::Post(post)) => {
+                post.name.len() + post.timestamp.len() + post.payload.len()
+            }
+            Self::Read { marks } => marks.len() * 12,
+            Self::Import { messages, .. } => {
+                messages.iter().map(|message| message.payload.len() + 64).sum::<usize>()
+            }
+            _ => 128,
+        }
+    }
+}
+
+/// The format version of records, their first byte.
+const FORMAT: u8 = 2;
+/// About the size of a record without names and payloads.
+const HEAD_BYTES_ABOUT: usize = 64;
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use proptest::prelude::*;
+
+    use super::super::Sequence;
+    use super::*;
+
+    fn place() -> impl Strategy<Value = Place> {
+        any::<(u64, u64)>().prop_map(|(conversation, sequence)| Place {
+            conversation: ConversationId(conversation),
+            sequence: Sequence(sequence),
+        })
+    }
+
+    fn bytes() -> impl Strategy<Value = Bytes> {
+        proptest::collection::vec(any::<u8>(), 0..50).prop_map(Bytes::from)
+    }
+
+    fn imported() -> impl Strategy<Value = Imported> {
+        (place(), any::<String>(), any::<Option<String>>(), any::<u64>(), any::<String>(), bytes()).prop_map(
+            |(place, sender, group, time_ms, timestamp, payload)| Imported {
+                place,
+                sender,
+                group,
+                time_ms,
+                timestamp,
+                payload,
+            },
+        )
+    }
+
+    fn post() -> impl Strategy<Value = Command> {
+        let client = any::<Option<([u8; 16], u64)>>();
+        (any::<u64>(), any::<(bool, u64)>(), client, any::<String>(), bytes()).prop_map(
+            |(from, (is_group, to), client, timestamp, payload)| Command::Post {
+                from: UserId(from),
+                to: if is_group { Target::Group(ConversationId(to)) } else { Target::User(UserId(to)) },
+                client: client.map(|(client, number)| (ClientInstance(client), number)),
+                timestamp,
+                payload,
+            },
+        )
+    }
+
+    fn command() -> impl Strategy<Value = Command> {
+        let small = any::<(u64, u64, u64, String, [u8; 16])>();
+        let lists = (
+            proptest::collection::vec((any::<u64>().prop_map(UserId), place()), 0..5),
+            proptest::collection::vec(imported(), 0..3),
+        );
+        let other = (0..13, small, lists, any::<Option<String>>()).prop_map(
+            |(which, (a, b, c, name, client), (marks, messages), email)| {
+                let (group, by, user) = (ConversationId(a), UserId(b), UserId(c));
+                match which {
+                    0 => Command::Key { key: ClusterKey::new([client[0]; 32]) },
+                    1 => Command::Limits { limits: Limits { unread_max: a, ..Limits::default() } },
+                    2 => Command::Register { hash: name.clone(), name, email },
+                    3 => Command::Unregister { user },
+                    4 => Command::Refuse {
+                        from: user,
+                        client: ClientInstance(client),
+                        number: a,
+                        why: Refused::OutOfOrder { expected: b },
+                    },
+                    5 => Command::Read { marks },
+                    6 => Command::CreateGroup { by, name },
+                    7 => Command::AddMember { group, by, user },
+                    8 => Command::RemoveMember { group, by, user },
+                    9 => Command::DeleteGroup { group, by },
+                    10 => Command::ChangePassword { user, was: name.clone(), hash: name },
+                    11 => {
+                        let cluster = Origin { tag: name.clone(), identity: Some(ClusterIdentity(client)) };
+                        Command::Vouch { name, home: Home { cluster, user }, hash: email }
+                    }
+                    _ => {
+                        let identity = (a % 2 == 0).then_some(ClusterIdentity(client));
+                        Command::Import { from: Origin { tag: name, identity }, user, messages }
+                    }
+                }
+            },
+        );
+        prop_oneof![post(), other]
+    }
+
+    proptest! {
+        #[test]
+        fn records_come_back(life: u64, number: u64, at_ms: u64, command in command()) {
+            let record = Record { life, number, at_ms, command };
+            let bytes = record.encode();
+            prop_assert_eq!(Record::decode(&bytes), Ok(record));
+            prop_assert!(Record::decode(&bytes[..bytes.len() - 1]).is_err());
+        }
+
+        #[test]
+        fn any_bytes_are_a_record_or_an_error(tag in 0..18_u8, bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
+            let head = [&[FORMAT][..], &[0; 8], &[1, 2, tag]].concat();
+            for bytes in [bytes.clone(), [head, bytes].concat()] {
+                if let Ok(record) = Record::decode(&bytes) {
+                    prop_assert_eq!(Record::decode(&record.encode()), Ok(record));
+                }
+            }
+        }
+    }
+
+    /// Each command, with its bytes. They are stored in logs.
+    fn commands_with_their_bytes() -> Vec<(&'static str, Command)> {
+        let (user, by, from, group) = (UserId(300), UserId(2), UserId(3), ConversationId(4));
+        let (name, hash) = ("ab".to_owned(), "h".to_owned());
+        let (client, payload) = (ClientInstance([0x11; 16]), Bytes::from_static(b"hi"));
+        let place = Place { conversation: group, sequence: Sequence(5) };
+        let cluster = Origin { tag: "w".into(), identity: Some(ClusterIdentity([0x22; 16])) };
+        let imported = Imported {
+            place,
+            sender: "s".into(),
+            group: Some("g".into()),
+            time_ms: 6,
+            timestamp: "t".into(),
+            payload: payload.clone(),
+        };
+        let limits = Limits {
+            payload_bytes_max: 1,
+            unread_max: 2,
+            history_max: 3,
+            users_max: 4,
+            conversations_max: 5,
+            members_max: 6,
+            clients_max: 7,
+            open_bytes_max: 300,
+        };
+        let post =
+            |to, client| Command::Post { from, to, client, timestamp: "t".into(), payload: payload.clone() };
+        let refuse = |why| Command::Refuse { from, client, number: 7, why };
+        let home = Home { cluster: cluster.clone(), user: by };
+        vec![
+            (
+                "013333333333333333333333333333333333333333333333333333333333333333",
+                Command::Key { key: ClusterKey::new([0x33; 32]) },
+            ),
+            (
+                "020261620101650168",
+                Command::Register { name: name.clone(), email: Some("e".into()), hash: hash.clone() },
+            ),
+            ("03ac02", Command::Unregister { user }),
+            ("040300ac02000174026869", post(Target::User(user), None)),
+            (
+                "040301040111111111111111111111111111111111070174026869",
+                post(Target::Group(group), Some((client, 7))),
+            ),
+            ("0501ac020405", Command::Read { marks: vec![(user, place)] }),
+            ("0602026162", Command::CreateGroup { by, name: name.clone() }),
+            ("070402ac02", Command::AddMember { group, by, user }),
+            ("080402ac02", Command::RemoveMember { group, by, user }),
+            ("090402", Command::DeleteGroup { group, by }),
+            (
+                "0a01770122222222222222222222222222222222ac020104050173010167060174026869",
+                Command::Import { from: cluster, user, messages: vec![imported] },
+            ),
+            ("0b02030104050607ac02", Command::Limits { limits }),
+            ("0c03111111111111111111111111111111110701", refuse(Refused::NameTaken)),
+            ("0c03111111111111111111111111111111110702", refuse(Refused::BadName)),
+            ("0c03111111111111111111111111111111110703", refuse(Refused::NoUser)),
+            ("0c03111111111111111111111111111111110704", refuse(Refused::NoGroup)),
+            ("0c03111111111111111111111111111111110705", refuse(Refused::Forbidden)),
+            ("0c03111111111111111111111111111111110706", refuse(Refused::InboxFull)),
+            ("0c03111111111111111111111111111111110707", refuse(Refused::TooMany)),
+            ("0c03111111111111111111111111111111110708", refuse(Refused::TooLong)),
+            ("0c03111111111111111111111111111111110709ac02", refuse(Refused::OutOfOrder { expected: 300 })),
+            ("0c0311111111111111111111111111111111070a", refuse(Refused::Forgotten)),
+            ("0c0311111111111111111111111111111111070b", refuse(Refused::Crowded)),
+            ("0c0311111111111111111111111111111111070c", refuse(Refused::OtherPassword)),
+            ("0dac0201680169", Command::ChangePassword { user, was: hash.clone(), hash: "i".into() }),
+            (
+                "100261620177012222222222222222222222222222222202010168",
+                Command::Vouch { name, home, hash: Some(hash) },
+            ),
+        ]
+    }
+
+    #[test]
+    fn the_bytes_of_records_stay_the_same() {
+        let mut tags = BTreeSet::new();
+        for (hex, command) in commands_with_their_bytes() {
+            let record = Record { life: 0x0102, number: 3, at_ms: 300, command };
+            let bytes = Bytes::from(record.encode());
+            tags.insert(bytes[12]);
+            assert_eq!(format!("{bytes:x}"), format!("02000000000000010203ac02{hex}"), "{record:?}");
+            assert_eq!(Record::decode(&bytes), Ok(record));
+        }
+        assert!(tags.into_iter().eq((1..=13).chain([16])), "each command");
+    }
+}

@@ -1,0 +1,340 @@
+//! The *view* of a front: one [`State`] for the whole chat, put together from its shards, without the messages.
+//!
+//! It begins with a summary of each shard, and then follows their logs. Records of the directory are applied as they are
+//! there. Whether a message was accepted depends on what only its shard knows, so its record comes with a [`Receipt`].
+//!
+//! **Invariants.**
+//! - The view has each change of the directory before the copy that follows from it ([`State::lacks_directory`]).
+//! - A new member sees no message that was accepted before the copy had that member.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use ovid_agent::codec::encoded;
+
+use super::clients::{Clients, NumberStatus};
+use super::page::PageStart;
+use super::posts::{NewMessage, time_behind};
+use super::sharding::{MessageNumber, ShardCommand, ShardPost, Sharding};
+use super::{
+    ClientInstance, Command, Conversation, ConversationId, Effect, Outcome, ReadRequest, Refused, Sequence,
+    State, Stored, UserId,
+};
+
+/// What a view has beyond the state of the directory.
+#[derive(Clone, Debug, Default)]
+pub(super) struct View {
+    /// The client instances of the other shards.
+    clients: BTreeMap<usize, Clients>,
+    /// The conversations whose copies are behind, by their shards.
+    stale: BTreeSet<(usize, ConversationId)>,
+    /// The versions in which conversations were closed whose copies are still open.
+    closing: BTreeSet<u64>,
+}
+
+/// The outcome of a record in its shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Receipt {
+    Done,
+    Refused(Refused),
+    /// A message was added. `first` is the oldest one that its conversation keeps.
+    Posted {
+        sequence: Sequence,
+        time_ms: u64,
+        first: Sequence,
+    },
+}
+
+encoded! {
+    enum Receipt {
+        1 => Done,
+        2 => Refused(why),
+        3 => Posted { sequence, time_ms, first },
+    }
+}
+
+impl State {
+    /// Makes a view of the state of the directory. The other shards are added by [`merge`](Self::merge).
+    #[must_use]
+    pub fn into_view(mut self) -> Self {
+        self.sharding.view = Some(View::default());
+        for id in self.sharding.rosters.keys().copied().collect::<Vec<_>>() {
+            self.sharding.compare_copy(id);
+        }
+        self
+    }
+
+    /// Adds the state of another shard to a view.
+    pub fn merge(&mut self, shard: usize, other: &Self) {
+        for (&id, &version) in &other.sharding.copies {
+            self.note_copy(id, version);
+            let Some(copy) = other.conversation(id) else { continue };
+            self.move_end(id, copy.last, copy.time_ms, copy.first());
+            let (Some(own), Some(roster)) = (self.conversations.get_mut(&id), self.sharding.rosters.get(&id))
+            else {
+                continue;
+            };
+            for member in &mut own.members {
+                let known =
+                    copy.member(member.user).filter(|_| roster.joined.get(&member.user) <= Some(&version));
+                (member.mark, member.since) = known.map_or((copy.last, copy.last), |it| (it.mark, it.since));
+            }
+        }
+        *self.clients_in(shard) = other.clients.clone();
+        self.numbers.records += other.numbers.records;
+    }
+
+    pub(in crate::messenger) fn is_view(&self) -> bool {
+        self.sharding.view.is_some()
+    }
+
+    /// The version of the directory, and the last conversation that was begun.
+    pub(in crate::messenger) fn directory(&self) -> (u64, ConversationId) {
+        (self.sharding.version, ConversationId(self.numbers.conversations))
+    }
+
+    /// The latest version of the directory from which this shard has a copy.
+    pub(in crate::messenger) fn newest_copy(&self) -> u64 {
+        self.sharding.copies.values().copied().max().unwrap_or_default()
+    }
+
+    /// Whether a copy of this version has to wait for records of the directory.
+    pub(in crate::messenger) fn lacks_directory(&self, version: u64) -> bool {
+        version > self.sharding.version
+    }
+
+    /// The receipt for the record that a shard has just applied.
+    pub(in crate::messenger) fn receipt(&self, outcome: &Outcome) -> Receipt {
+        match outcome {
+            Outcome::Refused(why) => Receipt::Refused(*why),
+            Outcome::Done(effects) => match effects.first() {
+                Some(Effect::Posted { conversation, message }) => {
+                    let first =
+                        self.conversation(*conversation).map_or(message.sequence, Conversation::first);
+                    Receipt::Posted { sequence: message.sequence, time_ms: message.time_ms, first }
+                }
+                _ => Receipt::Done,
+            },
+        }
+    }
+
+    /// Applies the next record of a shard to a view.
+    pub(in crate::messenger) fn follow(
+        &mut self,
+        shard: usize,
+        at_ms: u64,
+        command: Command,
+        receipt: Receipt,
+    ) -> Outcome {
+        // A view counts the records of all shards, each once.
+        let records = self.numbers.records + 1;
+        let outcome = self.follow_command(shard, at_ms, command, receipt);
+        self.numbers.records = records;
+        outcome
+    }
+
+    fn follow_command(&mut self, shard: usize, at_ms: u64, command: Command, receipt: Receipt) -> Outcome {
+        match command {
+            Command::Shard(ShardCommand::Post(post)) => {
+                let outcome = self.follow_number(shard, post.from, post.number, receipt);
+                let Receipt::Posted { sequence, time_ms, first } = receipt else { return outcome };
+                self.move_end(post.conversation, sequence, time_ms, first);
+                let conversation = post.conversation;
+                Outcome::Done(vec![Effect::Posted {
+                    conversation,
+                    message: self.follow_post(post, sequence, time_ms),
+                }])
+            }
+            Command::Shard(ShardCommand::Refuse { from, number, .. }) => {
+                self.follow_number(shard, from, Some(number), receipt)
+            }
+            Command::Shard(ShardCommand::Copy { conversation, version, .. }) => {
+                self.note_copy(conversation, version);
+                Outcome::Done(Vec::new())
+            }
+            Command::Limits { .. } if shard > 0 => Outcome::Done(Vec::new()),
+            command => self.apply(at_ms, command),
+        }
+    }
+
+    /// Forgets which rows have changed: a view is not stored.
+    pub(in crate::messenger) fn discard_rows(&mut self) {
+        self.take_rows();
+        for clients in self.sharding.view.iter_mut().flat_map(|view| view.clients.values_mut()) {
+            clients.take_dirty(|_, _| {});
+        }
+    }
+
+    /// The conversations of a shard whose copies are behind the directory.
+    pub(in crate::messenger) fn stale_copies(&self, shard: usize) -> impl Iterator<Item = ConversationId> {
+        let range = (shard, ConversationId(0))..(shard + 1, ConversationId(0));
+        self.sharding.view.iter().flat_map(move |view| view.stale.range(range.clone())).map(|(_, id)| *id)
+    }
+
+    /// The command that updates the copy of a conversation.
+    pub(in crate::messenger) fn copy_command(&self, conversation: ConversationId) -> Option<ShardCommand> {
+        let roster = self.sharding.rosters.get(&conversation)?;
+        let kind = self.conversation(conversation).map(|it| it.kind.clone());
+        Some(ShardCommand::Copy {
+            conversation,
+            version: roster.version,
+            kind,
+            joined: roster.joined.clone(),
+        })
+    }
+
+    /// Whether the shard of a conversation has it, with its changes up to this version of the directory.
+    pub(in crate::messenger) fn is_copied(&self, id: ConversationId, version: u64) -> bool {
+        let roster = self.sharding.rosters.get(&id);
+        roster.is_none_or(|roster| self.sharding.copied(id) >= roster.version.min(version).max(1))
+    }
+
+    /// Whether a shard still takes messages for a conversation that was closed in this version or before.
+    pub(in crate::messenger) fn is_closing(&self, version: u64) -> bool {
+        self.sharding.view.as_ref().and_then(|view| view.closing.first()).is_some_and(|at| *at <= version)
+    }
+
+    /// The part of a request that this view knows of and its reader may see; `None` if that is nothing.
+    pub(in crate::messenger) fn narrow(&self, wanted: &ReadRequest) -> Option<ReadRequest> {
+        let conversation = self.conversation(wanted.conversation)?;
+        let from = wanted.from.max(Sequence(conversation.since(wanted.reader)?.0 + 1));
+        let upto = wanted.upto.min(conversation.last);
+        (from <= upto).then_some(ReadRequest { from, upto, ..*wanted })
+    }
+
+    /// The Lamport time for the next numbered message.
+    pub(in crate::messenger) fn stamp(&self) -> u64 {
+        self.all_clients().map(Clients::clock).max().unwrap_or_default() + 1
+    }
+
+    /// The outcome of a message that follows from its number alone; `None` if it has the next number.
+    pub(in crate::messenger) fn outcome_by_number(
+        &self,
+        user: UserId,
+        instance: ClientInstance,
+        number: u64,
+    ) -> Option<Outcome> {
+        let knowing = || self.all_clients().filter(|clients| clients.expected(user, instance).is_some());
+        let Some(expected) = self.expected(user, instance) else {
+            return (number > 1 || knowing().next().is_some())
+                .then_some(Outcome::Refused(Refused::Forgotten));
+        };
+        if number >= expected {
+            return (number > expected).then_some(Outcome::Refused(Refused::OutOfOrder { expected }));
+        }
+        let refused = knowing().find_map(|clients| match clients.check(user, instance, number) {
+            Ok(NumberStatus::Refused(why)) | Err(why @ Refused::Forgotten) => Some(why),
+            _ => None,
+        });
+        Some(refused.map_or_else(|| Outcome::Done(vec![Effect::Repeated]), Outcome::Refused))
+    }
+
+    /// The next number of a client instance over all shards. It is unknown if one of them may have forgotten a later
+    /// message than the others remember.
+    pub(super) fn expected_in_shards(&self, user: UserId, instance: ClientInstance) -> Option<u64> {
+        let latest = self.all_clients().filter_map(|clients| clients.used(user, instance)).max()?;
+        let clients_max = self.limits.clients_max;
+        if self.all_clients().any(|clients| clients.may_have_forgotten(user, latest, clients_max)) {
+            return None;
+        }
+        self.all_clients().filter_map(|clients| clients.expected(user, instance)).max()
+    }
+
+    fn all_clients(&self) -> impl Iterator<Item = &Clients> {
+        std::iter::once(&self.clients).chain(self.sharding.view.iter().flat_map(|view| view.clients.values()))
+    }
+
+    fn clients_in(&mut self, shard: usize) -> &mut Clients {
+        match &mut self.sharding.view {
+            Some(view) if shard > 0 => view.clients.entry(shard).or_default(),
+            _ => &mut self.clients,
+        }
+    }
+
+    /// Uses up the number of a message if its shard has done so. Returns the outcome for a message that was not added.
+    fn follow_number(
+        &mut self,
+        shard: usize,
+        from: UserId,
+        number: Option<MessageNumber>,
+        receipt: Receipt,
+    ) -> Outcome {
+        let mut refused = if let Receipt::Refused(why) = receipt { Some(why) } else { None };
+        if let Some(number) = number {
+            let clients_max = self.limits.clients_max;
+            self.clients_in(shard).use_up(from, number, refused, clients_max);
+            if let Some(Refused::OutOfOrder { expected }) = &mut refused {
+                *expected = self.expected(from, number.instance).unwrap_or(1);
+            }
+        }
+        refused.map_or_else(|| Outcome::Done(vec![Effect::Repeated]), Outcome::Refused)
+    }
+
+    fn follow_post(&mut self, post: ShardPost, sequence: Sequence, time_ms: u64) -> Stored {
+        let ShardPost { from, name, conversation: id, timestamp, payload, .. } = post;
+        if let Some(conversation) = self.conversations.get_mut(&id) {
+            if let Some(sender) = conversation.member_mut(from).filter(|it| it.mark.0 + 1 == sequence.0) {
+                sender.mark = sequence;
+                self.dirty.notify_archive(id, Some(from));
+            }
+            let copied = self.sharding.copied(id);
+            let stale = self.sharding.rosters.get(&id).filter(|roster| roster.version > copied);
+            for (user, _) in stale.iter().flat_map(|roster| &roster.joined).filter(|(_, at)| **at > copied) {
+                if let Some(member) = conversation.member_mut(*user) {
+                    (member.mark, member.since) = (sequence, sequence);
+                    self.dirty.notify_archive(id, Some(*user));
+                }
+            }
+        }
+        Stored { sequence, sender: from, sender_name: name, time_ms, timestamp, payload, there: None }
+    }
+
+    /// [`State::append`] for a view that follows an import. If the directory drops old messages meanwhile, the view counts them until the next post.
+    pub(super) fn append_to_view(
+        &mut self,
+        id: ConversationId,
+        from: UserId,
+        name: Arc<str>,
+        written: NewMessage,
+    ) -> Stored {
+        let NewMessage { at_ms, timestamp, payload, there } = written;
+        let conversation = &self.conversations[&id];
+        let (sequence, time_ms) =
+            (Sequence(conversation.last.0 + 1), time_behind(conversation.time_ms, at_ms));
+        self.move_end(id, sequence, time_ms, conversation.first());
+        let post = ShardPost { from, name, conversation: id, number: None, timestamp, payload };
+        Stored { there, ..self.follow_post(post, sequence, time_ms) }
+    }
+
+    /// Sets which messages a conversation has. In a view they count as one page.
+    fn move_end(&mut self, id: ConversationId, last: Sequence, time_ms: u64, first: Sequence) {
+        let Some(conversation) = self.conversations.get_mut(&id) else { return };
+        (conversation.last, conversation.time_ms) = (last, time_ms);
+        self.dirty.notify_archive(id, None);
+        self.pages.kept += usize::from(conversation.pages.pop_front().is_none());
+        conversation.pages.push_front(PageStart { first, time_ms });
+    }
+
+    fn note_copy(&mut self, id: ConversationId, version: u64) {
+        self.sharding.copies.insert(id, version.max(self.sharding.copied(id)));
+        self.sharding.compare_copy(id);
+    }
+}
+
+impl Sharding {
+    /// In a view: notes whether the copy of a conversation is behind its roster.
+    pub(super) fn compare_copy(&mut self, id: ConversationId) {
+        let copied = self.copied(id);
+        let (Some(view), Some(roster)) = (&mut self.view, self.rosters.get(&id)) else { return };
+        if copied < roster.version {
+            view.stale.insert((roster.shard, id));
+        } else {
+            view.stale.remove(&(roster.shard, id));
+        }
+        match roster.closed {
+            Some(at) if copied < at => drop(view.closing.insert(at)),
+            Some(at) => drop(view.closing.remove(&at)),
+            None => {}
+        }
+    }
+}

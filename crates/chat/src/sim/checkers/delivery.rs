@@ -1,0 +1,242 @@
+//! Acknowledged messages arrive, and in the end every message has an answer.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::super::journal::{ClientId, Observation, Place, Received, Room};
+use super::Rule;
+
+/// Acknowledged messages reach all their recipients, in any cluster, if their clients send acknowledgements.
+/// A client that has one message of a conversation receives all later ones, there or in another cluster.
+pub(in crate::sim) struct Delivered {
+    members: BTreeMap<String, BTreeSet<String>>,
+    /// The users with clients of ours, which send acknowledgements.
+    acknowledging: BTreeSet<String>,
+    written: BTreeMap<String, Written>,
+    /// The cluster in which each message was acknowledged.
+    acknowledged: BTreeMap<String, usize>,
+    placed: BTreeMap<Place, String>,
+    /// The groups that have all their members.
+    complete: BTreeSet<(usize, String)>,
+    by_user: BTreeSet<(String, String)>,
+    by_client: BTreeMap<(ClientId, Room), (String, BTreeSet<u64>)>,
+    /// The messages that each client has shown, in any cluster.
+    shown: BTreeMap<ClientId, BTreeSet<String>>,
+    /// The groups that users have left, or may have left.
+    left: BTreeSet<(String, usize, String)>,
+    /// The names that may have belonged to more than one user. A message for one of them does not reach the
+    /// next.
+    deleted: BTreeSet<String>,
+    closing: bool,
+    /// The cluster that is unreachable at the end.
+    lost: Option<usize>,
+}
+
+struct Written {
+    by: String,
+    to: String,
+    /// The clusters in which the recipient group was complete already, if it is for a group.
+    complete: BTreeSet<usize>,
+    is_last: bool,
+}
+
+impl Delivered {
+    pub(in crate::sim) fn new(
+        members: BTreeMap<String, BTreeSet<String>>,
+        acknowledging: BTreeSet<String>,
+    ) -> Self {
+        Self {
+            members,
+            acknowledging,
+            written: BTreeMap::new(),
+            acknowledged: BTreeMap::new(),
+            placed: BTreeMap::new(),
+            complete: BTreeSet::new(),
+            by_user: BTreeSet::new(),
+            by_client: BTreeMap::new(),
+            shown: BTreeMap::new(),
+            left: BTreeSet::new(),
+            deleted: BTreeSet::new(),
+            closing: false,
+            lost: None,
+        }
+    }
+
+    /// The recipients of a message that was accepted in this cluster.
+    fn receivers(&self, text: &str, cluster: usize) -> Vec<&String> {
+        let Some(written) = self.written.get(text) else { return Vec::new() };
+        let receivers: Vec<&String> = match self.members.get(&written.to) {
+            Some(members) if written.complete.contains(&cluster) => members.iter().collect(),
+            Some(_) => Vec::new(),
+            None => vec![&written.to],
+        };
+        // The cluster is unreachable. Messages that another cluster fetched and no user read are still stored
+        // only there.
+        if self.lost == Some(cluster) && !written.is_last {
+            return Vec::new();
+        }
+        let awaits = |user: &&String| {
+            **user != written.by
+                && self.acknowledging.contains(*user)
+                && !self.deleted.contains(*user)
+                && !self.has_left(user, cluster, &written.to)
+        };
+        receivers.into_iter().filter(awaits).collect()
+    }
+
+    /// A user moves to another cluster long after the last messages were written, so all of them must have
+    /// arrived.
+    fn leaves(&self, user: &String) -> Result<(), String> {
+        for (text, cluster) in &self.acknowledged {
+            let has = self.by_user.contains(&(user.clone(), text.clone()));
+            if !has && self.receivers(text, *cluster).contains(&user) {
+                return Err(format!(
+                    "{text} of cluster {cluster} did not reach {user} before the user moved"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn has_left(&self, user: &str, cluster: usize, group: &str) -> bool {
+        self.left.contains(&(user.to_owned(), cluster, group.to_owned()))
+    }
+
+    fn wrote(&mut self, text: &str, by: &str, to: &str) {
+        let complete = self.complete.iter().filter(|(_, group)| group == to).map(|(cluster, _)| *cluster);
+        let (by, to) = (by.to_owned(), to.to_owned());
+        let written = Written { by, to, complete: complete.collect(), is_last: self.closing };
+        self.written.insert(text.to_owned(), written);
+    }
+}
+
+impl Rule for Delivered {
+    const NAME: &'static str = "delivered";
+
+    fn observe(&mut self, seen: &Observation) -> Result<(), String> {
+        match seen {
+            Observation::Wrote { text, by, to } => self.wrote(text, &by.user, to),
+            Observation::Deleting { user, .. } => drop(self.deleted.insert(user.clone())),
+            Observation::LeavingGroup { user, cluster, group } => {
+                self.left.insert((user.clone(), *cluster, group.clone()));
+            }
+            Observation::GroupComplete { cluster, group, .. } => {
+                self.complete.insert((*cluster, group.clone()));
+            }
+            Observation::Closing { lost } => (self.closing, self.lost) = (true, *lost),
+            Observation::Acknowledged { text, cluster, place } => {
+                self.acknowledged.insert(text.clone(), *cluster);
+                if let Some(place) = place {
+                    self.placed.insert(*place, text.clone());
+                }
+            }
+            Observation::Moved { user, from, to } => {
+                if self.closing && self.lost.is_none() {
+                    self.leaves(user)?;
+                }
+                let shown = self.shown.remove(from).unwrap_or_default();
+                self.shown.insert(*to, shown);
+            }
+            Observation::Received(Received { text, place, .. }) => {
+                self.placed.insert(*place, text.clone());
+            }
+            Observation::Shown { client, user, text, place, .. } => {
+                self.by_user.insert((user.clone(), text.clone()));
+                self.shown.entry(*client).or_default().insert(text.clone());
+                let of = self
+                    .by_client
+                    .entry((*client, place.0))
+                    .or_insert_with(|| (user.clone(), BTreeSet::new()));
+                of.1.insert(place.1);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn settled(&self, current_clients: &dyn Fn(ClientId) -> bool) -> Result<(), String> {
+        for (text, cluster) in &self.acknowledged {
+            for user in self.receivers(text, *cluster) {
+                if !self.by_user.contains(&(user.clone(), text.clone())) {
+                    return Err(format!(
+                        "{user} has not received {text}, which was acknowledged in cluster {cluster}"
+                    ));
+                }
+            }
+        }
+        for ((client, room), (user, got)) in &self.by_client {
+            let first = *got.first().expect("one at least");
+            if !current_clients(*client) || self.deleted.contains(user) {
+                continue;
+            }
+            for ((_, sequence), text) in self.placed.range((*room, first)..=(*room, u64::MAX)) {
+                let not_for_it = self.written.get(text).is_some_and(|written| {
+                    written.by == *user || self.has_left(user, room.cluster, &written.to)
+                });
+                let has = self.shown.get(client).is_some_and(|shown| shown.contains(text));
+                if !not_for_it && !has && !got.contains(sequence) {
+                    return Err(format!("client {client:?} of {user} lacks {text} at {room:?}, {sequence}"));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Every message of an existing client gets an answer, and after all faults have ended it is accepted.
+#[derive(Default)]
+pub(in crate::sim) struct Answered {
+    open: BTreeMap<String, ClientId>,
+    known: BTreeSet<(usize, String)>,
+    /// The messages written after all faults have ended, to users who are known in the cluster.
+    last: BTreeSet<String>,
+    /// The names of users who may have been deleted.
+    deleted: BTreeSet<String>,
+    closing: bool,
+}
+
+impl Rule for Answered {
+    const NAME: &'static str = "answered";
+
+    fn observe(&mut self, seen: &Observation) -> Result<(), String> {
+        match seen {
+            Observation::LoggedIn { user, cluster, .. } => drop(self.known.insert((*cluster, user.clone()))),
+            Observation::Deleting { user, .. } => drop(self.deleted.insert(user.clone())),
+            Observation::Closing { .. } => self.closing = true,
+            Observation::Moved { from, to, .. } => {
+                // The pending messages in the old cluster are abandoned.
+                self.last.retain(|text| self.open.get(text) != Some(from));
+                self.open.values_mut().filter(|client| *client == from).for_each(|client| *client = *to);
+            }
+            Observation::Wrote { text, by, to } => {
+                self.open.insert(text.clone(), by.client);
+                let stays = |user: &String| !self.deleted.contains(user);
+                let stay = stays(&by.user) && stays(to);
+                if self.closing && by.is_ours && stay && self.known.contains(&(by.cluster, to.clone())) {
+                    self.last.insert(text.clone());
+                }
+            }
+            Observation::Acknowledged { text, .. } => {
+                let was_open = self.open.remove(text).is_some();
+                if !was_open {
+                    return Err(format!("{text} is answered twice, or was never written"));
+                }
+            }
+            Observation::Abandoned { text } => {
+                self.open.remove(text);
+                if self.last.contains(text) {
+                    return Err(format!("after all faults have ended, {text} is refused"));
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn settled(&self, current_clients: &dyn Fn(ClientId) -> bool) -> Result<(), String> {
+        let mut open = self.open.iter().filter(|(_, client)| current_clients(**client));
+        match open.next() {
+            None => Ok(()),
+            Some((text, _)) => Err(format!("{text} is not answered, one of {}", 1 + open.count())),
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! Users who take the name of a deleted user.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::super::journal::{ClientId, HistoryRead, Observation, Received};
+use super::Rule;
+
+/// A new user with the name of a deleted one receives nothing that the old user wrote or that was written to
+/// the old user.
+#[derive(Default)]
+pub(in crate::sim) struct Heirs {
+    /// The author and the recipient of each message.
+    written: BTreeMap<String, (String, String)>,
+    /// The cluster in which each message was accepted.
+    accepted: BTreeMap<String, usize>,
+    /// The messages that existed when a deletion was requested. Later ones may be for the new user of that
+    /// name, before the answer arrives.
+    pending: BTreeMap<(String, usize), BTreeSet<String>>,
+    /// The messages that users of that name must not receive there any more.
+    forbidden: BTreeMap<(String, usize), BTreeSet<String>>,
+    /// The clients that are logged in, by user and cluster. Clients of a deleted user may still receive
+    /// messages in flight.
+    clients: BTreeMap<(String, usize), BTreeSet<ClientId>>,
+}
+
+impl Heirs {
+    fn may_see(&self, client: ClientId, user: &str, cluster: usize, text: &str) -> Result<(), String> {
+        let key = (user.to_owned(), cluster);
+        let is_theirs = self.clients.get(&key).is_some_and(|clients| clients.contains(&client));
+        match self.forbidden.get(&key) {
+            Some(texts) if is_theirs && texts.contains(text) => Err(format!(
+                "{user} received {text}, which is from before the deletion of the earlier user of that name"
+            )),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Rule for Heirs {
+    const NAME: &'static str = "heirs";
+
+    fn observe(&mut self, seen: &Observation) -> Result<(), String> {
+        match seen {
+            Observation::Wrote { text, by, to } => {
+                self.written.insert(text.clone(), (by.user.clone(), to.clone()));
+            }
+            Observation::Acknowledged { text, cluster, .. } => {
+                self.accepted.insert(text.clone(), *cluster);
+            }
+            Observation::Deleting { user, cluster } => {
+                let of =
+                    |text: &&String| self.written.get(*text).is_some_and(|(by, to)| by == user || to == user);
+                let here = self.accepted.iter().filter(|(_, at)| *at == cluster).map(|(text, _)| text);
+                let texts = here.filter(of).cloned().collect();
+                self.pending.entry((user.clone(), *cluster)).or_insert(texts);
+            }
+            Observation::Deleted { user, cluster } => {
+                let key = (user.clone(), *cluster);
+                self.clients.remove(&key);
+                let texts = self.pending.remove(&key).unwrap_or_default();
+                self.forbidden.entry(key).or_default().extend(texts);
+            }
+            Observation::LoggedIn { client, user, cluster } => {
+                self.clients.entry((user.clone(), *cluster)).or_default().insert(*client);
+            }
+            Observation::Received(Received { client, user, text, place, from: None, .. }) => {
+                self.may_see(*client, user, place.0.cluster, text)?;
+            }
+            Observation::HistoryRead(HistoryRead { client, user, cluster, of, messages, .. })
+                if !of.contains('@') =>
+            {
+                for (_, _, text) in messages {
+                    self.may_see(*client, user, *cluster, text)?;
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,260 @@
+//! Each message has one position, after the earlier ones of its client, and reaches only its recipients.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::super::TAGS;
+use super::super::journal::{ClientId, Observation, Place, Received, Room, Writer};
+use super::Rule;
+
+/// A message is accepted once, in one cluster. In another cluster it has one position for each user for whom
+/// it was fetched. No position holds two messages.
+#[derive(Default)]
+pub(in crate::sim) struct Once {
+    /// The cluster in which each message was accepted.
+    clusters: BTreeMap<String, usize>,
+    /// The positions of messages, by cluster and by the user for whom each was fetched, if it was.
+    places: BTreeMap<(String, usize, Option<String>), Place>,
+    texts: BTreeMap<Place, String>,
+    writers: BTreeMap<String, String>,
+    /// The names that may have belonged to more than one user, even if the deletion was carried out late. A
+    /// message that was fetched for one may be fetched for the next, too. A client that now belongs to
+    /// another user without knowing it repeats its pending messages.
+    deleted: BTreeSet<String>,
+}
+
+impl Once {
+    fn was_accepted(&mut self, text: &str, cluster: usize) -> Result<(), String> {
+        let before = *self.clusters.entry(text.to_owned()).or_insert(cluster);
+        if before != cluster {
+            return Err(format!("message {text} was accepted in cluster {before} and in cluster {cluster}"));
+        }
+        Ok(())
+    }
+
+    fn check_place(&mut self, text: &str, reader: Option<&String>, place: Place) -> Result<(), String> {
+        let key = (text.to_owned(), place.0.cluster, reader.cloned());
+        let before = self.places.entry(key).or_insert(place);
+        let is_one = |user: &String| !self.deleted.contains(user);
+        if *before != place && reader.or_else(|| self.writers.get(text)).is_none_or(is_one) {
+            let of = reader.map_or(String::new(), |reader| format!(", fetched for {reader}"));
+            return Err(format!("message {text} is both at {before:?} and at {place:?}{of}"));
+        }
+        let before = self.texts.entry(place).or_insert_with(|| text.to_owned());
+        if *before != text {
+            return Err(format!("message {before} and message {text} are both at {place:?}"));
+        }
+        Ok(())
+    }
+}
+
+impl Rule for Once {
+    const NAME: &'static str = "once";
+
+    fn observe(&mut self, seen: &Observation) -> Result<(), String> {
+        match seen {
+            Observation::Wrote { text, by, .. } => {
+                self.writers.insert(text.clone(), by.user.clone());
+                Ok(())
+            }
+            Observation::Acknowledged { text, cluster, place } => {
+                self.was_accepted(text, *cluster)?;
+                place.map_or(Ok(()), |place| self.check_place(text, None, place))
+            }
+            Observation::Received(Received { text, place, from: None, .. }) => {
+                self.was_accepted(text, place.0.cluster)?;
+                self.check_place(text, None, *place)
+            }
+            Observation::Received(Received { text, user, place, from: Some(tag), .. }) => {
+                let from = TAGS.iter().position(|known| known == tag);
+                let from =
+                    from.ok_or_else(|| format!("{user} received {text} of an unknown cluster {tag}"))?;
+                if from == place.0.cluster {
+                    return Err(format!(
+                        "{user} received {text} in cluster {from}, marked as fetched from there"
+                    ));
+                }
+                self.was_accepted(text, from)?;
+                self.check_place(text, Some(user), *place)
+            }
+            Observation::Deleting { user, .. } => {
+                self.deleted.insert(user.clone());
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Each connection delivers the messages of a conversation in order and without repetition. The messages of
+/// one client have their positions in the order in which it wrote them.
+#[derive(Default)]
+pub(in crate::sim) struct Order {
+    /// By connection and conversation: the last message that arrived.
+    last_received: BTreeMap<(ClientId, u64, Room), u64>,
+    writers: BTreeMap<String, Writer>,
+    /// By client and conversation: the position of each message.
+    positions: BTreeMap<(ClientId, Room), BTreeMap<u64, u64>>,
+}
+
+impl Order {
+    /// An abandoned message may still be accepted at any time: its client sends the next one elsewhere
+    /// without waiting.
+    fn gave_up(&mut self, text: &str) {
+        let Some(writer) = self.writers.remove(text) else { return };
+        for ((client, _), positions) in &mut self.positions {
+            if *client == writer.client {
+                positions.remove(&writer.number);
+            }
+        }
+    }
+
+    fn check_place(&mut self, text: &str, place: Place) -> Result<(), String> {
+        let Some(writer) = self.writers.get(text).filter(|writer| writer.is_ours) else { return Ok(()) };
+        let positions = self.positions.entry((writer.client, place.0)).or_default();
+        positions.insert(writer.number, place.1);
+        let before = positions.range(..writer.number).next_back();
+        let after = positions.range(writer.number + 1..).next();
+        if before.is_some_and(|(_, at)| *at > place.1) || after.is_some_and(|(_, at)| *at < place.1) {
+            return Err(format!(
+                "message {text} is at {place:?}, but its neighbours of the same client are at {before:?} and {after:?}"
+            ));
+        }
+        Ok(())
+    }
+}
+
+impl Rule for Order {
+    const NAME: &'static str = "order";
+
+    fn observe(&mut self, seen: &Observation) -> Result<(), String> {
+        match seen {
+            Observation::Wrote { text, by, .. } => drop(self.writers.insert(text.clone(), by.clone())),
+            Observation::Abandoned { text } => self.gave_up(text),
+            Observation::Acknowledged { text, place: Some(place), .. } => self.check_place(text, *place)?,
+            Observation::Received(Received { client, connection, text, place, .. }) => {
+                let last = self.last_received.entry((*client, *connection, place.0)).or_default();
+                if place.1 <= *last {
+                    return Err(format!(
+                        "connection {connection} of {client:?} delivered {place:?} after {last}"
+                    ));
+                }
+                *last = place.1;
+                self.check_place(text, *place)?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+/// Users receive only messages that are for them, and under the name of the real author.
+pub(in crate::sim) struct Strangers {
+    members: BTreeMap<String, BTreeSet<String>>,
+    /// The author and the recipient of each message, and the number of observations before it.
+    written: BTreeMap<String, (String, String, usize)>,
+    /// When users have left a group in a cluster, as the number of observations before that.
+    left: BTreeMap<(String, usize, String), usize>,
+    seen: usize,
+}
+
+impl Strangers {
+    /// `members` are all users who may ever belong to each group.
+    pub(in crate::sim) fn new(members: BTreeMap<String, BTreeSet<String>>) -> Self {
+        Self { members, written: BTreeMap::new(), left: BTreeMap::new(), seen: 0 }
+    }
+}
+
+impl Rule for Strangers {
+    const NAME: &'static str = "strangers";
+
+    fn observe(&mut self, seen: &Observation) -> Result<(), String> {
+        self.seen += 1;
+        match seen {
+            Observation::Wrote { text, by, to } => {
+                self.written.insert(text.clone(), (by.user.clone(), to.clone(), self.seen));
+            }
+            Observation::LeftGroup { user, cluster, group } => {
+                self.left.insert((user.clone(), *cluster, group.clone()), self.seen);
+            }
+            Observation::Received(Received { user, sender, text, from, place, .. }) => {
+                let Some((by, to, at)) = self.written.get(text) else {
+                    return Err(format!("{user} received {text}, which no user has written"));
+                };
+                let from = from.as_ref().and_then(|from| TAGS.iter().position(|tag| tag == from));
+                let key = (user.clone(), from.unwrap_or(place.0.cluster), to.clone());
+                if self.left.get(&key).is_some_and(|left| left < at) {
+                    return Err(format!(
+                        "{user} received {text}, which was written to {to} after the user had left that group"
+                    ));
+                }
+                let belongs = self.members.get(to).is_some_and(|members| members.contains(user));
+                if user != by && user != to && !belongs {
+                    return Err(format!("{user} received {text}, which is for {to}"));
+                }
+                if sender != by {
+                    return Err(format!("{user} received {text} with the wrong author {sender}"));
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+/// A client of ours shows each message that has arrived once, even if it arrives in several clusters, and
+/// those of a conversation in order.
+#[derive(Default)]
+pub(in crate::sim) struct Shown {
+    came: BTreeSet<(ClientId, Place, String)>,
+    /// The last that was shown.
+    last: BTreeMap<(ClientId, Room), u64>,
+    /// The messages that each client has shown, in any cluster.
+    all: BTreeMap<ClientId, BTreeSet<String>>,
+}
+
+impl Rule for Shown {
+    const NAME: &'static str = "shown";
+
+    fn observe(&mut self, seen: &Observation) -> Result<(), String> {
+        match seen {
+            Observation::Moved { from, to, .. } => {
+                let shown = self.all.remove(from).unwrap_or_default();
+                self.all.insert(*to, shown);
+            }
+            Observation::Received(Received { client, text, place, .. }) => {
+                self.came.insert((*client, *place, text.clone()));
+            }
+            Observation::Shown { client, user, text, place, .. } => {
+                if !self.all.entry(*client).or_default().insert(text.clone()) {
+                    return Err(format!("the client of {user} shows {text} again, at {place:?}"));
+                }
+                let last = self.last.entry((*client, place.0)).or_default();
+                if place.1 <= *last {
+                    return Err(format!("the client of {user} shows {text} at {place:?} after {last}"));
+                }
+                *last = place.1;
+                if !self.came.contains(&(*client, *place, text.clone())) {
+                    return Err(format!("the client of {user} shows {text}, which has not arrived"));
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+/// Servers can remember more clients than there are in a run, so they forget none. Users with the right
+/// password can log in.
+pub(in crate::sim) struct Remembered;
+
+impl Rule for Remembered {
+    const NAME: &'static str = "remembered";
+
+    fn observe(&mut self, seen: &Observation) -> Result<(), String> {
+        match seen {
+            Observation::Forgotten { client } => Err(format!("the servers have forgotten client {client:?}")),
+            Observation::LogInRefused { user, why } => Err(format!("{user} cannot log in: {why}")),
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Presence: which users are online.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::super::journal::{ClientId, Observation};
+use super::Rule;
+
+/// After all faults have ended, users know which of their contacts are online. Users who considered a deleted
+/// user online have been notified.
+#[derive(Default)]
+pub(in crate::sim) struct Presence {
+    /// The clients that are logged in, with their cluster and user.
+    online: BTreeMap<ClientId, (usize, String)>,
+    presence: BTreeMap<ClientId, BTreeMap<String, bool>>,
+    /// The deleted users of whom a client must still be notified, without a request.
+    missing: BTreeMap<ClientId, BTreeSet<String>>,
+    /// The clients that have requested presence after all faults have ended.
+    asked: BTreeSet<ClientId>,
+    /// The users with clients of ours. The other clients cannot request presence.
+    ours: BTreeSet<String>,
+    closing: bool,
+}
+
+impl Presence {
+    pub(in crate::sim) fn new(ours: BTreeSet<String>) -> Self {
+        Self { ours, ..Self::default() }
+    }
+}
+
+impl Presence {
+    /// Clients that consider a deleted user online must be notified, since later lists no longer contain that
+    /// user.
+    fn user_deleted(&mut self, gone: &str, cluster: usize) {
+        for (client, (at, user)) in &self.online {
+            let considers_it_online =
+                self.presence.get(client).is_some_and(|presence| presence.get(gone) == Some(&true));
+            if *at == cluster && user != gone && considers_it_online {
+                self.missing.entry(*client).or_default().insert(gone.to_owned());
+            }
+        }
+    }
+}
+
+impl Rule for Presence {
+    const NAME: &'static str = "presence";
+
+    fn observe(&mut self, seen: &Observation) -> Result<(), String> {
+        match seen {
+            Observation::LoggedIn { client, user, cluster } => {
+                self.online.insert(*client, (*cluster, user.clone()));
+                // Earlier information may be outdated.
+                self.presence.remove(client);
+                self.missing.remove(client);
+            }
+            Observation::LoggedOut { client } => {
+                self.online.remove(client);
+                self.missing.remove(client);
+            }
+            Observation::PresenceChange { client, user, online } => {
+                self.presence.entry(*client).or_default().insert(user.clone(), *online);
+                if let Some(missing) = self.missing.get_mut(client).filter(|_| !online) {
+                    missing.remove(user);
+                }
+            }
+            Observation::Deleted { user, cluster } => self.user_deleted(user, *cluster),
+            Observation::PresenceList { client, presence } => {
+                self.presence.insert(*client, presence.iter().cloned().collect());
+                if self.closing {
+                    self.asked.insert(*client);
+                }
+            }
+            Observation::Closing { .. } => self.closing = true,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn settled(&self, current_clients: &dyn Fn(ClientId) -> bool) -> Result<(), String> {
+        let online = || self.online.iter().filter(|(client, _)| current_clients(**client));
+        let there: BTreeSet<(usize, &str)> =
+            online().map(|(_, (cluster, user))| (*cluster, user.as_str())).collect();
+        for (client, (cluster, user)) in online().filter(|(_, (_, user))| self.ours.contains(user)) {
+            if !self.asked.contains(client) {
+                return Err(format!("{user} has not received the presence of the contacts"));
+            }
+            if let Some(gone) = self.missing.get(client).and_then(BTreeSet::first) {
+                return Err(format!("{user} was not notified in cluster {cluster} that {gone} was deleted"));
+            }
+            for (other, online) in self.presence.get(client).into_iter().flatten() {
+                if there.contains(&(*cluster, other.as_str())) != *online {
+                    let (shown, real) = if *online { ("online", "offline") } else { ("offline", "online") };
+                    return Err(format!(
+                        "{user} considers {other} {shown} in cluster {cluster}, who is {real}"
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+}

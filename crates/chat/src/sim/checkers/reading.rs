@@ -1,0 +1,179 @@
+//! Read marks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::super::TAGS;
+use super::super::journal::{ClientId, Observation, Place, Received, Room};
+use super::super::user::is_group;
+use super::Rule;
+
+/// A read mark never goes back on one connection. It never exceeds what the reader's clients have
+/// acknowledged, in that cluster or in one that fetched the messages.
+pub(in crate::sim) struct Marks {
+    /// The users with clients of ours, which send acknowledgements.
+    acknowledging: BTreeSet<String>,
+    marks: BTreeMap<(ClientId, u64, String, Room), u64>,
+    acknowledged: BTreeMap<(String, Room), u64>,
+    written: BTreeMap<String, Written>,
+    placed: BTreeMap<Place, String>,
+    /// The positions of fetched messages, by text and by the user for whom they were fetched.
+    fetched: BTreeMap<(String, String), BTreeSet<Place>>,
+    /// The groups that have all their members. Earlier messages are not for members who joined later.
+    complete: BTreeSet<(usize, String)>,
+    /// The names that may have belonged to more than one user.
+    deleted: BTreeSet<String>,
+}
+
+struct Written {
+    by: String,
+    /// The clusters in which it is for all members of its conversation.
+    is_for_all: Vec<usize>,
+}
+
+impl Marks {
+    pub(in crate::sim) fn new(acknowledging: BTreeSet<String>) -> Self {
+        Self {
+            acknowledging,
+            marks: BTreeMap::new(),
+            acknowledged: BTreeMap::new(),
+            written: BTreeMap::new(),
+            placed: BTreeMap::new(),
+            fetched: BTreeMap::new(),
+            complete: BTreeSet::new(),
+            deleted: BTreeSet::new(),
+        }
+    }
+
+    fn acknowledged(&self, user: &str, room: Room) -> u64 {
+        self.acknowledged.get(&(user.to_owned(), room)).copied().unwrap_or_default()
+    }
+
+    /// A message by another user up to a position that none of the user's clients has acknowledged anywhere.
+    fn unread(&self, user: &str, upto: Place) -> Option<&String> {
+        let behind = (upto.0, self.acknowledged(user, upto.0) + 1)..=upto;
+        if behind.start() > behind.end() {
+            return None;
+        }
+        let is_unread = |text: &&String| {
+            let written = self.written.get(*text);
+            let is_for_it =
+                written.is_some_and(|it| it.by != user && it.is_for_all.contains(&upto.0.cluster));
+            let fetched = self.fetched.get(&((*text).clone(), user.to_owned()));
+            let is_read = |place: &Place| self.acknowledged(user, place.0) >= place.1;
+            is_for_it && !fetched.into_iter().flatten().any(is_read)
+        };
+        self.placed.range(behind).map(|(_, text)| text).find(is_unread)
+    }
+
+    fn marks(&mut self, client: ClientId, connection: u64, user: &str, upto: Place) -> Result<(), String> {
+        let marks = self.marks.entry((client, connection, user.to_owned(), upto.0)).or_default();
+        if upto.1 < *marks {
+            return Err(format!("{user} has read {:?} up to {marks}, and then up to {}", upto.0, upto.1));
+        }
+        *marks = upto.1;
+        if !self.acknowledging.contains(user) || self.deleted.contains(user) {
+            return Ok(());
+        }
+        match self.unread(user, upto) {
+            None => Ok(()),
+            Some(text) => {
+                Err(format!("{user} counts as having read {text}, which it has not acknowledged anywhere"))
+            }
+        }
+    }
+}
+
+impl Rule for Marks {
+    const NAME: &'static str = "marks";
+
+    fn observe(&mut self, seen: &Observation) -> Result<(), String> {
+        match seen {
+            Observation::Wrote { text, by, to } => {
+                let is_for_all =
+                    |cluster: &usize| !is_group(to) || self.complete.contains(&(*cluster, to.clone()));
+                let is_for_all = (0..TAGS.len()).filter(is_for_all).collect();
+                self.written.insert(text.clone(), Written { by: by.user.clone(), is_for_all });
+            }
+            Observation::GroupComplete { cluster, group, .. } => {
+                self.complete.insert((*cluster, group.clone()));
+            }
+            Observation::Deleting { user, .. } => drop(self.deleted.insert(user.clone())),
+            Observation::Acknowledged { text, place: Some(place), .. } => {
+                self.placed.insert(*place, text.clone());
+            }
+            Observation::Received(Received { user, text, place, from, .. }) => {
+                self.placed.insert(*place, text.clone());
+                if from.is_some() {
+                    self.fetched.entry((text.clone(), user.clone())).or_default().insert(*place);
+                }
+            }
+            Observation::AcknowledgementSent { user, upto } => {
+                let acknowledged = self.acknowledged.entry((user.clone(), upto.0)).or_default();
+                *acknowledged = upto.1.max(*acknowledged);
+            }
+            Observation::ReadMark { client, connection, user, upto } => {
+                self.marks(*client, *connection, user, *upto)?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+/// Messages that a client of the class received before a request count as read and do not arrive again.
+#[derive(Default)]
+pub(in crate::sim) struct ClassReads {
+    visits: BTreeMap<ClientId, Visit>,
+    /// The clients that were asked to check.
+    asked: BTreeSet<ClientId>,
+}
+
+#[derive(Default)]
+struct Visit {
+    again: bool,
+    requested: bool,
+    done: bool,
+    seen: BTreeSet<Place>,
+}
+
+impl Rule for ClassReads {
+    const NAME: &'static str = "class-reads";
+
+    fn observe(&mut self, seen: &Observation) -> Result<(), String> {
+        match seen {
+            Observation::VisitRequested { client } => drop(self.asked.insert(*client)),
+            Observation::VisitBegun { client, again } => {
+                let visit = self.visits.entry(*client).or_default();
+                if *again {
+                    visit.again = true;
+                } else {
+                    // The earlier connection was lost, so the check starts again.
+                    *visit = Visit::default();
+                }
+            }
+            Observation::RequestSent { client } => self.visits.entry(*client).or_default().requested = true,
+            Observation::VisitDone { client } => self.visits.entry(*client).or_default().done = true,
+            Observation::Received(Received { user, client, place, text, .. }) => {
+                let Some(visit) = self.visits.get_mut(client) else { return Ok(()) };
+                if !visit.requested {
+                    visit.seen.insert(*place);
+                } else if visit.again && visit.seen.contains(place) {
+                    return Err(format!(
+                        "{user} gets {text} again, which it had received before its last request"
+                    ));
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn settled(&self, current_clients: &dyn Fn(ClientId) -> bool) -> Result<(), String> {
+        let waiting = self.asked.iter().filter(|client| current_clients(**client));
+        let mut waiting = waiting.filter(|client| !self.visits.get(client).is_some_and(|visit| visit.done));
+        match waiting.next() {
+            None => Ok(()),
+            Some(client) => Err(format!("client {client:?} has not checked twice yet")),
+        }
+    }
+}

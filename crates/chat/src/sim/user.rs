@@ -1,0 +1,286 @@
+//! The users of the simulated chat. Each has a client, registers in every cluster, writes, reads, and moves
+//! between clusters on command.
+//!
+//! There are two kinds of clients. *Ours* is [`client::Client`](crate::messenger::client::Client).
+//! The client of the *class* of 2017 neither numbers its messages nor acknowledges any. It gives up messages
+//! without an answer, and the messages that it has received count as read with its next request.
+
+mod class;
+mod ours;
+mod requests;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ovid_agent::rng::Rng;
+use ovid_agent::time::Time;
+use ovid_agent::{Agent, Commands, Input, NoMessage, Outbox, Peer};
+
+use self::class::Class;
+use self::ours::Ours;
+pub(super) use self::requests::is_group;
+use super::journal::{ClientId, CurrentClients, Journal, Observation, Place, Received, Room, Writer};
+use crate::proto::{Message, Position, Route, route};
+
+/// The kind of client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Ours,
+    Class,
+}
+
+/// The settings of a user.
+#[derive(Clone, Debug)]
+pub(super) struct Identity {
+    pub(super) device: Peer,
+    pub(super) name: String,
+    pub(super) kind: Kind,
+    /// The addresses of the servers in each cluster.
+    pub(super) servers: Vec<Vec<SocketAddr>>,
+    /// The only cluster in which it registers, if it is a guest in the others.
+    pub(super) home: Option<usize>,
+    /// A group that it creates in each cluster, and the users that it adds.
+    pub(super) makes: Option<(String, Vec<String>)>,
+}
+
+#[derive(Debug)]
+pub(super) enum User {
+    Ours(Box<Ours>),
+    Class(Box<Class>),
+}
+
+impl User {
+    /// Makes a new client for a device.
+    pub(super) fn new(who: Identity, seed: u64, journal: &Journal, current_clients: &CurrentClients) -> Self {
+        let mut rng = Rng::new(seed);
+        let kind = who.kind;
+        let observer = Observer::new(who, &mut rng, journal, current_clients);
+        match kind {
+            Kind::Ours => Self::Ours(Box::new(Ours::new(observer, rng))),
+            Kind::Class => Self::Class(Box::new(Class::new(observer, rng))),
+        }
+    }
+
+    /// Carries out a command: `write <user or group> <bytes>`, `leave` for another server, `move <cluster>`,
+    /// `part` from a group, `back` to read the history of a conversation, `delete` the user and register a
+    /// new one of the same name, `settle` in the current cluster, `round` to visit both clusters after a long
+    /// while, `visit` to check twice which messages arrive.
+    fn obey(&mut self, now: Time, mut commands: Commands<'_>, out: &mut Outbox<NoMessage>) {
+        let Some(line) = commands.take() else { return };
+        let line = String::from_utf8_lossy(line).into_owned();
+        let words: Vec<&str> = line.split(' ').collect();
+        let number = |word: &str| word.parse().expect("a number");
+        match (words.as_slice(), self) {
+            (["write", to, bytes], Self::Ours(ours)) => ours.write(now, to, number(bytes), out),
+            (["write", to, bytes], Self::Class(class)) => class.write(to, number(bytes), out),
+            (["leave"], Self::Ours(ours)) => ours.leave(now, out),
+            (["leave"], Self::Class(class)) => class.leave(now, out),
+            (["move", cluster], Self::Ours(ours)) => ours.switch_cluster(now, number(cluster), out),
+            (["move", cluster], Self::Class(class)) => class.switch_cluster(now, number(cluster), out),
+            (["round"], Self::Ours(ours)) => ours.visit_clusters(now),
+            (["part", group], Self::Ours(ours)) => ours.part(now, group, out),
+            (["back", name], Self::Ours(ours)) => ours.read_history(now, name, out),
+            (["delete"], Self::Ours(ours)) => ours.delete(now, out),
+            (["part" | "back", _] | ["delete" | "round"], Self::Class(_)) => {}
+            (["settle"], Self::Ours(ours)) => ours.settle(now),
+            (["settle"], Self::Class(class)) => class.observer.tour.clear(),
+            (["visit"], Self::Class(class)) => class.visit(now, out),
+            (other, _) => unreachable!("no command of this world: {other:?}"),
+        }
+    }
+}
+
+impl Agent for User {
+    type Msg = NoMessage;
+
+    fn handle(&mut self, now: Time, input: Input<'_, NoMessage>, out: &mut Outbox<NoMessage>) {
+        match (input, self) {
+            (Input::Commands { commands }, user) => user.obey(now, commands, out),
+            (Input::Start, Self::Ours(ours)) => ours.start(now, out),
+            (Input::Start, Self::Class(class)) => class.start(out),
+            (Input::Timeout, Self::Ours(ours)) => ours.timeout(now, out),
+            (Input::Timeout, Self::Class(class)) => class.timeout(now, out),
+            (Input::Outside(event), Self::Ours(ours)) => ours.outside(now, &event, out),
+            (Input::Outside(event), Self::Class(class)) => class.outside(now, event, out),
+            _ => {}
+        }
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        match self {
+            Self::Ours(ours) => ours.deadline(),
+            Self::Class(class) => class.deadline(),
+        }
+    }
+
+    fn about(&self) -> Option<String> {
+        Some(match self {
+            Self::Ours(ours) => ours.about(),
+            Self::Class(class) => class.about(),
+        })
+    }
+}
+
+/// The identity and the cluster of a client. It records the client's observations.
+#[derive(Debug)]
+struct Observer {
+    who: Identity,
+    client: ClientId,
+    cluster: usize,
+    /// The clusters in which it still has to register.
+    tour: Vec<usize>,
+    written: u64,
+    journal: Journal,
+    current_clients: CurrentClients,
+}
+
+impl Observer {
+    fn new(who: Identity, rng: &mut Rng, journal: &Journal, current_clients: &CurrentClients) -> Self {
+        let clusters = who.servers.len();
+        let drawn = rng.index(clusters);
+        let cluster = if is_known(&who, journal) { drawn } else { who.home.unwrap_or(drawn) };
+        let tour = (0..clusters).filter(|other| *other != cluster).collect();
+        let (journal, current_clients) = (Rc::clone(journal), Rc::clone(current_clients));
+        let client = new_client(&current_clients, who.device);
+        Self { who, client, cluster, tour, written: 0, journal, current_clients }
+    }
+
+    /// Whether it registers in its current cluster.
+    fn registers(&self) -> bool {
+        self.who.home.is_none_or(|home| home == self.cluster)
+    }
+
+    /// Whether other clusters can know it: guests must register at home first.
+    fn is_known(&self) -> bool {
+        is_known(&self.who, &self.journal)
+    }
+
+    fn record(&self, seen: Observation) {
+        self.journal.borrow_mut().push(seen);
+    }
+
+    /// Moves to another cluster, where it is a new client.
+    fn move_to(&mut self, cluster: usize) {
+        let from = self.client;
+        self.client = new_client(&self.current_clients, self.who.device);
+        self.cluster = cluster;
+        self.record(Observation::Moved { user: self.who.name.clone(), from, to: self.client });
+    }
+
+    fn logged_in(&mut self) {
+        let cluster = self.cluster;
+        self.tour.retain(|other| *other != cluster);
+        self.record(Observation::LoggedIn { client: self.client, user: self.who.name.clone(), cluster });
+    }
+
+    /// The servers of its cluster in random order.
+    fn servers(&self, rng: &mut Rng) -> Vec<SocketAddr> {
+        let mut servers = self.who.servers[self.cluster].clone();
+        rng.shuffle(&mut servers);
+        servers
+    }
+
+    fn place(&self, position: &Position) -> Place {
+        let room = Room { cluster: self.cluster, conversation: position.conversation };
+        (room, position.sequence)
+    }
+
+    /// Creates a message; returns its unique text and its payload.
+    fn new_message(&mut self, to: &str, bytes: usize) -> (String, String) {
+        self.written += 1;
+        let (number, client, user) = (self.written, self.client, self.who.name.clone());
+        let text = format!("{user}/{}/{}/{number}", client.0, client.1);
+        let is_ours = self.who.kind == Kind::Ours;
+        let by = Writer { user, client, cluster: self.cluster, number, is_ours };
+        self.record(Observation::Wrote { text: text.clone(), by, to: to.to_owned() });
+        let payload = format!("{text} {}", "x".repeat(bytes));
+        (text, payload)
+    }
+
+    fn acknowledged(&self, text: String, place: Option<Place>) {
+        self.record(Observation::Acknowledged { text, cluster: self.cluster, place });
+    }
+
+    /// Records what has arrived on a connection.
+    fn on_route(&self, connection: u64, route: &Route) {
+        for read in &route.read_by {
+            let (client, user, upto) = (self.client, read.user.clone(), self.place(&read.position));
+            self.record(Observation::ReadMark { client, connection, user, upto });
+        }
+        // Answers to requests for the history are not pushed messages.
+        if let (Some(route::Payload::MessagesResponse(response)), None) = (&route.payload, &route.history_end)
+        {
+            for message in &response.messages {
+                self.got(connection, message);
+            }
+        }
+    }
+
+    fn got(&self, connection: u64, message: &Message) {
+        let Some(position) = &message.position else { return };
+        self.record(Observation::Received(Received {
+            user: self.who.name.clone(),
+            client: self.client,
+            connection,
+            sender: message.sender_id.clone(),
+            from: message.cluster.clone(),
+            text: text_of(message),
+            place: self.place(position),
+            time_ms: message.time_ms(),
+        }));
+    }
+}
+
+fn is_known(who: &Identity, journal: &Journal) -> bool {
+    let is_home = |seen: &Observation| matches!(seen, Observation::LoggedIn { user, cluster, .. } if *user == who.name && Some(*cluster) == who.home);
+    who.home.is_none() || journal.borrow().iter().any(is_home)
+}
+
+fn new_client(current_clients: &CurrentClients, device: Peer) -> ClientId {
+    let mut current_clients = current_clients.borrow_mut();
+    let client = current_clients.entry(device).or_default();
+    *client += 1;
+    (device, *client)
+}
+
+/// The unique text of a message.
+fn text_of(message: &Message) -> String {
+    message.payload.split(' ').next().unwrap_or_default().to_owned()
+}
+
+/// The timers of a client.
+#[derive(Debug)]
+struct Timers<K> {
+    at: BTreeMap<K, Time>,
+}
+
+impl<K: Copy + Ord> Timers<K> {
+    fn new() -> Self {
+        Self { at: BTreeMap::new() }
+    }
+
+    /// Sets a timer to a random time in this range of milliseconds from now.
+    fn set(&mut self, now: Time, rng: &mut Rng, timer: K, (from_ms, to_ms): (u64, u64)) {
+        self.at.insert(timer, now + Duration::from_millis(rng.between(from_ms..=to_ms)));
+    }
+
+    fn is_set(&self, timer: K) -> bool {
+        self.at.contains_key(&timer)
+    }
+
+    fn next(&self) -> Option<Time> {
+        self.at.values().min().copied()
+    }
+
+    /// Takes a timer that is due.
+    fn take_due(&mut self, now: Time) -> Option<K> {
+        let due = self.at.iter().find(|(_, at)| **at <= now).map(|(timer, _)| *timer)?;
+        self.at.remove(&due);
+        Some(due)
+    }
+}
+
+/// The longest frame that a client accepts, in bytes.
+const FRAME_BYTES_MAX: usize = 4 * 1024 * 1024;

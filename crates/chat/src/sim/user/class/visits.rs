@@ -1,0 +1,73 @@
+//! After all faults have ended, clients of the class check twice which messages they receive. Messages that
+//! arrived before a request count as read and must not arrive again.
+
+use ovid_agent::time::Time;
+use ovid_agent::{NoMessage, Outbox};
+
+use super::{Class, Observation, Stage, Timer, send};
+use crate::proto::Route;
+
+/// The progress of a client with these checks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Visit {
+    None,
+    First,
+    Requested,
+    /// It writes a message, and repeats that until one is accepted. By then everything that was proposed long
+    /// before is in the log.
+    Writing,
+    Written,
+    Second,
+    Done,
+}
+
+impl Class {
+    /// Begins the first check.
+    pub(in crate::sim::user) fn visit(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+        self.visit = Visit::First;
+        self.observer.record(Observation::VisitRequested { client: self.observer.client });
+        self.leave(now, out);
+    }
+
+    pub(super) fn visit_online(&mut self, now: Time) {
+        if matches!(self.visit, Visit::First | Visit::Second) {
+            let (client, again) = (self.observer.client, self.visit == Visit::Second);
+            self.observer.record(Observation::VisitBegun { client, again });
+            self.set(now, Timer::Visit, (1_000, 1_000));
+            self.timers.at.remove(&Timer::Ping);
+        }
+    }
+
+    pub(super) fn continue_visit(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+        match (self.visit, self.stage) {
+            (Visit::First, Stage::Online { conn }) => {
+                self.visit = Visit::Requested;
+                self.observer.record(Observation::RequestSent { client: self.observer.client });
+                let id = self.request();
+                send(&Route { id, ..Route::default() }, conn, out);
+                self.set(now, Timer::Visit, (COUNTED_AFTER_MS, COUNTED_AFTER_MS));
+            }
+            (Visit::Requested | Visit::Writing, _) => {
+                self.visit = Visit::Writing;
+                if self.unanswered.is_empty() {
+                    let own = self.observer.who.name.clone();
+                    self.write(&own, 0, out);
+                }
+                self.set(now, Timer::Visit, (1_000, 1_000));
+            }
+            (Visit::Written, _) => {
+                self.visit = Visit::Second;
+                self.leave(now, out);
+            }
+            (Visit::Second, Stage::Online { .. }) => {
+                self.visit = Visit::Done;
+                self.observer.record(Observation::VisitDone { client: self.observer.client });
+                self.set(now, Timer::Ping, (200, 500));
+            }
+            _ => {}
+        }
+    }
+}
+
+/// The time after which a read mark is certainly proposed. Proposals without a result are repeated after 5 s.
+const COUNTED_AFTER_MS: u64 = 8_000;

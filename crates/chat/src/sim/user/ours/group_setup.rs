@@ -1,0 +1,75 @@
+//! Creating a group with its members in each cluster.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::super::super::journal::{Journal, Observation};
+use super::super::requests;
+use crate::proto::Route;
+
+/// The remaining requests in each cluster.
+#[derive(Debug)]
+pub(super) struct GroupSetup {
+    group: String,
+    members: Vec<String>,
+    clusters: BTreeMap<usize, Progress>,
+}
+
+#[derive(Debug, Default)]
+struct Progress {
+    left: VecDeque<Route>,
+    /// Whether the result of a request is unknown, so that it may still be carried out.
+    is_spoilt: bool,
+}
+
+impl GroupSetup {
+    /// Begins with what earlier clients of the device have not done.
+    pub(super) fn new(group: &str, members: &[String], journal: &Journal) -> Self {
+        let journal = journal.borrow();
+        let complete = journal.iter().filter_map(|seen| match seen {
+            Observation::GroupComplete { cluster, group: of, .. } if of == group => {
+                Some((*cluster, Progress::default()))
+            }
+            _ => None,
+        });
+        Self { group: group.to_owned(), members: members.to_vec(), clusters: complete.collect() }
+    }
+
+    pub(super) fn group(&self) -> &str {
+        &self.group
+    }
+
+    /// Begins in a cluster; returns `false` if it had begun already.
+    pub(super) fn begins(&mut self, cluster: usize) -> bool {
+        if self.clusters.contains_key(&cluster) {
+            return false;
+        }
+        let left = requests::group(&self.group, &self.members).into();
+        self.clusters.insert(cluster, Progress { left, is_spoilt: false });
+        true
+    }
+
+    /// The next request in a cluster, if any is left.
+    pub(super) fn next(&self, cluster: usize) -> Option<Route> {
+        self.clusters.get(&cluster)?.left.front().cloned()
+    }
+
+    /// Records that the result of a request is unknown.
+    pub(super) fn spoil(&mut self, cluster: usize) {
+        if let Some(progress) = self.clusters.get_mut(&cluster) {
+            progress.is_spoilt = true;
+        }
+    }
+
+    /// Records that a request succeeded. If the group is complete, returns its name, and whether no request
+    /// can still be carried out a second time: the setup was begun once, and every request was answered.
+    pub(super) fn done(&mut self, cluster: usize, journal: &Journal) -> Option<(String, bool)> {
+        let progress = self.clusters.get_mut(&cluster)?;
+        progress.left.pop_front()?;
+        if !progress.left.is_empty() {
+            return None;
+        }
+        let begun = Observation::GroupBegun { cluster, group: self.group.clone() };
+        let times = journal.borrow().iter().filter(|seen| **seen == begun).count();
+        Some((self.group.clone(), times == 1 && !progress.is_spoilt))
+    }
+}

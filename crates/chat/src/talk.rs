@@ -1,0 +1,193 @@
+//! Blocking clients for this program's own tools: one of the chat, which reconnects when servers fail, and one of HTTP ports ([`http`]).
+//!
+//! The logic of the chat's client is in [`Client`], which has no socket. [`BlockingClient`] adds the socket: it dials, reads and writes
+//! as the client requests, and returns the events for the user. [`Line`] is a plain connection, for load generators
+//! that do the rest themselves.
+//!
+//! This module may use sockets and a clock; it must not know its callers.
+
+#![expect(clippy::disallowed_methods, reason = "a client of real servers needs the real time")]
+
+mod line;
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use log::debug;
+use ovid_agent::rng::Rng;
+use ovid_agent::time::Time;
+use ovid_server::reactor::Trust;
+
+pub use self::line::{Line, user_route};
+pub use crate::messenger::client::{
+    Answer, Client, ClientEvent, ClientOptions, ClientOutput, MessageLocation, Recipient,
+};
+use crate::proto::Route;
+
+/// A client for one user of the chat, connected to a server or looking for one.
+#[derive(Debug)]
+pub struct BlockingClient {
+    client: Client,
+    begun: Instant,
+    /// The timeout for a new connection.
+    dial: Duration,
+    /// The connection, with the number of its dial.
+    line: Option<(u64, Line)>,
+    events: VecDeque<ClientEvent>,
+    trust: Option<Trust>,
+}
+
+impl BlockingClient {
+    /// A client that looks for a server once events are requested. `rng` has to differ each time, since it identifies
+    /// this instance.
+    pub fn new(options: ClientOptions, rng: Rng) -> Self {
+        let dial = options.dial;
+        let mut client = Client::new(options, rng);
+        client.connect(Time::ZERO, &[]);
+        Self { client, begun: Instant::now(), dial, line: None, events: VecDeque::new(), trust: None }
+    }
+
+    /// Encrypts connections, and accepts only servers that `trust` vouches for. Has to be called before anything
+    /// else.
+    #[must_use]
+    pub fn trusting(mut self, trust: Trust) -> Self {
+        self.trust = Some(trust);
+        self
+    }
+
+    /// Leaves the current server, if any, for one of these, or for any known one if the list is empty.
+    pub fn connect(&mut self, servers: &[SocketAddr]) {
+        let now = self.now();
+        self.client.connect(now, servers);
+        self.carry_out();
+    }
+
+    /// Disconnects, and looks for no other server until [`BlockingClient::connect`].
+    pub fn disconnect(&mut self) {
+        let now = self.now();
+        self.client.disconnect(now);
+        self.carry_out();
+    }
+
+    /// Sends a message, now or once there is a server. Returns its ticket, which later events about it contain.
+    pub fn send(&mut self, to: Recipient, text: impl Into<String>) -> u64 {
+        let now = self.now();
+        let ticket = self.client.send(now, to, text);
+        self.carry_out();
+        ticket
+    }
+
+    /// Marks everything up to `location` as read, for a client that does not do so automatically.
+    pub fn acknowledge(&mut self, location: &MessageLocation) {
+        let now = self.now();
+        self.client.acknowledge(now, location);
+        self.carry_out();
+    }
+
+    /// Sends a request other than a message. Returns its number, which the answer contains. Without a server the
+    /// answer is an error.
+    pub fn ask(&mut self, route: Route) -> u64 {
+        let now = self.now();
+        let request = self.client.ask(now, route);
+        self.carry_out();
+        request
+    }
+
+    /// The current state of the client.
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// The next event that has already happened; does not wait.
+    pub fn next_queued(&mut self) -> Option<ClientEvent> {
+        self.events.pop_front()
+    }
+
+    /// Waits for the next event; `None` after this time.
+    pub fn next(&mut self, patience: Duration) -> Option<ClientEvent> {
+        let until = Instant::now() + patience;
+        loop {
+            self.carry_out();
+            if let Some(event) = self.next_queued() {
+                return Some(event);
+            }
+            let left = until.saturating_duration_since(Instant::now());
+            if left.is_zero() {
+                return None;
+            }
+            self.turn(left);
+        }
+    }
+
+    /// Waits for one input of the client, for at most this long.
+    fn turn(&mut self, patience: Duration) {
+        let now = self.now();
+        let due = self.client.deadline().map(|deadline| deadline.since(now));
+        if due.is_some_and(|due| due.is_zero()) {
+            return self.client.timeout(now);
+        }
+        let patience = due.map_or(patience, |due| due.min(patience));
+        let Some((dial, line)) = &mut self.line else { return thread::sleep(patience) };
+        let (dial, received) = (*dial, line.receive_frame(patience));
+        let now = self.now();
+        match received {
+            Ok(Some(frame)) => self.client.frames(now, dial, [frame.as_slice()].into_iter()),
+            Ok(None) => {}
+            Err(error) => self.on_connection_lost(dial, &error),
+        }
+    }
+
+    /// Carries out the outputs of the client until there are none left.
+    fn carry_out(&mut self) {
+        loop {
+            let outputs: Vec<ClientOutput> = self.client.take_outputs().collect();
+            if outputs.is_empty() {
+                return;
+            }
+            for output in outputs {
+                match output {
+                    ClientOutput::Dial { dial, to } => self.dial(dial, to),
+                    ClientOutput::Frames { dial, bytes } => self.write(dial, &bytes),
+                    ClientOutput::HangUp { dial } => drop(self.line.take_if(|(held, _)| *held == dial)),
+                    ClientOutput::Event(event) => self.events.push_back(event),
+                }
+            }
+        }
+    }
+
+    fn dial(&mut self, dial: u64, to: SocketAddr) {
+        self.line = None;
+        match Line::connect(to, self.dial, self.trust.as_ref()) {
+            Ok(line) => {
+                if self.client.opened(self.now(), dial) {
+                    self.line = Some((dial, line));
+                }
+            }
+            Err(error) => {
+                debug!("talk: no connection to={to} why={error:#}");
+                self.client.unreachable(self.now(), dial);
+            }
+        }
+    }
+
+    fn write(&mut self, dial: u64, frames: &[u8]) {
+        let Some((held, line)) = &mut self.line else { return };
+        if *held == dial
+            && let Err(error) = line.write(frames)
+        {
+            self.on_connection_lost(dial, &error);
+        }
+    }
+
+    fn on_connection_lost(&mut self, dial: u64, why: &anyhow::Error) {
+        debug!("talk: the connection is lost why={why:#}");
+        self.line = None;
+        self.client.closed(self.now(), dial);
+    }
+
+    fn now(&self) -> Time {
+        Time::since_start(self.begun.elapsed())
+    }
+}

@@ -1,0 +1,309 @@
+//! The gossip daemon beside Serf: joining, detecting a dead member, spreading an event, and the bytes that all this costs.
+//!
+//! All members run on this machine, in a network namespace of their own, where member `i` has the address `127.0.0.(i + 1)`. So the counter of the
+//! loopback interface has exactly the bytes that members send each other. What a member knows is read from its log, which both programs write at
+//! once.
+
+#![expect(clippy::disallowed_methods, reason = "real processes need real time")]
+
+use std::fs::File;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::bail;
+use ovid_testbed::bench::groups::{Folder, Group};
+use ovid_testbed::bench::namespace::{bytes_sent, ip_of};
+use ovid_testbed::bench::report::{Progress, Report, spread};
+use ovid_testbed::bench::{Setup, require};
+use serde_json::json;
+
+/// What is measured.
+#[derive(Clone, Debug)]
+pub struct Options {
+    pub members: Vec<usize>,
+    /// How many members are killed, one after the other.
+    pub kills: usize,
+    /// How many events are published.
+    pub events: usize,
+    /// How long the bytes of idle members are counted, and false deaths are watched for.
+    pub idle: Duration,
+    /// The program of Serf, to be measured as well.
+    pub serf: Option<PathBuf>,
+}
+
+/// One of the programs.
+#[derive(Clone, Debug)]
+enum Program {
+    Ovid(PathBuf),
+    Serf(PathBuf),
+}
+
+/// The members of one overlay, with their logs.
+struct Overlay {
+    program: Program,
+    folder: Folder,
+    members: Vec<Option<Member>>,
+}
+
+struct Member {
+    _group: Group,
+    log: File,
+    text: String,
+}
+
+/// One run.
+#[derive(Debug, Default)]
+struct Sample {
+    joined: f64,
+    bytes_a_second: f64,
+    detected: Vec<f64>,
+    spread: Vec<f64>,
+    false_deaths: usize,
+}
+
+/// The longest wait for anything.
+const LIMIT: Duration = Duration::from_secs(60);
+const POLL: Duration = Duration::from_millis(5);
+/// Members start one after another.
+const START_PAUSE: Duration = Duration::from_millis(10);
+/// Serf exchanges the whole state every 30 s for the first time; that is not counted.
+const SETTLING: Duration = Duration::from_secs(35);
+/// A new key of an overlay, in base64.
+const KEY: &str = "b3ZpZCBiZW5jaCBnb3NzaXAga2V5IG9mIDMyIGJ5dGU=";
+
+/// Measures overlays of each size, with ours first.
+pub fn run(options: &Options, setup: &Setup) -> (Report, anyhow::Result<()>) {
+    let head = [
+        "members",
+        "program",
+        "joined s",
+        "B/s a member",
+        "killed one known dead by all, s",
+        "event at all, ms",
+        "false deaths",
+    ];
+    let facts = json!({"members": options.members, "kills": options.kills, "events": options.events});
+    let mut report = Report::new("gossip", setup, facts, &head);
+    let outcome = measure_all(options, &mut report);
+    (report, outcome)
+}
+
+fn measure_all(options: &Options, report: &mut Report) -> anyhow::Result<()> {
+    let mut programs = vec![Program::Ovid(std::env::current_exe()?)];
+    programs.extend(options.serf.clone().map(Program::Serf));
+    let progress = Progress::new(options.members.len() * programs.len());
+    for &members in &options.members {
+        require(members >= options.kills + 2, "at least two members have to be left after the last kill")?;
+        require(members < 250, "at most 249 members have addresses of their own here")?;
+        for program in &programs {
+            progress.say(format!("{members} members, {}", program.name()));
+            let sample = measure(program, members, options)?;
+            report.table.push(vec![
+                members.to_string(),
+                program.name().to_owned(),
+                format!("{:.2}", sample.joined),
+                format!("{:.0}", sample.bytes_a_second),
+                spread(&sample.detected, 1),
+                spread(&sample.spread, 0),
+                sample.false_deaths.to_string(),
+            ]);
+            report.samples.push(json!({
+                "members": members, "program": program.name(), "joined_s": sample.joined,
+                "bytes_a_second": sample.bytes_a_second, "detected_s": sample.detected,
+                "spread_ms": sample.spread, "false_deaths": sample.false_deaths,
+            }));
+            progress.step();
+        }
+    }
+    let idle = options.idle.as_secs();
+    report.note(format!(
+        "joined: from the start of the second member until the first one lists all; B/s: IP bytes that each member sends while \
+         nothing happens, over {idle} s, in which false deaths are counted, too; an event: from the start of the command that publishes it"
+    ));
+    Ok(())
+}
+
+fn measure(program: &Program, count: usize, options: &Options) -> anyhow::Result<Sample> {
+    let mut overlay = Overlay::new(program, count)?;
+    let mut sample = Sample::default();
+    overlay.start(0)?;
+    thread::sleep(Duration::from_secs(1));
+    let begun = Instant::now();
+    for member in 1..count {
+        overlay.start(member)?;
+        thread::sleep(START_PAUSE);
+    }
+    overlay.wait("members", |overlay| {
+        let (sign, own) = overlay.program.joined();
+        Ok(overlay.count(0, sign)? + own >= count)
+    })?;
+    sample.joined = begun.elapsed().as_secs_f64();
+    thread::sleep(SETTLING);
+    let (bytes, begun) = (bytes_sent()?, Instant::now());
+    thread::sleep(options.idle);
+    let members = u32::try_from(count).expect("few");
+    sample.bytes_a_second =
+        f64::from(u32::try_from(bytes_sent()? - bytes)?) / begun.elapsed().as_secs_f64() / f64::from(members);
+    for member in 0..count {
+        sample.false_deaths += overlay.count(member, overlay.program.failed())?;
+    }
+    for event in 0..options.events {
+        let name = format!("event{event}");
+        let begun = Instant::now();
+        overlay.publish(&name)?;
+        let sign = overlay.program.event(&name);
+        overlay.wait("event", |overlay| overlay.all(&sign))?;
+        sample.spread.push(begun.elapsed().as_secs_f64() * 1e3);
+    }
+    for victim in (count - options.kills..count).rev() {
+        let begun = Instant::now();
+        overlay.members[victim] = None;
+        let sign = format!("{}m{victim}", overlay.program.failed());
+        overlay.wait("death", |overlay| overlay.all(&sign))?;
+        sample.detected.push(begun.elapsed().as_secs_f64());
+        thread::sleep(Duration::from_secs(2));
+    }
+    Ok(sample)
+}
+
+impl Program {
+    fn name(&self) -> &'static str {
+        match self {
+            Self::Ovid(_) => "ovid",
+            Self::Serf(_) => "serf",
+        }
+    }
+
+    /// The command that starts a member. All but the first one join through that.
+    fn member(&self, member: usize, folder: &Path) -> Command {
+        let (ip, name) = (ip_of(member), format!("m{member}"));
+        let join = (member > 0).then(|| ["--join".to_owned(), ip_of(0)]);
+        let mut command;
+        match self {
+            Self::Ovid(program) => {
+                command = Command::new(program);
+                command.args(["gossip", "serve", "-v", "--key", KEY, "--name", &name, "--bind", &ip]);
+                command.args(["--http", &format!("{ip}:8080"), "--dns", &format!("{ip}:8600")]);
+                command.arg("--data").arg(folder.join(&name)).args(join.into_iter().flatten());
+            }
+            Self::Serf(program) => {
+                command = Command::new(program);
+                command.args([
+                    "agent",
+                    "-node",
+                    &name,
+                    "-bind",
+                    &format!("{ip}:7946"),
+                    "-rpc-addr",
+                    &format!("{ip}:7373"),
+                ]);
+                command.args(join.into_iter().flatten().map(|word| word.replace("--", "-")));
+            }
+        }
+        command
+    }
+
+    fn publish(&self, name: &str) -> Command {
+        match self {
+            Self::Ovid(program) => {
+                let mut command = Command::new(program);
+                command.args(["gossip", "event", "--http", &format!("{}:8080", ip_of(0)), name, "x"]);
+                command
+            }
+            Self::Serf(program) => {
+                let mut command = Command::new(program);
+                command.args([
+                    "event",
+                    "-rpc-addr",
+                    &format!("{}:7373", ip_of(0)),
+                    "-coalesce=false",
+                    name,
+                    "x",
+                ]);
+                command
+            }
+        }
+    }
+
+    /// What the log says of each member that joins, and how many members it does not mention.
+    fn joined(&self) -> (&'static str, usize) {
+        match self {
+            Self::Ovid(_) => ("member joined name=m", 1),
+            Self::Serf(_) => ("EventMemberJoin: m", 0),
+        }
+    }
+
+    /// What the log says before the name of a member that has failed.
+    fn failed(&self) -> &'static str {
+        match self {
+            Self::Ovid(_) => "member failed name=",
+            Self::Serf(_) => "EventMemberFailed: ",
+        }
+    }
+
+    fn event(&self, name: &str) -> String {
+        match self {
+            Self::Ovid(_) => format!("gossip: event name={name}"),
+            Self::Serf(_) => format!("user-event: {name}"),
+        }
+    }
+}
+
+impl Overlay {
+    fn new(program: &Program, count: usize) -> anyhow::Result<Self> {
+        let folder = Folder::create_in(&std::env::temp_dir(), "ovid-bench-gossip")?;
+        Ok(Self { program: program.clone(), folder, members: (0..count).map(|_| None).collect() })
+    }
+
+    fn start(&mut self, member: usize) -> anyhow::Result<()> {
+        let path = self.folder.path().join(format!("m{member}.log"));
+        let output = File::create(&path)?;
+        let mut command = self.program.member(member, self.folder.path());
+        command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
+        let group = Group::start(&mut command)?;
+        self.members[member] = Some(Member { _group: group, log: File::open(path)?, text: String::new() });
+        Ok(())
+    }
+
+    fn publish(&self, name: &str) -> anyhow::Result<()> {
+        let output = self.program.publish(name).output()?;
+        require(output.status.success(), format!("no event: {}", String::from_utf8_lossy(&output.stderr)))
+    }
+
+    /// How often the log of a member has a text.
+    fn count(&mut self, member: usize, sign: &str) -> anyhow::Result<usize> {
+        let Some(member) = &mut self.members[member] else { return Ok(0) };
+        let mut new = Vec::new();
+        member.log.read_to_end(&mut new)?;
+        member.text.push_str(&String::from_utf8_lossy(&new));
+        Ok(member.text.matches(sign).count())
+    }
+
+    /// Whether the logs of all running members have a text, which ends there.
+    fn all(&mut self, sign: &str) -> anyhow::Result<bool> {
+        for member in 0..self.members.len() {
+            if self.members[member].is_some() && self.count(member, sign)? == 0 {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn wait(
+        &mut self,
+        what: &str,
+        mut holds: impl FnMut(&mut Self) -> anyhow::Result<bool>,
+    ) -> anyhow::Result<()> {
+        let begun = Instant::now();
+        while !holds(self)? {
+            if begun.elapsed() > LIMIT {
+                bail!("{}: not all members have noticed the {what} within {LIMIT:?}", self.program.name());
+            }
+            thread::sleep(POLL);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,239 @@
+//! Whether all daemons know the same, and whether that is the truth: what the run has started and what its programs have registered.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::net::SocketAddr;
+
+use ovid_testbed::chaos::members::{member_of, name_of};
+use serde::Deserialize;
+
+use crate::daemon::model::{MemberState, Status};
+
+/// A member as a daemon lists it.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub struct ListedMember {
+    pub name: String,
+    pub address: SocketAddr,
+    pub state: MemberState,
+}
+
+/// A service as a daemon lists it.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub struct ListedService {
+    pub id: String,
+    pub member: String,
+    pub address: String,
+    pub health: Status,
+}
+
+/// What one daemon knows.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Known {
+    pub members: Vec<ListedMember>,
+    pub services: Vec<ListedService>,
+}
+
+/// A service as its program has registered it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Offer {
+    pub port: u16,
+    pub health: Status,
+}
+
+/// By the ids of services, what may be true of each. `None` stands for a service that is not registered. There are several possibilities after
+/// a request without an answer.
+pub type Offers = BTreeMap<String, Vec<Option<Offer>>>;
+
+/// What is true of a member.
+#[derive(Clone, Debug)]
+pub struct Truth {
+    pub address: SocketAddr,
+    pub offers: Offers,
+}
+
+/// Everything in which the daemons differ from the truth or from each other. `None` stands for a daemon that has not answered.
+pub fn differences(truth: &[Truth], known: &[Option<Known>]) -> Vec<String> {
+    let mut differences = Vec::new();
+    for (daemon, known_here) in known.iter().enumerate() {
+        let Some(here) = known_here else {
+            differences.push(format!("{} does not answer", name_of(daemon)));
+            continue;
+        };
+        compare_members(truth, daemon, here, &mut differences);
+        for (owner, truth) in truth.iter().enumerate() {
+            let listed = services_of(here, owner);
+            if owner == daemon {
+                compare_with_offers(owner, truth, &listed, &mut differences);
+            } else if let Some(Some(there)) = known.get(owner) {
+                compare_with_owner((daemon, &listed), (owner, &services_of(there, owner)), &mut differences);
+            }
+        }
+        let strangers = here.services.iter().filter(|service| member_of(&service.member).is_none());
+        differences.extend(strangers.map(|service| {
+            format!("{} knows a service of {:?}, which does not exist", name_of(daemon), service.member)
+        }));
+    }
+    differences
+}
+
+fn compare_members(truth: &[Truth], daemon: usize, here: &Known, differences: &mut Vec<String>) {
+    let mut listed: BTreeMap<&str, &ListedMember> =
+        here.members.iter().map(|member| (&*member.name, member)).collect();
+    let by = name_of(daemon);
+    for (member, truth) in truth.iter().enumerate() {
+        let name = name_of(member);
+        match listed.remove(&*name) {
+            None => differences.push(format!("{by} does not know {name}")),
+            Some(member) if !member.state.is_alive() => {
+                differences.push(format!("{name} is {:?} for {by}", member.state));
+            }
+            Some(member) if member.address != truth.address => {
+                differences.push(format!("{name} is at {}, for {by} at {}", truth.address, member.address));
+            }
+            Some(_) => {}
+        }
+    }
+    differences
+        .extend(listed.keys().map(|name| format!("{by} knows a member {name:?}, which does not exist")));
+}
+
+type Services<'k> = BTreeMap<&'k str, (&'k str, Status)>;
+
+fn services_of(known: &Known, owner: usize) -> Services<'_> {
+    let owner = name_of(owner);
+    let services = known.services.iter().filter(|service| service.member == owner);
+    services.map(|service| (&*service.id, (&*service.address, service.health))).collect()
+}
+
+/// What the daemon of a host says about its own services.
+fn compare_with_offers(owner: usize, truth: &Truth, listed: &Services<'_>, differences: &mut Vec<String>) {
+    let ids: BTreeSet<&str> = truth.offers.keys().map(String::as_str).chain(listed.keys().copied()).collect();
+    for id in ids {
+        let possible = truth.offers.get(id).map_or(&[None][..], Vec::as_slice);
+        let expected = possible.iter().map(|offer| {
+            offer.map(|offer| (SocketAddr::new(truth.address.ip(), offer.port).to_string(), offer.health))
+        });
+        let expected: Vec<Option<(String, Status)>> = expected.collect();
+        let found = listed.get(id).map(|(address, health)| ((*address).to_owned(), *health));
+        if !expected.contains(&found) {
+            let expected: Vec<String> = expected.iter().map(|it| Shown(it.as_ref()).to_string()).collect();
+            let (owner, found) = (name_of(owner), Shown(found.as_ref()));
+            differences
+                .push(format!("{id} of {owner} is {found} for {owner} instead of {}", expected.join(" or ")));
+        }
+    }
+}
+
+fn compare_with_owner(
+    (daemon, here): (usize, &Services<'_>),
+    (owner, there): (usize, &Services<'_>),
+    differences: &mut Vec<String>,
+) {
+    let ids: BTreeSet<&str> = here.keys().chain(there.keys()).copied().collect();
+    for id in ids.into_iter().filter(|id| here.get(id) != there.get(id)) {
+        let shown = |services: &Services<'_>| {
+            Shown(services.get(id).map(|(address, health)| ((*address).to_owned(), *health)).as_ref())
+                .to_string()
+        };
+        let (daemon, owner) = (name_of(daemon), name_of(owner));
+        differences.push(format!(
+            "{id} of {owner} is {} for {daemon}, and {} for {owner}",
+            shown(here),
+            shown(there)
+        ));
+    }
+}
+
+/// Where a service is, and its health, as text.
+struct Shown<'s>(Option<&'s (String, Status)>);
+
+impl fmt::Display for Shown<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0 {
+            Some((address, health)) => write!(f, "at {address} and {health:?}"),
+            None => f.write_str("not registered"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WEB: Offer = Offer { port: 80, health: Status::Passing };
+
+    fn address(member: usize) -> SocketAddr {
+        SocketAddr::from(([10, 0, 0, u8::try_from(member).expect("few")], 7946))
+    }
+
+    fn truth(possible: &[Option<Offer>]) -> Vec<Truth> {
+        let offers =
+            |member| if member == 0 { [("web".to_owned(), possible.to_vec())].into() } else { Offers::new() };
+        (0..3).map(|member| Truth { address: address(member), offers: offers(member) }).collect()
+    }
+
+    fn all_know(offer: Option<Offer>) -> Vec<Option<Known>> {
+        let member = |member| ListedMember {
+            name: name_of(member),
+            address: address(member),
+            state: MemberState::Alive,
+        };
+        let service = |Offer { port, health }| ListedService {
+            id: "web".to_owned(),
+            member: name_of(0),
+            address: format!("10.0.0.0:{port}"),
+            health,
+        };
+        let known = Known {
+            members: (0..3).map(member).collect(),
+            services: offer.map(service).into_iter().collect(),
+        };
+        vec![Some(known); 3]
+    }
+
+    #[test]
+    fn daemons_that_know_the_truth_agree() {
+        assert_eq!(differences(&truth(&[Some(WEB)]), &all_know(Some(WEB))), Vec::<String>::new());
+        assert_eq!(differences(&truth(&[None]), &all_know(None)), Vec::<String>::new());
+        for offer in [None, Some(WEB)] {
+            assert_eq!(differences(&truth(&[None, Some(WEB)]), &all_know(offer)), Vec::<String>::new());
+        }
+    }
+
+    #[test]
+    fn a_service_that_is_missing_or_should_be_gone_is_found() {
+        let mut known = all_know(Some(WEB));
+        known[1].as_mut().expect("there").services.clear();
+        let expected = "web of m01 is not registered for m02, and at 10.0.0.0:80 and Passing for m01";
+        assert_eq!(differences(&truth(&[Some(WEB)]), &known), [expected]);
+        let lost = "web of m01 is not registered for m01 instead of at 10.0.0.0:80 and Passing";
+        assert_eq!(differences(&truth(&[Some(WEB)]), &all_know(None)), [lost]);
+        assert_eq!(differences(&truth(&[None]), &all_know(Some(WEB))).len(), 1);
+        let failing = Offer { health: Status::Critical, ..WEB };
+        assert_eq!(differences(&truth(&[Some(WEB)]), &all_know(Some(failing))).len(), 1);
+        assert_eq!(differences(&truth(&[Some(WEB)]), &all_know(Some(Offer { port: 81, ..WEB }))).len(), 1);
+    }
+
+    #[test]
+    fn members_that_are_missing_dead_elsewhere_or_unknown_are_found() {
+        let change = |act: fn(&mut Vec<ListedMember>)| {
+            let mut known = all_know(None);
+            act(&mut known[2].as_mut().expect("there").members);
+            differences(&truth(&[None]), &known)
+        };
+        assert_eq!(change(|members| drop(members.remove(0))), ["m03 does not know m01"]);
+        assert_eq!(change(|members| members[1].state = MemberState::Failed), ["m02 is Failed for m03"]);
+        assert_eq!(change(|members| members[1].state = MemberState::Suspected), Vec::<String>::new());
+        assert_eq!(
+            change(|members| members[1].address = address(9)),
+            ["m02 is at 10.0.0.1:7946, for m03 at 10.0.0.9:7946"]
+        );
+        assert_eq!(
+            change(|members| members.push(ListedMember { name: "old".to_owned(), ..members[0].clone() })),
+            ["m03 knows a member \"old\", which does not exist"]
+        );
+        let mut known = all_know(None);
+        known[1] = None;
+        assert_eq!(differences(&truth(&[None]), &known), ["m02 does not answer"]);
+    }
+}

@@ -1,0 +1,293 @@
+//! Programs that use the daemons: one on each host, which registers services, removes them and publishes events.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail};
+use bytes::Bytes;
+use ovid_agent::rng::Rng;
+use ovid_grid::http::{HttpError, request};
+use ovid_testbed::chaos::members::hosts::Hosts;
+use ovid_testbed::chaos::members::journal::Journal;
+use ovid_testbed::chaos::members::name_of;
+use serde_json::{Value, json};
+
+use super::agreement::{Offer, Offers};
+use super::findings::Published;
+use super::logs::EVENT;
+use crate::daemon::model::Status;
+
+/// What the programs have done, as far as they know.
+#[derive(Debug, Default)]
+pub struct Ledger {
+    hosts: Vec<Mutex<Registered>>,
+    events: Mutex<Vec<Published>>,
+    next_event: AtomicU64,
+    counts: Mutex<Counts>,
+}
+
+/// The services of one host.
+#[derive(Debug, Default)]
+struct Registered {
+    offers: Offers,
+    /// How often the data of the host was deleted.
+    wipes: u64,
+}
+
+/// The outcomes of the programs' requests.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    pub registered: u64,
+    pub removed: u64,
+    /// Requests without an answer, which may have had an effect.
+    pub unknown: u64,
+    /// Requests that could not be sent.
+    pub unsent: u64,
+}
+
+/// The running programs.
+#[derive(Debug)]
+pub struct Programs {
+    ending: Arc<AtomicBool>,
+    threads: Vec<JoinHandle<anyhow::Result<()>>>,
+}
+
+struct Program {
+    member: usize,
+    hosts: Arc<Hosts>,
+    journal: Arc<Journal>,
+    ledger: Arc<Ledger>,
+    rng: Rng,
+    /// The services that may be changed. Those whose last change has an unknown outcome are left alone.
+    ids: BTreeSet<String>,
+    ids_made: u64,
+}
+
+/// The time limit for an answer. Those of frozen daemons do not come.
+const ANSWER_LIMIT: Duration = Duration::from_secs(3);
+/// The most services of a program that may be changed.
+const SERVICES_MAX: usize = 6;
+/// The services of all hosts have one of these names.
+const NAMES: [&str; 4] = ["web", "db", "cache", "mail"];
+
+impl Ledger {
+    pub fn new(members: usize) -> Self {
+        Self { hosts: (0..members).map(|_| Mutex::default()).collect(), ..Self::default() }
+    }
+
+    /// The services of a host, as its program knows them.
+    pub fn offers(&self, member: usize) -> Offers {
+        self.registered(member).offers.clone()
+    }
+
+    pub fn events(&self) -> Vec<Published> {
+        self.events.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub fn counts(&self) -> Counts {
+        *self.count()
+    }
+
+    /// The data of a host was deleted, with its services. Its daemon does not run.
+    pub fn wipe(&self, member: usize) {
+        let mut registered = self.registered(member);
+        registered.wipes += 1;
+        registered.offers.values_mut().for_each(|possible| *possible = vec![None]);
+    }
+
+    fn registered(&self, member: usize) -> MutexGuard<'_, Registered> {
+        self.hosts[member].lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn count(&self) -> MutexGuard<'_, Counts> {
+        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Changes a service by a request. Returns whether it is known what is true now.
+    fn change<T>(
+        &self,
+        member: usize,
+        id: &str,
+        new: Option<Offer>,
+        request: impl FnOnce() -> Result<T, HttpError>,
+    ) -> Result<bool, HttpError> {
+        let wipes = self.registered(member).wipes;
+        let result = request();
+        let mut registered = self.registered(member);
+        let is_wiped = registered.wipes != wipes;
+        let possible = registered.offers.entry(id.to_owned()).or_insert_with(|| vec![None]);
+        match result {
+            Ok(_) if !is_wiped => *possible = vec![new],
+            // The request was answered before or after the data was deleted.
+            Ok(_) => *possible = vec![None, new],
+            Err(HttpError::NoAnswer(_)) => {
+                possible.push(new);
+                return Ok(false);
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(!is_wiped)
+    }
+}
+
+impl Programs {
+    /// Starts a program on each host, with so many requests a second on average.
+    pub fn start(
+        hosts: &Arc<Hosts>,
+        journal: &Arc<Journal>,
+        ledger: &Arc<Ledger>,
+        (mut rng, rate): (Rng, u32),
+    ) -> anyhow::Result<Self> {
+        let ending = Arc::new(AtomicBool::new(false));
+        let mut threads = Vec::new();
+        for member in 0..hosts.count() {
+            let program = Program {
+                member,
+                hosts: Arc::clone(hosts),
+                journal: Arc::clone(journal),
+                ledger: Arc::clone(ledger),
+                rng: rng.fork(),
+                ids: BTreeSet::new(),
+                ids_made: 0,
+            };
+            let is_ending = Arc::clone(&ending);
+            let thread = thread::Builder::new().name(format!("program {}", name_of(member)));
+            let thread = thread.spawn(move || program.run(rate, &is_ending));
+            threads.push(thread.context("cannot start the thread of a program")?);
+        }
+        Ok(Self { ending, threads })
+    }
+
+    /// Lets all programs end after their last request.
+    pub fn finish(self) -> anyhow::Result<()> {
+        self.ending.store(true, Ordering::Relaxed);
+        let ends: Vec<_> = self.threads.into_iter().map(JoinHandle::join).collect();
+        ends.into_iter()
+            .try_for_each(|end| end.map_err(|_| anyhow!("the thread of a program has panicked"))?)
+    }
+}
+
+impl Program {
+    fn run(mut self, rate: u32, is_ending: &AtomicBool) -> anyhow::Result<()> {
+        self.hosts.enter(self.member)?;
+        while !is_ending.load(Ordering::Relaxed) {
+            let result = match self.rng.below(10) {
+                0..5 => self.publish(),
+                5..8 => self.register(),
+                _ => self.remove(),
+            };
+            match result {
+                Ok(()) => {}
+                Err(HttpError::NoConnection(_)) => self.ledger.count().unsent += 1,
+                Err(HttpError::NoAnswer(_)) => self.ledger.count().unknown += 1,
+                // A daemon under faults still accepts what is right.
+                Err(HttpError::Refused { status, text }) => {
+                    bail!("{} has refused a request with status {status}: {text}", name_of(self.member))
+                }
+            }
+            let pause = self.rng.duration(Duration::ZERO, 2 * Duration::from_secs(1) / rate);
+            thread::sleep(pause);
+        }
+        Ok(())
+    }
+
+    fn request(&self, method: &str, path: &str, body: impl Into<Bytes>) -> Result<Bytes, HttpError> {
+        request(self.hosts.http(self.member), method, path, body.into(), ANSWER_LIMIT)
+    }
+
+    fn publish(&self) -> Result<(), HttpError> {
+        let event = self.ledger.next_event.fetch_add(1, Ordering::Relaxed);
+        let (sent, life) = (self.journal.now(), self.hosts.life(self.member));
+        self.request("POST", &format!("/api/event/{EVENT}{event}"), format!("event {event}"))?;
+        let published = Published { event, by: self.member, life, sent, acknowledged: self.journal.now() };
+        // If the daemon was restarted meanwhile, the life that has the event is not known.
+        if self.hosts.life(self.member) == life {
+            self.ledger.events.lock().unwrap_or_else(PoisonError::into_inner).push(published);
+        }
+        Ok(())
+    }
+
+    /// Registers a new service, or changes one.
+    fn register(&mut self) -> Result<(), HttpError> {
+        let mut ids: Vec<String> = self.ids.iter().cloned().collect();
+        if ids.len() < SERVICES_MAX {
+            self.ids_made += 1;
+            ids.push(format!("service{}", self.ids_made));
+        }
+        let id = self.rng.pick(&ids).cloned().expect("at least one");
+        let (mut check, health) = self.check();
+        // Under its former id a check would keep its state until the next result.
+        check["CheckID"] = format!("check{}", self.rng.number()).into();
+        let port = u16::try_from(self.rng.between(1..=65_535)).expect("a port");
+        let name = self.rng.pick(&NAMES).copied().unwrap_or_default();
+        let service = json!({ "ID": id, "Name": name, "Port": port, "Check": check });
+        let path = "/v1/agent/service/register?replace-existing-checks=true";
+        let request = || self.request("PUT", path, service.to_string());
+        let is_known = self.ledger.change(self.member, &id, Some(Offer { port, health }), request)?;
+        self.note(id, is_known, |counts| &mut counts.registered);
+        Ok(())
+    }
+
+    fn remove(&mut self) -> Result<(), HttpError> {
+        let ids: Vec<String> = self.ids.iter().cloned().collect();
+        let Some(id) = self.rng.pick(&ids).cloned() else { return Ok(()) };
+        let request = || self.request("PUT", &format!("/v1/agent/service/deregister/{id}"), "");
+        let is_known = self.ledger.change(self.member, &id, None, request)?;
+        self.note(id, is_known, |counts| &mut counts.removed);
+        Ok(())
+    }
+
+    fn note(&mut self, id: String, is_known: bool, count: fn(&mut Counts) -> &mut u64) {
+        let mut counts = self.ledger.count();
+        if is_known {
+            *count(&mut counts) += 1;
+            self.ids.insert(id);
+        } else {
+            counts.unknown += 1;
+            self.ids.remove(&id);
+        }
+    }
+
+    /// A check of a service, and the health that it has after a while.
+    fn check(&mut self) -> (Value, Status) {
+        match self.rng.below(4) {
+            0 => (json!({ "TTL": "1h", "Status": "passing" }), Status::Passing),
+            // Its program never reports.
+            1 => (json!({ "TTL": "2s", "Status": "passing" }), Status::Critical),
+            // The first daemon never moves, and runs in the end. With namespaces each host has one there.
+            2 => (json!({ "TCP": self.hosts.http(0), "Interval": "2s" }), Status::Passing),
+            _ => (json!({ "TCP": self.hosts.closed(), "Interval": "2s" }), Status::Critical),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_without_an_answer_leaves_several_possibilities() {
+        let ledger = Ledger::new(1);
+        let offer = |port| Some(Offer { port, health: Status::Passing });
+        let change = |new, result| ledger.change(0, "web", new, || result);
+        let offers = || ledger.offers(0)["web"].clone();
+        let no_answer = || Err(HttpError::NoAnswer(anyhow!("none")));
+        assert!(change(offer(1), Ok(())).expect("answered"));
+        assert_eq!(offers(), [offer(1)]);
+        assert!(!change(offer(2), no_answer()).expect("unknown"));
+        assert_eq!(offers(), [offer(1), offer(2)]);
+        assert!(change(None, Err(HttpError::NoConnection(std::io::Error::other("none")))).is_err());
+        assert_eq!(offers(), [offer(1), offer(2)]);
+        ledger.wipe(0);
+        assert_eq!(offers(), [None]);
+        let wiped = ledger.change(0, "web", offer(3), || {
+            ledger.wipe(0);
+            Ok(())
+        });
+        assert!(!wiped.expect("answered"));
+        assert_eq!(offers(), [None, offer(3)]);
+    }
+}

@@ -1,0 +1,218 @@
+//! Who could work when, and who knew whom: the records of a run as spans of time.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ovid_testbed::chaos::members::journal::{Record, What};
+
+/// A time in which a member works: its daemon runs, is not frozen, and stays in one part of the network.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Span {
+    pub from: Duration,
+    pub until: Duration,
+    pub life: u32,
+    pub part: usize,
+}
+
+/// A time in which two members work and reach each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Contact {
+    pub from: Duration,
+    pub until: Duration,
+    /// The lives of both.
+    pub lives: (u32, u32),
+    pub part: usize,
+}
+
+/// A time in which a daemon does not count a member among the living ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Absence {
+    pub from: Duration,
+    pub until: Duration,
+    /// Whether the daemon has called the member dead. Otherwise it has just started, and does not know it yet.
+    pub was_dropped: bool,
+}
+
+/// All spans of a run.
+#[derive(Debug)]
+pub struct Timeline {
+    pub end: Duration,
+    working: Vec<Vec<Span>>,
+    /// When each life of a member was ready.
+    ready: BTreeMap<(usize, u32), Duration>,
+    /// By the daemon and the member.
+    absences: BTreeMap<(usize, usize), Vec<Absence>>,
+    /// When each daemon has passed on each event, by the event, the daemon and its life.
+    pub deliveries: BTreeMap<(u64, usize, u32), Vec<Duration>>,
+}
+
+/// The state of a member while the records are read.
+#[derive(Clone, Copy, Debug, Default)]
+struct Condition {
+    /// The life that is up, and the last one that was ended.
+    life: Option<u32>,
+    ended: u32,
+    is_frozen: bool,
+    part: usize,
+}
+
+impl Timeline {
+    /// Reads the records of a run with so many members. Lives begin with 1.
+    pub fn new(members: usize, records: &[Record], end: Duration) -> Self {
+        let mut timeline = Self {
+            end,
+            working: vec![Vec::new(); members],
+            ready: BTreeMap::new(),
+            absences: BTreeMap::new(),
+            deliveries: BTreeMap::new(),
+        };
+        let mut conditions = vec![Condition::default(); members];
+        let mut lives = vec![0; members];
+        for Record { at, what } in records {
+            let at = *at;
+            match *what {
+                What::Launched { member, life } => {
+                    lives[member] = life;
+                    for other in (0..members).filter(|other| *other != member) {
+                        timeline.end_absence(at, member, other);
+                        timeline.begin_absence(at, member, other, false);
+                    }
+                }
+                What::Up { member, life } => {
+                    timeline.ready.entry((member, life)).or_insert(at);
+                    timeline.change(at, member, &mut conditions, |it| {
+                        // The line can be read after the end of the daemon.
+                        it.life = (life > it.ended).then_some(life);
+                    });
+                }
+                What::Down { member, life } => timeline.change(at, member, &mut conditions, |it| {
+                    (it.life, it.ended, it.is_frozen) = (None, life, false);
+                }),
+                What::Wiped(_) => {}
+                What::Frozen(member) => {
+                    timeline.change(at, member, &mut conditions, |it| it.is_frozen = true);
+                }
+                What::Resumed(member) => {
+                    timeline.change(at, member, &mut conditions, |it| it.is_frozen = false);
+                }
+                What::Part { member, part } => {
+                    timeline.change(at, member, &mut conditions, |it| it.part = part);
+                }
+                What::Listed { by, member } => timeline.end_absence(at, by, member),
+                What::Dropped { by, member } => timeline.begin_absence(at, by, member, true),
+                What::Delivered { to, event } => {
+                    timeline.deliveries.entry((event, to, lives[to])).or_default().push(at);
+                }
+            }
+        }
+        timeline
+    }
+
+    fn change(
+        &mut self,
+        at: Duration,
+        member: usize,
+        conditions: &mut [Condition],
+        act: impl FnOnce(&mut Condition),
+    ) {
+        let condition = &mut conditions[member];
+        let works = |it: &Condition| it.life.filter(|_| !it.is_frozen).map(|life| (life, it.part));
+        let before = works(condition);
+        act(condition);
+        let after = works(condition);
+        if before == after {
+            return;
+        }
+        if before.is_some()
+            && let Some(span) = self.working[member].last_mut()
+        {
+            span.until = at;
+        }
+        if let Some((life, part)) = after {
+            self.working[member].push(Span { from: at, until: self.end, life, part });
+        }
+    }
+
+    fn begin_absence(&mut self, at: Duration, by: usize, member: usize, was_dropped: bool) {
+        let absences = self.absences.entry((by, member)).or_default();
+        // A member that has failed can also be removed.
+        if absences.last().is_none_or(|last| last.until < self.end) {
+            absences.push(Absence { from: at, until: self.end, was_dropped });
+        }
+    }
+
+    fn end_absence(&mut self, at: Duration, by: usize, member: usize) {
+        let last = self.absences.get_mut(&(by, member)).and_then(|absences| absences.last_mut());
+        if let Some(last) = last.filter(|last| last.until == self.end) {
+            last.until = at;
+        }
+    }
+
+    /// When a life of a member was ready.
+    pub fn ready(&self, member: usize, life: u32) -> Option<Duration> {
+        self.ready.get(&(member, life)).copied()
+    }
+
+    pub fn working(&self, member: usize) -> &[Span] {
+        &self.working[member]
+    }
+
+    /// The times in which `by` does not count `member` among the living ones.
+    pub fn absences(&self, by: usize, member: usize) -> &[Absence] {
+        self.absences.get(&(by, member)).map_or(&[], Vec::as_slice)
+    }
+
+    /// The times in which two members work and reach each other, in order.
+    pub fn contacts(&self, one: usize, other: usize) -> Vec<Contact> {
+        let (mut ones, mut others) =
+            (self.working[one].iter().peekable(), self.working[other].iter().peekable());
+        let mut contacts = Vec::new();
+        while let (Some(a), Some(b)) = (ones.peek(), others.peek()) {
+            let (from, until) = (a.from.max(b.from), a.until.min(b.until));
+            if from < until && a.part == b.part {
+                contacts.push(Contact { from, until, lives: (a.life, b.life), part: a.part });
+            }
+            if a.until <= b.until {
+                ones.next()
+            } else {
+                others.next()
+            };
+        }
+        contacts
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn s(seconds: u64) -> Duration {
+        Duration::from_secs(seconds)
+    }
+
+    #[test]
+    fn members_are_in_contact_while_both_work_in_one_part_of_the_network() {
+        let up = |member, life| What::Up { member, life };
+        let records = [
+            (0, up(0, 1)),
+            (1, up(1, 1)),
+            (5, What::Frozen(0)),
+            (6, What::Resumed(0)),
+            (8, What::Part { member: 1, part: 2 }),
+            (9, What::Part { member: 0, part: 2 }),
+            (12, What::Part { member: 0, part: 0 }),
+            (13, What::Part { member: 1, part: 0 }),
+            (15, What::Down { member: 1, life: 1 }),
+            // The log of the former life.
+            (16, up(1, 1)),
+            (18, up(1, 2)),
+        ];
+        let records = records.map(|(at, what)| Record { at: s(at), what });
+        let timeline = Timeline::new(2, &records, s(20));
+        let contacts = timeline.contacts(0, 1);
+        let times: Vec<_> =
+            contacts.iter().map(|it| (it.from.as_secs(), it.until.as_secs(), it.lives.1)).collect();
+        assert_eq!(times, [(1, 5, 1), (6, 8, 1), (9, 12, 1), (13, 15, 1), (18, 20, 2)]);
+        assert_eq!(timeline.contacts(1, 0).len(), contacts.len());
+    }
+}

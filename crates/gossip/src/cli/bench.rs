@@ -1,0 +1,59 @@
+//! `ovid bench gossip`.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use ovid_testbed::bench::Setup;
+use ovid_testbed::bench::namespace::enter_namespace;
+use ovid_testbed::cli::bench::OutputArgs;
+
+use crate::bench::{Options, run};
+
+#[derive(Debug, Args)]
+pub struct GossipArgs {
+    /// The numbers of members to measure with.
+    #[arg(long, value_delimiter = ',', default_values_t = [10, 30, 100], value_name = "LIST")]
+    members: Vec<usize>,
+    /// How many members are killed, one after the other.
+    #[arg(long, default_value_t = 5, value_name = "COUNT")]
+    kills: usize,
+    /// How many events are published.
+    #[arg(long, default_value_t = 5, value_name = "COUNT")]
+    events: usize,
+    /// How long the members are watched while nothing happens.
+    #[arg(long, default_value_t = 60, value_name = "SECONDS")]
+    seconds: u64,
+    /// Also measure Serf.
+    #[arg(long)]
+    peer: Option<GossipPeer>,
+    /// The program of Serf.
+    #[arg(long, default_value = "serf", value_name = "PATH")]
+    peer_bin: PathBuf,
+    /// Write every sample, the machine and the command as JSON; `-` writes to standard output instead of the table.
+    #[arg(long, value_name = "PATH")]
+    json: Option<PathBuf>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum GossipPeer {
+    Serf,
+}
+
+impl GossipArgs {
+    pub fn run(self) -> anyhow::Result<ExitCode> {
+        enter_namespace()?;
+        let output = OutputArgs::with_default_ports(self.json);
+        let setup =
+            Setup { systems: Vec::new(), servers: self.members.clone(), repeats: 1, ports: output.ports() };
+        let options = Options {
+            members: self.members,
+            kills: self.kills,
+            events: self.events,
+            idle: Duration::from_secs(self.seconds),
+            serf: self.peer.map(|GossipPeer::Serf| self.peer_bin),
+        };
+        output.finish(run(&options, &setup))
+    }
+}

@@ -1,0 +1,119 @@
+//! `ovid chaos --service gossip`: its options and its result.
+
+use anyhow::ensure;
+use ovid_testbed::chaos::engine::Engine;
+use ovid_testbed::chaos::faults::FaultKind;
+use ovid_testbed::chaos::members::{hosts, name_of};
+use ovid_testbed::chaos::{Options, Progress};
+use ovid_testbed::cli::chaos::figures::{faults, ms, spread, spread_json};
+use ovid_testbed::cli::chaos::{ChaosArgs, Defaults, Outcome, Target, possible_faults};
+use serde_json::{Value, json};
+
+use crate::chaos::findings::{MISSING_MAX, Missing};
+use crate::chaos::{Report, run};
+
+/// The most violations that are shown as text. JSON has all of them.
+const SHOWN: usize = 20;
+
+/// The target of `ovid chaos --service gossip`.
+#[derive(Debug)]
+pub struct GossipTarget;
+
+impl Target for GossipTarget {
+    const HAS_LOG: bool = false;
+    const DEFAULTS: Defaults = Defaults { servers: 20, clients: 20, rate: 1 };
+
+    fn default_faults(args: &ChaosArgs) -> Vec<FaultKind> {
+        possible_faults(args)
+    }
+
+    fn check(members: usize, args: &ChaosArgs, _: &[FaultKind]) -> anyhow::Result<()> {
+        ensure!(members > 2, "--servers {members}: expected at least 3, so that two are left when one fails");
+        ensure!(
+            args.clients.is_none(),
+            "--clients: each gossip daemon has one client; take --servers or --rate"
+        );
+        let rate = args.rate.unwrap_or_default();
+        ensure!(
+            rate <= 100,
+            "--rate {rate}: expected at most 100, since a gossip daemon takes 256 events in two seconds"
+        );
+        hosts::check_ports(members, args.base_port)
+    }
+
+    fn run(
+        _: &mut Engine,
+        _: Option<u32>,
+        options: &Options,
+        progress: &Progress<'_>,
+    ) -> anyhow::Result<Outcome> {
+        let report = run(options, progress)?;
+        Ok(Outcome {
+            is_clean: report.findings.violations.is_empty(),
+            figures: json(&report),
+            lines: lines(&report, options),
+            faults: report.faults,
+        })
+    }
+}
+
+fn json(report: &Report) -> Value {
+    let (counts, findings) = (&report.counts, &report.findings);
+    let Missing { by, member, from, lasts } = findings.missing;
+    json!({
+        "service": "gossip",
+        "registered": counts.registered, "removed": counts.removed, "published": findings.events,
+        "unknown": counts.unknown, "unsent": counts.unsent,
+        "agreed_ms": report.agreed.map(ms),
+        "longest_missing_ms": ms(lasts),
+        "longest_missing": { "member": name_of(member), "by": name_of(by), "from_ms": ms(from) },
+        "false_deaths": findings.false_deaths,
+        "noticed": findings.noticed, "noticed_ms": spread_json(findings.notice),
+        "deliveries": findings.deliveries, "delivered_ms": spread_json(findings.delivery),
+        "violations": findings.violations,
+    })
+}
+
+fn lines(report: &Report, options: &Options) -> Vec<String> {
+    let (counts, findings) = (&report.counts, &report.findings);
+    let Missing { by, member, from, lasts } = findings.missing;
+    let mut lines = vec![
+        format!("{} gossip daemons, seed {}: {}", options.servers, options.seed, faults(&report.faults)),
+        format!(
+            "{} services registered or changed, {} removed, {} events published in {:.0} s; {} requests without an answer, {} not sent",
+            counts.registered,
+            counts.removed,
+            findings.events,
+            report.elapsed.as_secs_f64(),
+            counts.unknown,
+            counts.unsent
+        ),
+        format!(
+            "members that were gone were noticed {} times, after {}",
+            findings.noticed,
+            spread(findings.notice)
+        ),
+        format!(
+            "{} deliveries of events were due, and took {}",
+            findings.deliveries,
+            spread(findings.delivery)
+        ),
+        format!(
+            "the longest time in which a daemon missed a living member that it could reach: {} ms of at most {} ms, {} by {} from {:.3} s on",
+            ms(lasts),
+            ms(MISSING_MAX),
+            name_of(member),
+            name_of(by),
+            from.as_secs_f64()
+        ),
+        format!("members called dead that had been reached for 10 s: {}", findings.false_deaths),
+    ];
+    lines.extend(findings.violations.iter().take(SHOWN).map(|what| format!("WRONG: {what}")));
+    if findings.violations.len() > SHOWN {
+        lines.push(format!("and {} more", findings.violations.len() - SHOWN));
+    }
+    if let Some(agreed) = report.agreed {
+        lines.push(format!("all daemons knew the truth {} ms after the last fault", ms(agreed)));
+    }
+    lines
+}

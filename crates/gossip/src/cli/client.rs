@@ -1,0 +1,105 @@
+//! Requests to the HTTP port of a daemon.
+
+use std::fmt::Write as _;
+
+use anyhow::{Context as _, anyhow};
+use bytes::Bytes;
+use clap::Args;
+use http::Request;
+use http_body_util::Full;
+use ovid_grid::http::{HttpError, exchange};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::de::DeserializeOwned;
+
+// Which daemon to talk to. (A `///` comment here would replace the descriptions of the commands that use these.)
+#[derive(Debug, Args)]
+pub(super) struct DaemonArgs {
+    /// The HTTP port of the daemon
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8080", env = "OVID_GOSSIP")]
+    http: String,
+    /// The overlay, if the daemon has several [default: its first one]
+    #[arg(long, value_name = "NAME")]
+    overlay: Option<String>,
+    /// The token of a daemon on another host, which is needed to change something
+    #[arg(long, value_name = "TOKEN", env = "OVID_GOSSIP_TOKEN", hide_env_values = true)]
+    token: Option<String>,
+}
+
+/// A path with its query.
+#[derive(Debug)]
+pub(super) struct Target(String, char);
+
+impl Target {
+    /// The path of these segments, which may have any characters.
+    pub(super) fn new(segments: &[&str]) -> Self {
+        let path = segments.iter().fold(String::new(), |path, segment| path + "/" + &encoded(segment));
+        Self(path, '?')
+    }
+
+    pub(super) fn with(mut self, name: &str, value: &str) -> Self {
+        write!(self.0, "{}{name}={}", self.1, encoded(value)).expect("a text can be written to");
+        self.1 = '&';
+        self
+    }
+}
+
+fn encoded(text: &str) -> String {
+    const KEPT: AsciiSet = NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+    utf8_percent_encode(text, &KEPT).to_string()
+}
+
+impl DaemonArgs {
+    /// Sends a request and returns the body of the answer.
+    pub(super) fn send(&self, method: &str, target: Target, body: Bytes) -> anyhow::Result<Bytes> {
+        let mut answer = Vec::new();
+        self.stream(method, target, body, |part| {
+            answer.extend_from_slice(part);
+            Ok(())
+        })?;
+        Ok(answer.into())
+    }
+
+    pub(super) fn get<T: DeserializeOwned>(&self, target: Target) -> anyhow::Result<T> {
+        let answer = self.send("GET", target, Bytes::new())?;
+        serde_json::from_slice(&answer)
+            .with_context(|| format!("{} does not answer as a gossip daemon does", self.http))
+    }
+
+    /// Sends a request, and passes on the parts of the answer as they come.
+    pub(super) fn stream(
+        &self,
+        method: &str,
+        target: Target,
+        body: Bytes,
+        on_part: impl FnMut(&[u8]) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+        runtime.block_on(self.exchange(method, target, body, on_part))
+    }
+
+    async fn exchange(
+        &self,
+        method: &str,
+        target: Target,
+        body: Bytes,
+        on_part: impl FnMut(&[u8]) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let daemon = &self.http;
+        let target = match &self.overlay {
+            Some(overlay) => target.with("overlay", overlay),
+            None => target,
+        };
+        let mut request = Request::builder().method(method).uri(target.0).header("host", daemon);
+        if let Some(token) = &self.token {
+            request = request.header("authorization", format!("Bearer {token}"));
+        }
+        let request = request.body(Full::new(body))?;
+        exchange(daemon, request, on_part).await.map_err(|error| match error {
+            HttpError::NoConnection(error) => anyhow!(error).context(format!(
+                "no gossip daemon at {daemon}: `ovid gossip serve` starts one, and --http names another port"
+            )),
+            HttpError::Refused { text, .. } => anyhow!(text),
+            HttpError::NoAnswer(error) => error,
+        })
+    }
+}

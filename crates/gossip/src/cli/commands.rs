@@ -1,0 +1,326 @@
+//! The commands that ask a running daemon.
+
+use std::io::{Read as _, Write as _, stdin, stdout};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::bail;
+use bytes::Bytes;
+use clap::{Args, Subcommand};
+use ovid_agent::text::printable;
+use ovid_grid::grid::table;
+use serde_json::Value;
+
+use super::client::{DaemonArgs, Target};
+use super::services::read_services;
+use crate::daemon::model::Command;
+
+#[derive(Debug, Args)]
+pub struct MembersArgs {
+    #[command(flatten)]
+    daemon: DaemonArgs,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct ServicesArgs {
+    #[command(flatten)]
+    daemon: DaemonArgs,
+    /// Only services of this name
+    name: Option<String>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct RegisterArgs {
+    #[command(flatten)]
+    daemon: DaemonArgs,
+    /// A JSON file as Consul reads it, or a folder of such files
+    path: PathBuf,
+}
+
+#[derive(Debug, Args)]
+pub struct EventArgs {
+    #[command(flatten)]
+    daemon: DaemonArgs,
+    /// The name of the event
+    name: String,
+    /// The payload; with `-` it comes from standard input
+    payload: Option<String>,
+    /// Let event handlers run for each event of this name, not only for the last one of a few seconds
+    #[arg(long)]
+    each: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct QueryArgs {
+    #[command(flatten)]
+    daemon: DaemonArgs,
+    /// The name of the query: `uptime`, `version`, or one that event handlers answer
+    name: String,
+    /// The payload; with `-` it comes from standard input
+    payload: Option<String>,
+    /// Ask only this member; can be repeated
+    #[arg(long, value_name = "NAME")]
+    node: Vec<String>,
+    /// Ask only members with this tag, whose value matches a regular expression; can be repeated
+    #[arg(long, value_name = "TAG=PATTERN")]
+    tag: Vec<String>,
+    /// How long to wait for answers, in milliseconds [default: 3200 with up to 9 members, more with more]
+    #[arg(long, value_name = "MS")]
+    timeout_ms: Option<u64>,
+    /// Print each answer as a line of JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum KeysCommand {
+    /// List the keys and how many members have each
+    List(KeysArgs),
+    /// Replace the key that encrypts; no member is cut off
+    Rotate(KeysArgs),
+    /// Remove an old key, so that nobody who has only this one can take part
+    Remove(RemoveKeyArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct KeysArgs {
+    #[command(flatten)]
+    daemon: DaemonArgs,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct RemoveKeyArgs {
+    #[command(flatten)]
+    daemon: DaemonArgs,
+    /// The fingerprint that `keys list` shows
+    fingerprint: String,
+}
+
+#[derive(Debug, Args)]
+pub struct JoinArgs {
+    #[command(flatten)]
+    daemon: DaemonArgs,
+    /// Members to join through: `host` or `host:port`
+    #[arg(required = true)]
+    contacts: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub struct LeaveArgs {
+    #[command(flatten)]
+    daemon: DaemonArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct ForceLeaveArgs {
+    #[command(flatten)]
+    daemon: DaemonArgs,
+    /// The name of the member
+    member: String,
+    /// Also forget the member, instead of listing it as left for four days
+    #[arg(long)]
+    prune: bool,
+}
+
+pub(super) fn members(args: &MembersArgs) -> anyhow::Result<()> {
+    let members: Vec<Value> = args.daemon.get(Target::new(&["api", "members"]))?;
+    if args.json {
+        return print_json(&members);
+    }
+    let mut rows = head(["NAME", "ADDRESS", "STATE", "RACK", "TAGS"]);
+    for member in &members {
+        let tags = member["tags"].as_object().into_iter().flatten();
+        let tags: Vec<String> = tags.map(|(tag, value)| format!("{tag}={}", text(value))).collect();
+        let cells = ["name", "address", "state", "rack"].map(|field| text(&member[field]));
+        rows.push(cells.into_iter().chain([tags.join(",")]).collect());
+    }
+    print_table(&rows)
+}
+
+pub(super) fn services(args: &ServicesArgs) -> anyhow::Result<()> {
+    let services: Vec<Value> = args.daemon.get(Target::new(&["api", "services"]))?;
+    let is_wanted = |service: &&Value| args.name.as_ref().is_none_or(|name| service["name"] == **name);
+    let services: Vec<&Value> = services.iter().filter(is_wanted).collect();
+    if args.json {
+        return print_json(&services);
+    }
+    let mut rows = head(["NAME", "ID", "MEMBER", "ADDRESS", "HEALTH", "TAGS"]);
+    for service in services {
+        let tags: Vec<String> = service["tags"].as_array().into_iter().flatten().map(text).collect();
+        let cells = ["name", "id", "member", "address", "health"].map(|field| text(&service[field]));
+        rows.push(cells.into_iter().chain([tags.join(",")]).collect());
+    }
+    print_table(&rows)
+}
+
+pub(super) fn register(args: &RegisterArgs) -> anyhow::Result<()> {
+    for command in read_services(&args.path)? {
+        let Command::Register { service, checks, .. } = command else {
+            bail!("checks of the whole host are for `ovid gossip serve --services`");
+        };
+        let body = serde_json::to_vec(&(service, checks))?;
+        args.daemon.send("POST", Target::new(&["api", "register"]), body.into())?;
+    }
+    Ok(())
+}
+
+pub(super) fn event(args: &EventArgs) -> anyhow::Result<()> {
+    let mut target = Target::new(&["api", "event", &args.name]);
+    if args.each {
+        target = target.with("coalesce", "false");
+    }
+    args.daemon.send("POST", target, payload(args.payload.as_deref())?).map(drop)
+}
+
+pub(super) fn query(args: &QueryArgs) -> anyhow::Result<()> {
+    let mut target = Target::new(&["api", "query", &args.name]);
+    for node in &args.node {
+        target = target.with("node", node);
+    }
+    for tag in &args.tag {
+        target = target.with("tag", tag);
+    }
+    if let Some(ms) = args.timeout_ms {
+        target = target.with("timeout_ms", &ms.to_string());
+    }
+    let mut lines = Vec::new();
+    args.daemon.stream("POST", target, payload(args.payload.as_deref())?, |part| {
+        lines.extend_from_slice(part);
+        while let Some(end) = lines.iter().position(|byte| *byte == b'\n') {
+            let line: Vec<u8> = lines.drain(..=end).collect();
+            print_answer(&line, args.json)?;
+        }
+        Ok(())
+    })
+}
+
+fn print_answer(line: &[u8], json: bool) -> anyhow::Result<()> {
+    if json {
+        return print(&String::from_utf8_lossy(line));
+    }
+    let answer: Value = serde_json::from_slice(line)?;
+    match (answer["from"].as_str(), answer["payload"].as_str()) {
+        (Some(from), Some(payload)) => print(&format!("{from}: {}\n", payload.trim_end())),
+        (Some(_), None) => Ok(()),
+        (None, _) => {
+            let (answered, asked) = (&answer["answered"], &answer["acknowledged"]);
+            print(&format!("{answered} of {asked} members that have got the query have answered\n"))
+        }
+    }
+}
+
+pub(super) fn keys(command: &KeysCommand) -> anyhow::Result<()> {
+    match command {
+        KeysCommand::List(args) => list_keys(args),
+        KeysCommand::Rotate(args) => rotate(args),
+        KeysCommand::Remove(args) => args
+            .daemon
+            .send("DELETE", Target::new(&["api", "keys", &args.fingerprint]), Bytes::new())
+            .map(drop),
+    }
+}
+
+fn list_keys(args: &KeysArgs) -> anyhow::Result<()> {
+    let keys: Vec<Value> = args.daemon.get(Target::new(&["api", "keys"]))?;
+    if args.json {
+        return print_json(&keys);
+    }
+    let mut rows = head(["KEY", "MEMBERS", ""]);
+    for key in &keys {
+        let used = if key["used"] == true { "encrypts" } else { "accepted" };
+        rows.push(vec![text(&key["fingerprint"]), text(&key["members"]), used.to_owned()]);
+    }
+    print_table(&rows)
+}
+
+fn rotate(args: &KeysArgs) -> anyhow::Result<()> {
+    let answer = args.daemon.send("POST", Target::new(&["api", "keys", "rotate"]), Bytes::new())?;
+    let answer: Value = serde_json::from_slice(&answer)?;
+    let new = text(&answer["new"]);
+    for _ in 0..ROTATION_CHECKS {
+        let keys: Vec<Value> = args.daemon.get(Target::new(&["api", "keys"]))?;
+        if keys.iter().any(|key| key["fingerprint"] == *new && key["used"] == true) {
+            list_keys(args)?;
+            return print(&format!("new members need --key {}\n", text(&answer["key"])));
+        }
+        wait(ROTATION_PAUSE);
+    }
+    bail!(
+        "not all members have the new key {new} yet; it is used as soon as they have it: `ovid gossip keys list`"
+    )
+}
+
+pub(super) fn join(args: &JoinArgs) -> anyhow::Result<()> {
+    for contact in &args.contacts {
+        args.daemon.send("POST", Target::new(&["api", "join", contact]), Bytes::new())?;
+    }
+    Ok(())
+}
+
+pub(super) fn leave(args: &LeaveArgs) -> anyhow::Result<()> {
+    args.daemon.send("POST", Target::new(&["api", "leave"]), Bytes::new()).map(drop)
+}
+
+pub(super) fn force_leave(args: &ForceLeaveArgs) -> anyhow::Result<()> {
+    let mut target = Target::new(&["api", "force-leave", &args.member]);
+    if args.prune {
+        target = target.with("prune", "");
+    }
+    args.daemon.send("POST", target, Bytes::new()).map(drop)
+}
+
+fn payload(text: Option<&str>) -> anyhow::Result<Bytes> {
+    if text != Some("-") {
+        return Ok(text.unwrap_or_default().to_owned().into());
+    }
+    let mut bytes = Vec::new();
+    stdin().take(PAYLOAD_BYTES_MAX).read_to_end(&mut bytes)?;
+    Ok(bytes.into())
+}
+
+/// A value as a cell: texts without quotes, and nothing that a terminal would obey.
+pub(super) fn text(value: &Value) -> String {
+    match value {
+        Value::String(text) => printable(text, "").into_owned(),
+        Value::Null => String::new(),
+        value => value.to_string(),
+    }
+}
+
+pub(super) fn print(text: &str) -> anyhow::Result<()> {
+    let mut out = stdout().lock();
+    out.write_all(printable(text, "\n").as_bytes())?;
+    out.flush()?;
+    Ok(())
+}
+
+fn head<const COLUMNS: usize>(names: [&str; COLUMNS]) -> Vec<Vec<String>> {
+    vec![names.map(str::to_owned).into()]
+}
+
+fn print_table(rows: &[Vec<String>]) -> anyhow::Result<()> {
+    print(&(table::lines(rows).join("\n") + "\n"))
+}
+
+fn print_json(value: &impl serde::Serialize) -> anyhow::Result<()> {
+    print(&(serde_json::to_string_pretty(value)? + "\n"))
+}
+
+#[expect(clippy::disallowed_methods, reason = "a command may wait for the daemon")]
+fn wait(time: Duration) {
+    std::thread::sleep(time);
+}
+
+const ROTATION_CHECKS: u32 = 50;
+const ROTATION_PAUSE: Duration = Duration::from_millis(200);
+/// More than a daemon accepts, so that it can say so.
+const PAYLOAD_BYTES_MAX: u64 = 1 << 20;

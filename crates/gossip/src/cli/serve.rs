@@ -1,0 +1,312 @@
+//! `ovid gossip serve`: runs the daemon of this host.
+
+mod overlays;
+
+use std::fs;
+use std::io::{IsTerminal as _, Write as _};
+use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::{Context as _, anyhow, bail};
+use clap::Args;
+use ovid_agent::Registry;
+use ovid_agent::grid::BoxAddress;
+use ovid_grid::daemon::{box_address, own_ip};
+use ovid_grid::grid::{RunArgs, run_box};
+use ovid_server::config::{Format, read};
+use serde_json::{Value, json};
+
+use self::overlays::{FoundKey, OverlayOptions, Wire, check, find_keys, store_keys};
+use super::services::read_services;
+use crate::daemon::check_overlay_name;
+use crate::daemon::model::Command;
+
+#[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "flags of a command")]
+#[command(next_help_heading = "The overlay")]
+pub struct ServeArgs {
+    /// The name of this member, which no other one has [default: the name of the host]
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+    /// Join through this member, as `host` or `host:port`; can be repeated. It is tried until it answers
+    #[arg(long, value_name = "HOST")]
+    join: Vec<String>,
+    /// Find other members on the local network by multicast; all of them need the same --key
+    #[arg(long)]
+    lan: bool,
+    /// The key of the overlay, or a file that has it [default: that of the last start; the first member makes one]
+    #[arg(long, value_name = "KEY", env = "OVID_GOSSIP_KEY", hide_env_values = true)]
+    key: Option<String>,
+    /// The port for other members, for datagrams and connections
+    #[arg(long, value_name = "PORT", default_value_t = 7946)]
+    port: u16,
+    /// The address to listen on for other members
+    #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0")]
+    bind: IpAddr,
+    /// The address at which others reach this member [default: the one from which packets leave this host]
+    #[arg(long, value_name = "ADDRESS")]
+    advertise: Option<IpAddr>,
+    /// The name of the overlay, which clients of Consul see as their datacenter
+    #[arg(long, value_name = "NAME", default_value = "default", value_parser = overlay_name)]
+    overlay: String,
+    /// What the members speak: with `gossiperl`, its daemons are members, and --key is their symmetric key
+    #[arg(long, value_name = "PROTOCOL", value_enum, default_value_t)]
+    wire: Wire,
+    /// What daemons of gossiperl show to each other [default: theirs]
+    #[arg(long, value_name = "TEXT")]
+    secret: Option<String>,
+    /// Take part in a further overlay, with a port and a key of its own; can be repeated. Further settings: join=HOST, key=KEY, lan, wire=gossiperl, secret=TEXT
+    #[arg(long, value_name = "NAME,port=PORT[,...]")]
+    also: Vec<OverlayOptions>,
+    /// Members of one rack watch each other, and send few messages to other racks
+    #[arg(long, value_name = "NAME", default_value = "")]
+    rack: String,
+    /// Something that others should know about this member; can be repeated
+    #[arg(long, value_name = "NAME=VALUE", value_parser = tag)]
+    tag: Vec<(String, String)>,
+    /// Run a command when something happens, such as `member-join,member-failed=notify.sh`, as Serf does; can be repeated
+    #[arg(long, value_name = "[TYPE=]COMMAND", help_heading = "This host")]
+    event_handler: Vec<String>,
+    /// Services of this host with their checks: a JSON file as Consul reads it, or a folder of such files; can be repeated
+    #[arg(long, value_name = "PATH", help_heading = "This host")]
+    services: Vec<PathBuf>,
+    /// The folder for what has to survive a restart
+    #[arg(long, value_name = "DIR", default_value = "ovid-data", help_heading = "This host")]
+    data: PathBuf,
+    /// Log more to standard error: -v members, -vv each suspicion; `RUST_LOG` overrides it
+    #[arg(short, long, action = clap::ArgAction::Count, help_heading = "This host")]
+    verbose: u8,
+    /// The ports for the page, for `ovid gossip` and for clients of Consul; can be repeated
+    #[arg(
+        long,
+        value_name = "ADDRESS",
+        default_values = ["127.0.0.1:8080", "127.0.0.1:8500"],
+        help_heading = "Clients"
+    )]
+    http: Vec<SocketAddr>,
+    /// The port for DNS, by datagrams and connections
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8600", help_heading = "Clients")]
+    dns: SocketAddr,
+    /// The domain in which DNS finds services: `NAME.service.DOMAIN`
+    #[arg(long, value_name = "DOMAIN", default_value = "ovid", help_heading = "Clients")]
+    domain: String,
+    /// What clients on other hosts need to change something
+    #[arg(
+        long,
+        value_name = "TOKEN",
+        env = "OVID_GOSSIP_TOKEN",
+        hide_env_values = true,
+        help_heading = "Clients"
+    )]
+    token: Option<String>,
+    /// Encrypt HTTP ports on other addresses than loopback with this certificate; needs --tls-key and --tls-authority
+    #[arg(
+        long,
+        value_name = "FILE",
+        requires = "tls_key",
+        requires = "tls_authority",
+        help_heading = "Clients"
+    )]
+    tls_certificate: Option<PathBuf>,
+    /// The private key of the certificate
+    #[arg(long, value_name = "FILE", requires = "tls_certificate", help_heading = "Clients")]
+    tls_key: Option<PathBuf>,
+    /// The certificate of the authority that has signed it
+    #[arg(long, value_name = "FILE", requires = "tls_certificate", help_heading = "Clients")]
+    tls_authority: Option<PathBuf>,
+    /// Allow HTTP ports without encryption on other addresses than loopback
+    #[arg(long, help_heading = "Clients")]
+    plain: bool,
+    /// Who may add overlays by the HTTP interface of gossiperl
+    #[arg(long, value_name = "NAME:PASSWORD", value_parser = user, help_heading = "Clients")]
+    rest_user: Option<(String, String)>,
+    /// Who may see all tokens of that interface
+    #[arg(long, value_name = "NAME:PASSWORD", value_parser = user, help_heading = "Clients")]
+    superuser: Option<(String, String)>,
+    /// Let clients register checks that run commands on this host
+    #[arg(long, help_heading = "Clients")]
+    remote_scripts: bool,
+    /// Exit when standard input, a pipe from the parent process, is closed
+    #[arg(long, hide = true)]
+    die_with_parent: bool,
+}
+
+fn tag(text: &str) -> Result<(String, String), String> {
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
+    Ok((name.to_owned(), value.to_owned()))
+}
+
+fn overlay_name(text: &str) -> Result<String, String> {
+    check_overlay_name(text).map(|()| text.to_owned())
+}
+
+fn user(text: &str) -> Result<(String, String), String> {
+    let (name, password) = text.split_once(':').ok_or("expected NAME:PASSWORD")?;
+    Ok((name.to_owned(), password.to_owned()))
+}
+
+pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitCode> {
+    ovid_server::cli::start_log(args.verbose);
+    // The folder has keys, so it is for its owner alone.
+    let folder = fs::DirBuilder::new().recursive(true).mode(0o700).create(&args.data);
+    folder.with_context(|| format!("data folder {}", args.data.display()))?;
+    let overlays = args.overlays();
+    check(&overlays)?;
+    if overlays.iter().all(|overlay| overlay.wire == Wire::Gossiperl)
+        && !(args.services.is_empty() && args.tag.is_empty())
+    {
+        bail!("--services and --tag need an overlay of ovid's own protocol: that of gossiperl has neither");
+    }
+    check_ports(args, &overlays)?;
+    let keys = find_keys(&overlays, &args.data)?;
+    let advertised = args.advertise.unwrap_or_else(|| own_ip(args.bind));
+    let on = box_address((args.bind, args.port).into());
+    let json = configuration(args, (&overlays, &keys), advertised, on)?;
+    let configuration = read(&json.to_string(), Format::Json, registry).map_err(|findings| {
+        // Without line numbers: they refer to generated text.
+        let what: Vec<String> = findings
+            .iter()
+            .map(|finding| format!("{}: {}", finding.field.last().map_or("", String::as_str), finding.what))
+            .collect();
+        anyhow!("{}", what.join("; "))
+    })?;
+    store_keys(&keys)?;
+    print_greeting(args, (&overlays, &keys), advertised);
+    let mut run = RunArgs::plain(PathBuf::new(), on);
+    run.die_with_parent = args.die_with_parent;
+    run_box(&run, configuration, registry)
+}
+
+impl ServeArgs {
+    /// All overlays. The flags are for the first one.
+    fn overlays(&self) -> Vec<OverlayOptions> {
+        let first = OverlayOptions {
+            name: self.overlay.clone(),
+            port: self.port,
+            join: self.join.clone(),
+            key: self.key.clone(),
+            wire: self.wire,
+            secret: self.secret.clone(),
+            lan: self.lan,
+        };
+        [first].into_iter().chain(self.also.iter().cloned()).collect()
+    }
+}
+
+fn configuration(
+    args: &ServeArgs,
+    (overlays, keys): (&[OverlayOptions], &[FoundKey]),
+    advertised: IpAddr,
+    on: BoxAddress,
+) -> anyhow::Result<Value> {
+    let name = args
+        .name
+        .clone()
+        .unwrap_or_else(|| rustix::system::uname().nodename().to_str().unwrap_or("unnamed").to_owned());
+    let moves = args.advertise.is_none() && args.bind.is_unspecified();
+    let overlay = |(overlay, key): (&OverlayOptions, &FoundKey)| {
+        let at = |ip| SocketAddr::new(ip, overlay.port);
+        overlay.to_json(&key.text, at(args.bind), at(advertised), moves)
+    };
+    let overlays: Vec<Value> = overlays.iter().zip(keys).map(overlay).collect();
+    let tags: serde_json::Map<String, Value> =
+        args.tag.iter().map(|(name, value)| (name.clone(), value.as_str().into())).collect();
+    let (services, checks) = registered(args)?;
+    let mut attrs = json!({
+        "log": "local",
+        "name": name,
+        "rack": args.rack,
+        "tags": tags,
+        "http": args.http,
+        "tls": args.tls_certificate.is_some(),
+        "plain": args.plain,
+        "dns": args.dns,
+        "domain": args.domain,
+        "handlers": args.event_handler,
+        "remote_scripts": args.remote_scripts,
+        "services": services,
+        "checks": checks,
+        "overlays": overlays,
+    });
+    for (name, user) in [("rest_user", &args.rest_user), ("superuser", &args.superuser)] {
+        if let Some((user, password)) = user {
+            attrs[name] = json!({ "name": user, "password": password });
+        }
+    }
+    if let Some(token) = &args.token {
+        attrs["token"] = token.as_str().into();
+    }
+    let mut settings = json!({ "control": false, "name": "gossip", "data": args.data, "plain": true });
+    if let (Some(certificate), Some(key), Some(authority)) =
+        (&args.tls_certificate, &args.tls_key, &args.tls_authority)
+    {
+        settings["tls"] = json!({ "certificate": certificate, "key": key, "authority": authority });
+    }
+    Ok(json!({
+        "gossip": { "type": "gossip", "box": on.to_string(), "attrs": attrs },
+        "host": { "type": "box", "box": on.to_string(), "attrs": settings },
+    }))
+}
+
+/// The services of all files with their checks, and the checks of the whole host.
+fn registered(args: &ServeArgs) -> anyhow::Result<(Vec<Value>, Vec<Value>)> {
+    let (mut services, mut host_checks) = (Vec::new(), Vec::new());
+    for path in &args.services {
+        for command in read_services(path)? {
+            match command {
+                Command::Register { service, checks, .. } => services.push(json!([service, checks])),
+                Command::RegisterCheck { check } => host_checks.push(json!(check)),
+                _ => {}
+            }
+        }
+    }
+    Ok((services, host_checks))
+}
+
+/// Fails if a port is in use. The daemon itself goes on without a port, since it may be free later.
+fn check_ports(args: &ServeArgs, overlays: &[OverlayOptions]) -> anyhow::Result<()> {
+    let in_use = |at: SocketAddr, option: &str| format!("{at} cannot be used: choose another {option}");
+    for at in &args.http {
+        TcpListener::bind(at).with_context(|| in_use(*at, "--http"))?;
+    }
+    TcpListener::bind(args.dns).with_context(|| in_use(args.dns, "--dns"))?;
+    UdpSocket::bind(args.dns).with_context(|| in_use(args.dns, "--dns"))?;
+    for (place, overlay) in overlays.iter().enumerate() {
+        let at = SocketAddr::new(args.bind, overlay.port);
+        let option = if place == 0 { "--port or --bind" } else { "port for this overlay, or another --bind" };
+        if overlay.wire == Wire::Ovid {
+            TcpListener::bind(at).with_context(|| in_use(at, option))?;
+        }
+        UdpSocket::bind(at).with_context(|| in_use(at, option))?;
+    }
+    Ok(())
+}
+
+/// Tells the operator how to go on.
+///
+/// Errors are ignored: standard output may be closed.
+fn print_greeting(args: &ServeArgs, (overlays, keys): (&[OverlayOptions], &[FoundKey]), advertised: IpAddr) {
+    let mut out = std::io::stdout().lock();
+    let is_terminal = out.is_terminal();
+    let options = overlays.iter().zip(keys).enumerate().map(|(place, (overlay, key))| {
+        // A key that is not new does not have to be in the logs of a service.
+        let is_shown = (key.is_new || is_terminal) && is_plain(&key.text);
+        let text = if is_shown { key.text.clone() } else { format!("$(cat {})", key.file.display()) };
+        overlay.join_line(SocketAddr::new(advertised, overlay.port), &text, place == 0)
+    });
+    let options: Vec<String> = options.collect();
+    let _ = writeln!(out, "on the next host: ovid gossip serve {}", options.join(" "));
+    if let Some(http) = args.http.first() {
+        let is_encrypted = args.tls_certificate.is_some() && !http.ip().is_loopback();
+        let scheme = if is_encrypted { "https" } else { "http" };
+        let what = if overlays.len() == 1 { "this overlay" } else { "these overlays" };
+        let _ = writeln!(out, "the page of {what}: {scheme}://{http}/");
+    }
+}
+
+/// Whether a shell takes the text as it is.
+fn is_plain(text: &str) -> bool {
+    text.chars().all(|character| character.is_ascii_alphanumeric() || "+/=-_.:".contains(character))
+}

@@ -1,0 +1,72 @@
+//! Reads service files: one file, or all of a folder.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail};
+use ovid_grid::grid::read_as;
+
+use crate::daemon::files::ServiceFiles;
+use crate::daemon::model::Command;
+
+/// The commands that register everything in `path`. An error has the mistakes of all files, each with its place.
+pub(crate) fn read_services(path: &Path) -> anyhow::Result<Vec<Command>> {
+    let (mut files, mut mistakes) = (ServiceFiles::default(), Vec::new());
+    for file in files_in(path).with_context(|| format!("cannot read {}", path.display()))? {
+        let name = file.display().to_string();
+        if let Err(error) = read_as(&file, |text, format| files.add(&name, text, format)) {
+            mistakes.push(error.to_string());
+        }
+    }
+    if !mistakes.is_empty() {
+        bail!("{}", mistakes.join("\n"));
+    }
+    files.into_commands().map_err(anyhow::Error::msg)
+}
+
+/// The file itself, or the files of a folder whose names end in `.json` or `.toml`, in the order of their names.
+fn files_in(path: &Path) -> std::io::Result<Vec<PathBuf>> {
+    if !path.is_dir() {
+        return Ok(vec![path.to_owned()]);
+    }
+    let mut files = Vec::new();
+    for entry in fs::read_dir(path)? {
+        let file = entry?.path();
+        let end = file.extension().unwrap_or_default().to_ascii_lowercase();
+        // Editors and packages leave others there.
+        if (end == "json" || end == "toml") && file.is_file() {
+            files.push(file);
+        }
+    }
+    files.sort();
+    Ok(files)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_files_of_a_folder_are_read_and_all_their_mistakes_named() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).expect("written");
+        write("b.json", r#"{"service": {"name": "web", "port": 80}}"#);
+        write("a.toml", "[check]\nname = \"web\"\nservice_id = \"web\"\nttl = \"10s\"");
+        write("a.toml~", "no service");
+        let commands = read_services(folder.path()).expect("valid");
+        assert!(
+            matches!(&commands[..], [Command::Register { .. }, Command::RegisterCheck { .. }]),
+            "{commands:?}"
+        );
+        assert_eq!(read_services(&folder.path().join("b.json")).expect("valid").len(), 1);
+        write("c.json", r#"{"service": {"nam": "db"}}"#);
+        write("d.json", r#"{"services": [{"name": "web"}]}"#);
+        let error = read_services(folder.path()).expect_err("mistakes").to_string();
+        for part in
+            ["c.json:1:", "service.nam: unknown", "d.json:1:", "b.json defines a service with the id \"web\""]
+        {
+            assert!(error.contains(part), "{part} in {error}");
+        }
+        assert!(read_services(&folder.path().join("e")).is_err());
+    }
+}

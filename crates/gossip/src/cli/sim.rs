@@ -1,0 +1,70 @@
+//! `ovid sim gossip-daemon --experiment`: how thousands of members of a gossip overlay notice failures, and what that costs.
+
+use std::io::Write;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use ovid_testbed::cli::sim::SimArgs;
+use ovid_testbed::cli::sim::experiments::Suite;
+use ovid_testbed::cli::sim::units::{self, ALL, jobs, seeds};
+use serde_json::json;
+
+use crate::sim::experiments::{self, Experiment, Setup};
+
+pub const SUITE: Suite = Suite {
+    scenario: "gossip-daemon",
+    names: || experiments::ALL.iter().map(|experiment| experiment.name).collect(),
+    run,
+};
+
+/// Runs the experiment `name`, or all of them.
+fn run(name: &str, args: &SimArgs, out: &mut dyn Write) -> anyhow::Result<()> {
+    let given = &args.experiments;
+    if let Some(option) = args.of_scenarios().or_else(|| given.of_overlays(args)) {
+        bail!(
+            "{option} is not for experiments of {}; they have --members, --seed, --seeds and --latency-us",
+            args.scenario
+        );
+    }
+    let setup = Setup {
+        members: usize::try_from(given.members.unwrap_or(1_000)).context("--members")?,
+        seed: args.seed,
+        seeds: given.seeds.unwrap_or(5),
+        latency: Duration::from_micros(given.latency_us.unwrap_or(500)),
+    };
+    let chosen = experiments::ALL.iter().filter(|experiment| [experiment.name, ALL].contains(&name));
+    for experiment in chosen {
+        show(experiment, &setup, args, out)?;
+    }
+    Ok(())
+}
+
+fn show(experiment: &Experiment, setup: &Setup, args: &SimArgs, out: &mut dyn Write) -> anyhow::Result<()> {
+    let all = experiment.units(setup);
+    let (samples, elapsed) =
+        units::run(experiment.name, &all, jobs(args), |unit| experiment.run(setup, unit));
+    let report = experiment.report(setup, &samples);
+    if args.json {
+        let line = json!({
+            "experiment": experiment.name,
+            "members": setup.members,
+            "seed": setup.seed,
+            "seeds": setup.seeds,
+            "latency_us": u64::try_from(setup.latency.as_micros()).unwrap_or(u64::MAX),
+            "elapsed_ms": u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX),
+            "report": report,
+            "values": samples.values(),
+        });
+        writeln!(out, "{line}")?;
+        return Ok(());
+    }
+    let seeds = seeds(setup.seed, setup.seeds);
+    let latency = setup.latency.as_micros();
+    writeln!(
+        out,
+        "## {}\n\n{} members, {seeds}, latency {latency} µs.\n{report}",
+        experiment.name, setup.members
+    )?;
+    writeln!(out, "{} in {:.1} s\n", experiment.name, elapsed.as_secs_f64())?;
+    Ok(())
+}

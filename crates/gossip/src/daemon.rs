@@ -1,0 +1,447 @@
+//! The gossip daemon: the members of an overlay find each other's services, check them, and send each other events, without a server.
+//!
+//! **Parts.** Each is a state machine of its own, and knows only the types of [`model`].
+//! - [`cluster`]: which members there are and what each of them tells, in sealed packets.
+//! - [`directory`]: what all members have told, for [`consul`] (HTTP), [`dns`], [`prometheus`] and [`page`].
+//! - [`checks`] and [`handlers`]: the checks of this host, and commands that run when something happens.
+//! - [`gossiperl`]: the protocol of the daemon that this one replaces, for its clients and daemons.
+//! - [`overlay`] connects them. A daemon can have several overlays, each with its own port and key.
+//!
+//! **This module** has what is kept over a restart ([`kept`]). A client that registers a service gets its answer when that is on the disk.
+//! [`requests`] has the ports for clients.
+
+mod api;
+pub mod checks;
+pub mod cluster;
+pub mod consul;
+pub mod coordinate;
+pub mod directory;
+pub mod dns;
+mod events;
+pub mod files;
+pub mod gossiperl;
+pub mod handlers;
+mod kept;
+pub mod model;
+mod originals;
+mod overlay;
+pub mod page;
+pub mod prometheus;
+mod registered;
+mod requests;
+mod settings;
+mod streams;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use log::error;
+use ovid_agent::rng::Rng;
+use ovid_agent::time::{Calendar, Time};
+use ovid_agent::{
+    Agent, Carries, Configure, Conn, Exchange, Framing, HttpResponse, HttpSettings, Input, LogKeeper,
+    Mistake, NetworkRequest, NoMessage, Outbox, PortId, Refusal, Row, Setup, Stream,
+};
+use ovid_log::values::Change;
+
+pub use self::cluster::keys::Key;
+use self::directory::Directory;
+use self::dns::{Dns, Questions};
+use self::gossiperl::Protocol;
+use self::kept::Kept;
+use self::model::Command;
+use self::originals::{Originals, Wanted};
+use self::overlay::{Overlay, Ports, Surroundings};
+pub use self::settings::check_overlay_name;
+use self::settings::{OverlaySettings, Settings};
+
+/// The agent `gossip`.
+pub struct Gossip {
+    settings: Settings,
+    rng: Rng,
+    secret: [u8; 32],
+    calendar: Calendar,
+    has_log: bool,
+    kept: Kept,
+    overlays: Vec<Overlay>,
+    dns: Option<Dns>,
+    /// Connections with questions for DNS.
+    resolvers: BTreeMap<Conn, Questions>,
+    originals: Option<Originals>,
+    /// Clients that wait until a change is stored, by its token.
+    waiting: BTreeMap<u64, Pending>,
+    changes: u64,
+    /// When the addresses of members are stored next.
+    remember_at: Time,
+}
+
+/// What to do when a change is stored.
+struct Pending {
+    exchange: Exchange,
+    overlay: usize,
+    command: Command,
+    response: HttpResponse,
+}
+
+/// The key of the overlays that clients of gossiperl have added.
+const ORIGINALS: &str = "gossiperl";
+const DNS_DATAGRAMS: PortId = PortId(1);
+const DNS_STREAMS: PortId = PortId(2);
+/// The first HTTP port. Those of overlays have greater numbers ([`Ports`]).
+const HTTP: PortId = PortId(4);
+const HTTP_PORTS_MAX: usize = 12;
+/// The longest wait of a client, with what the API adds to it.
+const HTTP_TIME_MAX: Duration = Duration::from_secs(11 * 60);
+/// Programs that wait for changes keep a connection each.
+const HTTP_CONNECTIONS_MAX: usize = 4096;
+const REMEMBER_PERIOD: Duration = Duration::from_secs(60);
+/// How many members are remembered for the next start.
+const REMEMBERED: usize = 8;
+
+impl fmt::Debug for Gossip {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Gossip").field("name", &self.settings.name).finish_non_exhaustive()
+    }
+}
+
+impl Configure for Gossip {
+    fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
+        let settings = Settings::read(setup)?;
+        if settings.http.len() > HTTP_PORTS_MAX {
+            return Err(Mistake::in_attr("http", format!("expected at most {HTTP_PORTS_MAX} addresses")));
+        }
+        let mut rng = setup.rng();
+        let dns = settings.dns.map(|_| Dns::new(&settings.domain, rng.fork()));
+        let dns = dns.transpose().map_err(|error| Mistake::in_attr("domain", error.to_string()))?;
+        Ok(Self {
+            settings,
+            rng,
+            secret: setup.secret(),
+            calendar: setup.calendar(),
+            has_log: setup.log() != LogKeeper::Nothing,
+            kept: Kept::new(setup.log_keeps_rows()),
+            overlays: Vec::new(),
+            dns,
+            resolvers: BTreeMap::new(),
+            originals: None,
+            waiting: BTreeMap::new(),
+            changes: 0,
+            remember_at: Time::ZERO,
+        })
+    }
+}
+
+impl Agent for Gossip {
+    type Msg = NoMessage;
+
+    fn handle(&mut self, now: Time, input: Input<'_, NoMessage>, out: &mut Outbox<NoMessage>) {
+        match input {
+            Input::Start => self.start(now, out),
+            Input::Timeout => self.timeout(now, out),
+            Input::Stopping => self.leave(now, out),
+            Input::Outside(event) => self.network(now, event, out),
+            Input::Computed { token, done } => {
+                let is_own = self.overlays.iter_mut().any(|overlay| overlay.computed(now, token, &done, out));
+                if let Some(originals) = self.originals.as_mut().filter(|_| !is_own) {
+                    originals.computed(now, token, &done);
+                }
+            }
+            Input::Restore { rows, first, .. } => self.kept.restore(rows, first),
+            Input::Committed { record, .. } => self.committed(now, record, out),
+            Input::NotCommitted { record, why } => self.not_committed(record, why, out),
+            _ => {}
+        }
+        self.settle_originals(now, out);
+        self.keep_changes(out);
+        if let Some(by) = self.overlays.iter_mut().find_map(|overlay| overlay.name_taken.take()) {
+            error!("gossip: the member at {by} has the name {:?}: choose another one", self.settings.name);
+            out.stop();
+        }
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        let overlays = self.overlays.iter().filter_map(Overlay::deadline);
+        overlays
+            .chain(self.originals.as_ref().and_then(Originals::deadline))
+            .chain(self.originals.is_some().then_some(self.remember_at))
+            .min()
+    }
+
+    fn keeps_rows(&self) -> bool {
+        true
+    }
+
+    fn take_rows(&mut self) -> Vec<Row> {
+        self.kept.take_rows()
+    }
+
+    fn counters(&self) -> Vec<(&'static str, u64)> {
+        let Some(overlay) = self.overlays.first() else { return Vec::new() };
+        let packets = overlay.cluster.counters();
+        vec![
+            ("members_alive", overlay.cluster.alive() as u64),
+            ("packets_sent", packets.sent),
+            ("packet_bytes_sent", packets.bytes_sent),
+            ("packets_received", packets.received),
+            ("packets_refused", packets.refused),
+            ("packets_repeated", packets.repeated),
+            ("packets_excessive", packets.excessive),
+        ]
+    }
+}
+
+impl Gossip {
+    /// What this member knows about the first overlay, once it has started.
+    pub fn directory(&self) -> Option<&Directory> {
+        self.overlays.first().map(|overlay| &overlay.directory)
+    }
+
+    /// How many members of the first overlay are alive, and a digest of all that this one knows.
+    pub fn view(&self) -> (usize, u32) {
+        self.overlays.first().map_or((0, 0), |overlay| (overlay.cluster.alive(), overlay.cluster.digest()))
+    }
+}
+
+/// The beginning, and what is kept.
+impl Gossip {
+    fn start(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+        for (index, settings) in self.settings.overlays.clone().into_iter().enumerate() {
+            if settings.wire == Protocol::Gossiperl {
+                continue;
+            }
+            let contacts = self.known_members(&settings.name);
+            let around = Surroundings {
+                settings: &self.settings,
+                calendar: self.calendar.clone(),
+                rng: &mut self.rng,
+                keys: self.kept.get(&settings.keys_key()).cloned(),
+                contacts,
+            };
+            let mut overlay = Overlay::new(now, settings, Ports::of(index), around);
+            for (service, checks) in self.settings.services.clone() {
+                let command = Command::Register { service, checks, replaces_checks: true };
+                report(overlay.command(now, command));
+            }
+            for check in self.settings.checks.clone() {
+                report(overlay.command(now, Command::RegisterCheck { check }));
+            }
+            let from_files: Vec<&str> =
+                self.settings.services.iter().map(|(service, _)| service.id.as_str()).collect();
+            let scripts = self.settings.remote_scripts;
+            for command in registered::commands(&self.kept, overlay.name(), &from_files, scripts) {
+                report(overlay.command(now, command));
+            }
+            overlay.start(now, out);
+            self.overlays.push(overlay);
+        }
+        self.start_originals(now);
+        self.remember_at = now + REMEMBER_PERIOD / 4;
+        for (port, at) in (HTTP.0..).zip(self.settings.http.clone()) {
+            let http = HttpSettings {
+                // The commands of this host speak plain HTTP.
+                tls: self.settings.tls && !at.ip().is_loopback(),
+                time_max: HTTP_TIME_MAX,
+                connections_max: HTTP_CONNECTIONS_MAX,
+                ..HttpSettings::default()
+            };
+            out.serve(PortId(port), at, http);
+        }
+        if let Some(at) = self.settings.dns {
+            out.outside(NetworkRequest::Listen { port: DNS_DATAGRAMS, at, carries: Carries::Datagrams });
+            let carries = Carries::Stream(Stream { framing: Framing::Raw, tls: false });
+            out.outside(NetworkRequest::Listen { port: DNS_STREAMS, at, carries });
+        }
+    }
+
+    fn timeout(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+        self.each_overlay(|overlay| overlay.timeout(now, out));
+        if let Some(originals) = &mut self.originals {
+            originals.timeout(now, out);
+        }
+        if self.originals.is_some() && self.remember_at <= now {
+            self.remember_at = now + REMEMBER_PERIOD;
+            self.remember_members(out);
+        }
+    }
+
+    fn each_overlay(&mut self, act: impl FnMut(&mut Overlay)) {
+        self.overlays.iter_mut().for_each(act);
+    }
+
+    /// Leaves all overlays in order, since the daemon ends.
+    fn leave(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+        self.each_overlay(|overlay| overlay.leave(now, out));
+        if let Some(originals) = &mut self.originals {
+            originals.leave(now);
+        }
+        // `stop` may follow, and then nothing else leaves.
+        self.settle_originals(now, out);
+        self.keep_changes(out);
+    }
+
+    /// Stores the addresses of some members, so that this one finds them after a restart.
+    fn remember_members(&mut self, out: &mut Outbox<NoMessage>) {
+        let mut values = Vec::new();
+        for OverlaySettings { name, .. } in &self.settings.overlays {
+            let former = self.known_members(name);
+            let own = self.overlays.iter().find(|overlay| overlay.name() == name);
+            let originals = || self.originals.as_ref().map(|originals| originals.living_members(name));
+            let others = own.map(Overlay::living_members).or_else(originals).unwrap_or_default();
+            // Those that are known and alive stay, so that nothing is written as long as nothing changes.
+            let mut known: Vec<SocketAddr> =
+                former.iter().copied().filter(|at| others.contains(at)).collect();
+            known.extend(others.iter().filter(|at| !former.contains(at)));
+            known.truncate(REMEMBERED);
+            if known != former && !known.is_empty() {
+                values.push((members_key(name), Some(serde_json::to_vec(&known).expect("addresses").into())));
+            }
+        }
+        self.propose(0, values, out);
+    }
+
+    /// The addresses of members of an overlay that were stored.
+    fn known_members(&self, overlay: &str) -> Vec<SocketAddr> {
+        let known = self.kept.get(&members_key(overlay));
+        known.and_then(|known| serde_json::from_slice(known).ok()).unwrap_or_default()
+    }
+
+    /// Stores what the overlays have changed by themselves.
+    fn keep_changes(&mut self, out: &mut Outbox<NoMessage>) {
+        let mut values = Vec::new();
+        for overlay in &mut self.overlays {
+            values.append(&mut overlay.to_keep);
+            for command in std::mem::take(&mut overlay.carried_out) {
+                values.extend(registered::changes(&self.kept, overlay.name(), &command));
+            }
+        }
+        self.propose(0, values, out);
+    }
+
+    fn propose(&self, token: u64, values: Vec<(String, Option<Bytes>)>, out: &mut Outbox<NoMessage>) {
+        let is_new = |(key, value): &(String, Option<Bytes>)| self.kept.get(key) != value.as_ref();
+        if self.has_log && (token > 0 || values.iter().any(is_new)) {
+            out.propose(Change { token, values }.to_record());
+        }
+    }
+
+    fn committed(&mut self, now: Time, record: &[u8], out: &mut Outbox<NoMessage>) {
+        let Some(change) = self.kept.apply(record) else { return };
+        if let Some(pending) = self.waiting.remove(&change.token) {
+            self.carry_out(now, pending, out);
+        }
+    }
+
+    fn not_committed(&mut self, record: &[u8], why: &Refusal, out: &mut Outbox<NoMessage>) {
+        let token = Change::token_of(record);
+        match token.and_then(|token| self.waiting.remove(&token)) {
+            Some(pending) => out.respond(pending.exchange, why),
+            None => error!("gossip: not stored why=\"{why}\""),
+        }
+    }
+
+    fn carry_out(&mut self, now: Time, pending: Pending, out: &mut Outbox<NoMessage>) {
+        let Pending { exchange, overlay, command, response } = pending;
+        let leaves = command == Command::Leave;
+        let overlay = &mut self.overlays[overlay];
+        let result = overlay.command(now, command);
+        out.respond(exchange, result.map(|()| response).map_err(|why| consul::refusal(&why)));
+        overlay.settle(now, out);
+        if leaves {
+            self.leave(now, out);
+            out.stop();
+        }
+    }
+
+    /// Carries out a command at once, or when it is stored if it has to outlast a restart.
+    fn command(&mut self, now: Time, pending: Pending, out: &mut Outbox<NoMessage>) {
+        let overlay = &self.overlays[pending.overlay];
+        if let Err(why) = overlay.validate(&pending.command) {
+            return out.respond(pending.exchange, consul::refusal(&why));
+        }
+        let values = registered::changes(&self.kept, overlay.name(), &pending.command);
+        if values.is_empty() || !self.has_log {
+            return self.carry_out(now, pending, out);
+        }
+        self.changes += 1;
+        let token = self.changes;
+        self.waiting.insert(token, pending);
+        self.propose(token, values, out);
+    }
+}
+
+/// The clients and daemons of gossiperl.
+impl Gossip {
+    fn start_originals(&mut self, now: Time) {
+        let host =
+            gossiperl::Host { calendar: self.calendar.clone(), rng: self.rng.fork(), secret: self.secret };
+        let own = &self.settings.overlays[0];
+        let own_ip = own.advertise.unwrap_or(own.at).ip();
+        let mut originals =
+            Originals::new(self.settings.access(), host, own_ip, self.settings.handlers.clone());
+        for overlay in &self.overlays {
+            originals.add(now, overlay.name(), overlay.for_original_clients(), Protocol::Own);
+        }
+        for overlay in self.settings.overlays.iter().filter(|overlay| overlay.wire == Protocol::Gossiperl) {
+            let settings = overlay.to_original(&self.settings, &self.known_members(&overlay.name));
+            originals.add(now, &overlay.name, settings, Protocol::Gossiperl);
+        }
+        if let Some(saved) = self.kept.get(ORIGINALS).and_then(|saved| serde_json::from_slice(saved).ok()) {
+            originals.restore(now, saved);
+        }
+        self.originals = Some(originals);
+    }
+
+    fn settle_originals(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+        let Some(originals) = &mut self.originals else { return };
+        for overlay in &mut self.overlays {
+            for (from, bytes) in std::mem::take(&mut overlay.not_understood) {
+                originals.datagram(now, overlay.name(), from, &bytes);
+            }
+            for happened in std::mem::take(&mut overlay.for_clients) {
+                originals.happened(now, overlay.name(), happened);
+            }
+        }
+        let overlays = &mut self.overlays;
+        let wanted = originals.settle(now, |name| overlays.iter().any(|overlay| overlay.name() == name), out);
+        let mut values = Vec::new();
+        for wanted in wanted {
+            let named = |name: &str| overlays.iter().position(|overlay| overlay.name() == name);
+            match wanted {
+                Wanted::Datagram { overlay, to, bytes } => {
+                    if let Some(index) = named(&overlay) {
+                        overlays[index].send_datagram(to, bytes, out);
+                    }
+                }
+                Wanted::Publish { overlay, event } => {
+                    if let Some(index) = named(&overlay) {
+                        report(overlays[index].command(now, Command::Publish { event }));
+                        overlays[index].settle(now, out);
+                    }
+                }
+                Wanted::Save(saved) => {
+                    let saved = serde_json::to_vec(&saved).expect("texts and numbers");
+                    values.push((ORIGINALS.to_owned(), Some(saved.into())));
+                }
+            }
+        }
+        self.propose(0, values, out);
+    }
+}
+
+/// Where the addresses of members are kept.
+fn members_key(overlay: &str) -> String {
+    format!("members/{overlay}")
+}
+
+fn refused(status: u16, why: impl Into<String>) -> HttpResponse {
+    HttpResponse::text(why.into()).with_status(status)
+}
+
+fn report(result: Result<(), String>) {
+    if let Err(why) = result {
+        error!("gossip: a service is not registered why=\"{why}\"");
+    }
+}

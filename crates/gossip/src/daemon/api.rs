@@ -1,0 +1,119 @@
+//! The daemon's own API, which `ovid gossip` uses: what Consul's API has no room for.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use ovid_agent::time::Time;
+use ovid_agent::{Exchange, HttpRequest, HttpResponse, NoMessage, Outbox};
+use serde_json::json;
+
+use super::events::Scope;
+use super::model::{CheckDefinition, Command, Event, Probe, Service};
+use super::overlay::key_of;
+use super::{Gossip, Pending, refused};
+
+impl Gossip {
+    /// Answers a request below `/api/`.
+    pub(super) fn api(
+        &mut self,
+        now: Time,
+        index: usize,
+        exchange: Exchange,
+        (path, request): (&[&str], &HttpRequest),
+        out: &mut Outbox<NoMessage>,
+    ) {
+        let command = match (&*request.method, path) {
+            ("POST", ["register"]) => match self.registration_of(request) {
+                Ok(command) => Some(command),
+                Err(response) => return out.respond(exchange, response),
+            },
+            ("POST", path) => command_of(path, request),
+            _ => None,
+        };
+        if let Some(command) = command {
+            let pending = Pending { exchange, overlay: index, command, response: HttpResponse::empty(204) };
+            return self.command(now, pending, out);
+        }
+        let overlay = &mut self.overlays[index];
+        let response = match (&*request.method, path) {
+            ("GET", ["members"]) => HttpResponse::json(&overlay.member_list(now)),
+            ("GET", ["services"]) => HttpResponse::json(&overlay.service_list()),
+            ("GET", ["keys"]) => HttpResponse::json(&overlay.key_status()),
+            ("POST", ["keys", "rotate"]) => {
+                let new = key_of(self.secret, self.rng.number(), now);
+                let answer = json!({ "new": new.fingerprint(), "key": new.to_text() });
+                overlay
+                    .rotate_keys(now, new)
+                    .map_or_else(|why| refused(409, why), |()| HttpResponse::json(&answer))
+            }
+            ("DELETE", ["keys", fingerprint]) => overlay
+                .remove_key(now, fingerprint)
+                .map_or_else(|why| refused(409, why), |()| HttpResponse::empty(204)),
+            ("POST", ["query", name]) => match scope_of(request) {
+                Err(why) => refused(400, why),
+                Ok(scope) => match overlay.ask(now, exchange, (name, request.body.clone()), scope, out) {
+                    Ok(()) => return overlay.settle(now, out),
+                    Err(why) => refused(400, why),
+                },
+            },
+            _ => refused(404, "there is nothing here"),
+        };
+        overlay.settle(now, out);
+        out.respond(exchange, response);
+    }
+}
+
+impl Gossip {
+    /// A service with its checks, as `ovid gossip register` sends it.
+    fn registration_of(&self, request: &HttpRequest) -> Result<Command, HttpResponse> {
+        let (service, checks): (Service, Vec<CheckDefinition>) = request.json()?;
+        let runs_scripts = checks.iter().any(|check| matches!(check.probe, Probe::Script { .. }));
+        if runs_scripts && !self.settings.remote_scripts {
+            let why = "checks that run commands are for `ovid gossip serve --services`, unless that has --remote-scripts";
+            return Err(refused(403, why));
+        }
+        Ok(Command::Register { service, checks, replaces_checks: true })
+    }
+}
+
+pub(super) fn command_of(path: &[&str], request: &HttpRequest) -> Option<Command> {
+    Some(match path {
+        ["event", name] => {
+            let payload: Bytes = request.body.clone();
+            let handle_each = request.param("coalesce").is_some_and(|value| value == "false");
+            let event = Event { name: name.replace("%2F", "/"), payload, handle_each, ..Event::default() };
+            Command::Publish { event }
+        }
+        ["join", contact] => Command::Join { contact: (*contact).to_owned() },
+        ["leave"] => Command::Leave,
+        ["force-leave", member] => {
+            Command::ForceLeave { member: (*member).to_owned(), prune: request.param("prune").is_some() }
+        }
+        _ => return None,
+    })
+}
+
+/// Whom a query concerns: `node=NAME` and `tag=NAME=PATTERN`, each any number of times, and `timeout_ms`.
+fn scope_of(request: &HttpRequest) -> Result<Scope, String> {
+    let mut scope = Scope { names: Vec::new(), tags: BTreeMap::new(), time_max: None };
+    for (key, value) in form_urlencoded::parse(request.query.as_bytes()) {
+        match &*key {
+            "node" => scope.names.push(value.into_owned()),
+            "tag" => {
+                let (tag, pattern) = value.split_once('=').ok_or("a tag is given as NAME=PATTERN")?;
+                regex_lite::Regex::new(pattern).map_err(|error| format!("{pattern:?}: {error}"))?;
+                scope.tags.insert(tag.to_owned(), pattern.to_owned());
+            }
+            "timeout_ms" => {
+                let ms = value.parse().map_err(|_| format!("{value:?} is no number of milliseconds"))?;
+                scope.time_max = Some(Duration::from_millis(ms).min(TIME_MAX));
+            }
+            _ => {}
+        }
+    }
+    Ok(scope)
+}
+
+/// The longest time for answers.
+const TIME_MAX: Duration = Duration::from_secs(600);

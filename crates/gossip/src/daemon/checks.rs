@@ -1,0 +1,315 @@
+//! The checks of this host's services.
+//!
+//! **Problem.** A service that does not work has to leave the lists of healthy ones at once, everywhere, and a check that only repeats itself must not
+//! cost the other members anything.
+//!
+//! **State.** Each check has a plan ([`plan`]), its last result, and a time for whatever it waits for: the next run, the end of a run that takes too
+//! long, a report that is overdue.
+//!
+//! **Invariants.** A check runs at most once at a time. Its state is announced when it changes. A new output alone is announced at most once a minute.
+//! Answers to a run that was given up change nothing.
+
+mod grpc;
+mod http;
+mod output;
+mod plan;
+mod run;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
+use std::time::Duration;
+
+use ovid_agent::rng::Rng;
+use ovid_agent::time::Time;
+use ovid_agent::{Conn, NetworkRequest, Work};
+use thiserror::Error;
+
+use self::output::shown;
+use self::plan::Plan;
+use self::run::Run;
+use super::model::{Check, CheckDefinition, Command, Status};
+
+/// All checks of this host.
+///
+/// After each call, take the outputs with [`next_output`](Self::next_output). Call [`timeout`](Self::timeout) when the
+/// [`deadline`](Self::deadline) has passed.
+#[derive(Debug)]
+pub struct Checks {
+    rng: Rng,
+    tokens: Range<u64>,
+    next_token: u64,
+    checks: BTreeMap<String, Entry>,
+    timers: BTreeSet<(Time, String)>,
+    /// The checks that run, by the token of their work or connection.
+    running: BTreeMap<u64, String>,
+    /// The open connections with their tokens.
+    conns: BTreeMap<Conn, u64>,
+    outputs: VecDeque<CheckOutput>,
+}
+
+/// What the daemon does for the checks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CheckOutput {
+    /// Run a command. Its result goes to [`Checks::computed`].
+    Work { token: u64, work: Work },
+    /// Use a connection. Its events go to [`Checks::network`].
+    Network(NetworkRequest),
+    /// The new result for all members. `None` if the check was deregistered.
+    Changed { id: String, check: Option<Check> },
+    /// Deregister the service of a check that was critical for too long.
+    Command(Command),
+}
+
+/// Why a check cannot be registered or reported. Nothing has changed.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum CheckError {
+    #[error("a check needs an id")]
+    NoId,
+    #[error("this host has {CHECKS_MAX} checks already")]
+    TooMany,
+    #[error("there is no check {0:?}")]
+    Unknown(String),
+    #[error("the check {0:?} has no ttl: it finds its state by itself")]
+    NotReported(String),
+    /// A field, by its name in files and in Consul's API, and what is wrong with it.
+    #[error("{field}: {why}")]
+    Field { field: &'static str, why: String },
+}
+
+#[derive(Debug)]
+struct Entry {
+    definition: CheckDefinition,
+    plan: Plan,
+    check: Check,
+    /// What the members know, and until when a new output alone has to wait.
+    announced: (Check, Time),
+    /// The next run, or the end of the time for a report.
+    due: Time,
+    run: Option<Run>,
+    /// When its service is deregistered unless it recovers.
+    deregister_at: Option<Time>,
+    /// Its entry in the list of timers.
+    timer: Option<Time>,
+}
+
+/// How many checks a host may have.
+pub const CHECKS_MAX: usize = 4096;
+/// How long a new output waits that comes without a new state.
+const OUTPUT_PAUSE: Duration = Duration::from_secs(60);
+/// A critical service is kept at least this long, so that it survives a restart.
+const DEREGISTER_MIN: Duration = Duration::from_secs(60);
+
+/// Whether a check can be made. It is the same question that [`Checks::register`] asks, for definitions that are read before there are checks.
+pub fn validate(definition: &CheckDefinition) -> Result<(), CheckError> {
+    if definition.id.is_empty() { Err(CheckError::NoId) } else { Plan::of(&definition.probe).map(drop) }
+}
+
+impl Checks {
+    /// No checks. They use `tokens` for their work and their connections, which nothing else may use then.
+    pub fn new(tokens: Range<u64>, rng: Rng) -> Self {
+        assert!(tokens.end.saturating_sub(tokens.start) > CHECKS_MAX as u64, "too few tokens");
+        Self {
+            rng,
+            next_token: tokens.start,
+            tokens,
+            checks: BTreeMap::new(),
+            timers: BTreeSet::new(),
+            running: BTreeMap::new(),
+            conns: BTreeMap::new(),
+            outputs: VecDeque::new(),
+        }
+    }
+
+    /// Adds a check, or replaces that of the same id. The new one has the state of the former until its first result: a service that
+    /// registers again stays healthy.
+    pub fn register(&mut self, now: Time, definition: CheckDefinition) -> Result<(), CheckError> {
+        if definition.id.is_empty() {
+            return Err(CheckError::NoId);
+        }
+        let plan = Plan::of(&definition.probe)?;
+        let id = definition.id.clone();
+        let former = self.checks.get(&id);
+        if former.is_none() && self.checks.len() >= CHECKS_MAX {
+            return Err(CheckError::TooMany);
+        }
+        let ttl = plan.ttl();
+        if let Some(same) = former.filter(|former| former.definition == definition) {
+            // A program that registers again and again must not put off the next run.
+            let due = ttl.map_or(same.due, |ttl| now + ttl);
+            self.change(&id, |entry| entry.due = due);
+            return Ok(());
+        }
+        let former = former.filter(|former| former.definition.service == definition.service);
+        let former = former.map(|former| former.check.clone());
+        let (status, output) = former.map_or((definition.status, String::new()), |it| (it.status, it.output));
+        let check = Check {
+            id: id.clone(),
+            name: definition.name.clone(),
+            status,
+            notes: definition.notes.clone(),
+            output,
+            service: definition.service.clone(),
+            kind: definition.probe.kind().to_owned(),
+        };
+        let due = now + ttl.unwrap_or_else(|| self.rng.duration(Duration::ZERO, plan.interval()));
+        self.remove(&id);
+        let announced = (check.clone(), now);
+        let mut entry = Entry {
+            definition,
+            plan,
+            check: check.clone(),
+            announced,
+            due,
+            run: None,
+            deregister_at: None,
+            timer: None,
+        };
+        entry.watch_critical(now);
+        self.checks.insert(id.clone(), entry);
+        self.change(&id, |_| ());
+        self.outputs.push_back(CheckOutput::Changed { id, check: Some(check) });
+        Ok(())
+    }
+
+    /// Removes a check. `false` if there is none of this id.
+    pub fn deregister(&mut self, id: &str) -> bool {
+        let existed = self.remove(id);
+        if existed {
+            self.outputs.push_back(CheckOutput::Changed { id: id.to_owned(), check: None });
+        }
+        existed
+    }
+
+    /// Removes the checks of a service, except for those whose ids are in `kept`.
+    pub fn deregister_service(&mut self, service: &str, kept: &[&str]) {
+        let is_left_out = |(id, entry): &(&String, &Entry)| {
+            entry.definition.service == service && !kept.contains(&id.as_str())
+        };
+        let ids: Vec<String> = self.checks.iter().filter(is_left_out).map(|(id, _)| id.clone()).collect();
+        for id in ids {
+            self.deregister(&id);
+        }
+    }
+
+    /// Takes the state that a program reports for a check with a TTL.
+    pub fn report(&mut self, now: Time, id: &str, status: Status, output: &str) -> Result<(), CheckError> {
+        let entry = self.checks.get_mut(id).ok_or_else(|| CheckError::Unknown(id.to_owned()))?;
+        let ttl = entry.plan.ttl().ok_or_else(|| CheckError::NotReported(id.to_owned()))?;
+        entry.due = now + ttl;
+        self.set_result(now, id, status, shown(output.as_bytes(), output.len() as u64));
+        Ok(())
+    }
+
+    /// What is to be done next.
+    pub fn next_output(&mut self) -> Option<CheckOutput> {
+        self.outputs.pop_front()
+    }
+
+    pub fn deadline(&self) -> Option<Time> {
+        self.timers.first().map(|(at, _)| *at)
+    }
+
+    /// Does whatever is due.
+    pub fn timeout(&mut self, now: Time) {
+        while let Some((_, id)) = self.timers.first().filter(|(at, _)| *at <= now).cloned() {
+            self.on_timer(now, &id);
+            self.change(&id, |_| ());
+        }
+    }
+
+    fn on_timer(&mut self, now: Time, id: &str) {
+        let Some(entry) = self.checks.get_mut(id) else { return };
+        if entry.deregister_at.take_if(|at| *at <= now).is_some() {
+            let command = Command::Deregister { service: entry.definition.service.clone() };
+            self.outputs.push_back(CheckOutput::Command(command));
+        }
+        if entry.run.as_ref().is_some_and(|run| run.limit <= now) {
+            self.run_timed_out(now, id);
+        } else if entry.run.is_none() && entry.due <= now {
+            match entry.plan.ttl() {
+                Some(ttl) => {
+                    entry.due = now + ttl;
+                    if entry.check.status != Status::Critical {
+                        let last = &entry.check.output;
+                        let last =
+                            if last.is_empty() { String::new() } else { format!("; the last one: {last}") };
+                        let output = format!("no report within {ttl:?}{last}");
+                        self.set_result(now, id, Status::Critical, output);
+                    }
+                }
+                None => self.start(now, id),
+            }
+        }
+        self.announce(now, id);
+    }
+
+    /// Stores a result, and announces it if it is worth that.
+    fn set_result(&mut self, now: Time, id: &str, status: Status, output: String) {
+        let Some(entry) = self.checks.get_mut(id) else { return };
+        entry.check.output = output;
+        if entry.check.status != status {
+            entry.check.status = status;
+            entry.watch_critical(now);
+        }
+        self.announce(now, id);
+        self.change(id, |_| ());
+    }
+
+    fn announce(&mut self, now: Time, id: &str) {
+        let Some(entry) = self.checks.get_mut(id) else { return };
+        let (known, _) = &entry.announced;
+        if entry.check.status != known.status || entry.announce_at().is_some_and(|at| at <= now) {
+            entry.announced = (entry.check.clone(), now + OUTPUT_PAUSE);
+            let check = Some(entry.check.clone());
+            self.outputs.push_back(CheckOutput::Changed { id: id.to_owned(), check });
+        }
+    }
+
+    fn remove(&mut self, id: &str) -> bool {
+        self.end_run(id);
+        let Some(entry) = self.checks.remove(id) else { return false };
+        if let Some(at) = entry.timer {
+            self.timers.remove(&(at, id.to_owned()));
+        }
+        true
+    }
+
+    /// Changes a check, and sets its timer again.
+    fn change(&mut self, id: &str, change: impl FnOnce(&mut Entry)) {
+        let Some(entry) = self.checks.get_mut(id) else { return };
+        change(entry);
+        let next = Some(entry.next_timer());
+        let former = std::mem::replace(&mut entry.timer, next);
+        if former != next {
+            if let Some(at) = former {
+                self.timers.remove(&(at, id.to_owned()));
+            }
+            self.timers.extend(next.map(|at| (at, id.to_owned())));
+        }
+    }
+}
+
+impl Entry {
+    /// When a new output is announced that has come without a new state.
+    fn announce_at(&self) -> Option<Time> {
+        let (known, quiet_until) = &self.announced;
+        (known.output != self.check.output).then_some(*quiet_until)
+    }
+
+    /// Begins or ends the time after which the service is deregistered.
+    fn watch_critical(&mut self, now: Time) {
+        let after = self.definition.deregister_after.filter(|after| !after.is_zero());
+        let is_watched = self.check.status == Status::Critical && !self.definition.service.is_empty();
+        self.deregister_at = after.filter(|_| is_watched).map(|after| now + after.max(DEREGISTER_MIN));
+    }
+
+    fn next_timer(&self) -> Time {
+        let next = self.run.as_ref().map_or(self.due, |run| run.limit);
+        self.announce_at().into_iter().chain(self.deregister_at).fold(next, Time::min)
+    }
+}
+
+#[cfg(test)]
+mod simulated;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,119 @@
+//! How a check is made, read from its definition once, when it is registered.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use ovid_agent::grid::hosts;
+use ovid_agent::{Fetch, HostCommand, ServerCertificate};
+
+use super::output::OUTPUT_BYTES_MAX;
+use super::{CheckError, grpc, http};
+use crate::daemon::model::{Probe, Tls};
+
+#[derive(Clone, Debug)]
+pub(super) enum Plan {
+    Ttl(Duration),
+    Run { pace: Pace, task: Task },
+}
+
+/// What one run does.
+#[derive(Clone, Debug)]
+pub(super) enum Task {
+    Command(HostCommand),
+    Http { request: Box<Fetch>, no_redirects: bool },
+    Grpc(Box<Fetch>),
+    Connect(SocketAddr),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Pace {
+    /// From the end of a run to the next one.
+    pub(super) interval: Duration,
+    pub(super) timeout: Duration,
+}
+
+/// Shorter intervals are rounded up to this.
+const INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// A year. Nobody means more, and a sum of times must not overflow.
+const TIME_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+/// The limits of definitions without one.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
+const NETWORK_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Plan {
+    /// An error names the field that is wrong.
+    pub(super) fn of(probe: &Probe) -> Result<Self, CheckError> {
+        Ok(match probe {
+            Probe::Ttl { ttl } if ttl.is_zero() => return Err(wrong("TTL", "it has to be above 0")),
+            Probe::Ttl { ttl } => Self::Ttl((*ttl).min(TIME_MAX)),
+            Probe::Script { command, interval, timeout } => {
+                if command.first().is_none_or(String::is_empty) {
+                    return Err(wrong("Args", "there is none"));
+                }
+                let pace = Pace::of(*interval, *timeout, COMMAND_TIMEOUT)?;
+                let mut command = HostCommand::new(command);
+                (command.time_max, command.output_bytes_max) = (Some(pace.timeout), OUTPUT_BYTES_MAX);
+                Self::Run { pace, task: Task::Command(command) }
+            }
+            Probe::Http { url, method, headers, body, interval, timeout, tls, no_redirects } => {
+                let request =
+                    http::request(url, method, headers).map_err(|(field, why)| wrong(field, why))?;
+                let request = Fetch { body: body.clone().into(), ..request };
+                let pace = Pace::of(*interval, *timeout, NETWORK_TIMEOUT)?;
+                let request = Box::new(sent(request, pace, tls));
+                Self::Run { pace, task: Task::Http { request, no_redirects: *no_redirects } }
+            }
+            Probe::Grpc { target, interval, timeout, tls } => {
+                let request = grpc::request(target, tls.is_some()).map_err(|why| wrong("GRPC", why))?;
+                let pace = Pace::of(*interval, *timeout, NETWORK_TIMEOUT)?;
+                let tls = tls.clone().unwrap_or_default();
+                Self::Run { pace, task: Task::Grpc(Box::new(sent(request, pace, &tls))) }
+            }
+            Probe::Tcp { address, interval, timeout } => {
+                let to = hosts::socket_of(address).filter(|to| to.port() > 0);
+                let to = to.ok_or_else(|| wrong("TCP", format!("expected host:port, not {address:?}")))?;
+                let pace = Pace::of(*interval, *timeout, NETWORK_TIMEOUT)?;
+                Self::Run { pace, task: Task::Connect(to) }
+            }
+        })
+    }
+
+    /// How long a report of a program is valid; `None` for a check that runs by itself.
+    pub(super) fn ttl(&self) -> Option<Duration> {
+        match self {
+            Self::Ttl(ttl) => Some(*ttl),
+            Self::Run { .. } => None,
+        }
+    }
+
+    pub(super) fn interval(&self) -> Duration {
+        match self {
+            Self::Ttl(ttl) => *ttl,
+            Self::Run { pace, .. } => pace.interval,
+        }
+    }
+}
+
+impl Pace {
+    fn of(interval: Duration, timeout: Duration, usual_timeout: Duration) -> Result<Self, CheckError> {
+        if interval.is_zero() {
+            return Err(wrong("Interval", "it has to be above 0"));
+        }
+        let timeout = if timeout.is_zero() { usual_timeout } else { timeout };
+        Ok(Self { interval: interval.clamp(INTERVAL_MIN, TIME_MAX), timeout: timeout.min(TIME_MAX) })
+    }
+}
+
+/// A request with its limit and the certificate that it accepts.
+fn sent(request: Fetch, pace: Pace, tls: &Tls) -> Fetch {
+    let certificate = match tls {
+        Tls { any_certificate: true, .. } => ServerCertificate::Any,
+        Tls { server_name, .. } if server_name.is_empty() => ServerCertificate::OfHost,
+        Tls { server_name, .. } => ServerCertificate::OfName(server_name.clone()),
+    };
+    Fetch { certificate, time_max: pace.timeout, ..request }
+}
+
+fn wrong(field: &'static str, why: impl Into<String>) -> CheckError {
+    CheckError::Field { field, why: why.into() }
+}

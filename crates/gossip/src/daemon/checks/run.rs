@@ -1,0 +1,218 @@
+//! One run of a check: a command, a request or a connection.
+
+use std::time::Duration;
+
+use ovid_agent::grid::hosts;
+use ovid_agent::time::Time;
+use ovid_agent::{
+    CommandExit, CommandResult, Conn, Done, Fetch, Framing, HttpResponse, NetworkEvent, NetworkRequest,
+    Opening, Stream, Work,
+};
+
+use super::output::{Finding, beginning, shown};
+use super::plan::{Pace, Plan, Task};
+use super::{CheckOutput, Checks, grpc, http};
+use crate::daemon::model::Status;
+
+/// A run that has not ended.
+#[derive(Debug)]
+pub(super) struct Run {
+    token: u64,
+    /// When it is given up.
+    pub(super) limit: Time,
+    conn: Option<Conn>,
+    /// How often a connection was tried.
+    attempts: u8,
+    /// The HTTP request, after how many redirections, and when its answer is of no use any more.
+    request: Option<(Box<Fetch>, u8, Time)>,
+}
+
+/// The host ends a command or request that takes too long, and says so. It gets this much longer, since it may have to wait for others first.
+const GRACE: Duration = Duration::from_secs(60);
+/// How often a host name is tried: it may have several addresses, and the host takes the next one each time.
+const ATTEMPTS_MAX: u8 = 4;
+
+impl Checks {
+    /// Takes the result of a command or request. `false` if it is not for a check.
+    pub fn computed(&mut self, now: Time, token: u64, done: &Done) -> bool {
+        if let Some(id) = self.running.get(&token).cloned() {
+            match done {
+                Done::Ran(result) => self.finish(now, &id, finding_of(result)),
+                Done::Fetched(response) => self.answered(now, &id, response),
+                Done::Failed(why) => self.failed(now, &id, why),
+                _ => self.failed(now, &id, "the host has not done it"),
+            }
+        }
+        self.tokens.contains(&token)
+    }
+
+    /// Takes what has happened to a connection. `false` if it is not one of a check.
+    pub fn network(&mut self, now: Time, event: &NetworkEvent<'_>) -> bool {
+        match event {
+            NetworkEvent::Opened { conn, by: Opening::Dialled(token), .. } if self.tokens.contains(token) => {
+                self.conns.insert(*conn, *token);
+                match self.running.get(token).cloned() {
+                    Some(id) => {
+                        if let Some(run) = self.run_mut(&id) {
+                            run.conn = Some(*conn);
+                        }
+                        self.finish(now, &id, (Status::Passing, "connected".to_owned()));
+                    }
+                    None => self.outputs.push_back(hang_up(*conn)),
+                }
+            }
+            NetworkEvent::Unreachable { token, why } if self.tokens.contains(token) => {
+                if let Some(id) = self.running.get(token).cloned() {
+                    self.unreachable(now, &id, why);
+                }
+            }
+            NetworkEvent::Closed { conn, .. } => return self.conns.remove(conn).is_some(),
+            NetworkEvent::Bytes { conn, .. } | NetworkEvent::Drained { conn } => {
+                return self.conns.contains_key(conn);
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    /// Starts a run.
+    pub(super) fn start(&mut self, now: Time, id: &str) {
+        let token = self.new_token();
+        let Some(entry) = self.checks.get_mut(id) else { return };
+        let Plan::Run { pace: Pace { timeout, .. }, task } = &entry.plan else { return };
+        let mut run = Run { token, limit: now + *timeout + GRACE, conn: None, attempts: 1, request: None };
+        let output = match task {
+            Task::Command(command) => CheckOutput::Work { token, work: Work::Run(command.clone()) },
+            Task::Http { request, .. } | Task::Grpc(request) => {
+                run.request = Some((request.clone(), 0, now + *timeout));
+                CheckOutput::Work { token, work: Work::Fetch(request.clone()) }
+            }
+            Task::Connect(to) => {
+                run.limit = now + *timeout;
+                connect(token, *to)
+            }
+        };
+        entry.run = Some(run);
+        self.running.insert(token, id.to_owned());
+        self.outputs.push_back(output);
+    }
+
+    /// Gives up a run that takes too long.
+    pub(super) fn run_timed_out(&mut self, now: Time, id: &str) {
+        let Some(entry) = self.checks.get(id) else { return };
+        let Plan::Run { pace, task } = &entry.plan else { return };
+        let why = match task {
+            Task::Command(_) => "the host has not run the command in time".to_owned(),
+            Task::Http { .. } | Task::Grpc(_) => "the host has not sent the request in time".to_owned(),
+            Task::Connect(_) => format!("no connection within {:?}", pace.timeout),
+        };
+        self.finish(now, id, (Status::Critical, why));
+    }
+
+    /// Forgets the run of a check, and closes its connection.
+    pub(super) fn end_run(&mut self, id: &str) {
+        let Some(run) = self.checks.get_mut(id).and_then(|entry| entry.run.take()) else { return };
+        self.running.remove(&run.token);
+        self.outputs.extend(run.conn.filter(|conn| self.conns.contains_key(conn)).map(hang_up));
+    }
+
+    fn finish(&mut self, now: Time, id: &str, (status, output): Finding) {
+        self.end_run(id);
+        if let Some(entry) = self.checks.get_mut(id) {
+            entry.due = now + entry.plan.interval();
+        }
+        self.set_result(now, id, status, output);
+    }
+
+    fn unreachable(&mut self, now: Time, id: &str, why: &str) {
+        let Some(entry) = self.checks.get_mut(id) else { return };
+        let (Some(run), Plan::Run { task: Task::Connect(to), .. }) = (&mut entry.run, &entry.plan) else {
+            return;
+        };
+        let to = *to;
+        if hosts::name_of(to.ip()).is_some() && run.attempts < ATTEMPTS_MAX {
+            run.attempts += 1;
+            let token = run.token;
+            return self.outputs.push_back(connect(token, to));
+        }
+        self.failed(now, id, &format!("cannot connect to {}: {why}", hosts::shown(to)));
+    }
+
+    fn failed(&mut self, now: Time, id: &str, why: &str) {
+        let request = self.run_mut(id).and_then(|run| run.request.as_ref());
+        let output = match request {
+            Some((request, ..)) => format!("{}: {why}", http::shown(request)),
+            None => why.to_owned(),
+        };
+        self.finish(now, id, (Status::Critical, beginning(output)));
+    }
+
+    fn answered(&mut self, now: Time, id: &str, response: &HttpResponse) {
+        let Some(entry) = self.checks.get(id) else { return };
+        let (Some(run), Plan::Run { task, .. }) = (&entry.run, &entry.plan) else { return };
+        let Some((request, redirects, until)) = &run.request else { return };
+        let follows = matches!(task, Task::Http { no_redirects: false, .. });
+        match http::redirected(request, response, *redirects).filter(|_| follows) {
+            Some(Err(why)) => self.failed(now, id, &why),
+            Some(Ok(_)) if *until <= now => self.failed(now, id, "the redirections take too long"),
+            Some(Ok(next)) => {
+                let next = Box::new(Fetch { time_max: until.since(now), ..next });
+                let request = (next, redirects + 1, *until);
+                self.follow(id, request);
+            }
+            None => {
+                let finding = match task {
+                    Task::Grpc(_) => grpc::finding(response),
+                    _ => http::finding(request, response),
+                };
+                self.finish(now, id, finding);
+            }
+        }
+    }
+
+    /// Follows a redirection within the time of the same run.
+    fn follow(&mut self, id: &str, request: (Box<Fetch>, u8, Time)) {
+        let token = self.new_token();
+        let Some(run) = self.run_mut(id) else { return };
+        let former = std::mem::replace(&mut run.token, token);
+        let work = Work::Fetch(request.0.clone());
+        run.request = Some(request);
+        self.running.remove(&former);
+        self.running.insert(token, id.to_owned());
+        self.outputs.push_back(CheckOutput::Work { token, work });
+    }
+
+    fn run_mut(&mut self, id: &str) -> Option<&mut Run> {
+        self.checks.get_mut(id)?.run.as_mut()
+    }
+
+    fn new_token(&mut self) -> u64 {
+        loop {
+            let token = self.next_token;
+            self.next_token = if token + 1 < self.tokens.end { token + 1 } else { self.tokens.start };
+            if !self.running.contains_key(&token) {
+                return token;
+            }
+        }
+    }
+}
+
+fn connect(token: u64, to: std::net::SocketAddr) -> CheckOutput {
+    let stream = Stream { framing: Framing::Raw, tls: false };
+    CheckOutput::Network(NetworkRequest::Connect { token, to, stream })
+}
+
+fn hang_up(conn: Conn) -> CheckOutput {
+    CheckOutput::Network(NetworkRequest::HangUp { conn })
+}
+
+fn finding_of(result: &CommandResult) -> Finding {
+    let output = shown(&result.output, result.output_bytes);
+    match result.exit {
+        CommandExit::Status(0) => (Status::Passing, output),
+        CommandExit::Status(1) => (Status::Warning, output),
+        exit if output.is_empty() => (Status::Critical, exit.to_string()),
+        CommandExit::Status(_) => (Status::Critical, output),
+        exit => (Status::Critical, beginning(format!("{exit}\n{output}"))),
+    }
+}

@@ -1,0 +1,392 @@
+//! Sealing packets: each one is encrypted and authenticated, and is accepted once, by the member that it was sent to.
+//!
+//! A packet is `[key and kind, 1 byte][sender, 8][number, 6][contents, encrypted][tag, 16]`, with AES-256-GCM.
+//!
+//! **Invariants.**
+//! - No two packets use the same key with the same nonce. Each life of a member has a random id, and seals with a key that is derived
+//!   from the overlay's key and that id. The nonce is the number of the packet.
+//! - A packet that was recorded changes nothing when it is sent again. Its receiver has seen its number, and others, and later lives of the
+//!   receiver, cannot open it: the id of the receiver is authenticated with the packet. Only a greeting is for everybody, and its receivers
+//!   only answer it.
+//! - Members have several keys while keys are changed: they seal with the first one and open with any.
+
+use std::fmt;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use ring::hmac;
+use thiserror::Error;
+
+use super::MemberId;
+
+/// The key of an overlay.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Key([u8; 32]);
+
+/// A text that is not a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[error("a key has 32 bytes in base64, which are 44 characters")]
+pub struct KeyError;
+
+/// The keys of an overlay. There is at least one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Keyring {
+    /// The first one seals.
+    keys: Vec<Key>,
+    /// The hint of each key.
+    hints: Vec<u8>,
+}
+
+/// How a packet travels. Each way has its own numbers, since one can be much slower than the other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Way {
+    Datagram,
+    Stream,
+}
+
+/// For whom a packet is sealed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Receiver {
+    /// Anyone with the key: a greeting.
+    Anyone,
+    Member(MemberId),
+}
+
+/// The sealing side of one member.
+pub(super) struct Sealer {
+    own: MemberId,
+    /// The key that seals nearly all packets.
+    first: Key,
+    /// Its hint, and what it seals with.
+    sealing: (u8, LessSafeKey),
+    datagrams: u64,
+    streams: u64,
+}
+
+/// An opened packet.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Opened<'p> {
+    pub(super) sender: MemberId,
+    pub(super) receiver: Receiver,
+    pub(super) way: Way,
+    pub(super) number: u64,
+    /// The key with which it was sealed.
+    pub(super) key: Key,
+    pub(super) contents: &'p [u8],
+}
+
+/// The numbers that have arrived from one sender.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Window {
+    newest: u64,
+    /// Bit `n` stands for `newest - n`.
+    seen: u128,
+}
+
+const TAG_BYTES: usize = 16;
+const HEADER_BYTES: usize = 15;
+const AAD_BYTES: usize = HEADER_BYTES + 8;
+/// How much longer a packet is than its contents.
+pub(super) const SEAL_BYTES: usize = HEADER_BYTES + TAG_BYTES;
+/// The most keys at a time.
+const KEYS_MAX: usize = 8;
+/// The bits of the first byte.
+const FOR_ANYONE: u8 = 0x80;
+const BY_STREAM: u8 = 0x40;
+const HINT: u8 = 0x3f;
+
+impl Key {
+    pub const fn new(bytes: [u8; 32]) -> Self {
+        Self(bytes)
+    }
+
+    pub fn read(text: &str) -> Result<Self, KeyError> {
+        let bytes = STANDARD.decode(text.trim()).map_err(|_| KeyError)?;
+        bytes.try_into().map(Self).map_err(|_| KeyError)
+    }
+
+    /// The key as text. It is a secret.
+    pub fn to_text(self) -> String {
+        STANDARD.encode(self.0)
+    }
+
+    pub const fn bytes(&self) -> &[u8; 32] {
+        &self.0
+    }
+
+    /// A short name of the key, which may be shown.
+    pub fn fingerprint(&self) -> String {
+        let tag = self.derive(b"fingerprint");
+        format!("{:08x}", u32::from_be_bytes([tag[0], tag[1], tag[2], tag[3]]))
+    }
+
+    /// Another key, which cannot be guessed without this one.
+    pub(in crate::daemon) fn derived(&self, purpose: &[u8]) -> Self {
+        Self(self.derive(purpose))
+    }
+
+    fn derive(&self, purpose: &[u8]) -> [u8; 32] {
+        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.0), purpose);
+        tag.as_ref().try_into().expect("a tag of SHA-256 has 32 bytes")
+    }
+
+    /// The key with which this member seals.
+    fn of(&self, member: MemberId) -> LessSafeKey {
+        let mut purpose = *b"packets of ........";
+        purpose[11..].copy_from_slice(&member.0.to_be_bytes());
+        LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &self.derive(&purpose)).expect("32 bytes"))
+    }
+
+    /// The hint, and the key with which `own` seals.
+    fn sealing(&self, own: MemberId) -> (u8, LessSafeKey) {
+        (self.hint(), self.of(own))
+    }
+
+    /// Opens the contents of a packet in place.
+    fn open<'p>(
+        &self,
+        sender: MemberId,
+        nonce: [u8; NONCE_LEN],
+        aad: [u8; AAD_BYTES],
+        sealed: &'p mut [u8],
+    ) -> Option<&'p [u8]> {
+        let nonce = Nonce::assume_unique_for_key(nonce);
+        self.of(sender).open_in_place(nonce, Aad::from(aad), sealed).ok().map(|contents| &*contents)
+    }
+
+    /// A few bits in each packet, which save the attempts with other keys.
+    fn hint(&self) -> u8 {
+        self.derive(b"hint")[0] & HINT
+    }
+}
+
+impl fmt::Debug for Key {
+    /// Leaves out the key.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Key({})", self.fingerprint())
+    }
+}
+
+impl Keyring {
+    pub fn new(first: Key, others: impl IntoIterator<Item = Key>) -> Self {
+        let mut keys = vec![first];
+        for key in others {
+            if !keys.contains(&key) && keys.len() < KEYS_MAX {
+                keys.push(key);
+            }
+        }
+        let hints = keys.iter().map(Key::hint).collect();
+        Self { keys, hints }
+    }
+
+    /// The key that seals.
+    pub fn first(&self) -> Key {
+        self.keys[0]
+    }
+
+    pub fn keys(&self) -> &[Key] {
+        &self.keys
+    }
+
+    /// Opens a packet that is for `own`. Returns `None` if it is for another member, was changed on its way, or is none at all.
+    pub(super) fn open<'p>(&self, own: MemberId, packet: &'p mut [u8]) -> Option<Opened<'p>> {
+        let (header, _) = packet.split_first_chunk::<HEADER_BYTES>()?;
+        let header = *header;
+        let receiver = if header[0] & FOR_ANYONE == 0 { Receiver::Member(own) } else { Receiver::Anyone };
+        let way = if header[0] & BY_STREAM == 0 { Way::Datagram } else { Way::Stream };
+        let sender = MemberId(u64::from_be_bytes(header[1..9].try_into().expect("eight bytes")));
+        let (nonce, aad) = (nonce_of(&header), aad_of(&header, receiver));
+        let hinted = || {
+            let keys = self.keys.iter().zip(&self.hints);
+            keys.filter(|(_, hint)| **hint == header[0] & HINT).map(|(key, _)| key)
+        };
+        // An attempt with a wrong key destroys the packet. So if several keys have the same hint, they are tried on copies.
+        let key = if hinted().nth(1).is_none() {
+            hinted().next()?
+        } else {
+            hinted()
+                .find(|key| key.open(sender, nonce, aad, &mut packet[HEADER_BYTES..].to_vec()).is_some())?
+        };
+        let contents = key.open(sender, nonce, aad, &mut packet[HEADER_BYTES..])?;
+        let mut number = [0; 8];
+        number[2..].copy_from_slice(&header[9..]);
+        Some(Opened { sender, receiver, way, number: u64::from_be_bytes(number), key: *key, contents })
+    }
+}
+
+impl Sealer {
+    pub(super) fn new(own: MemberId, keyring: &Keyring) -> Self {
+        let first = keyring.first();
+        Self { own, first, sealing: first.sealing(own), datagrams: 0, streams: 0 }
+    }
+
+    /// Seals with another key from now on.
+    pub(super) fn use_keys(&mut self, keyring: &Keyring) {
+        self.first = keyring.first();
+        self.sealing = self.first.sealing(self.own);
+    }
+
+    /// The number of the next datagram.
+    pub(super) fn next_datagram(&self) -> u64 {
+        self.datagrams + 1
+    }
+
+    pub(super) fn seal(&mut self, key: Key, receiver: Receiver, way: Way, contents: &[u8]) -> Vec<u8> {
+        let (bit, number) = match way {
+            Way::Datagram => (0, &mut self.datagrams),
+            Way::Stream => (BY_STREAM, &mut self.streams),
+        };
+        *number += 1;
+        let mut header = [0; HEADER_BYTES];
+        let other = (key != self.first).then(|| key.sealing(self.own));
+        let (hint, sealing) = other.as_ref().unwrap_or(&self.sealing);
+        header[0] = hint | bit | if receiver == Receiver::Anyone { FOR_ANYONE } else { 0 };
+        header[1..9].copy_from_slice(&self.own.0.to_be_bytes());
+        header[9..].copy_from_slice(&number.to_be_bytes()[2..]);
+        let mut packet = Vec::with_capacity(contents.len() + SEAL_BYTES);
+        packet.extend_from_slice(&header);
+        packet.extend_from_slice(contents);
+        let nonce = Nonce::assume_unique_for_key(nonce_of(&header));
+        let aad = Aad::from(aad_of(&header, receiver));
+        let tag = sealing
+            .seal_in_place_separate_tag(nonce, aad, &mut packet[HEADER_BYTES..])
+            .expect("packets are shorter than 64 GiB");
+        packet.extend_from_slice(tag.as_ref());
+        packet
+    }
+}
+
+impl fmt::Debug for Sealer {
+    /// Leaves out the key.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Sealer").field("own", &self.own).finish_non_exhaustive()
+    }
+}
+
+fn nonce_of(header: &[u8; HEADER_BYTES]) -> [u8; NONCE_LEN] {
+    let mut nonce = [0; NONCE_LEN];
+    nonce[0] = header[0] & BY_STREAM;
+    nonce[6..].copy_from_slice(&header[9..]);
+    nonce
+}
+
+/// What is authenticated without being encrypted: the header, and the receiver, which the packet does not name.
+fn aad_of(header: &[u8; HEADER_BYTES], receiver: Receiver) -> [u8; AAD_BYTES] {
+    let receiver = if let Receiver::Member(id) = receiver { id.0 } else { 0 };
+    let mut aad = [0; AAD_BYTES];
+    aad[..HEADER_BYTES].copy_from_slice(header);
+    aad[HEADER_BYTES..].copy_from_slice(&receiver.to_be_bytes());
+    aad
+}
+
+impl Window {
+    /// Whether the packet with this number has not arrived before. One that is much older than the newest counts as seen.
+    pub(super) fn accept(&mut self, number: u64) -> bool {
+        if number > self.newest {
+            let shift = u32::try_from(number - self.newest).unwrap_or(u32::MAX);
+            self.seen = self.seen.checked_shl(shift).unwrap_or(0) | 1;
+            self.newest = number;
+            return true;
+        }
+        let bit = u32::try_from(self.newest - number).ok().and_then(|age| 1_u128.checked_shl(age));
+        let is_new = bit.is_some_and(|bit| self.seen & bit == 0);
+        self.seen |= bit.unwrap_or(0);
+        is_new
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const ANNA: MemberId = MemberId(1);
+    const BERTA: MemberId = MemberId(2);
+
+    fn key(byte: u8) -> Key {
+        Key::new([byte; 32])
+    }
+
+    fn ring(first: u8, others: &[u8]) -> Keyring {
+        Keyring::new(key(first), others.iter().copied().map(key))
+    }
+
+    #[test]
+    fn a_packet_is_opened_by_its_receiver_alone() {
+        let keys = ring(1, &[]);
+        let packet = Sealer::new(ANNA, &keys).seal(key(1), Receiver::Member(BERTA), Way::Datagram, b"hello");
+        assert_eq!(packet.len(), 5 + SEAL_BYTES);
+        let mut copy = packet.clone();
+        let opened = keys.open(BERTA, &mut copy).expect("valid");
+        assert_eq!((opened.sender, opened.number, opened.contents), (ANNA, 1, &b"hello"[..]));
+        assert_eq!(keys.open(MemberId(3), &mut packet.clone()), None, "another member");
+        assert_eq!(ring(2, &[]).open(BERTA, &mut packet.clone()), None, "another key");
+    }
+
+    #[test]
+    fn members_understand_each_other_while_keys_are_changed() {
+        let (old, both, new) = (ring(1, &[2]), ring(2, &[1]), ring(2, &[]));
+        for (sender, receiver) in [(&old, &both), (&both, &old), (&both, &new), (&new, &both)] {
+            let mut packet =
+                Sealer::new(ANNA, sender).seal(sender.first(), Receiver::Anyone, Way::Stream, b"x");
+            assert_eq!(receiver.open(BERTA, &mut packet).expect("valid").contents, b"x");
+        }
+        let mut sealer = Sealer::new(ANNA, &old);
+        sealer.use_keys(&new);
+        assert!(
+            new.open(BERTA, &mut sealer.seal(new.first(), Receiver::Anyone, Way::Datagram, b"x")).is_some()
+        );
+    }
+
+    #[test]
+    fn packets_are_opened_if_two_keys_have_the_same_hint() {
+        let same = (2..=255).find(|other| key(*other).hint() == key(1).hint()).expect("there are 64 hints");
+        let both = ring(1, &[same]);
+        for byte in [1, same] {
+            let mut packet = Sealer::new(ANNA, &both).seal(key(byte), Receiver::Anyone, Way::Datagram, b"x");
+            let opened = both.open(BERTA, &mut packet).expect("valid");
+            assert_eq!((opened.key, opened.contents), (key(byte), &b"x"[..]));
+        }
+    }
+
+    #[test]
+    fn keys_are_read_as_they_are_written_and_never_shown() {
+        assert_eq!(Key::read(&format!(" {}\n", key(7).to_text())), Ok(key(7)));
+        for text in ["", "abc", "AAAA"] {
+            assert_eq!(Key::read(text), Err(KeyError));
+        }
+        assert!(!format!("{:?}", ring(7, &[])).contains(&key(7).to_text()));
+    }
+
+    proptest! {
+        #[test]
+        fn a_changed_packet_is_refused(contents: Vec<u8>, at: prop::sample::Index, by in 1u8..) {
+            let keys = ring(1, &[2]);
+            let mut packet = Sealer::new(ANNA, &keys).seal(key(1), Receiver::Member(BERTA), Way::Datagram, &contents);
+            let at = at.index(packet.len());
+            packet[at] ^= by;
+            prop_assert_eq!(keys.open(BERTA, &mut packet), None);
+        }
+
+        #[test]
+        fn any_bytes_are_refused(mut bytes: Vec<u8>) {
+            prop_assert_eq!(ring(1, &[]).open(BERTA, &mut bytes), None);
+        }
+
+        #[test]
+        fn every_number_is_accepted_once(numbers in prop::collection::vec(1u64..200, 0..300)) {
+            let mut window = Window::default();
+            let mut accepted = std::collections::BTreeSet::new();
+            for number in numbers {
+                let newest = accepted.last().copied().unwrap_or(0);
+                let is_new = !accepted.contains(&number) && number + 128 > newest;
+                prop_assert_eq!(window.accept(number), is_new, "{}", number);
+                if is_new {
+                    accepted.insert(number);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,300 @@
+//! Statements about members: which are news, and what they change.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use log::{debug, info, warn};
+use ovid_agent::time::Time;
+
+use super::members::{Entry, Items};
+use super::packet::{About, Part, Record, Statement};
+use super::{Cluster, ClusterEvent, MemberId, UPKEEP};
+use crate::daemon::model::MemberState;
+
+/// A member that is called dead by others is believed dead at once only if that is news. Otherwise the two sides of a healed partition would
+/// call each other dead, although both are alive.
+const NEWS: Duration = Duration::from_secs(10);
+/// Incarnations begin with the time in milliseconds. A greater one would leave no room to defend oneself.
+const INCARNATION_MAX: u64 = 1 << 62;
+/// The longest name of a member or a rack, in bytes.
+pub(super) const NAME_BYTES_MAX: usize = 128;
+
+impl Cluster {
+    /// Takes a statement of another member.
+    pub(super) fn learn(&mut self, now: Time, statement: Statement) {
+        let Statement { member, incarnation, about } = statement;
+        if incarnation > INCARNATION_MAX {
+            return;
+        }
+        if member == self.own {
+            return self.defend(now, incarnation, &about);
+        }
+        let Some(entry) = self.members.get(member) else {
+            return self.learn_of_new(now, member, incarnation, about);
+        };
+        let known = (entry.incarnation, rank_of(entry.state));
+        match about {
+            About::Alive(record) => {
+                if incarnation > entry.incarnation {
+                    self.revive(now, member, incarnation, record);
+                }
+            }
+            About::Suspected { by } => {
+                if (incarnation, 1) >= known && entry.state.is_alive() {
+                    self.suspect(now, member, incarnation, &by);
+                }
+            }
+            About::Failed { age_s, by, .. } => {
+                if (incarnation, 2) <= known {
+                    return;
+                }
+                let age = Duration::from_secs(age_s);
+                let heard = self
+                    .transport
+                    .talk(member)
+                    .is_some_and(|talk| now.since(talk.last) <= age.saturating_add(Duration::from_secs(1)));
+                if !entry.state.is_alive() || (entry.state == MemberState::Suspected && age < NEWS && !heard)
+                {
+                    self.members.change(member, |entry| entry.incarnation = incarnation);
+                    self.set_state(now, member, MemberState::Failed, age);
+                } else {
+                    // It learns of this, too, and defends itself if it is alive.
+                    self.suspect(now, member, incarnation, &[by]);
+                    if age < NEWS && !heard {
+                        self.suspicions.hurry(now, member, self.time_to_defend());
+                    }
+                    self.tell_about_itself(now, member);
+                }
+            }
+            About::Left { age_s, .. } => {
+                if (incarnation, 3) > known {
+                    self.members.change(member, |entry| entry.incarnation = incarnation);
+                    self.set_state(now, member, MemberState::Left, Duration::from_secs(age_s));
+                }
+            }
+        }
+    }
+
+    /// A member has defended itself, or tells something new about itself.
+    fn revive(&mut self, now: Time, member: MemberId, incarnation: u64, record: Record) {
+        if !is_valid(&record) || !self.may_have_name(now, member, incarnation, &record) {
+            return;
+        }
+        let accusers = self.suspicions.by(member);
+        if self.members.get(member).is_some_and(|entry| entry.record.address != record.address) {
+            self.transport.forget_address(member);
+        }
+        let former = self.members.change(member, |entry| {
+            let former = entry.state;
+            entry.incarnation = incarnation;
+            if *entry.record != record {
+                entry.record = Arc::new(record);
+            }
+            if !matches!(former, MemberState::Alive) {
+                (entry.state, entry.since) = (MemberState::Alive, now);
+            }
+            former
+        });
+        self.suspicions.end(member);
+        if former != Some(MemberState::Alive) {
+            info!(
+                "gossip: member alive name={} was={:?}",
+                self.name_of(member),
+                former.unwrap_or(MemberState::Left)
+            );
+            for accuser in accusers {
+                *self.false_alarms.entry(accuser).or_default() += 1;
+            }
+        }
+        if matches!(former, Some(MemberState::Failed | MemberState::Left)) {
+            self.add_to_draw(member);
+        }
+        self.rumours.add_state(now, member);
+        self.push_event(ClusterEvent::Member(member));
+    }
+
+    fn learn_of_new(&mut self, now: Time, member: MemberId, incarnation: u64, about: About) {
+        let (state, age, record) = match about {
+            About::Alive(record) => (MemberState::Alive, Duration::ZERO, Some(record)),
+            About::Suspected { .. } => return,
+            About::Failed { age_s, record, .. } => (MemberState::Failed, Duration::from_secs(age_s), record),
+            About::Left { age_s, record } => (MemberState::Left, Duration::from_secs(age_s), record),
+        };
+        let Some(record) = record.filter(is_valid) else { return };
+        let keep = self.settings.keep(state);
+        // Ages are rounded, and other members forget it at about the same time.
+        if age.saturating_add(UPKEEP * 2) >= keep && state != MemberState::Alive
+            || !self.may_have_name(now, member, incarnation, &record)
+        {
+            return;
+        }
+        let name = record.name.clone();
+        // What it told in its former life stays until it tells more.
+        let former = Arc::make_mut(&mut self.names)
+            .insert(name.clone(), member)
+            .and_then(|former| self.drop_member(former));
+        if former.as_ref().is_some_and(|former| former.state.is_alive()) && !state.is_alive() {
+            info!("gossip: member {} name={name}", word_for(state));
+        }
+        let items = former.map_or_else(Items::default, |former| former.items.of_next_life()).into();
+        let entry = Entry {
+            record: Arc::new(record),
+            incarnation,
+            state,
+            since: now,
+            forget_at: now + keep.saturating_sub(age),
+            items,
+        };
+        self.members.insert(member, entry);
+        self.push_event(ClusterEvent::Member(member));
+        if state.is_alive() {
+            info!("gossip: member joined name={name} members={}", self.members.alive());
+            self.add_to_draw(member);
+            self.rumours.add_state(now, member);
+        }
+    }
+
+    /// Whether a member may have this name. Of two lives with one name the newer one has it, unless it is the name of this member, which lives.
+    fn may_have_name(&mut self, now: Time, member: MemberId, incarnation: u64, record: &Record) -> bool {
+        let Record { name, address, .. } = record;
+        let Some(holder) = self.names.get(name).copied().filter(|holder| *holder != member) else {
+            return true;
+        };
+        let known = self.members.get(holder).map_or(0, |entry| entry.incarnation);
+        if holder != self.own {
+            // A new life whose clock is behind learns of the former one, and says that it is newer.
+            if incarnation <= known && self.transport.may_tell(now, member) {
+                let statement = self.statement(now, holder, true);
+                if let Some(statement) = statement {
+                    let at = self.address_of(member).unwrap_or(*address);
+                    self.transport.send(member, at, &[statement]);
+                }
+            }
+            return incarnation > known;
+        }
+        warn!("gossip: another member has the name of this one name={name}");
+        if incarnation >= known {
+            self.raise_incarnation(now, incarnation + 1);
+        }
+        let uptime_ms = self.uptime_ms(now);
+        self.transport.send(member, *address, &[Part::NameTaken { uptime_ms }]);
+        false
+    }
+
+    /// Answers a statement about this member, if it says that the member is not alive.
+    fn defend(&mut self, now: Time, incarnation: u64, about: &About) {
+        let own = self.members.get(self.own).expect("it is in its table");
+        if self.has_left || incarnation < own.incarnation || matches!(about, About::Alive(_)) {
+            return;
+        }
+        debug!("gossip: defending this member against {about:?}");
+        self.probes.health.worse();
+        self.raise_incarnation(now, incarnation + 1);
+    }
+
+    /// Says that this member is alive, whatever was said before.
+    pub(super) fn raise_incarnation(&mut self, now: Time, incarnation: u64) {
+        self.members.change(self.own, |own| own.incarnation = incarnation.max(own.incarnation + 1));
+        self.rumours.add_state(now, self.own);
+    }
+
+    /// Others, or this member, have not reached a member.
+    pub(super) fn suspect(&mut self, now: Time, member: MemberId, incarnation: u64, by: &[MemberId]) {
+        let others = self.members.alive().saturating_sub(2);
+        if !self.suspicions.add(now, member, by, self.time_to_defend(), others) {
+            return;
+        }
+        let was_alive = self.members.change(member, |entry| {
+            entry.incarnation = entry.incarnation.max(incarnation);
+            let was_alive = entry.state == MemberState::Alive;
+            if was_alive {
+                (entry.state, entry.since) = (MemberState::Suspected, now);
+            }
+            was_alive
+        });
+        self.rumours.add_state(now, member);
+        if was_alive == Some(true) {
+            debug!("gossip: member suspected name={}", self.name_of(member));
+            self.push_event(ClusterEvent::Member(member));
+            // Those who watch it find out for themselves.
+            if self.watched(2 * super::probes::WATCHED).contains(&member) && !self.probes.is_running(member) {
+                self.probe(now, member);
+            }
+        }
+    }
+
+    /// The shortest time in which a suspected member can defend itself. Among many it is longer, since each mistake costs more. News reaches
+    /// ten thousand members in a fraction of it, so it does not grow for ever.
+    fn time_to_defend(&self) -> Duration {
+        let members = self.members.alive().clamp(10, 100);
+        self.settings.suspicion * members.ilog2() / 10_u32.ilog2()
+    }
+
+    /// A member has failed or left, so long ago.
+    pub(super) fn set_state(&mut self, now: Time, member: MemberId, state: MemberState, age: Duration) {
+        let forget_at = now + self.settings.keep(state).saturating_sub(age);
+        self.members.change(member, |entry| {
+            (entry.state, entry.since, entry.forget_at) = (state, now, forget_at);
+        });
+        self.suspicions.end(member);
+        self.probes.forget(member);
+        info!("gossip: member {} name={}", word_for(state), self.name_of(member));
+        self.rumours.add_state(now, member);
+        self.push_event(ClusterEvent::Member(member));
+    }
+
+    /// Tells a member what others think of it, so that it can defend itself.
+    pub(super) fn tell_about_itself(&mut self, now: Time, member: MemberId) {
+        if self.transport.may_tell(now, member)
+            && let Some(at) = self.address_of(member)
+            && let Some(Part::Member(mut statement)) = self.statement(now, member, false)
+        {
+            if let About::Alive(_) = statement.about {
+                statement.about = About::Suspected { by: vec![self.own] };
+            }
+            self.transport.send(member, at, &[Part::Member(statement)]);
+        }
+    }
+
+    pub(super) fn drop_member(&mut self, member: MemberId) -> Option<Entry> {
+        self.probes.forget(member);
+        self.suspicions.end(member);
+        self.rumours.forget(member);
+        self.transport.forget_address(member);
+        self.places.remove(&member);
+        self.members.remove(member)
+    }
+
+    pub(super) fn name_of(&self, member: MemberId) -> &str {
+        self.members.get(member).map_or("", |entry| &entry.record.name)
+    }
+
+    /// Lets a living member be drawn by [`Cluster::draw`].
+    pub(super) fn add_to_draw(&mut self, member: MemberId) {
+        let list = if member.is_in_rack_of(self.own) { &mut self.mates } else { &mut self.strangers };
+        // A member that comes back may still be there, since dead ones are removed when they are drawn.
+        if !list.contains(&member) {
+            list.push(member);
+        }
+    }
+}
+
+/// Statements of the same incarnation replace those of a lower rank.
+fn rank_of(state: MemberState) -> u8 {
+    match state {
+        MemberState::Alive => 0,
+        MemberState::Suspected => 1,
+        MemberState::Failed => 2,
+        MemberState::Left => 3,
+    }
+}
+
+/// A state that ends the life of a member, as the log has it.
+fn word_for(state: MemberState) -> &'static str {
+    if state == MemberState::Left { "left" } else { "failed" }
+}
+
+fn is_valid(record: &Record) -> bool {
+    let is_name = |text: &str| text.len() <= NAME_BYTES_MAX && !text.chars().any(char::is_control);
+    !record.name.is_empty() && is_name(&record.name) && is_name(&record.rack) && record.address.port() != 0
+}

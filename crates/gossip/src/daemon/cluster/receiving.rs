@@ -1,0 +1,181 @@
+//! Packets that arrive.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use log::{debug, warn};
+use ovid_agent::codec::Encoded;
+use ovid_agent::time::Time;
+
+use super::contacts::EVERYBODY;
+use super::keys::{Receiver, Way};
+use super::packet::Part;
+use super::syncing::INTERVAL as SYNC_INTERVAL;
+use super::{Cluster, ClusterEvent, MemberId};
+use crate::daemon::model::MemberState;
+
+/// How many members answer a greeting on the local network.
+const ANSWERS: usize = 5;
+
+/// Where a packet comes from.
+#[derive(Clone, Copy, Debug)]
+struct Arrival {
+    peer: MemberId,
+    from: SocketAddr,
+    way: Way,
+    number: u64,
+}
+
+impl Cluster {
+    /// Handles a packet. Returns `false` if it is none of this overlay, or not for this member.
+    pub fn received(&mut self, now: Time, from: SocketAddr, packet: &mut [u8]) -> bool {
+        if self.has_left {
+            return true;
+        }
+        let refused = self.transport.counters.refused;
+        let Some(opened) = self.transport.open(now, from, packet) else {
+            return self.transport.counters.refused == refused;
+        };
+        let (peer, way, receiver, number) = (opened.sender, opened.way, opened.receiver, opened.number);
+        let key = opened.key;
+        let parts = match Part::read_all(opened.contents) {
+            Ok(parts) => parts,
+            Err(error) => {
+                debug!("gossip: packet not understood from={from} why=\"{error}\"");
+                return true;
+            }
+        };
+        if receiver == Receiver::Anyone {
+            if let [Part::Hello { greeting }] = parts[..] {
+                // A greeting can be old or repeated, so nothing is kept of it. Few answers are enough for one that all have got.
+                let answers = greeting != EVERYBODY || self.rng.index(self.members.alive()) < ANSWERS;
+                if answers {
+                    self.transport.send_with(key, way, peer, from, &Part::Welcome { greeting }.encoded());
+                }
+            }
+            return true;
+        }
+        self.heard_from(now, peer);
+        for part in parts {
+            self.handle(now, Arrival { peer, from, way, number }, part);
+        }
+        // After the answers to probes, which give the times.
+        self.probes.heard(peer);
+        if self.members.get(peer).is_none() && self.transport.may_tell(now, peer) {
+            self.transport.send(peer, from, &[Part::WhoAreYou]);
+        } else if self.members.get(peer).is_some_and(|entry| entry.state != MemberState::Alive) {
+            self.tell_about_itself(now, peer);
+        }
+        true
+    }
+
+    fn heard_from(&mut self, now: Time, peer: MemberId) {
+        self.heard_at = now;
+        for asker in self.probes.take_askers(peer) {
+            if let Some(at) = self.address_of(asker) {
+                self.transport.send(asker, at, &[Part::Reached { member: peer }]);
+            }
+        }
+        self.stop_doubting(now);
+    }
+
+    fn handle(&mut self, now: Time, arrival: Arrival, part: Part) {
+        let Arrival { peer, from, way, number } = arrival;
+        match part {
+            Part::Hello { .. } => {}
+            Part::Welcome { greeting } => {
+                self.contacts.answered(greeting, peer);
+                let mut contents = self.own_statement(now).encoded();
+                // Several members may answer at the same time, and one is asked for everything.
+                if self.synced_at == self.started_at || now.since(self.synced_at) >= SYNC_INTERVAL {
+                    self.synced_at = now;
+                    Part::Buckets(Box::new(*self.members.digests.buckets())).put(&mut contents);
+                }
+                self.transport.send_by(way, peer, from, &contents);
+            }
+            Part::WhoAreYou => {
+                let own = self.own_statement(now);
+                self.transport.send(peer, from, &[own]);
+            }
+            Part::YouAreAt { address } => self.appear_at(now, peer, address),
+            Part::NameTaken { uptime_ms } => self.yield_name(now, (peer, from), uptime_ms),
+            Part::Ping { digest } => {
+                self.acknowledge(now, peer, from, number);
+                self.compare(now, peer, digest);
+            }
+            Part::Ack { ping, digest, coordinate } => {
+                let time = self.probes.time_of(now, peer, ping);
+                if let Some(coordinate) = coordinate {
+                    if let Some(time) = time {
+                        self.position.update(peer.0, &coordinate, time, &mut self.rng);
+                    }
+                    self.places.insert(peer, coordinate);
+                }
+                self.compare(now, peer, digest);
+            }
+            Part::Reach { member, address } => {
+                if self.probes.accept_errand(now, member, peer) {
+                    let address = self.address_of(member).unwrap_or(address);
+                    self.ping(now, member, address);
+                }
+            }
+            Part::Reached { member } => self.probes.heard(member),
+            Part::NotReached { member } => self.probes.not_reached(member),
+            Part::Member(statement) => self.learn(now, statement),
+            Part::Items { member, from, to, items } => self.take_items(now, peer, member, (from, to), items),
+            Part::Newer { member, version } => {
+                let known = self.members.get(member).map_or(0, |entry| entry.items.version);
+                if version > known {
+                    self.want(now, peer, member, known);
+                }
+            }
+            Part::Want(wanted) => self.answer_wanted(now, peer, &wanted),
+            Part::Buckets(theirs) => self.summarise(peer, &theirs),
+            Part::Summary { buckets, members } => self.settle(now, peer, buckets, members),
+            Part::Direct { payload } => self.push_event(ClusterEvent::Direct { from: peer, payload }),
+        }
+    }
+
+    fn acknowledge(&mut self, now: Time, peer: MemberId, from: SocketAddr, ping: u64) {
+        // Distances change slowly.
+        let coordinate = self.rng.below(8) == 0;
+        let coordinate = (coordinate || ping < 8).then(|| self.position.coordinate());
+        let mut contents = Part::Ack { ping, digest: self.digest(), coordinate }.encoded();
+        let record = self.members.get(peer).map(|entry| entry.record.address);
+        if record.is_some_and(|address| address != from) {
+            Part::YouAreAt { address: from }.put(&mut contents);
+        }
+        self.send_with_rumours(now, peer, from, contents);
+    }
+
+    /// Another member sees this one at an address. Hosts move, and some have several addresses, so two members have to say the same.
+    fn appear_at(&mut self, now: Time, peer: MemberId, address: SocketAddr) {
+        let own = self.members.get(self.own).expect("it is in its table").record.clone();
+        if !self.settings.moves || own.address == address || address.ip().is_loopback() {
+            return;
+        }
+        let (former, by, at) = std::mem::replace(&mut self.seen_at, (Some(address), peer, now));
+        if former != Some(address) || by == peer || now.since(at) > Duration::from_secs(10) {
+            return;
+        }
+        warn!("gossip: this host has moved from={} to={address}", own.address);
+        self.settings.record.address = address;
+        let record = self.settings.record.clone();
+        self.members.change(self.own, |own| own.record = record.into());
+        let incarnation = self.members.get(self.own).expect("it is in its table").incarnation + 1;
+        self.raise_incarnation(now, incarnation);
+        self.push_event(ClusterEvent::Member(self.own));
+    }
+
+    pub(super) fn uptime_ms(&self, now: Time) -> u64 {
+        u64::try_from(now.since(self.started_at).as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Another member has the name of this one. The one that runs for longer keeps it. Both would otherwise replace each other for ever.
+    fn yield_name(&mut self, now: Time, (peer, by): (MemberId, SocketAddr), uptime_ms: u64) {
+        if (uptime_ms, peer) > (self.uptime_ms(now), self.own) {
+            self.has_left = true;
+            self.push_event(ClusterEvent::NameTaken { by });
+        }
+    }
+}

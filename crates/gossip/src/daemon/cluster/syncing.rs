@@ -1,0 +1,181 @@
+//! Exchanging what one of two members lacks.
+//!
+//! Whose digest differs for a while asks: `Buckets` names the digests of 64 parts of the table, `Summary` lists the members in those that
+//! differ, and then each side sends what is newer on its side, or wants it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ovid_agent::time::Time;
+
+use super::digest::bucket_of;
+use super::packet::{BUCKETS, Item, Line, Part};
+use super::{Cluster, ClusterEvent, MemberId};
+
+/// News is under way everywhere, so digests differ for a moment after each change.
+const GRACE: Duration = Duration::from_millis(250);
+/// The shortest time between two exchanges that one member begins.
+pub(super) const INTERVAL: Duration = Duration::from_millis(400);
+/// How many members a request may name.
+const WANTED_MAX: usize = 20_000;
+
+impl Cluster {
+    /// A member has told the digest of its table.
+    pub(super) fn compare(&mut self, now: Time, peer: MemberId, digest: u32) {
+        if digest == self.members.digests.whole() {
+            self.differs_since = None;
+            return;
+        }
+        let since = *self.differs_since.get_or_insert(now);
+        if now.since(since) >= GRACE && now.since(self.synced_at) >= INTERVAL {
+            self.synced_at = now;
+            self.ask_what_differs(peer);
+        }
+    }
+
+    pub(super) fn ask_what_differs(&mut self, peer: MemberId) {
+        if let Some(at) = self.address_of(peer) {
+            let digests = Part::Buckets(Box::new(*self.members.digests.buckets()));
+            self.transport.send(peer, at, &[digests]);
+        }
+    }
+
+    /// A member wants to know what differs.
+    pub(super) fn summarise(&mut self, peer: MemberId, theirs: &[u32; BUCKETS]) {
+        let buckets = self.members.digests.differing(theirs);
+        if buckets == 0 {
+            return;
+        }
+        let members = self.members.iter().filter(|(id, _)| buckets >> bucket_of(*id) & 1 == 1);
+        let members = members.map(|(id, entry)| entry.line(id)).collect();
+        if let Some(at) = self.address_of(peer) {
+            self.transport.send(peer, at, &[Part::Summary { buckets, members }]);
+        }
+    }
+
+    /// A member has listed what it knows in some buckets.
+    pub(super) fn settle(&mut self, now: Time, peer: MemberId, buckets: u64, theirs: Vec<Line>) {
+        let (mut parts, mut wanted) = (Vec::new(), Vec::new());
+        let mut known: Vec<MemberId> = Vec::with_capacity(theirs.len());
+        for line in theirs {
+            known.push(line.member);
+            let Some(entry) = self.members.get(line.member) else {
+                wanted.push((line.member, 0));
+                continue;
+            };
+            let own = entry.line(line.member);
+            let (newer, older) = ((own.incarnation, own.state), (line.incarnation, line.state));
+            if newer > older {
+                parts.extend(self.statement(now, line.member, true));
+            }
+            if own.version > line.version {
+                parts.push(self.items_since(line.member, line.version));
+            }
+            if newer < older || own.version < line.version {
+                wanted.push((line.member, own.version));
+            }
+        }
+        known.sort_unstable();
+        let unknown = self
+            .members
+            .iter()
+            .filter(|(id, _)| buckets >> bucket_of(*id) & 1 == 1 && known.binary_search(id).is_err());
+        for member in unknown.map(|(id, _)| id).collect::<Vec<_>>() {
+            parts.extend(self.statement(now, member, true));
+            parts.push(self.items_since(member, 0));
+        }
+        if !wanted.is_empty() {
+            wanted.truncate(WANTED_MAX);
+            parts.push(Part::Want(wanted));
+        }
+        if let Some(at) = self.address_of(peer) {
+            self.transport.send(peer, at, &parts);
+        }
+    }
+
+    /// A member lacks what is newer than these versions.
+    pub(super) fn answer_wanted(&mut self, now: Time, peer: MemberId, wanted: &[(MemberId, u64)]) {
+        let (mut parts, mut bytes) = (Vec::new(), 0);
+        for (member, version) in wanted.iter().take(WANTED_MAX) {
+            // The rest is asked for again.
+            if bytes > ANSWER_BYTES_MAX {
+                break;
+            }
+            bytes += self.members.get(*member).map_or(0, |entry| entry.items.bytes());
+            parts.extend(self.statement(now, *member, true));
+            if self.members.get(*member).is_some_and(|entry| entry.items.version > *version) {
+                parts.push(self.items_since(*member, *version));
+            }
+        }
+        if let Some(at) = self.address_of(peer) {
+            self.transport.send(peer, at, &parts);
+        }
+    }
+
+    pub(super) fn items_since(&self, member: MemberId, version: u64) -> Part {
+        let Some(entry) = self.members.get(member) else {
+            return Part::Items { member, from: 0, to: 0, items: Vec::new() };
+        };
+        let (from, items) = entry.items.since(version);
+        Part::Items { member, from, to: entry.items.version, items }
+    }
+
+    /// Changes of a member's items have arrived.
+    pub(super) fn take_items(
+        &mut self,
+        now: Time,
+        peer: MemberId,
+        member: MemberId,
+        (from, to): (u64, u64),
+        items: Vec<(Arc<str>, Item)>,
+    ) {
+        if member == self.own {
+            return;
+        }
+        // Rumours arrive several times.
+        if self.members.get(member).is_some_and(|entry| entry.items.version >= to) {
+            return;
+        }
+        let changes = self.members.change(member, |entry| {
+            let known = entry.items.version;
+            Some((known, Arc::make_mut(&mut entry.items).apply(from, to, items)?))
+        });
+        match changes {
+            // The member itself is unknown as well.
+            None => self.want(now, peer, member, 0),
+            Some(None) => {
+                let known = self.members.get(member).map_or(0, |entry| entry.items.version);
+                self.want(now, peer, member, known);
+            }
+            Some(Some((known, keys))) => {
+                let is_old = known == 0 && now.since(self.started_at) < HISTORY;
+                for key in keys {
+                    let value = self.members.get(member).and_then(|entry| entry.items.get(&key)).cloned();
+                    self.push_event(ClusterEvent::Item { member, key, value, is_old });
+                }
+                if self.members.get(member).is_some_and(|entry| entry.items.version > known) {
+                    self.rumours.add_items(now, member, known);
+                }
+            }
+        }
+    }
+
+    /// Asks a member for what it knows about another one. Several may have offered the same, so one is asked at a time.
+    pub(super) fn want(&mut self, now: Time, peer: MemberId, member: MemberId, version: u64) {
+        let asked = self.wanted.get(&member);
+        if asked.is_some_and(|at| now.since(*at) < ASKED_AGAIN) {
+            return;
+        }
+        self.wanted.insert(member, now);
+        if let Some(at) = self.address_of(peer) {
+            self.transport.send(peer, at, &[Part::Want(vec![(member, version)])]);
+        }
+    }
+}
+
+/// An answer is not much longer than this.
+const ANSWER_BYTES_MAX: usize = 4 << 20;
+/// What arrives of a member for the first time so soon after the start of this one is from before it.
+const HISTORY: Duration = Duration::from_secs(10);
+/// When another member is asked for the same.
+const ASKED_AGAIN: Duration = Duration::from_millis(150);

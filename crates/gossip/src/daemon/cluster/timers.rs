@@ -1,0 +1,309 @@
+//! What is due: probes, suspicions, rumours, greetings, and forgetting.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use log::{debug, info};
+use ovid_agent::codec::Encoded;
+use ovid_agent::time::Time;
+
+use super::contacts::{Greeting, OTHER};
+use super::keys::Way;
+use super::packet::Part;
+use super::probes::{Attempt, Overdue, WATCHED};
+use super::rumours::Written;
+use super::transport::CONTENTS_MAX;
+use super::{Cluster, ClusterEvent, MemberId, UPKEEP};
+use crate::daemon::model::MemberState;
+
+/// How many members get the packets of a wave: one behind this one in the ring, and some at random.
+const WAVE_MEMBERS: usize = 3;
+/// How many others are asked to reach a member that does not answer.
+const HELPERS: usize = 3;
+/// A timeout that comes later than this was held up by this host.
+const LATE: Duration = Duration::from_millis(150);
+/// A member that hears nobody calls others dead only after this.
+const CUT_OFF_MAX: Duration = Duration::from_secs(30);
+/// About so many packets with a rumour leave a rack, whatever its size.
+const CROSSINGS: usize = 10;
+
+impl Cluster {
+    /// When [`Cluster::timeout`] is to be called.
+    pub fn deadline(&self) -> Option<Time> {
+        if self.has_left {
+            return None;
+        }
+        let due = [self.suspicions.deadline(), self.rumours.wave_at].into_iter().flatten();
+        due.chain([self.probes.deadline(), self.contacts.deadline(), self.next_upkeep]).min()
+    }
+
+    /// Does what is due. Early or repeated calls are harmless.
+    pub fn timeout(&mut self, now: Time) {
+        let Some(deadline) = self.deadline().filter(|deadline| *deadline <= now) else { return };
+        let late = now.since(deadline);
+        if late > LATE {
+            self.probes.delay_all(late);
+            self.suspicions.delay_all(late);
+            self.probes.health.worse();
+        }
+        for overdue in self.probes.overdue(now) {
+            self.handle_overdue(now, overdue);
+        }
+        for member in self.suspicions.overdue(now) {
+            self.give_up(now, member);
+        }
+        if self.probes.next_at <= now {
+            self.send_probes(now);
+        }
+        if self.rumours.wave_at.is_some_and(|at| at <= now) {
+            self.send_wave(now);
+            self.rumours.plan(now);
+        }
+        self.greet(now);
+        if self.next_upkeep <= now {
+            self.upkeep(now);
+        }
+    }
+
+    fn handle_overdue(&mut self, now: Time, overdue: Overdue) {
+        match overdue {
+            Overdue::Again(member, attempt) => {
+                let Some(address) = self.address_of(member) else { return self.probes.forget(member) };
+                let helpers = if attempt > Attempt::Second { HELPERS } else { 0 };
+                let helpers = self.draw(helpers, &[member]);
+                for helper in &helpers {
+                    if let Some(at) = self.address_of(*helper) {
+                        self.transport.send(*helper, at, &[Part::Reach { member, address }]);
+                    }
+                }
+                let number = self.transport.next_datagram();
+                self.ping(now, member, address);
+                let helpers = u8::try_from(helpers.len()).expect("a few");
+                self.probes.sent(now, member, number, attempt, helpers);
+            }
+            Overdue::Suspect(member) => {
+                // It may have started again, and then it understands only a greeting.
+                if let Some(at) = self.address_of(member) {
+                    self.transport.greet(Some(at), Way::Datagram, OTHER);
+                }
+                let incarnation = self.members.get(member).map_or(0, |entry| entry.incarnation);
+                self.suspect(now, member, incarnation, &[self.own]);
+            }
+            Overdue::NotReached { member, asker } => {
+                if let Some(at) = self.address_of(asker) {
+                    self.transport.send(asker, at, &[Part::NotReached { member }]);
+                }
+            }
+        }
+    }
+
+    /// A suspected member has not defended itself.
+    fn give_up(&mut self, now: Time, member: MemberId) {
+        if self.members.get(member).is_none_or(|entry| entry.state != MemberState::Suspected) {
+            return;
+        }
+        // In an overlay of two there is nobody else to hear.
+        let silence = now.since(self.heard_at);
+        let has_others = self.members.alive() > 2 || !self.doubtful.is_empty();
+        let is_cut_off = has_others && silence > self.settings.probe_interval * 3 / 2;
+        if is_cut_off && silence < CUT_OFF_MAX {
+            let others = self.members.alive().saturating_sub(2);
+            self.suspicions.add(now, member, &[self.own], self.settings.suspicion, others);
+            return;
+        }
+        if is_cut_off {
+            self.doubtful.push(member);
+        }
+        self.set_state(now, member, MemberState::Failed, Duration::ZERO);
+    }
+
+    /// This member hears others again: those that it has called dead meanwhile may be alive.
+    pub(super) fn stop_doubting(&mut self, now: Time) {
+        for member in std::mem::take(&mut self.doubtful) {
+            let was_failed = self.members.change(member, |entry| {
+                let was_failed = entry.state == MemberState::Failed;
+                if was_failed {
+                    (entry.state, entry.since) = (MemberState::Alive, now);
+                }
+                was_failed
+            });
+            if was_failed == Some(true) {
+                info!("gossip: member may be alive name={}", self.name_of(member));
+                self.rumours.forget(member);
+                self.add_to_draw(member);
+                self.push_event(ClusterEvent::Member(member));
+            }
+        }
+    }
+
+    /// The members that this one watches: the next ones in the ring.
+    pub(super) fn watched(&self, count: usize) -> Vec<MemberId> {
+        let behind = self.members.after(self.own).filter(|(_, entry)| entry.state.is_alive());
+        behind.take(count).map(|(id, _)| id).collect()
+    }
+
+    fn send_probes(&mut self, now: Time) {
+        let turns = u32::try_from(WATCHED).expect("few");
+        let interval = self.settings.probe_interval / turns;
+        self.probes.next_at = now + self.rng.duration(interval * 9 / 10, interval * 11 / 10);
+        self.probes.turn = self.probes.turn.wrapping_add(1);
+        let watched = self.watched(self.probes.reach);
+        if self.probes.reach > WATCHED {
+            // Many have failed one after the other, so the next ones are asked at once.
+            for member in &watched {
+                self.probe(now, *member);
+            }
+        } else if let Some(member) = watched.get(self.probes.turn as usize % watched.len().max(1)) {
+            self.probe(now, *member);
+        }
+        // Others may know what the neighbours in the ring do not.
+        if self.probes.turn.is_multiple_of(turns * 4)
+            && let Some(member) = self.draw(1, &watched).first()
+        {
+            self.probe(now, *member);
+        }
+    }
+
+    /// Asks a member whether it is alive, unless that is under way.
+    pub(super) fn probe(&mut self, now: Time, member: MemberId) {
+        if self.probes.is_running(member) {
+            return;
+        }
+        if let Some(address) = self.address_of(member) {
+            let number = self.transport.next_datagram();
+            self.ping(now, member, address);
+            self.probes.sent(now, member, number, Attempt::First, 0);
+        }
+    }
+
+    pub(super) fn ping(&mut self, now: Time, member: MemberId, at: SocketAddr) {
+        let mut contents = Part::Ping { digest: self.digest() }.encoded();
+        // Lifeguard: a suspected member learns of it first of all.
+        let is_suspected =
+            self.members.get(member).is_some_and(|entry| entry.state == MemberState::Suspected);
+        if is_suspected && let Some(statement) = self.statement(now, member, false) {
+            statement.put(&mut contents);
+        }
+        self.send_with_rumours(now, member, at, contents);
+    }
+
+    /// Sends a datagram, and fills it up with rumours.
+    pub(super) fn send_with_rumours(
+        &mut self,
+        now: Time,
+        to: MemberId,
+        at: SocketAddr,
+        mut contents: Vec<u8>,
+    ) {
+        self.add_rumours(now, to, &mut contents);
+        self.transport.send_datagram(to, at, &contents);
+    }
+
+    /// Writes as many rumours as fit into a datagram.
+    fn add_rumours(&mut self, now: Time, to: MemberId, contents: &mut Vec<u8>) {
+        let mut rumours = std::mem::take(&mut self.rumours);
+        rumours.offer(self.own, |member, rumour| {
+            let has_room = |contents: &Vec<u8>, part: &[u8]| contents.len() + part.len() <= CONTENTS_MAX;
+            let mut written = (false, false);
+            if rumour.state > 0 && (member != to || member == self.own) {
+                let Some(part) = self.statement(now, member, false).map(|part| part.encoded()) else {
+                    return Written::Parts { state: true, items: true };
+                };
+                if !has_room(contents, &part) {
+                    return Written::Full;
+                }
+                contents.extend_from_slice(&part);
+                written.0 = true;
+            }
+            if rumour.items > 0 && member != to {
+                let mut part = self.items_since(member, rumour.items_from).encoded();
+                if part.len() > CONTENTS_MAX / 2 {
+                    let version = self.members.get(member).map_or(0, |entry| entry.items.version);
+                    part = Part::Newer { member, version }.encoded();
+                }
+                if !has_room(contents, &part) {
+                    return Written::Full;
+                }
+                contents.extend_from_slice(&part);
+                written.1 = true;
+            }
+            Written::Parts { state: written.0, items: written.1 }
+        });
+        self.rumours = rumours;
+    }
+
+    /// Sends rumours to a member behind this one in the ring, and to some at random, most of them in this rack. Chance alone would miss one
+    /// member of 400, and the neighbour of another one is seldom missed as well.
+    pub(super) fn send_wave(&mut self, now: Time) {
+        let neighbours = self.watched(WATCHED);
+        self.rumours.waves = self.rumours.waves.wrapping_add(1);
+        let neighbour = neighbours.get(self.rumours.waves % neighbours.len().max(1)).copied();
+        let mut receivers = Vec::from_iter(neighbour);
+        receivers.extend(self.draw(WAVE_MEMBERS - receivers.len(), &receivers));
+        for member in receivers {
+            let mut contents = Vec::new();
+            self.add_rumours(now, member, &mut contents);
+            if let Some(at) = self.address_of(member).filter(|_| !contents.is_empty()) {
+                self.transport.send_datagram(member, at, &contents);
+            }
+        }
+    }
+
+    /// Draws living members at random. Only some of the packets of a rack leave it.
+    pub(super) fn draw(&mut self, count: usize, except: &[MemberId]) -> Vec<MemberId> {
+        let mut drawn: Vec<MemberId> = Vec::with_capacity(count);
+        for _ in 0..count * 4 {
+            if drawn.len() == count {
+                break;
+            }
+            let crossing = CROSSINGS.min(self.mates.len() + 1);
+            let leaves = self.rng.index(self.mates.len() + 1) < crossing / count.max(1) + 1;
+            let list = if self.mates.is_empty() || (leaves && !self.strangers.is_empty()) {
+                &mut self.strangers
+            } else {
+                &mut self.mates
+            };
+            if list.is_empty() {
+                break;
+            }
+            let index = self.rng.index(list.len());
+            let member = list[index];
+            if self.members.get(member).is_none_or(|entry| !entry.state.is_alive()) {
+                list.swap_remove(index);
+            } else if !drawn.contains(&member) && !except.contains(&member) {
+                drawn.push(member);
+            }
+        }
+        drawn
+    }
+
+    fn greet(&mut self, now: Time) {
+        let is_alone = self.members.alive() == 1;
+        let members = &self.members;
+        let is_alive = |member| members.get(member).is_some_and(|entry| entry.state.is_alive());
+        for Greeting { to, way, number } in self.contacts.due(now, &mut self.rng, is_alone, is_alive) {
+            self.transport.greet(to, way, number);
+        }
+    }
+
+    /// Forgets members that are gone for long, and asks one that has failed whether it is back.
+    fn upkeep(&mut self, now: Time) {
+        self.next_upkeep = now + self.rng.duration(UPKEEP * 3 / 4, UPKEEP * 5 / 4);
+        for member in self.members.outdated(now) {
+            if let Some(entry) = self.drop_member(member) {
+                let name = entry.record.name.clone();
+                debug!("gossip: member forgotten name={name}");
+                Arc::make_mut(&mut self.names).remove(&name);
+                self.push_event(ClusterEvent::Forgotten { member, name });
+            }
+        }
+        self.transport.forget_silent(now, self.settings.keep_left);
+        self.wanted.retain(|_, at| now.since(*at) < UPKEEP);
+        let failed = self.members.iter().filter(|(_, entry)| entry.state == MemberState::Failed);
+        let failed: Vec<SocketAddr> = failed.map(|(_, entry)| entry.record.address).collect();
+        if let Some(address) = self.rng.pick(&failed) {
+            self.transport.greet(Some(*address), Way::Datagram, OTHER);
+        }
+    }
+}

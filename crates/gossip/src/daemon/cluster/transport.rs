@@ -1,0 +1,272 @@
+//! Packets: sealing and opening them, the addresses of members, and the numbers that have arrived from each.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use ovid_agent::codec::Encoded;
+use ovid_agent::time::Time;
+
+use super::MemberId;
+use super::keys::{Key, Keyring, Opened, Receiver, SEAL_BYTES, Sealer, Way, Window};
+use super::packet::Part;
+
+/// A packet for the host to send.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Transmission {
+    Datagram {
+        to: SocketAddr,
+        bytes: Bytes,
+    },
+    /// Longer than a datagram may be, or for a host whose name has to be looked up: over a connection.
+    Stream {
+        to: SocketAddr,
+        bytes: Bytes,
+    },
+    /// For everyone on the local network.
+    Multicast {
+        bytes: Bytes,
+    },
+}
+
+#[derive(Debug)]
+pub(super) struct Transport {
+    own: MemberId,
+    keyring: Keyring,
+    sealer: Sealer,
+    talks: BTreeMap<MemberId, Talk>,
+    greetings: usize,
+    pub(super) transmissions: VecDeque<Transmission>,
+    pub(super) counters: PacketCounters,
+}
+
+/// What is known about the packets of one member.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Talk {
+    datagrams: Window,
+    streams: Window,
+    /// When the last packet arrived, and the address of the last datagram.
+    pub(super) last: Time,
+    pub(super) address: Option<SocketAddr>,
+    /// When the member was last told that it has to introduce or to defend itself.
+    pub(super) told_at: Option<Time>,
+    /// The key of its last packet.
+    key: Key,
+    /// Whether the next packet to it is sealed with that.
+    uses_theirs: bool,
+    /// How many packets arrived in the second that began then.
+    second: Time,
+    packets: u32,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PacketCounters {
+    pub sent: u64,
+    pub bytes_sent: u64,
+    pub received: u64,
+    /// Not sealed with a key of the overlay, or not for this member.
+    pub refused: u64,
+    /// Arrived a second time.
+    pub repeated: u64,
+    /// More than a member may send in a second.
+    pub excessive: u64,
+}
+
+/// The contents of a datagram that fits into one packet on all usual networks.
+pub(super) const CONTENTS_MAX: usize = 1_400 - SEAL_BYTES;
+/// Up to this many datagrams an answer needs no connection. If one is lost, the next exchange repairs it.
+const DATAGRAMS_MAX: usize = 8;
+/// Parts are sent together up to this length on a connection.
+const STREAM_BYTES: usize = 256 << 10;
+/// More packets than this in a second are dropped, so that one member cannot keep this one busy.
+const PACKETS_MAX: u32 = 5_000;
+
+impl Transport {
+    pub(super) fn new(own: MemberId, keyring: Keyring) -> Self {
+        let sealer = Sealer::new(own, &keyring);
+        Self {
+            own,
+            keyring,
+            sealer,
+            talks: BTreeMap::new(),
+            greetings: 0,
+            transmissions: VecDeque::new(),
+            counters: PacketCounters::default(),
+        }
+    }
+
+    pub(super) fn keyring(&self) -> &Keyring {
+        &self.keyring
+    }
+
+    pub(super) fn use_keys(&mut self, keyring: Keyring) {
+        self.sealer.use_keys(&keyring);
+        self.keyring = keyring;
+    }
+
+    /// Opens a packet. `None` if there is nothing to do about it.
+    pub(super) fn open<'p>(
+        &mut self,
+        now: Time,
+        from: SocketAddr,
+        packet: &'p mut [u8],
+    ) -> Option<Opened<'p>> {
+        let Some(opened) = self.keyring.open(self.own, packet) else {
+            self.counters.refused += 1;
+            return None;
+        };
+        if opened.sender == self.own {
+            return None;
+        }
+        self.counters.received += 1;
+        if opened.receiver == Receiver::Anyone {
+            return Some(opened);
+        }
+        let talk = self.talks.entry(opened.sender).or_insert_with(|| Talk::new(now, opened.key));
+        if now.since(talk.second) >= Duration::from_secs(1) {
+            (talk.second, talk.packets) = (now, 0);
+        }
+        talk.packets += 1;
+        if talk.packets > PACKETS_MAX {
+            self.counters.excessive += 1;
+            return None;
+        }
+        let window = if opened.way == Way::Datagram { &mut talk.datagrams } else { &mut talk.streams };
+        if !window.accept(opened.number) {
+            self.counters.repeated += 1;
+            return None;
+        }
+        (talk.last, talk.key) = (now, opened.key);
+        if opened.way == Way::Datagram {
+            talk.address = Some(from);
+        }
+        Some(opened)
+    }
+
+    pub(super) fn talk(&self, member: MemberId) -> Option<&Talk> {
+        self.talks.get(&member)
+    }
+
+    /// Whether to tell the member something that it should know, at most once in a while.
+    pub(super) fn may_tell(&mut self, now: Time, member: MemberId) -> bool {
+        let Some(talk) = self.talks.get_mut(&member) else { return false };
+        let may = talk.told_at.is_none_or(|at| now.since(at) >= TELL_INTERVAL);
+        if may {
+            talk.told_at = Some(now);
+        }
+        may
+    }
+
+    /// Forgets from where a member sends, since it has moved or is no longer known. The numbers of its packets stay, so that old ones
+    /// cannot bring it back.
+    pub(super) fn forget_address(&mut self, member: MemberId) {
+        if let Some(talk) = self.talks.get_mut(&member) {
+            talk.address = None;
+        }
+    }
+
+    /// Forgets members that have sent nothing for so long.
+    pub(super) fn forget_silent(&mut self, now: Time, time: Duration) {
+        self.talks.retain(|_, talk| now.since(talk.last) < time);
+    }
+
+    /// The key for a packet to a member. One that was away while keys were changed knows only the former one, so it gets every other packet
+    /// with the key that it uses itself.
+    fn key_for(&mut self, member: MemberId) -> Key {
+        let first = self.keyring.first();
+        let Some(talk) = self.talks.get_mut(&member) else { return first };
+        if talk.key == first || !self.keyring.keys().contains(&talk.key) {
+            return first;
+        }
+        talk.uses_theirs = !talk.uses_theirs;
+        if talk.uses_theirs { talk.key } else { first }
+    }
+
+    /// The number that the next datagram gets.
+    pub(super) fn next_datagram(&self) -> u64 {
+        self.sealer.next_datagram()
+    }
+
+    /// Sends contents that fit into a datagram.
+    pub(super) fn send_datagram(&mut self, to: MemberId, at: SocketAddr, contents: &[u8]) {
+        self.send_by(Way::Datagram, to, at, contents);
+    }
+
+    /// Sends a greeting to the member at this address, which is not known yet.
+    pub(super) fn greet(&mut self, at: Option<SocketAddr>, way: Way, greeting: u32) {
+        let contents = Part::Hello { greeting }.encoded();
+        // Nobody knows which keys there are at that address.
+        let keys = self.keyring.keys();
+        let key = keys[self.greetings % keys.len()];
+        self.greetings += 1;
+        let bytes = self.seal(key, Receiver::Anyone, way, &contents);
+        self.transmissions.push_back(match (at, way) {
+            (None, _) => Transmission::Multicast { bytes },
+            (Some(to), Way::Datagram) => Transmission::Datagram { to, bytes },
+            (Some(to), Way::Stream) => Transmission::Stream { to, bytes },
+        });
+    }
+
+    /// Sends parts of any length: in datagrams if there is little, otherwise over a connection to the address `at`.
+    pub(super) fn send(&mut self, to: MemberId, at: SocketAddr, parts: &[Part]) {
+        let parts: Vec<Vec<u8>> = parts.iter().map(Encoded::encoded).collect();
+        let longest = parts.iter().map(Vec::len).max().unwrap_or(0);
+        let all: usize = parts.iter().map(Vec::len).sum();
+        let way = if longest > CONTENTS_MAX || all > DATAGRAMS_MAX * CONTENTS_MAX / 2 {
+            Way::Stream
+        } else {
+            Way::Datagram
+        };
+        let bytes_max = if way == Way::Stream { STREAM_BYTES } else { CONTENTS_MAX };
+        let mut contents = Vec::new();
+        for part in parts {
+            if !contents.is_empty() && contents.len() + part.len() > bytes_max {
+                self.send_by(way, to, at, &std::mem::take(&mut contents));
+            }
+            contents.extend_from_slice(&part);
+        }
+        if !contents.is_empty() {
+            self.send_by(way, to, at, &contents);
+        }
+    }
+
+    pub(super) fn send_by(&mut self, way: Way, to: MemberId, at: SocketAddr, contents: &[u8]) {
+        let key = self.key_for(to);
+        self.send_with(key, way, to, at, contents);
+    }
+
+    pub(super) fn send_with(&mut self, key: Key, way: Way, to: MemberId, at: SocketAddr, contents: &[u8]) {
+        let bytes = self.seal(key, Receiver::Member(to), way, contents);
+        self.transmissions.push_back(match way {
+            Way::Datagram => Transmission::Datagram { to: at, bytes },
+            Way::Stream => Transmission::Stream { to: at, bytes },
+        });
+    }
+
+    fn seal(&mut self, key: Key, receiver: Receiver, way: Way, contents: &[u8]) -> Bytes {
+        let packet = self.sealer.seal(key, receiver, way, contents);
+        self.counters.sent += 1;
+        self.counters.bytes_sent += packet.len() as u64;
+        packet.into()
+    }
+}
+
+impl Talk {
+    fn new(now: Time, key: Key) -> Self {
+        Self {
+            key,
+            uses_theirs: false,
+            datagrams: Window::default(),
+            streams: Window::default(),
+            last: now,
+            address: None,
+            told_at: None,
+            second: now,
+            packets: 0,
+        }
+    }
+}
+
+/// The shortest time between two requests to a member to introduce or to defend itself.
+const TELL_INTERVAL: Duration = Duration::from_millis(300);

@@ -1,0 +1,329 @@
+//! This member's own services and checks: reading and changing them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ovid_agent::{HttpRequest, HttpResponse};
+use serde_json::{Value, json};
+
+use super::super::directory::{Directory, Instance, metadata};
+use super::super::model::{CheckDefinition, Command, Probe, Status};
+use super::super::prometheus;
+use super::catalog::{list, map};
+use super::fields::{FieldError, Fields};
+use super::shapes::{AgentMember, Check, HealthEntry, Service, node_id};
+use super::{Outcome, Settings, body, definition, done, flag, path_end, refused};
+
+/// How many services and checks a member can have.
+const SERVICES_MAX: usize = 4096;
+const CHECKS_MAX: usize = 4096;
+
+/// Answers a question about this member. `None` if there is no such address.
+pub(super) fn answer(
+    directory: &Directory,
+    request: &HttpRequest,
+    path: &[&str],
+) -> Option<Result<HttpResponse, HttpResponse>> {
+    let own = directory.own();
+    Some(match path {
+        ["self"] => Ok(HttpResponse::json(&description(directory))),
+        ["version"] => Ok(HttpResponse::json(&json!({ "HumanVersion": VERSION, "SHA": "" }))),
+        ["members"] => list(request, directory.members().map(|member| AgentMember::of(directory, member))),
+        ["services"] => {
+            let services = directory.services_of(own);
+            map(request, services.map(|found| (&*found.service.id, Service::of(directory, found.service))))
+        }
+        ["service", id @ ..] => directory
+            .service(own, &path_end(id))
+            .map(|found| HttpResponse::json(&Service::of(directory, found.service)))
+            .ok_or_else(|| unknown_service(&path_end(id))),
+        ["checks"] => {
+            let member = directory.member(own);
+            let checks = member.into_iter().flat_map(|member| {
+                let checks = directory.checks_of(own);
+                checks.map(move |check| (&*check.id, Check::of(directory, member, check)))
+            });
+            map(request, checks)
+        }
+        ["health", "service", "id", id @ ..] => directory
+            .service(own, &path_end(id))
+            .map(|found| health(directory, request, &[found], false))
+            .ok_or_else(|| unknown_service(&path_end(id))),
+        ["health", "service", "name", name @ ..] => {
+            let name = path_end(name);
+            let of_name = |found: &Instance<'_>| found.service.name.eq_ignore_ascii_case(&name);
+            let found: Vec<Instance<'_>> = directory.services_of(own).filter(of_name).collect();
+            if found.is_empty() {
+                Err(unknown_service(&name))
+            } else {
+                Ok(health(directory, request, &found, true))
+            }
+        }
+        ["metrics"] => Ok(metrics(directory, request)),
+        _ => return None,
+    })
+}
+
+/// Changes something about this member. `None` if there is no such address.
+pub(super) fn change(
+    settings: &Settings,
+    directory: &Directory,
+    request: &HttpRequest,
+    path: &[&str],
+) -> Option<Result<Outcome, HttpResponse>> {
+    let words = if matches!(path, ["join" | "force-leave", ..]) { 1 } else { 2 };
+    let id = path.get(words..).map(path_end).unwrap_or_default();
+    Some(match path {
+        ["service", "register"] => register_service(settings, directory, request),
+        ["service", "deregister", ..] => Ok(match directory.service(directory.own(), &id) {
+            Some(_) => carry(Command::Deregister { service: id }),
+            None => Outcome::Respond(done()),
+        }),
+        ["service", "maintenance", ..] => match directory.service(directory.own(), &id) {
+            Some(_) => maintenance(directory, request, id),
+            None => Err(unknown_service(&id)),
+        },
+        ["maintenance"] => maintenance(directory, request, String::new()),
+        ["check", "register"] => register_check(settings, directory, request),
+        ["check", "deregister", ..] => Ok(match directory.check(directory.own(), &id) {
+            Some(_) => carry(Command::DeregisterCheck { check: id }),
+            None => Outcome::Respond(done()),
+        }),
+        ["check", "pass", ..] => report(directory, id, Status::Passing, note(request)),
+        ["check", "warn", ..] => report(directory, id, Status::Warning, note(request)),
+        ["check", "fail", ..] => report(directory, id, Status::Critical, note(request)),
+        ["check", "update", ..] => update(directory, request, id),
+        ["join", ..] if request.param("wan").is_some_and(|wan| !matches!(&*wan, "0" | "false")) => {
+            Err(refused(501, "overlays are not joined with each other; without `wan` this joins members"))
+        }
+        ["join", ..] => Ok(carry(Command::Join { contact: id })),
+        ["leave"] => Ok(carry(Command::Leave)),
+        ["force-leave", ..] => force_leave(directory, request, id),
+        _ => return None,
+    })
+}
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+fn description(directory: &Directory) -> Value {
+    let member = directory.member(directory.own());
+    json!({
+        "Config": {
+            "Datacenter": directory.overlay(),
+            "NodeName": directory.own(),
+            "NodeID": member.map(|member| node_id(directory, member)).unwrap_or_default(),
+            "Server": false,
+            "Revision": "ovid",
+            "Version": VERSION,
+        },
+        "Member": member.map(|member| AgentMember::of(directory, member)),
+        "Meta": member.into_iter().flat_map(metadata).collect::<BTreeMap<_, _>>(),
+    })
+}
+
+/// The state of services as a status of HTTP: for load balancers, which look at nothing else.
+fn health(
+    directory: &Directory,
+    request: &HttpRequest,
+    found: &[Instance<'_>],
+    as_list: bool,
+) -> HttpResponse {
+    let worst = found.iter().map(|found| found.status()).max().unwrap_or_default();
+    let status = match worst {
+        Status::Passing => 200,
+        Status::Warning => 429,
+        Status::Critical => 503,
+    };
+    if request.param("format").as_deref() == Some("text") {
+        return refused(status, format!("{worst:?}").to_ascii_lowercase());
+    }
+    let entries = found.iter().map(|found| {
+        let checks: Vec<_> = HealthEntry::of(directory, *found).checks;
+        json!({ "AggregatedStatus": found.status(), "Service": Service::of(directory, found.service), "Checks": checks })
+    });
+    let entries: Vec<Value> = entries.collect();
+    let response = if as_list { HttpResponse::json(&entries) } else { HttpResponse::json(&entries[0]) };
+    response.with_status(status)
+}
+
+fn metrics(directory: &Directory, request: &HttpRequest) -> HttpResponse {
+    if request.param("format").as_deref() == Some("prometheus") {
+        return prometheus::metrics(&[directory]);
+    }
+    let gauges = prometheus::counts(directory)
+        .into_iter()
+        .map(|count| json!({ "Name": count.name, "Value": count.value, "Labels": { "state": count.state } }));
+    let gauges: Vec<Value> = gauges.collect();
+    HttpResponse::json(&json!({ "Gauges": gauges, "Points": [], "Counters": [], "Samples": [] }))
+}
+
+fn register_service(
+    settings: &Settings,
+    directory: &Directory,
+    request: &HttpRequest,
+) -> Result<Outcome, HttpResponse> {
+    let value = body(request)?;
+    let mut definition = definition::service("", &value).map_err(|error| of_field(&error))?;
+    for check in &definition.checks {
+        allow(settings, check)?;
+    }
+    let own = directory.own();
+    let is_new = directory.service(own, &definition.service.id).is_none();
+    if is_new && directory.services_of(own).count() >= SERVICES_MAX {
+        return Err(refused(429, format!("this member has {SERVICES_MAX} services already")));
+    }
+    room_for(directory, &definition.checks)?;
+    // Checks that others have must not be taken from them.
+    for check in &definition.checks {
+        let taken = directory.check(own, &check.id).filter(|known| known.service != check.service);
+        if let Some(taken) = taken {
+            return Err(refused(400, format!("the check {:?} belongs to {:?}", taken.id, taken.service)));
+        }
+    }
+    let replaces_checks = flag(request, "replace-existing-checks")?;
+    // A service that registers again stays in maintenance.
+    let maintenance = directory.check(own, &maintenance_id(&definition.service.id));
+    if let Some(check) = maintenance.filter(|_| replaces_checks) {
+        definition.checks.push(maintenance_check(check.service.clone(), check.notes.clone()));
+    }
+    Ok(carry(definition.register(replaces_checks)))
+}
+
+fn register_check(
+    settings: &Settings,
+    directory: &Directory,
+    request: &HttpRequest,
+) -> Result<Outcome, HttpResponse> {
+    let value = body(request)?;
+    let check = definition::check("", &value).map_err(|error| of_field(&error))?;
+    allow(settings, &check)?;
+    if !check.service.is_empty() && directory.service(directory.own(), &check.service).is_none() {
+        return Err(refused(400, format!("ServiceID: this member has no service {:?}", check.service)));
+    }
+    room_for(directory, std::slice::from_ref(&check))?;
+    Ok(carry(Command::RegisterCheck { check }))
+}
+
+fn allow(settings: &Settings, check: &CheckDefinition) -> Result<(), HttpResponse> {
+    if matches!(check.probe, Probe::Script { .. }) && !settings.allows_scripts {
+        return Err(refused(
+            403,
+            "clients may not register checks that run commands here; the daemon's own files may",
+        ));
+    }
+    Ok(())
+}
+
+fn room_for(directory: &Directory, checks: &[CheckDefinition]) -> Result<(), HttpResponse> {
+    let own = directory.own();
+    let new = checks.iter().filter(|check| directory.check(own, &check.id).is_none()).count();
+    if new > 0 && directory.checks_of(own).count() + new > CHECKS_MAX {
+        return Err(refused(429, format!("a member has at most {CHECKS_MAX} checks")));
+    }
+    Ok(())
+}
+
+fn note(request: &HttpRequest) -> String {
+    request.param("note").unwrap_or_default()
+}
+
+fn update(directory: &Directory, request: &HttpRequest, id: String) -> Result<Outcome, HttpResponse> {
+    let value = body(request)?;
+    let read = || {
+        let fields = Fields::of("", &value)?;
+        let status = definition::status(&fields)?;
+        Ok((
+            status.ok_or_else(|| fields.error("Status", "expected passing, warning or critical"))?,
+            fields.text("Output")?,
+        ))
+    };
+    let (status, output) = read().map_err(|error: FieldError| of_field(&error))?;
+    report(directory, id, status, output)
+}
+
+fn report(
+    directory: &Directory,
+    check: String,
+    status: Status,
+    output: String,
+) -> Result<Outcome, HttpResponse> {
+    match directory.check(directory.own(), &check) {
+        Some(known) if known.kind == "ttl" => Ok(carry(Command::Report { check, status, output })),
+        Some(known) => {
+            let why =
+                format!("the check {check:?} is made by {}, so programs do not report its state", known.kind);
+            Err(refused(400, why))
+        }
+        None => Err(refused(404, format!("this member has no check {check:?}"))),
+    }
+}
+
+/// Begins or ends maintenance of a service, or of the whole member if `service` is empty.
+fn maintenance(
+    directory: &Directory,
+    request: &HttpRequest,
+    service: String,
+) -> Result<Outcome, HttpResponse> {
+    if request.param("enable").is_none_or(|enable| enable.is_empty()) {
+        return Err(refused(400, "enable is missing: true begins maintenance, and false ends it"));
+    }
+    if flag(request, "enable")? {
+        let reason = request.param("reason").filter(|reason| !reason.is_empty());
+        let reason = reason.unwrap_or_else(|| "Maintenance, without a reason given.".to_owned());
+        return Ok(carry(Command::RegisterCheck { check: maintenance_check(service, reason) }));
+    }
+    let check = maintenance_id(&service);
+    let is_on = directory.check(directory.own(), &check).is_some();
+    Ok(if is_on { carry(Command::DeregisterCheck { check }) } else { Outcome::Respond(done()) })
+}
+
+/// Maintenance is a check that is critical until it is removed.
+fn maintenance_check(service: String, reason: String) -> CheckDefinition {
+    let what = if service.is_empty() { "Node" } else { "Service" };
+    CheckDefinition {
+        id: maintenance_id(&service),
+        name: format!("{what} Maintenance Mode"),
+        notes: reason,
+        service,
+        status: Status::Critical,
+        probe: Probe::Ttl { ttl: MAINTENANCE_MAX },
+        deregister_after: None,
+    }
+}
+
+fn maintenance_id(service: &str) -> String {
+    if service.is_empty() {
+        "_node_maintenance".to_owned()
+    } else {
+        format!("_service_maintenance:{service}")
+    }
+}
+
+/// Far longer than a daemon runs.
+const MAINTENANCE_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+
+fn force_leave(
+    directory: &Directory,
+    request: &HttpRequest,
+    member: String,
+) -> Result<Outcome, HttpResponse> {
+    if directory.member(&member).is_none() {
+        return Err(refused(404, format!("there is no member {member:?}")));
+    }
+    if member == directory.own() {
+        return Err(refused(400, "this is the member itself; it leaves by /v1/agent/leave"));
+    }
+    Ok(carry(Command::ForceLeave { member, prune: flag(request, "prune")? }))
+}
+
+fn carry(command: Command) -> Outcome {
+    Outcome::Carry { command: Box::new(command), response: done() }
+}
+
+fn unknown_service(id: &str) -> HttpResponse {
+    refused(404, format!("this member has no service {id:?}"))
+}
+
+fn of_field(error: &FieldError) -> HttpResponse {
+    refused(400, error.to_string())
+}

@@ -1,0 +1,271 @@
+//! The catalog and the health of services: what every member knows.
+
+use std::collections::BTreeMap;
+
+use ovid_agent::{HttpRequest, HttpResponse};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::super::directory::{Directory, Instance, Topic, liveness, metadata};
+use super::super::model::{Member, Status};
+use super::filter::{Filter, FilterError};
+use super::shapes::{Check, FlatService, HealthEntry, Node, Service};
+use super::{flag, path_end, refused};
+
+/// What an answer is about, if a client can wait for a change of it. `path` is what follows the API's version.
+pub(super) fn topic(path: &[&str]) -> Option<Topic> {
+    Some(match path {
+        ["catalog", "nodes"] => Topic::Members,
+        ["catalog", "services"] => Topic::Services,
+        ["catalog" | "health", "service", name @ ..] | ["health", "checks", name @ ..] => {
+            Topic::Service(path_end(name))
+        }
+        ["catalog", "node" | "node-services", name @ ..] | ["health", "node", name @ ..] => {
+            Topic::Member(path_end(name))
+        }
+        ["health", "state", _] => Topic::Checks,
+        ["event", "list"] => Topic::Events,
+        _ => return None,
+    })
+}
+
+/// Answers a question about the catalog or about health. `None` if there is no such address.
+pub(super) fn answer(
+    directory: &Directory,
+    request: &HttpRequest,
+    path: &[&str],
+) -> Option<Result<HttpResponse, HttpResponse>> {
+    let name = path.get(2..).map(path_end).unwrap_or_default();
+    Some(match path {
+        ["catalog", "nodes"] => nodes(directory, request),
+        ["catalog", "services"] => names(directory, request),
+        ["catalog", "service", ..] => instances(directory, request, &name).and_then(|found| {
+            list(request, found.into_iter().map(|found| FlatService::of(directory, found)))
+        }),
+        ["health", "service", ..] => instances(directory, request, &name).and_then(|found| {
+            list(request, found.into_iter().map(|found| HealthEntry::of(directory, found)))
+        }),
+        ["catalog", "node", ..] => node(directory, request, &name, false),
+        ["catalog", "node-services", ..] => node(directory, request, &name, true),
+        ["health", "node", ..] => {
+            let members = directory.member(&name).into_iter();
+            list(request, members.flat_map(|member| checks_of(directory, member, None)))
+        }
+        ["health", "checks", ..] => checks_of_service(directory, request, &name),
+        ["health", "state", _] => state(directory, request, &name),
+        _ => return None,
+    })
+}
+
+fn nodes(directory: &Directory, request: &HttpRequest) -> Result<HttpResponse, HttpResponse> {
+    let wanted = NodeMeta::of(request)?;
+    let mut members: Vec<&Member> = directory.members().filter(|member| wanted.allows(member)).collect();
+    sort_by_distance(directory, request, &mut members, |member| member);
+    list(request, members.into_iter().map(|member| Node::of(directory, member)))
+}
+
+/// The tags of each name.
+fn names(directory: &Directory, request: &HttpRequest) -> Result<HttpResponse, HttpResponse> {
+    let wanted = NodeMeta::of(request)?;
+    if wanted.0.is_empty() {
+        let names = directory.names().map(|name| (name.text(), name.tags().collect::<Vec<_>>()));
+        return Ok(HttpResponse::json(&names.collect::<BTreeMap<_, _>>()));
+    }
+    let mut names: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for name in directory.names() {
+        for instance in directory.instances_of_name(name).filter(|found| wanted.allows(found.member)) {
+            names.entry(name.text()).or_default().extend(instance.service.tags.iter().map(String::as_str));
+        }
+    }
+    for tags in names.values_mut() {
+        tags.sort_unstable();
+        tags.dedup();
+    }
+    Ok(HttpResponse::json(&names))
+}
+
+/// The instances of a service that the parameters allow.
+fn instances<'a>(
+    directory: &'a Directory,
+    request: &HttpRequest,
+    name: &str,
+) -> Result<Vec<Instance<'a>>, HttpResponse> {
+    let wanted = NodeMeta::of(request)?;
+    let tags = params(request, "tag");
+    let only_passing = flag(request, "passing")?;
+    let allowed = directory.instances(name).filter(|instance| {
+        wanted.allows(instance.member)
+            && tags.iter().all(|tag| instance.has_tag(tag))
+            && (!only_passing || instance.status() == Status::Passing)
+    });
+    let mut allowed: Vec<Instance<'a>> = allowed.collect();
+    sort_by_distance(directory, request, &mut allowed, |instance| instance.member);
+    Ok(allowed)
+}
+
+/// A member with its services, as a map or as a list. Consul answers null if there is no such member.
+fn node(
+    directory: &Directory,
+    request: &HttpRequest,
+    name: &str,
+    as_list: bool,
+) -> Result<HttpResponse, HttpResponse> {
+    let Some(member) = directory.member(name) else {
+        return Ok(HttpResponse::json(&Value::Null));
+    };
+    let filter = filter(request)?;
+    let mut services = Vec::new();
+    for instance in directory.services_of(name) {
+        let service = value_of(&Service::of(directory, instance.service));
+        if allows(filter.as_ref(), &service)? {
+            services.push((&*instance.service.id, service));
+        }
+    }
+    let services = if as_list {
+        services.into_iter().map(|(_, service)| service).collect::<Value>()
+    } else {
+        services.into_iter().collect::<Value>()
+    };
+    Ok(HttpResponse::json(&json!({ "Node": Node::of(directory, member), "Services": services })))
+}
+
+fn checks_of_service(
+    directory: &Directory,
+    request: &HttpRequest,
+    name: &str,
+) -> Result<HttpResponse, HttpResponse> {
+    let found = instances(directory, request, name)?;
+    let checks = found.into_iter().flat_map(|found| {
+        let checks = found.checks().filter(|check| !check.service.is_empty());
+        checks.map(move |check| Check::of(directory, found.member, check))
+    });
+    list(request, checks)
+}
+
+fn state(directory: &Directory, request: &HttpRequest, state: &str) -> Result<HttpResponse, HttpResponse> {
+    let state = match state {
+        "any" => None,
+        "passing" => Some(Status::Passing),
+        "warning" => Some(Status::Warning),
+        "critical" => Some(Status::Critical),
+        other => {
+            return Err(refused(
+                400,
+                format!("the state is any, passing, warning or critical, not {other:?}"),
+            ));
+        }
+    };
+    let wanted = NodeMeta::of(request)?;
+    let mut members: Vec<&Member> = directory.members().filter(|member| wanted.allows(member)).collect();
+    sort_by_distance(directory, request, &mut members, |member| member);
+    list(request, members.into_iter().flat_map(|member| checks_of(directory, member, state)))
+}
+
+/// The overlay's own check of a member, and then all others, as far as they are in the wanted state.
+fn checks_of<'a>(
+    directory: &'a Directory,
+    member: &'a Member,
+    wanted: Option<Status>,
+) -> impl Iterator<Item = Check<'a>> {
+    let checks = [liveness(member)].into_iter().chain(directory.checks_of(&member.name));
+    let checks = checks.filter(move |check| wanted.is_none_or(|wanted| check.status == wanted));
+    checks.map(move |check| Check::of(directory, member, check))
+}
+
+/// The entries that the parameter `filter` allows.
+pub(super) fn list(
+    request: &HttpRequest,
+    entries: impl Iterator<Item = impl Serialize>,
+) -> Result<HttpResponse, HttpResponse> {
+    let Some(filter) = filter(request)? else {
+        return Ok(HttpResponse::json(&entries.collect::<Vec<_>>()));
+    };
+    let mut allowed = Vec::new();
+    for entry in entries {
+        let entry = value_of(&entry);
+        if allows(Some(&filter), &entry)? {
+            allowed.push(entry);
+        }
+    }
+    Ok(HttpResponse::json(&allowed))
+}
+
+/// The entries by their names that the parameter `filter` allows.
+pub(super) fn map<'a>(
+    request: &HttpRequest,
+    entries: impl Iterator<Item = (&'a str, impl Serialize)>,
+) -> Result<HttpResponse, HttpResponse> {
+    let filter = filter(request)?;
+    let mut allowed = BTreeMap::new();
+    for (name, entry) in entries {
+        let entry = value_of(&entry);
+        if allows(filter.as_ref(), &entry)? {
+            allowed.insert(name, entry);
+        }
+    }
+    Ok(HttpResponse::json(&allowed))
+}
+
+fn filter(request: &HttpRequest) -> Result<Option<Filter>, HttpResponse> {
+    let text = request.param("filter").filter(|text| !text.trim().is_empty());
+    text.map(|text| Filter::parse(&text)).transpose().map_err(|error| of_filter(&error))
+}
+
+fn allows(filter: Option<&Filter>, entry: &Value) -> Result<bool, HttpResponse> {
+    filter.map_or(Ok(true), |filter| filter.matches(entry)).map_err(|error| of_filter(&error))
+}
+
+fn of_filter(error: &FilterError) -> HttpResponse {
+    refused(400, error.to_string())
+}
+
+fn value_of(entry: &impl Serialize) -> Value {
+    serde_json::to_value(entry).expect("shapes have only text keys")
+}
+
+/// The parameters `node-meta=KEY:VALUE`, all of which a member has to match.
+struct NodeMeta(Vec<(String, String)>);
+
+impl NodeMeta {
+    fn of(request: &HttpRequest) -> Result<Self, HttpResponse> {
+        let pairs = params(request, "node-meta").into_iter().map(|pair| match pair.split_once(':') {
+            Some((key, value)) => Ok((key.to_owned(), value.to_owned())),
+            None => Err(refused(400, format!("node-meta is KEY:VALUE, not {pair:?}"))),
+        });
+        pairs.collect::<Result<_, _>>().map(Self)
+    }
+
+    fn allows(&self, member: &Member) -> bool {
+        self.0.iter().all(|(key, value)| metadata(member).any(|known| known == (key, value)))
+    }
+}
+
+/// All values of a parameter that are not empty.
+fn params(request: &HttpRequest, name: &str) -> Vec<String> {
+    let pairs = form_urlencoded::parse(request.query.as_bytes());
+    let values = pairs.filter(|(key, value)| key == name && !value.is_empty());
+    values.map(|(_, value)| value.into_owned()).collect()
+}
+
+/// Puts the nearest first if the parameter `near` names a member, which is this one for `_agent` and `_ip`. Those whose distance is
+/// not known come last.
+fn sort_by_distance<T>(
+    directory: &Directory,
+    request: &HttpRequest,
+    entries: &mut [T],
+    member: impl Fn(&T) -> &Member,
+) {
+    let Some(near) = request.param("near").filter(|near| !near.is_empty()) else {
+        return;
+    };
+    let near = if near == "_agent" || near == "_ip" { directory.own() } else { &near };
+    let Some(center) = directory.member(near) else {
+        return;
+    };
+    entries.sort_by_cached_key(|entry| {
+        let member = member(entry);
+        let distance = center.coordinate.distance(&member.coordinate);
+        // A member is nearest to itself, whatever the coordinates say.
+        (member.name != center.name, distance.is_none(), distance)
+    });
+}

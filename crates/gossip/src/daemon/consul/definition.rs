@@ -1,0 +1,362 @@
+//! Definitions of services and checks, as Consul's clients send them and its files have them.
+//!
+//! What this daemon cannot do is refused by name, so that nothing seems to work that does not.
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::super::model::{CheckDefinition, Command, Probe, Service, Status, Tls, Weights};
+use super::fields::{FieldError, Fields};
+
+/// A service with its checks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ServiceDefinition {
+    pub service: Service,
+    pub checks: Vec<CheckDefinition>,
+}
+
+impl ServiceDefinition {
+    /// The command that registers the service.
+    pub fn register(self, replaces_checks: bool) -> Command {
+        Command::Register { service: self.service, checks: self.checks, replaces_checks }
+    }
+}
+
+/// Reads a service. `path` is where the definition stands in the document, for errors.
+pub fn service(path: &str, value: &Value) -> Result<ServiceDefinition, FieldError> {
+    let fields = Fields::of(path, value)?;
+    refuse(&fields, SERVICE_UNSUPPORTED)?;
+    let name = fields.text("Name")?;
+    if name.is_empty() {
+        return Err(fields.error("Name", "a service needs a name"));
+    }
+    let id = Some(fields.text("ID")?).filter(|id| !id.is_empty()).unwrap_or_else(|| name.clone());
+    let service = Service {
+        name,
+        tags: fields.texts("Tags")?,
+        meta: fields.map("Meta")?,
+        address: fields.text("Address")?,
+        port: fields.number("Port")?.unwrap_or_default(),
+        weights: weights(&fields)?,
+        enable_tag_override: fields.flag("EnableTagOverride")?,
+        id,
+    };
+    let checks = checks_of(&fields, &service)?;
+    Ok(ServiceDefinition { service, checks })
+}
+
+/// Reads a check that stands on its own.
+pub fn check(path: &str, value: &Value) -> Result<CheckDefinition, FieldError> {
+    let fields = Fields::of(path, value)?;
+    let name = fields.text("Name")?;
+    let id = id_of_check(&fields)?.unwrap_or_else(|| name.clone());
+    if id.is_empty() {
+        return Err(fields.error("Name", "a check needs a name"));
+    }
+    let name = if name.is_empty() { id.clone() } else { name };
+    check_of(&fields, id, name, fields.text("ServiceID")?)
+}
+
+/// Reads the state of a check.
+pub fn status(fields: &Fields<'_>) -> Result<Option<Status>, FieldError> {
+    match &*fields.text("Status")?.to_ascii_lowercase() {
+        "" => Ok(None),
+        "passing" => Ok(Some(Status::Passing)),
+        "warning" => Ok(Some(Status::Warning)),
+        "critical" => Ok(Some(Status::Critical)),
+        other => Err(fields.error("Status", format!("expected passing, warning or critical, not {other:?}"))),
+    }
+}
+
+fn weights(fields: &Fields<'_>) -> Result<Weights, FieldError> {
+    let Some(value) = fields.value("Weights") else {
+        return Ok(Weights::default());
+    };
+    let weights = Fields::of(&fields.path_of("Weights"), value)?;
+    let passing = weights.number("Passing")?.unwrap_or(1);
+    if passing == 0 {
+        return Err(weights.error("Passing", "the weight of a passing service is at least 1"));
+    }
+    Ok(Weights { passing, warning: weights.number("Warning")?.unwrap_or(1) })
+}
+
+/// The checks in `Check` and `Checks`. Those without an id get one from their service and their place.
+fn checks_of(fields: &Fields<'_>, service: &Service) -> Result<Vec<CheckDefinition>, FieldError> {
+    let mut values = Vec::new();
+    if fields.is_used("Check") {
+        values.extend(fields.value("Check").map(|value| (fields.path_of("Check"), value)));
+    }
+    match fields.value("Checks") {
+        None => {}
+        Some(Value::Array(list)) => {
+            let path = fields.path_of("Checks");
+            values.extend(list.iter().enumerate().map(|(place, value)| (format!("{path}[{place}]"), value)));
+        }
+        Some(_) => return Err(fields.error("Checks", "expected a list of checks")),
+    }
+    if values.len() > CHECKS_MAX {
+        return Err(fields.error("Checks", format!("a service has at most {CHECKS_MAX} checks")));
+    }
+    let is_only = values.len() == 1;
+    let mut checks: Vec<CheckDefinition> = Vec::new();
+    for (place, (path, value)) in values.into_iter().enumerate() {
+        let fields = Fields::of(&path, value)?;
+        let own = id_of_check(&fields)?;
+        let id = own.unwrap_or_else(|| {
+            let number = if is_only { String::new() } else { format!(":{}", place + 1) };
+            format!("service:{}{number}", service.id)
+        });
+        if checks.iter().any(|check| check.id == id) {
+            return Err(fields.error("CheckID", format!("two checks have the id {id:?}")));
+        }
+        let name = Some(fields.text("Name")?).filter(|name| !name.is_empty());
+        let name = name.unwrap_or_else(|| format!("Service '{}' check", service.name));
+        checks.push(check_of(&fields, id, name, service.id.clone())?);
+    }
+    Ok(checks)
+}
+
+/// How many checks a service can be registered with.
+const CHECKS_MAX: usize = 64;
+
+fn id_of_check(fields: &Fields<'_>) -> Result<Option<String>, FieldError> {
+    let id = fields.text("CheckID")?;
+    let id = if id.is_empty() { fields.text("ID")? } else { id };
+    if id == super::super::directory::LIVENESS {
+        return Err(fields.error("CheckID", format!("{id:?} is the overlay's own check of each member")));
+    }
+    Ok(Some(id).filter(|id| !id.is_empty()))
+}
+
+fn check_of(
+    fields: &Fields<'_>,
+    id: String,
+    name: String,
+    service: String,
+) -> Result<CheckDefinition, FieldError> {
+    Ok(CheckDefinition {
+        id,
+        name,
+        notes: fields.text("Notes")?,
+        service,
+        status: status(fields)?.unwrap_or_default(),
+        probe: probe(fields)?,
+        deregister_after: fields.duration("DeregisterCriticalServiceAfter")?,
+    })
+}
+
+fn probe(fields: &Fields<'_>) -> Result<Probe, FieldError> {
+    refuse(fields, CHECK_UNSUPPORTED)?;
+    let kinds = ["TTL", "HTTP", "GRPC", "TCP", "Args", "ScriptArgs", "Script"];
+    let mut used = kinds.into_iter().filter(|kind| fields.is_used(kind));
+    let Some(kind) = used.next() else {
+        return Err(fields.error("TTL", "a check needs one of TTL, HTTP, GRPC, TCP and Args"));
+    };
+    if let Some(second) = used.next() {
+        return Err(
+            fields.error(second, format!("a check is made in one way, and this one has {kind} already"))
+        );
+    }
+    if kind == "TTL" {
+        let ttl = fields.duration("TTL")?.ok_or_else(|| fields.error("TTL", "expected more than 0"))?;
+        return Ok(Probe::Ttl { ttl });
+    }
+    let interval = fields.duration("Interval")?;
+    let interval =
+        interval.ok_or_else(|| fields.error("Interval", format!("a check by {kind} needs an interval")))?;
+    let interval = interval.max(INTERVAL_MIN);
+    let default = if matches!(kind, "HTTP" | "GRPC" | "TCP") { TIMEOUT } else { SCRIPT_TIMEOUT };
+    let timeout = fields.duration("Timeout")?.unwrap_or(default);
+    Ok(match kind {
+        "HTTP" => http(fields, interval, timeout)?,
+        "GRPC" => {
+            let tls = if fields.flag("GRPCUseTLS")? { Some(tls(fields)?) } else { None };
+            Probe::Grpc { target: fields.text("GRPC")?, interval, timeout, tls }
+        }
+        "TCP" => Probe::Tcp { address: fields.text("TCP")?, interval, timeout },
+        "Script" => {
+            let command = vec!["/bin/sh".to_owned(), "-c".to_owned(), fields.text("Script")?];
+            Probe::Script { command, interval, timeout }
+        }
+        _ => Probe::Script { command: fields.texts(kind)?, interval, timeout },
+    })
+}
+
+fn http(fields: &Fields<'_>, interval: Duration, timeout: Duration) -> Result<Probe, FieldError> {
+    let url = fields.text("HTTP")?;
+    let scheme = url.split_once("://").map(|(scheme, _)| scheme.to_ascii_lowercase());
+    if !matches!(scheme.as_deref(), Some("http" | "https")) {
+        return Err(fields.error("HTTP", "expected an address that begins with http:// or https://"));
+    }
+    let method = Some(fields.text("Method")?).filter(|method| !method.is_empty());
+    let method = method.map_or_else(|| "GET".to_owned(), |method| method.to_ascii_uppercase());
+    Ok(Probe::Http {
+        url,
+        method,
+        headers: fields.lists("Header")?,
+        body: fields.text("Body")?,
+        interval,
+        timeout,
+        tls: tls(fields)?,
+        no_redirects: fields.flag("DisableRedirects")?,
+    })
+}
+
+fn tls(fields: &Fields<'_>) -> Result<Tls, FieldError> {
+    let any_certificate = fields.flag("TLSSkipVerify")?;
+    Ok(Tls { server_name: fields.text("TLSServerName")?, any_certificate })
+}
+
+/// Consul's limits and defaults for checks.
+const INTERVAL_MIN: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(10);
+const SCRIPT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Fields of Consul that would change what a service or a check does, and are refused here.
+pub(in crate::daemon) const SERVICE_UNSUPPORTED: &[&str] =
+    &["Kind", "Connect", "Proxy", "SocketPath", "Ports"];
+pub(in crate::daemon) const CHECK_UNSUPPORTED: &[&str] = &[
+    "UDP",
+    "H2PING",
+    "AliasNode",
+    "AliasService",
+    "OSService",
+    "DockerContainerID",
+    "TCPUseTLS",
+    "SuccessBeforePassing",
+    "FailuresBeforeWarning",
+    "FailuresBeforeCritical",
+];
+
+/// Refuses fields for what this daemon lacks, if they are used.
+fn refuse(fields: &Fields<'_>, names: &[&str]) -> Result<(), FieldError> {
+    match names.iter().find(|name| fields.is_used(name)) {
+        Some(name) => Err(fields.error(name, "this is not supported here")),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn why(value: &Value) -> String {
+        service("", value).expect_err("a mistake").to_string()
+    }
+
+    #[test]
+    fn a_service_of_a_python_client_is_read() {
+        let value = json!({
+            "name": "web", "id": "web-1", "address": "10.0.0.1", "port": 80, "tags": ["v1"], "meta": {"Team": "a"},
+            "check": {"ttl": "10s", "DeregisterCriticalServiceAfter": "1m"},
+        });
+        let read = service("", &value).expect("a service");
+        let expected = Service {
+            id: "web-1".into(),
+            name: "web".into(),
+            tags: vec!["v1".into()],
+            meta: [("Team".to_owned(), "a".to_owned())].into(),
+            address: "10.0.0.1".into(),
+            port: 80,
+            ..Service::default()
+        };
+        assert_eq!(read.service, expected);
+        let check = &read.checks[0];
+        assert_eq!((&*check.id, &*check.service, check.status), ("service:web-1", "web-1", Status::Critical));
+        assert_eq!(check.probe, Probe::Ttl { ttl: Duration::from_secs(10) });
+        assert_eq!(check.deregister_after, Some(Duration::from_secs(60)));
+    }
+
+    #[test]
+    fn check_and_checks_both_count_and_get_numbers() {
+        let value = json!({
+            "Name": "web", "Check": {"TTL": "1s"},
+            "Checks": [{"TCP": "localhost:80", "Interval": "100ms"}, {"CheckID": "own", "Args": ["true"], "Interval": "5s"}],
+        });
+        let checks = service("", &value).expect("a service").checks;
+        let ids: Vec<&str> = checks.iter().map(|check| &*check.id).collect();
+        assert_eq!(ids, ["service:web:1", "service:web:2", "own"]);
+        let second = Duration::from_secs(1);
+        assert_eq!(
+            checks[1].probe,
+            Probe::Tcp { address: "localhost:80".into(), interval: second, timeout: second * 10 }
+        );
+    }
+
+    #[test]
+    fn fields_that_go_clients_leave_empty_are_no_wishes() {
+        let value = json!({
+            "Name": "web", "Kind": "", "Connect": {"Native": false}, "Proxy": null, "Check": {}, "Checks": null,
+            "Tags": null, "Meta": null, "Weights": null,
+        });
+        assert_eq!(service("", &value).expect("a service").checks, []);
+    }
+
+    #[test]
+    fn what_is_missing_here_is_refused_by_name() {
+        let with = |check: Value| json!({"Name": "web", "Checks": [check]});
+        assert_eq!(
+            why(&with(json!({"UDP": "localhost:1", "Interval": "1s"}))),
+            "Checks[0].UDP: this is not supported here"
+        );
+        assert_eq!(
+            why(&with(json!({"AliasService": "a"}))),
+            "Checks[0].AliasService: this is not supported here"
+        );
+        assert_eq!(
+            why(&json!({"Name": "web", "Connect": {"SidecarService": {"Port": 1}}})),
+            "Connect: this is not supported here"
+        );
+    }
+
+    #[test]
+    fn encrypted_checks_are_read_with_what_they_accept() {
+        let probe = |check: Value| {
+            let read = service("", &json!({"Name": "web", "Check": check})).expect("a service");
+            read.checks[0].probe.clone()
+        };
+        let (interval, timeout) = (Duration::from_secs(5), Duration::from_secs(10));
+        let tls = Tls { server_name: "db.example".to_owned(), any_certificate: false };
+        let check =
+            json!({"GRPC": "db:1/my", "GRPCUseTLS": true, "TLSServerName": "db.example", "Interval": "5s"});
+        assert_eq!(
+            probe(check),
+            Probe::Grpc { target: "db:1/my".to_owned(), interval, timeout, tls: Some(tls) }
+        );
+        let plain = probe(json!({"GRPC": "db:1", "Interval": "5s"}));
+        assert_eq!(plain, Probe::Grpc { target: "db:1".to_owned(), interval, timeout, tls: None });
+        let check =
+            json!({"HTTP": "https://a/", "TLSSkipVerify": true, "DisableRedirects": true, "Interval": "5s"});
+        let Probe::Http { tls, no_redirects, .. } = probe(check) else { panic!("no HTTP") };
+        assert_eq!((tls.any_certificate, no_redirects), (true, true));
+    }
+
+    #[test]
+    fn mistakes_are_named_by_their_field() {
+        let with = |check: Value| json!({"Name": "web", "Check": check});
+        assert_eq!(why(&json!({"ID": "web"})), "Name: a service needs a name");
+        assert_eq!(
+            why(&with(json!({"HTTP": "http://a/"}))),
+            "Check.Interval: a check by HTTP needs an interval"
+        );
+        assert_eq!(
+            why(&with(json!({"TTL": "soon"}))),
+            "Check.TTL: expected a duration such as \"10s\" or \"1m30s\""
+        );
+        assert_eq!(
+            why(&with(json!({"TTL": "1s", "TCP": "a:1"}))),
+            "Check.TCP: a check is made in one way, and this one has TTL already"
+        );
+        assert_eq!(
+            why(&with(json!({"Name": "a"}))),
+            "Check.TTL: a check needs one of TTL, HTTP, GRPC, TCP and Args"
+        );
+        assert_eq!(
+            why(&with(json!({"TTL": "1s", "Status": "fine"}))),
+            "Check.Status: expected passing, warning or critical, not \"fine\""
+        );
+    }
+}

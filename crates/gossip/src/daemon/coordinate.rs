@@ -1,0 +1,204 @@
+//! Network coordinates: the distance between two members that have never measured it.
+//!
+//! **Problem.** Clients ask for the nearest instance of a service. Measuring every pair of members would cost a packet for each.
+//!
+//! **State.** Each member has a place in a space of few dimensions, and a height above it for the way from its host to the network.
+//! After each answer to a probe it moves a little, until distances in the space are close to the times that were measured.
+//!
+//! Source: Dabek, Cox, Kaashoek and Morris, "Vivaldi: a decentralized network coordinate system", SIGCOMM 2004. As Serf does, a
+//! member takes the median of the last three times to each peer, so that one late answer does not move it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ovid_agent::rng::Rng;
+
+/// The place of a member. The distance of two places is the time for a packet there and back.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Coordinate {
+    /// In seconds, as the height.
+    place: [f32; DIMENSIONS],
+    height: f32,
+    /// How wrong the place may be: 1 means that nothing is known.
+    error: f32,
+}
+
+/// The own coordinate, and the last times to the peers that this member probes.
+#[derive(Clone, Debug, Default)]
+pub struct Position {
+    coordinate: Coordinate,
+    samples: BTreeMap<u64, [f32; SAMPLES]>,
+}
+
+const DIMENSIONS: usize = 4;
+const SAMPLES: usize = 3;
+/// How far a member moves at most towards the place that a sample suggests, and how fast its error changes.
+const STEP: f32 = 0.25;
+const HEIGHT_MIN: f32 = 1e-5;
+const ERROR_MAX: f32 = 1.5;
+/// Peers whose times are kept. Probes go to a few peers at a time.
+const PEERS_MAX: usize = 64;
+/// Times above this are no distances: the peer was frozen, or a clock has jumped.
+const SECONDS_MAX: f32 = 10.0;
+
+impl Default for Coordinate {
+    fn default() -> Self {
+        Self { place: [0.0; DIMENSIONS], height: HEIGHT_MIN, error: ERROR_MAX }
+    }
+}
+
+impl Coordinate {
+    /// The encoded length.
+    pub const BYTES: usize = 4 * (DIMENSIONS + 2);
+
+    /// The estimated time for a packet to the other member and back. `None` as long as one of the two does not know its place.
+    pub fn distance(&self, other: &Self) -> Option<Duration> {
+        let is_known = self.error < ERROR_MAX && other.error < ERROR_MAX;
+        is_known.then(|| Duration::from_secs_f32(self.seconds_to(other).clamp(0.0, SECONDS_MAX)))
+    }
+
+    /// The place of a member that has told none: all begin there, and tell when they have left it.
+    pub const ORIGIN: Self = Self { place: [0.0; DIMENSIONS], height: HEIGHT_MIN, error: 1.0 };
+
+    /// Whether this place is well known, and further away from the other one than `seconds`.
+    pub fn has_left(&self, other: &Self, seconds: f32) -> bool {
+        let apart = length(&difference(&self.place, &other.place)) + (self.height - other.height).abs();
+        self.error < ERROR_MAX / 2.0 && apart > seconds
+    }
+
+    pub fn encode(&self, bytes: &mut Vec<u8>) {
+        for value in self.place.iter().chain([&self.height, &self.error]) {
+            bytes.extend_from_slice(&value.to_be_bytes());
+        }
+    }
+
+    /// `None` if the values are none that a member can have.
+    pub fn decode(bytes: &[u8; Self::BYTES]) -> Option<Self> {
+        let mut values =
+            bytes.chunks_exact(4).map(|part| f32::from_be_bytes(part.try_into().expect("four bytes")));
+        let mut next = || values.next().filter(|value| value.abs() <= SECONDS_MAX);
+        let mut place = [0.0; DIMENSIONS];
+        for value in &mut place {
+            *value = next()?;
+        }
+        let (height, error) = (next()?, next()?);
+        (height >= 0.0 && error >= 0.0).then_some(Self { place, height, error })
+    }
+
+    fn seconds_to(&self, other: &Self) -> f32 {
+        length(&difference(&self.place, &other.place)) + self.height + other.height
+    }
+}
+
+impl Position {
+    pub fn coordinate(&self) -> Coordinate {
+        self.coordinate
+    }
+
+    /// Moves this member after a probe of `peer` that took `time`.
+    pub fn update(&mut self, peer: u64, theirs: &Coordinate, time: Duration, rng: &mut Rng) {
+        let seconds = time.as_secs_f32();
+        if seconds <= 0.0 || seconds > SECONDS_MAX {
+            return;
+        }
+        if self.samples.len() >= PEERS_MAX && !self.samples.contains_key(&peer) {
+            self.samples.pop_first();
+        }
+        let samples = self.samples.entry(peer).or_insert([seconds; SAMPLES]);
+        samples.rotate_right(1);
+        samples[0] = seconds;
+        let mut sorted = *samples;
+        sorted.sort_by(f32::total_cmp);
+        self.move_to(theirs, sorted[SAMPLES / 2], rng);
+    }
+
+    fn move_to(&mut self, theirs: &Coordinate, seconds: f32, rng: &mut Rng) {
+        let own = &mut self.coordinate;
+        let estimate = own.seconds_to(theirs);
+        let weight = own.error / (own.error + theirs.error).max(f32::MIN_POSITIVE);
+        let wrong = (estimate - seconds).abs() / seconds;
+        own.error = (wrong * STEP * weight + own.error * (1.0 - STEP * weight)).min(ERROR_MAX);
+        let force = STEP * weight * (seconds - estimate);
+        let (direction, apart) = direction(&own.place, &theirs.place, rng);
+        for (value, part) in own.place.iter_mut().zip(direction) {
+            *value += part * force;
+        }
+        if apart > HEIGHT_MIN {
+            own.height = ((own.height + theirs.height) * force / apart + own.height).max(HEIGHT_MIN);
+        }
+        let is_possible = own.place.iter().chain([&own.height]).all(|value| value.abs() <= SECONDS_MAX);
+        if !is_possible {
+            *own = Coordinate::default();
+        }
+    }
+}
+
+/// The direction from `other` to `own` with length 1, and the distance. Members at the same place leave it in any direction.
+fn direction(own: &[f32; DIMENSIONS], other: &[f32; DIMENSIONS], rng: &mut Rng) -> ([f32; DIMENSIONS], f32) {
+    let apart = difference(own, other);
+    let distance = length(&apart);
+    if distance > HEIGHT_MIN {
+        return (apart.map(|value| value / distance), distance);
+    }
+    let random = [(); DIMENSIONS].map(|()| {
+        let thousandths = u16::try_from(rng.between(1..=2000)).expect("small");
+        f32::from(thousandths) / 1000.0 - 1.0
+    });
+    let length = length(&random).max(f32::MIN_POSITIVE);
+    (random.map(|value| value / length), 0.0)
+}
+
+fn difference(one: &[f32; DIMENSIONS], other: &[f32; DIMENSIONS]) -> [f32; DIMENSIONS] {
+    std::array::from_fn(|index| one[index] - other[index])
+}
+
+fn length(vector: &[f32; DIMENSIONS]) -> f32 {
+    // Only operations whose result is the same on every machine.
+    vector.iter().map(|value| value * value).sum::<f32>().sqrt()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn distances_that_were_never_measured_are_estimated() {
+        // Two sites, 40 ms apart; within a site it takes 2 ms.
+        let time =
+            |one: usize, other: usize| Duration::from_millis(if one % 2 == other % 2 { 2 } else { 40 });
+        let mut rng = Rng::new(1);
+        let mut members = vec![Position::default(); 16];
+        for _ in 0..4000 {
+            let (one, step) = (rng.index(16), 1 + rng.index(3));
+            let other = (one + step) % 16;
+            let theirs = members[other].coordinate();
+            members[one].update(other as u64, &theirs, time(one, other), &mut rng);
+        }
+        for (one, near, far) in [(0, 8, 7), (3, 11, 12), (5, 13, 14), (10, 2, 1)] {
+            let distance = |other: usize| members[one].coordinate().distance(&members[other].coordinate());
+            let (near, far) = (distance(near).expect("known"), distance(far).expect("known"));
+            assert!(near * 3 < far, "from {one}: {near:?} and {far:?}");
+            assert!(far > Duration::from_millis(25) && far < Duration::from_millis(60), "{far:?}");
+        }
+    }
+
+    #[test]
+    fn a_coordinate_travels_unchanged_and_an_impossible_one_is_refused() {
+        let coordinate = Coordinate { place: [0.5, -0.25, 0.0, 1.0], height: 0.001, error: 0.1 };
+        let mut bytes = Vec::new();
+        coordinate.encode(&mut bytes);
+        let mut bytes: [u8; Coordinate::BYTES] = bytes.try_into().expect("the stated length");
+        assert_eq!(Coordinate::decode(&bytes), Some(coordinate));
+        bytes[..4].copy_from_slice(&f32::NAN.to_be_bytes());
+        assert_eq!(Coordinate::decode(&bytes), None);
+    }
+
+    #[test]
+    fn a_place_is_told_only_when_it_is_known_and_far_from_the_last_one() {
+        let at = |seconds, error| Coordinate { place: [seconds, 0.0, 0.0, 0.0], height: HEIGHT_MIN, error };
+        assert!(at(0.02, 0.3).has_left(&Coordinate::ORIGIN, 0.01));
+        assert!(!at(0.005, 0.3).has_left(&Coordinate::ORIGIN, 0.01));
+        assert!(!at(0.02, 1.4).has_left(&Coordinate::ORIGIN, 0.01));
+        assert!(at(0.02, 0.3).distance(&Coordinate::ORIGIN).is_some());
+    }
+}

@@ -1,0 +1,298 @@
+//! Events and queries of users.
+//!
+//! **Events** reach each member once, those of one member in their order. An event is an item of its publisher, so all the care that is taken of
+//! items is taken of events. A member has a fixed number of places for them and reuses the oldest, so the last ones are still there for those
+//! that join later.
+//!
+//! **Queries** are spread in the same way. Members send their answers directly to the one that asks, until its deadline.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use ovid_agent::codec::{Encoded, Reader, encoded};
+use ovid_agent::rng::Rng;
+use ovid_agent::time::Time;
+use regex_lite::Regex;
+use thiserror::Error;
+
+use super::cluster::{Cluster, MemberId};
+use super::model::{Event, Member, Query};
+
+/// What one member has published and asked.
+#[derive(Debug)]
+pub(super) struct Events {
+    rng: Rng,
+    /// The greatest number of an event that is known (Lamport time).
+    number: u64,
+    /// The last own events: when each was published, and its bytes.
+    published: VecDeque<(Time, usize)>,
+    /// The events that are still there: the place of each, and its bytes.
+    places: VecDeque<(u64, usize)>,
+    /// How many events and queries there were, which gives each its place.
+    events: u64,
+    asked: u64,
+    questions: BTreeMap<u128, Question>,
+}
+
+/// A query of this member that others may still answer.
+#[derive(Debug)]
+struct Question {
+    deadline: Time,
+    acknowledged: BTreeSet<MemberId>,
+    answered: BTreeSet<MemberId>,
+}
+
+/// Which members a query concerns, and for how long it can be answered.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Scope {
+    /// The names of members; all if there are none.
+    pub(super) names: Vec<String>,
+    /// Tags with regular expressions for their values.
+    pub(super) tags: BTreeMap<String, String>,
+    /// The usual time depends on the number of members.
+    pub(super) time_max: Option<Duration>,
+}
+
+/// What a member answers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Reply {
+    /// It has the query.
+    Acknowledged,
+    Answered(Bytes),
+}
+
+/// Why an event cannot be published now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub(super) enum EventError {
+    #[error("the name and the payload of an event have at most {EVENT_BYTES_MAX} bytes, these have {0}")]
+    TooLong(usize),
+    #[error("at most {PLACES} events and {RECENT_BYTES_MAX} bytes of events can be published in {} s", RECENT.as_secs())]
+    Busy,
+    #[error("at most {QUERIES} queries can wait for answers")]
+    Asking,
+}
+
+/// An event or a query as it travels.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Published {
+    id: (u64, u64),
+    number: u64,
+    name: String,
+    payload: Bytes,
+    filters: (String, String, String),
+    handle_each: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Asked {
+    published: Published,
+    names: Vec<String>,
+    tags: BTreeMap<String, String>,
+    time_max_ms: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Answer {
+    id: (u64, u64),
+    payload: Option<Bytes>,
+}
+
+encoded! { struct Published { id, number, name, payload, filters, handle_each } }
+encoded! { struct Asked { published, names, tags, time_max_ms } }
+encoded! { struct Answer { id, payload } }
+
+/// The beginning of the keys of items with events and with queries.
+pub(super) const EVENT: &str = "event/";
+pub(super) const QUERY: &str = "query/";
+/// How many events of a member are kept for those that join later.
+const PLACES: usize = 256;
+const EVENT_BYTES_MAX: usize = 64 << 10;
+/// An event is not replaced before all members had time to get it.
+const RECENT: Duration = Duration::from_secs(2);
+const RECENT_BYTES_MAX: usize = 768 << 10;
+/// The most bytes of all events that are kept: less than half of what a member may tell.
+const PLACES_BYTES_MAX: usize = 900 << 10;
+/// Queries are short-lived, so few places are enough.
+const QUERIES: usize = 16;
+
+impl Events {
+    pub(super) fn new(rng: Rng) -> Self {
+        Self {
+            rng,
+            number: 0,
+            published: VecDeque::new(),
+            places: VecDeque::new(),
+            events: 0,
+            asked: 0,
+            questions: BTreeMap::new(),
+        }
+    }
+
+    fn published(&mut self, event: Event) -> Published {
+        self.number = self.number.saturating_add(1);
+        let id = if event.id == 0 { (self.rng.number(), self.rng.number()) } else { halves(event.id) };
+        Published {
+            id,
+            number: self.number,
+            name: event.name,
+            payload: event.payload,
+            filters: (event.node_filter, event.service_filter, event.tag_filter),
+            handle_each: event.handle_each,
+        }
+    }
+
+    /// Publishes an event. It comes back as an item, like those of others.
+    pub(super) fn publish(
+        &mut self,
+        now: Time,
+        event: Event,
+        cluster: &mut Cluster,
+    ) -> Result<(), EventError> {
+        let bytes = event.name.len() + event.payload.len();
+        if bytes > EVENT_BYTES_MAX {
+            return Err(EventError::TooLong(bytes));
+        }
+        while self.published.front().is_some_and(|(at, _)| now.since(*at) >= RECENT) {
+            self.published.pop_front();
+        }
+        let recent: usize = self.published.iter().map(|(_, bytes)| bytes).sum();
+        if self.published.len() >= PLACES || recent + bytes > RECENT_BYTES_MAX {
+            return Err(EventError::Busy);
+        }
+        let value = self.published(event).encoded();
+        self.published.push_back((now, value.len()));
+        let key = |place: u64| format!("{EVENT}{place}");
+        let place = self.events % PLACES as u64;
+        self.events += 1;
+        self.places.retain(|(other, _)| *other != place);
+        // Older events make room, so that there is always some for services and checks.
+        while self.places.iter().map(|(_, bytes)| bytes).sum::<usize>() + value.len() > PLACES_BYTES_MAX {
+            let Some((oldest, _)) = self.places.pop_front() else { break };
+            cluster.remove(now, &key(oldest));
+        }
+        self.places.push_back((place, value.len()));
+        cluster.set(now, &key(place), value).map_err(|_| EventError::Busy)
+    }
+
+    /// Reads an event that a member has published.
+    pub(super) fn read(&mut self, from: &str, value: &Bytes) -> Option<Event> {
+        let published: Published = Reader::new(value).read_all().ok()?;
+        self.number = self.number.max(published.number);
+        Some(event_of(published, from))
+    }
+
+    /// Asks all members in the scope. Returns the id of the query.
+    pub(super) fn ask(
+        &mut self,
+        now: Time,
+        name: &str,
+        payload: Bytes,
+        scope: Scope,
+        cluster: &mut Cluster,
+    ) -> Result<u128, EventError> {
+        let bytes = name.len() + payload.len();
+        if bytes > EVENT_BYTES_MAX {
+            return Err(EventError::TooLong(bytes));
+        }
+        if self.questions.len() >= QUERIES {
+            return Err(EventError::Asking);
+        }
+        let time_max = scope.time_max.unwrap_or_else(|| usual_time(cluster.alive()));
+        let event = Event { name: name.to_owned(), payload, ..Event::default() };
+        let published = self.published(event);
+        let id = whole(published.id);
+        let time_max_ms = u64::try_from(time_max.as_millis()).unwrap_or(u64::MAX);
+        let asked = Asked { published, names: scope.names, tags: scope.tags, time_max_ms };
+        self.asked += 1;
+        let key = format!("{QUERY}{}", self.asked % QUERIES as u64);
+        cluster.set(now, &key, asked.encoded()).map_err(|_| EventError::Busy)?;
+        let question =
+            Question { deadline: now + time_max, acknowledged: BTreeSet::new(), answered: BTreeSet::new() };
+        self.questions.insert(id, question);
+        Ok(id)
+    }
+
+    /// Reads a query. `None` if it does not concern this member. Otherwise also returns until when to answer.
+    pub(super) fn read_query(
+        &mut self,
+        now: Time,
+        from: &str,
+        value: &Bytes,
+        own: &Member,
+    ) -> Option<(Query, Time)> {
+        let Asked { published, names, tags, time_max_ms } = Reader::new(value).read_all().ok()?;
+        self.number = self.number.max(published.number);
+        let matches = |(tag, pattern): (&String, &String)| {
+            Regex::new(&format!("^(?:{pattern})$"))
+                .is_ok_and(|pattern| own.tags.get(tag).is_some_and(|tag| pattern.is_match(tag)))
+        };
+        let concerns = (names.is_empty() || names.contains(&own.name)) && tags.iter().all(matches);
+        if !concerns {
+            return None;
+        }
+        let Event { id, name, payload, from, number, .. } = event_of(published, from);
+        Some((Query { id, name, payload, from, number }, now + Duration::from_millis(time_max_ms)))
+    }
+
+    /// The message with which this member answers; without a payload it only says that it has the query.
+    pub(super) fn answer(query: u128, payload: Option<Bytes>) -> Bytes {
+        Answer { id: halves(query), payload }.encoded().into()
+    }
+
+    /// Takes an answer of another member. Each may acknowledge and answer once.
+    pub(super) fn answered(&mut self, now: Time, from: MemberId, message: &Bytes) -> Option<(u128, Reply)> {
+        let Answer { id, payload } = Reader::new(message).read_all().ok()?;
+        let question = self.questions.get_mut(&whole(id)).filter(|question| now <= question.deadline)?;
+        let is_first = match payload {
+            None => question.acknowledged.insert(from),
+            Some(_) => question.answered.insert(from),
+        };
+        let reply = payload.map_or(Reply::Acknowledged, Reply::Answered);
+        is_first.then(|| (whole(id), reply))
+    }
+
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.questions.values().map(|question| question.deadline).min()
+    }
+
+    /// Takes the queries that are over, with the numbers of acknowledgements and answers.
+    pub(super) fn over(&mut self, now: Time) -> Vec<(u128, usize, usize)> {
+        let over = self.questions.iter().filter(|(_, question)| question.deadline <= now);
+        let over =
+            over.map(|(id, question)| (*id, question.acknowledged.len(), question.answered.len())).collect();
+        self.questions.retain(|_, question| question.deadline > now);
+        over
+    }
+}
+
+/// As Serf has it, so that its users see the same.
+fn usual_time(members: usize) -> Duration {
+    let steps = members.max(1).ilog10() + 1;
+    Duration::from_millis(200) * 16 * steps
+}
+
+fn event_of(published: Published, from: &str) -> Event {
+    let Published { id, number, name, payload, filters, handle_each, .. } = published;
+    let (node_filter, service_filter, tag_filter) = filters;
+    Event {
+        id: whole(id),
+        name,
+        payload,
+        from: from.to_owned(),
+        number,
+        node_filter,
+        service_filter,
+        tag_filter,
+        handle_each,
+    }
+}
+
+fn halves(id: u128) -> (u64, u64) {
+    let half = |part: u128| u64::try_from(part & u128::from(u64::MAX)).expect("64 bits");
+    (half(id >> 64), half(id))
+}
+
+fn whole((high, low): (u64, u64)) -> u128 {
+    u128::from(high) << 64 | u128::from(low)
+}

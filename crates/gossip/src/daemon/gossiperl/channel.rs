@@ -1,0 +1,213 @@
+//! What all messages of an overlay pass through: encryption, counting, and the queue of datagrams.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use ovid_agent::rng::Rng;
+use ovid_agent::seldom;
+use ovid_agent::time::{Calendar, Time};
+use sha2::{Digest, Sha256};
+
+use super::cipher::{CODE_BYTES, KeyId, Keyring, Nonces, OVERLAP, Opened, PACKET_BYTES_MAX};
+use super::message::{self, Message};
+use super::settings::Settings;
+use super::statistics::{Statistics, Way};
+use super::thrift::Value;
+
+/// A datagram to send.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Datagram {
+    pub to: SocketAddr,
+    pub bytes: Bytes,
+}
+
+/// What the host provides.
+#[derive(Clone, Debug)]
+pub struct Host {
+    pub calendar: Calendar,
+    pub rng: Rng,
+    /// Bytes that cannot be guessed ([`ovid_agent::Setup::secret`]).
+    pub secret: [u8; 32],
+}
+
+/// A message, and by what it is recognised if it comes again.
+#[derive(Clone, Debug)]
+pub(super) struct Received {
+    pub message: Message,
+    pub mark: Mark,
+}
+
+pub(super) type Mark = [u8; 16];
+
+#[derive(Debug)]
+pub(super) struct Channel {
+    pub settings: Settings,
+    /// Former secrets, with the times until which they are valid.
+    former_secrets: Vec<(String, Time)>,
+    pub keys: Keyring,
+    pub nonces: Nonces,
+    pub statistics: Statistics,
+    calendar: Calendar,
+    queue: VecDeque<Datagram>,
+    seen: Seen,
+    /// Warnings that others have caused. Few of them are logged.
+    warnings: u64,
+}
+
+/// The marks of the last messages.
+#[derive(Debug, Default)]
+struct Seen {
+    marks: BTreeSet<Mark>,
+    order: VecDeque<Mark>,
+}
+
+/// Rounding and the way of a packet make up so much.
+const CLOCK_SECONDS_OFF: i64 = 2;
+const QUEUE_MAX: usize = 16_384;
+const SEEN_MAX: usize = 16_384;
+const FORMER_SECRETS_MAX: usize = 3;
+/// What an envelope adds to its payload: the names and lengths of three fields, the type and an id.
+const ENVELOPE_BYTES: usize = 96;
+
+impl Channel {
+    pub(super) fn new(settings: Settings, mut host: Host) -> Self {
+        Self {
+            former_secrets: Vec::new(),
+            keys: Keyring::new(&settings.symmetric_key),
+            nonces: Nonces::new(&host.secret, &mut host.rng),
+            statistics: Statistics::default(),
+            calendar: host.calendar,
+            queue: VecDeque::new(),
+            seen: Seen::default(),
+            warnings: 0,
+            settings,
+        }
+    }
+
+    /// Takes other settings. The former key and the former secret stay valid for a while.
+    pub(super) fn configure(&mut self, now: Time, settings: Settings) {
+        self.keys.change(now, &settings.symmetric_key);
+        if settings.secret != self.settings.secret {
+            self.former_secrets.push((self.settings.secret.clone(), now + OVERLAP));
+            if self.former_secrets.len() > FORMER_SECRETS_MAX {
+                self.former_secrets.remove(0);
+            }
+        }
+        self.settings = settings;
+    }
+
+    /// Whether a daemon that shows this secret belongs to the overlay.
+    pub(super) fn is_secret(&self, now: Time, secret: &str) -> bool {
+        let former = self.former_secrets.iter().any(|(known, until)| known == secret && now < *until);
+        former || self.settings.secret == secret
+    }
+
+    /// The time of day, as heartbeats have it.
+    pub(super) fn unix_seconds(&self, now: Time) -> i64 {
+        i64::try_from(self.calendar.unix_ms(now) / 1_000).unwrap_or(i64::MAX)
+    }
+
+    /// A time that another daemon has given, as this one keeps it. `clock` is when that daemon has sent it, by its own clock.
+    ///
+    /// Clocks that differ by little count as equal. A time is never put later than it was given, so that it cannot grow by going
+    /// around.
+    pub(super) fn heartbeat_here(&self, now: Time, clock: i64, heartbeat: i64) -> i64 {
+        let own = self.unix_seconds(now);
+        let ahead = clock.saturating_sub(own);
+        let corrected = heartbeat.saturating_sub(if ahead > CLOCK_SECONDS_OFF { ahead } else { 0 });
+        corrected.min(own)
+    }
+
+    /// Opens a packet. `None` if it is none of this overlay.
+    pub(super) fn open(&mut self, now: Time, packet: &[u8]) -> Option<Opened<Received>> {
+        let opened = self.keys.open(now, packet, |plain| {
+            let (message, length) = message::decode(plain).ok()?;
+            Some((Received { message, mark: mark_of(&plain[..length]) }, length))
+        });
+        match &opened {
+            Some(opened) => {
+                self.statistics.record(now, opened.content.message.kind(), Way::In, packet.len());
+            }
+            None => self.statistics.record_failed(now),
+        }
+        opened
+    }
+
+    /// Whether a message has come before, as far as that is remembered. It is remembered from now on.
+    pub(super) fn is_repeated(&mut self, mark: Mark) -> bool {
+        if !self.seen.marks.insert(mark) {
+            return true;
+        }
+        self.seen.order.push_back(mark);
+        if self.seen.order.len() > SEEN_MAX
+            && let Some(oldest) = self.seen.order.pop_front()
+        {
+            self.seen.marks.remove(&oldest);
+        }
+        false
+    }
+
+    /// Sends a message to a client of this host.
+    pub(super) fn send_to_client(&mut self, now: Time, to: SocketAddr, key: KeyId, message: &Message) {
+        let id = self.nonces.uuid();
+        let content = message::encode(message, &id);
+        self.seal(now, to, key, message.kind(), content, false);
+    }
+
+    /// Sends a message to a daemon, sealed with each of these keys: it may not have the newest one yet.
+    pub(super) fn send_to_daemon(&mut self, now: Time, to: SocketAddr, keys: &[KeyId], message: &Message) {
+        let id = self.nonces.uuid();
+        let content = message::encode(message, &id);
+        for key in keys {
+            self.seal(now, to, *key, message.kind(), content.clone(), true);
+        }
+    }
+
+    /// Counts a warning that others can cause at will. Returns whether to log it.
+    pub(super) fn should_warn(&mut self) -> bool {
+        seldom::should_log(&mut self.warnings)
+    }
+
+    pub(super) fn next_datagram(&mut self) -> Option<Datagram> {
+        self.queue.pop_front()
+    }
+
+    fn seal(&mut self, now: Time, to: SocketAddr, key: KeyId, kind: &str, content: Vec<u8>, is_signed: bool) {
+        let packet = self.keys.seal(key, self.nonces.bytes(), content, is_signed);
+        if self.queue.len() >= QUEUE_MAX || packet.len() > PACKET_BYTES_MAX {
+            if self.should_warn() {
+                let (name, length) = (&self.settings.member_name, packet.len());
+                log::warn!("gossiperl: {name} has no room for a {kind} of {length} bytes to {to}");
+            }
+            return;
+        }
+        self.statistics.record(now, kind, Way::Out, packet.len());
+        self.queue.push_back(Datagram { to, bytes: packet.into() });
+    }
+}
+
+/// The mark of an envelope.
+pub(super) fn mark_of(envelope: &[u8]) -> Mark {
+    *Sha256::digest(envelope).first_chunk().expect("a hash has 32 bytes")
+}
+
+/// Splits a list so that each part fits into a packet, beside `beside` bytes of other fields. There is always one part.
+pub(super) fn parts<V: Value>(values: Vec<V>, packet_bytes_max: usize, beside: usize) -> Vec<Vec<V>> {
+    // The initialisation vector, the code and the padding; the envelope holds the rest as base64.
+    let sealed = packet_bytes_max.saturating_sub(3 * CODE_BYTES + ENVELOPE_BYTES);
+    let room = (sealed / 4 * 3).saturating_sub(beside);
+    let (mut parts, mut left) = (vec![Vec::new()], room);
+    let mut encoded = Vec::new();
+    for value in values {
+        encoded.clear();
+        value.write(&mut encoded);
+        if encoded.len() > left && parts.last().is_some_and(|part| !part.is_empty()) {
+            parts.push(Vec::new());
+            left = room;
+        }
+        left = left.saturating_sub(encoded.len());
+        parts.last_mut().expect("there is always one part").push(value);
+    }
+    parts
+}

@@ -1,0 +1,273 @@
+//! Packets: AES-256 in CBC mode, with the initialisation vector in front.
+//!
+//! The original has no way to notice a changed packet. Nothing but the struct at the beginning of a packet is read there, so
+//! daemons of this project append a code (HMAC) that only they check. The original also changes its key at once, so that members
+//! with the old one are cut off. Here a former key stays valid for [`OVERLAP`].
+
+use std::fmt;
+use std::time::Duration;
+
+use aes::Aes256;
+use cbc::cipher::block_padding::{NoPadding, Pkcs7};
+use cbc::cipher::{BlockModeDecrypt, BlockModeEncrypt, InnerIvInit, KeyInit as _};
+use hmac::{Hmac, Mac};
+use ovid_agent::rng::Rng;
+use ovid_agent::time::Time;
+use sha2::{Digest, Sha256};
+
+/// How long a former key and a former secret are valid.
+pub const OVERLAP: Duration = Duration::from_secs(60 * 60);
+
+/// The most that a datagram can hold.
+pub const PACKET_BYTES_MAX: usize = 65_507;
+
+const IV_BYTES: usize = 16;
+/// The length of the code behind the struct.
+pub(super) const CODE_BYTES: usize = 16;
+/// The newest key and the former ones.
+const KEYS_MAX: usize = 4;
+
+/// A key, by the order in which they came.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct KeyId(u32);
+
+/// The keys of an overlay.
+#[derive(Debug)]
+pub struct Keyring {
+    /// The newest is the last.
+    keys: Vec<Key>,
+}
+
+struct Key {
+    id: KeyId,
+    text: String,
+    cipher: Aes256,
+    /// For the codes of our own packets.
+    signing: Hmac<Sha256>,
+    until: Option<Time>,
+}
+
+impl fmt::Debug for Key {
+    /// Leaves out the key.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Key").field("id", &self.id).field("until", &self.until).finish_non_exhaustive()
+    }
+}
+
+/// A packet that one of the keys has opened.
+#[derive(Debug)]
+pub struct Opened<T> {
+    pub content: T,
+    pub key: KeyId,
+    /// Whether a daemon of this project has sent it, and it has not been changed since.
+    pub is_signed: bool,
+}
+
+impl Keyring {
+    pub fn new(text: &str) -> Self {
+        Self { keys: vec![Key::new(KeyId(0), text)] }
+    }
+
+    /// Seals with another key from now on. The former ones are valid for a while.
+    pub fn change(&mut self, now: Time, text: &str) {
+        let newest = self.newest_key();
+        if newest.text == text {
+            return;
+        }
+        let id = KeyId(newest.id.0 + 1);
+        for key in &mut self.keys {
+            key.until.get_or_insert(now + OVERLAP);
+        }
+        self.keys.push(Key::new(id, text));
+        if self.keys.len() > KEYS_MAX {
+            self.keys.remove(0);
+        }
+    }
+
+    pub fn newest(&self) -> KeyId {
+        self.newest_key().id
+    }
+
+    /// All keys that are valid, the newest first.
+    pub fn valid(&self, now: Time) -> Vec<KeyId> {
+        self.keys.iter().rev().filter(|key| key.is_valid(now)).map(|key| key.id).collect()
+    }
+
+    /// The packet with this content. If there is no such key any more, the newest one is taken.
+    pub fn seal(&self, key: KeyId, iv: [u8; IV_BYTES], mut content: Vec<u8>, is_signed: bool) -> Vec<u8> {
+        let key = self.keys.iter().find(|known| known.id == key).unwrap_or_else(|| self.newest_key());
+        if is_signed {
+            let code = key.code(&content);
+            content.extend_from_slice(&code);
+        }
+        let mut packet = iv.to_vec();
+        let sealing = cbc::Encryptor::inner_iv_init(key.cipher.clone(), &iv.into());
+        packet.extend(sealing.encrypt_padded_vec::<Pkcs7>(&content));
+        packet
+    }
+
+    /// Opens a packet with the key under which `read` can read it. `read` also returns the length of what it has read.
+    pub fn open<T>(
+        &self,
+        now: Time,
+        packet: &[u8],
+        read: impl Fn(&[u8]) -> Option<(T, usize)>,
+    ) -> Option<Opened<T>> {
+        let (iv, sealed) = packet.split_first_chunk::<IV_BYTES>()?;
+        if sealed.is_empty() || !sealed.len().is_multiple_of(IV_BYTES) {
+            return None;
+        }
+        self.keys.iter().rev().filter(|key| key.is_valid(now)).find_map(|key| {
+            let opening = cbc::Decryptor::inner_iv_init(key.cipher.clone(), &(*iv).into());
+            // Each kind of client pads in another way, and the padding is never read.
+            let plain = opening.decrypt_padded_vec::<NoPadding>(sealed).ok()?;
+            let (content, length) = read(&plain)?;
+            let (read, rest) = plain.split_at(length);
+            let is_signed = rest.get(..CODE_BYTES).is_some_and(|code| key.is_code(read, code));
+            Some(Opened { content, key: key.id, is_signed })
+        })
+    }
+
+    fn newest_key(&self) -> &Key {
+        self.keys.last().expect("a keyring is never empty")
+    }
+}
+
+impl Key {
+    fn new(id: KeyId, text: &str) -> Self {
+        let key = Sha256::digest(text);
+        let signing = Sha256::new().chain_update("ovid: codes of packets").chain_update(text).finalize();
+        Self {
+            id,
+            text: text.to_owned(),
+            cipher: Aes256::new(&key),
+            signing: <Hmac<Sha256>>::new_from_slice(&signing).expect("a key of any length will do"),
+            until: None,
+        }
+    }
+
+    fn is_valid(&self, now: Time) -> bool {
+        self.until.is_none_or(|until| now < until)
+    }
+
+    fn code(&self, content: &[u8]) -> [u8; CODE_BYTES] {
+        let code = self.signing.clone().chain_update(content).finalize().into_bytes();
+        *code.first_chunk().expect("a hash has 32 bytes")
+    }
+
+    fn is_code(&self, content: &[u8], code: &[u8]) -> bool {
+        self.signing.clone().chain_update(content).verify_truncated_left(code).is_ok()
+    }
+}
+
+/// Values that cannot be guessed and never repeat: initialisation vectors, ids of messages, tokens.
+pub struct Nonces {
+    secret: Hmac<Sha256>,
+    /// Differs from start to start, should the secret not.
+    start: u64,
+    used: u64,
+}
+
+impl fmt::Debug for Nonces {
+    /// Leaves out the secret.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Nonces").field("used", &self.used).finish_non_exhaustive()
+    }
+}
+
+impl Nonces {
+    pub fn new(secret: &[u8; 32], rng: &mut Rng) -> Self {
+        let secret = <Hmac<Sha256>>::new_from_slice(secret).expect("a key of any length will do");
+        Self { secret, start: rng.number(), used: 0 }
+    }
+
+    /// 128 bits.
+    pub fn bytes(&mut self) -> [u8; IV_BYTES] {
+        self.used += 1;
+        let input = self.secret.clone().chain_update(self.start.to_be_bytes());
+        let hash = input.chain_update(self.used.to_be_bytes()).finalize().into_bytes();
+        *hash.first_chunk().expect("a hash has 32 bytes")
+    }
+
+    /// A random UUID (version 4), as the original's ids and tokens are.
+    pub fn uuid(&mut self) -> String {
+        let mut bytes = self.bytes();
+        bytes[6] = bytes[6] & 0x0f | 0x40;
+        bytes[8] = bytes[8] & 0x3f | 0x80;
+        let hex = format!("{:032x}", u128::from_be_bytes(bytes));
+        let parts = [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]];
+        parts.join("-")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const AT: Time = Time::ZERO;
+
+    fn whole(bytes: &[u8]) -> Option<(Vec<u8>, usize)> {
+        bytes.starts_with(b"hello").then(|| (b"hello".to_vec(), 5))
+    }
+
+    fn nonces() -> Nonces {
+        Nonces::new(&[7; 32], &mut Rng::new(1))
+    }
+
+    #[test]
+    fn a_packet_of_the_original_can_be_opened() {
+        // Made by OpenSSL: aes-256-cbc with SHA-256("thekey"), a vector of zeros, "hello" padded with zeros as the daemons do.
+        let packet = [&[0; 16][..], &ORIGINAL].concat();
+        let opened = Keyring::new("thekey").open(AT, &packet, whole).expect("the key is right");
+        assert_eq!((opened.content, opened.is_signed), (b"hello".to_vec(), false));
+        assert!(Keyring::new("other").open(AT, &packet, whole).is_none());
+    }
+
+    const ORIGINAL: [u8; 32] = [
+        104, 74, 236, 254, 204, 163, 194, 63, 77, 143, 178, 211, 91, 60, 0, 154, 203, 195, 132, 152, 4, 237,
+        169, 216, 250, 154, 201, 34, 128, 104, 184, 137,
+    ];
+
+    #[test]
+    fn a_changed_packet_loses_its_signature() {
+        let ring = Keyring::new("key");
+        let packet = ring.seal(ring.newest(), nonces().bytes(), b"hello".to_vec(), true);
+        assert!(ring.open(AT, &packet, whole).unwrap().is_signed);
+        for at in 0..packet.len() {
+            let mut changed = packet.clone();
+            changed[at] ^= 1;
+            assert!(!ring.open(AT, &changed, whole).is_some_and(|opened| opened.is_signed), "byte {at}");
+        }
+    }
+
+    #[test]
+    fn a_former_key_is_valid_for_a_while() {
+        let (mut ring, mut nonces) = (Keyring::new("old"), nonces());
+        let old = ring.newest();
+        ring.change(AT, "new");
+        ring.change(AT, "new");
+        let packet = ring.seal(old, nonces.bytes(), b"hello".to_vec(), false);
+        let late = AT + OVERLAP;
+        assert_eq!(ring.open(AT, &packet, whole).map(|opened| opened.key), Some(old));
+        assert_eq!(ring.valid(AT), [ring.newest(), old]);
+        assert!(ring.open(late, &packet, whole).is_none());
+        assert_eq!(ring.valid(late), [ring.newest()]);
+    }
+
+    #[test]
+    fn ids_are_random_uuids() {
+        let mut nonces = nonces();
+        let (one, other) = (nonces.uuid(), nonces.uuid());
+        assert_ne!(one, other);
+        assert_eq!((one.len(), &one[14..15]), (36, "4"));
+        assert!("89ab".contains(&one[19..20]));
+    }
+
+    #[test]
+    fn rubbish_opens_nothing() {
+        let ring = Keyring::new("key");
+        for length in [0, 15, 16, 17, 32, 33] {
+            assert!(ring.open(AT, &vec![9; length], whole).is_none(), "{length}");
+        }
+    }
+}

@@ -1,0 +1,381 @@
+//! The programs of this host that use the overlay by the original's protocol.
+//!
+//! **Messages.** A client sends a digest every two seconds, and is connected as long as it gets answers. Its first digest
+//! registers its secret for its name. It subscribes to types of messages, and to events about members. What it publishes goes to
+//! all other subscribers, here and at other members, each of which acknowledges it.
+//!
+//! **Invariants.**
+//! - A subscriber gets a message once for each time that it is published, however often it arrives here. It is sent again only
+//!   while the client has not acknowledged it.
+//! - What a client has subscribed is gone with the client.
+//! - Nobody gets the secret of the overlay or of another client.
+
+mod answers;
+mod subscriptions;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use ovid_agent::time::Time;
+
+use super::channel::{Channel, Datagram, Host, Received, mark_of};
+use super::cipher::{KeyId, Opened};
+use super::delivery::Deliveries;
+use super::liveness::{Change, Checks, Liveness, State};
+use super::message::{Digest, DigestExit, Message, Published};
+use super::settings::Settings;
+use crate::daemon::model::{Event, Member, MemberState};
+
+/// What has happened, for the daemon that hosts the overlay.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Happened {
+    /// A message is published: by the client of this name, or by another daemon of the same protocol. `by` is an address if the
+    /// publisher has not said its name.
+    Published { by: String, message: Published },
+    /// The state of a client has changed, or that of another daemon of the same protocol.
+    Member { name: String, change: Change },
+}
+
+/// A member as clients see it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Row {
+    pub name: String,
+    pub state: State,
+    pub address: SocketAddr,
+    /// When it was last heard of, in seconds since 1970.
+    pub heartbeat: i64,
+}
+
+/// The clients of one overlay on this host.
+#[derive(Debug)]
+pub struct LocalClients {
+    pub(super) channel: Channel,
+    clients: BTreeMap<String, Client>,
+    /// Other members, if the overlay has a protocol of its own.
+    members: BTreeMap<String, Row>,
+    happened: VecDeque<Happened>,
+    /// When each address last got an error.
+    errors: BTreeMap<SocketAddr, Time>,
+    checks: Checks,
+}
+
+#[derive(Debug)]
+struct Client {
+    secret: String,
+    address: SocketAddr,
+    /// The key that it has.
+    key: KeyId,
+    liveness: Liveness,
+    subscriptions: BTreeSet<String>,
+    deliveries: Deliveries,
+}
+
+pub const CLIENTS_MAX: usize = 1_000;
+const HAPPENED_MAX: usize = 16_384;
+const MEMBERS_MAX: usize = 20_000;
+/// The longest name, secret, id or type of a message.
+pub(super) const TEXT_BYTES_MAX: usize = 255;
+
+/// Whether a sender is a client. Other addresses are those of daemons, also on the same host.
+pub fn is_client(ip: IpAddr) -> bool {
+    let ip = ip.to_canonical();
+    ip == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST
+}
+
+impl LocalClients {
+    pub fn new(settings: Settings, host: Host) -> Self {
+        Self {
+            channel: Channel::new(settings, host),
+            clients: BTreeMap::new(),
+            members: BTreeMap::new(),
+            happened: VecDeque::new(),
+            errors: BTreeMap::new(),
+            checks: Checks::default(),
+        }
+    }
+
+    /// Handles a datagram. Returns whether it was one of a client.
+    pub fn datagram(&mut self, now: Time, from: SocketAddr, bytes: &[u8]) -> bool {
+        let opened = is_client(from.ip()).then(|| self.channel.open(now, bytes)).flatten();
+        let is_of_client = opened.is_some();
+        if let Some(opened) = opened {
+            self.receive(now, from, opened);
+        }
+        is_of_client
+    }
+
+    pub fn timeout(&mut self, now: Time) {
+        let Some(pause) = self.checks.due(now) else {
+            return;
+        };
+        let mut changes = Vec::new();
+        for (name, client) in &mut self.clients {
+            client.liveness.excuse(pause);
+            if let Some(change) = client.liveness.check(now, &self.channel.settings) {
+                changes.push((name.clone(), change));
+            }
+        }
+        for (name, change) in changes {
+            self.changed(now, &name, change);
+            if change == Change::Drop {
+                self.remove(now, &name);
+            }
+        }
+        self.redeliver(now);
+        self.errors.retain(|_, at| now.since(*at) < ERROR_EVERY);
+        if self.clients.is_empty() && self.errors.is_empty() {
+            self.checks.stop();
+        }
+    }
+
+    /// When [`Self::timeout`] has to be called next.
+    pub fn deadline(&self) -> Option<Time> {
+        self.checks.deadline()
+    }
+
+    /// The next datagram to send, if there is one.
+    pub fn next_datagram(&mut self) -> Option<Datagram> {
+        self.channel.next_datagram()
+    }
+
+    /// What has happened next, if there is more.
+    pub fn next_happened(&mut self) -> Option<Happened> {
+        self.happened.pop_front()
+    }
+
+    /// Passes on an event that another member has published. If it is a message of a client there, its subscribers get the same
+    /// bytes. Otherwise they get its payload as the field 1 of a struct. An event that has come before changes nothing.
+    pub fn publish(&mut self, now: Time, event: &Event) {
+        self.publish_message(now, &message_of(event));
+    }
+
+    /// Notifies clients of the state of another member, as far as it has changed.
+    pub fn member_changed(&mut self, now: Time, member: &Member) {
+        let name = &member.name;
+        let known = self.members.get(name).map(|row| row.state);
+        let (state, changes): (_, &[Change]) = match (member.state, known) {
+            (MemberState::Left, None) => return,
+            (MemberState::Left, Some(_)) => {
+                self.members.remove(name);
+                return self.notify(now, name, Change::Out);
+            }
+            (MemberState::Alive | MemberState::Suspected, None) => (State::Reachable, &[Change::In]),
+            (MemberState::Alive, Some(State::Unreachable)) => (State::Reachable, &[Change::Rejoin]),
+            (MemberState::Failed, Some(State::Reachable)) => {
+                (State::Unreachable, &[Change::Quarantine, Change::Unreachable])
+            }
+            (MemberState::Failed, _) => (State::Unreachable, &[]),
+            // A suspected member is alive to clients, unless it has failed before.
+            (_, Some(state)) => (state, &[]),
+        };
+        let heartbeat = self.channel.unix_seconds(now);
+        let row = Row { name: name.clone(), state, address: member.address, heartbeat };
+        if self.members.len() < MEMBERS_MAX || known.is_some() {
+            self.members.insert(name.clone(), row);
+        }
+        for change in changes {
+            self.notify(now, name, *change);
+        }
+    }
+
+    /// Notifies clients that the overlay has forgotten a member that had failed.
+    pub fn member_forgotten(&mut self, now: Time, name: &str) {
+        if self.members.remove(name).is_some() {
+            self.notify(now, name, Change::Drop);
+            self.notify(now, name, Change::Out);
+        }
+    }
+
+    /// This daemon, its clients and the members that it was notified of.
+    pub fn members(&self, now: Time) -> Vec<Row> {
+        let Settings { member_name, ip, port, .. } = &self.channel.settings;
+        let heartbeat = self.channel.unix_seconds(now);
+        let (name, address) = (member_name.clone(), SocketAddr::new(*ip, *port));
+        let own = Row { name, state: State::Reachable, address, heartbeat };
+        let clients = self.clients.iter().map(|(name, client)| {
+            let Client { address, liveness, .. } = client;
+            let heartbeat = self.channel.unix_seconds(liveness.heard);
+            Row { name: name.clone(), state: liveness.state, address: *address, heartbeat }
+        });
+        let members = self.members.values().map(|row| {
+            // The overlay reports changes only. So a living member counts as heard of just now.
+            let is_alive = row.state == State::Reachable;
+            Row { heartbeat: if is_alive { heartbeat } else { row.heartbeat }, ..row.clone() }
+        });
+        [own].into_iter().chain(clients).chain(members).collect()
+    }
+
+    /// Takes other settings.
+    pub fn configure(&mut self, now: Time, settings: Settings) {
+        self.channel.configure(now, settings);
+    }
+
+    pub fn settings(&self) -> &Settings {
+        &self.channel.settings
+    }
+
+    /// Returns whether the message has not come before.
+    pub(super) fn publish_message(&mut self, now: Time, message: &Published) -> bool {
+        let is_new = !self.channel.is_repeated(mark_of(&message.envelope));
+        if is_new {
+            self.deliver(now, message, None);
+        }
+        is_new
+    }
+
+    /// Handles a message of a client. Returns it if it is to be published.
+    pub(super) fn receive(
+        &mut self,
+        now: Time,
+        from: SocketAddr,
+        opened: Opened<Received>,
+    ) -> Option<Published> {
+        let Opened { content: Received { message, mark }, key, .. } = opened;
+        match message {
+            Message::Digest(digest) => self.digest(now, from, key, &digest),
+            Message::DigestSubscribe(digest) => self.subscribe(now, from, key, digest),
+            Message::DigestUnsubscribe(digest) => self.unsubscribe(now, from, key, digest),
+            Message::DigestForwardedAck(ack) => {
+                let client = self.clients.get_mut(&ack.name).filter(|client| client.secret == ack.secret);
+                if let Some(client) = client {
+                    client.deliveries.acknowledge(&ack.reply_id);
+                }
+            }
+            Message::DigestExit(exit) => self.exit(now, from, key, &exit),
+            Message::Published(message) => return self.published(now, from, key, message, mark),
+            // Answers to what this daemon never asks, and messages that only daemons send. An error gets no error as its answer.
+            Message::DigestAck(_)
+            | Message::DigestSubscriptions(_)
+            | Message::DigestSubscribeAck(_)
+            | Message::DigestUnsubscribeAck(_)
+            | Message::DigestEvent(_)
+            | Message::DigestError(_) => {
+                log::debug!("gossiperl: ignored a {} of the client at {from}", message.kind());
+            }
+        }
+        None
+    }
+
+    /// Notes a change, for the daemon and for the clients that have subscribed to it.
+    pub(super) fn changed(&mut self, now: Time, name: &str, change: Change) {
+        self.push_happened(Happened::Member { name: name.to_owned(), change });
+        self.notify(now, name, change);
+    }
+
+    pub(super) fn push_happened(&mut self, happened: Happened) {
+        if self.happened.len() < HAPPENED_MAX {
+            self.happened.push_back(happened);
+        }
+    }
+
+    fn digest(&mut self, now: Time, from: SocketAddr, key: KeyId, digest: &Digest) {
+        let Some(port) = u16::try_from(digest.port).ok().filter(|port| *port > 0) else {
+            return self.refuse(now, from, key, &Mistake::of(digest, 400, "the port is none"));
+        };
+        let address = SocketAddr::new(from.ip(), port);
+        if let Err(mistake) = self.register(now, address, key, &digest.name, &digest.secret) {
+            let mistake = Mistake { reply_id: &digest.id, entity: "digest", ..mistake };
+            return self.refuse(now, address, key, &mistake);
+        }
+        self.acknowledge(now, address, key, &digest.name, &digest.id);
+    }
+
+    /// Registers a client, or checks its secret if it is known, and notes that it is alive.
+    fn register<'a>(
+        &mut self,
+        now: Time,
+        address: SocketAddr,
+        key: KeyId,
+        name: &'a str,
+        secret: &str,
+    ) -> Result<(), Mistake<'a>> {
+        let refused = |code, why| Err(Mistake { entity: "", name, reply_id: "", code, why });
+        if name.is_empty() || name.len() > TEXT_BYTES_MAX || secret.len() > TEXT_BYTES_MAX {
+            return refused(400, "names and secrets have up to 255 bytes");
+        }
+        if *name == self.channel.settings.member_name || self.members.contains_key(name) {
+            return refused(409, "a daemon has this name");
+        }
+        // The name of a client that has gone without a word is free again, although it is still listed.
+        let is_gone =
+            |client: &Client| client.secret != secret && client.liveness.state == State::Unreachable;
+        if self.clients.get(name).is_some_and(is_gone) {
+            self.changed(now, name, Change::Drop);
+            self.remove(now, name);
+        }
+        if let Some(client) = self.clients.get_mut(name) {
+            if client.secret != secret {
+                return refused(401, "another client has this name, and another secret");
+            }
+            (client.address, client.key) = (address, key);
+            if let Some(change) = client.liveness.hear(now, now, &self.channel.settings) {
+                self.changed(now, name, change);
+                self.redeliver(now);
+            }
+            return Ok(());
+        }
+        if self.clients.len() >= CLIENTS_MAX {
+            return refused(429, "this daemon has too many clients");
+        }
+        let client = Client {
+            secret: secret.to_owned(),
+            address,
+            key,
+            liveness: Liveness::new(now),
+            subscriptions: BTreeSet::new(),
+            deliveries: Deliveries::default(),
+        };
+        self.clients.insert(name.to_owned(), client);
+        self.checks.start(now);
+        self.changed(now, name, Change::In);
+        Ok(())
+    }
+
+    fn exit(&mut self, now: Time, from: SocketAddr, key: KeyId, exit: &DigestExit) {
+        match self.clients.get(&exit.name) {
+            Some(client) if client.secret == exit.secret => self.remove(now, &exit.name),
+            Some(_) => {
+                let (entity, why) = ("digestExit", "the secret is wrong");
+                let mistake = Mistake { entity, name: &exit.name, reply_id: "", code: 401, why };
+                self.refuse(now, from, key, &mistake);
+            }
+            None => {}
+        }
+    }
+
+    fn remove(&mut self, now: Time, name: &str) {
+        if self.clients.remove(name).is_some() {
+            self.changed(now, name, Change::Out);
+        }
+    }
+}
+
+/// The event as clients get it.
+pub(super) fn message_of(event: &Event) -> Published {
+    let sent_by_client = Published::of_envelope(&event.payload).filter(|message| message.kind == event.name);
+    sent_by_client.unwrap_or_else(|| {
+        let id = format!("{:032x}", event.id);
+        Published::of_bytes(&event.name, &event.payload, id)
+    })
+}
+
+/// Why a client is refused.
+struct Mistake<'a> {
+    /// The type of the message.
+    entity: &'static str,
+    name: &'a str,
+    reply_id: &'a str,
+    /// As the status codes of HTTP.
+    code: i32,
+    why: &'static str,
+}
+
+impl<'a> Mistake<'a> {
+    fn of(digest: &'a Digest, code: i32, why: &'static str) -> Self {
+        Self { entity: "digest", name: &digest.name, reply_id: &digest.id, code, why }
+    }
+}
+
+/// A client gets an error at most this often: those written in Erlang restart after each.
+const ERROR_EVERY: Duration = Duration::from_secs(60);

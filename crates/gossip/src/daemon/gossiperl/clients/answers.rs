@@ -1,0 +1,156 @@
+//! What clients get: answers to their digests, events, published messages, errors.
+
+use std::net::SocketAddr;
+
+use ovid_agent::time::Time;
+
+use super::{Client, ERROR_EVERY, Happened, LocalClients, Mistake, TEXT_BYTES_MAX};
+use crate::daemon::gossiperl::channel::{Mark, parts};
+use crate::daemon::gossiperl::cipher::KeyId;
+use crate::daemon::gossiperl::liveness::{Change, State};
+use crate::daemon::gossiperl::message::{
+    DigestAck, DigestError, DigestEvent, DigestForwardedAck, DigestMember, Message, Published,
+};
+
+/// The clients for Java read no more of a datagram.
+pub(super) const PACKET_BYTES_MAX: usize = 1_024;
+/// An answer names so many clients, the one that asks first. No client needs the others.
+const NAMED_MAX: usize = 50;
+const ERRORS_MAX: usize = 1_000;
+
+impl LocalClients {
+    /// Answers a digest.
+    pub(super) fn acknowledge(&mut self, now: Time, to: SocketAddr, key: KeyId, name: &str, reply_id: &str) {
+        let settings = &self.channel.settings;
+        let heartbeat = self.channel.unix_seconds(now);
+        let own = DigestMember {
+            name: settings.member_name.clone(),
+            ip: settings.ip.to_string(),
+            port: settings.local_port().into(),
+            heartbeat,
+        };
+        let reachable = |(name, client): (&String, &Client)| {
+            client.liveness.is_reachable().then(|| DigestMember {
+                name: name.clone(),
+                ip: client.address.ip().to_string(),
+                port: client.address.port().into(),
+                heartbeat: self.channel.unix_seconds(client.liveness.heard),
+            })
+        };
+        let first = self.clients.range(name.to_owned()..);
+        let clients = first.chain(self.clients.range(..name.to_owned())).filter_map(reachable);
+        let members = [own].into_iter().chain(clients.take(NAMED_MAX)).collect();
+        let name = settings.member_name.clone();
+        for membership in parts(members, PACKET_BYTES_MAX, 48 + name.len() + reply_id.len()) {
+            let ack = DigestAck { name: name.clone(), heartbeat, reply_id: reply_id.to_owned(), membership };
+            self.channel.send_to_client(now, to, key, &ack.into());
+        }
+    }
+
+    /// Sends an error, though not too often.
+    pub(super) fn refuse(&mut self, now: Time, to: SocketAddr, key: KeyId, mistake: &Mistake<'_>) {
+        let Mistake { entity, name, reply_id, code, why } = *mistake;
+        let has_one = self.errors.get(&to).is_some_and(|at| now.since(*at) < ERROR_EVERY);
+        if has_one || self.errors.len() >= ERRORS_MAX {
+            return;
+        }
+        self.errors.insert(to, now);
+        self.checks.start(now);
+        if self.channel.should_warn() {
+            log::warn!("gossiperl: refused a {entity} of the client {name:.60?} at {to}: {why}");
+        }
+        let error = DigestError {
+            name: self.channel.settings.member_name.clone(),
+            heartbeat: self.channel.unix_seconds(now),
+            error_code: code,
+            error_entity: entity.to_owned(),
+            // What is too long is left out, so that the error reaches its client.
+            error_entity_name: Some(name)
+                .filter(|name| name.len() <= TEXT_BYTES_MAX)
+                .unwrap_or_default()
+                .to_owned(),
+            error_message: why.to_owned(),
+            reply_id: Some(reply_id).filter(|id| id.len() <= TEXT_BYTES_MAX).unwrap_or_default().to_owned(),
+        };
+        self.channel.send_to_client(now, to, key, &error.into());
+    }
+
+    /// Handles a message that a client publishes. Returns it if it has not come before.
+    pub(super) fn published(
+        &mut self,
+        now: Time,
+        from: SocketAddr,
+        key: KeyId,
+        message: Published,
+        mark: Mark,
+    ) -> Option<Published> {
+        if message.kind.len() > TEXT_BYTES_MAX || message.id.len() > TEXT_BYTES_MAX {
+            let why = "types and ids have up to 255 bytes";
+            let mistake =
+                Mistake { entity: "digestEnvelope", name: "", reply_id: &message.id, code: 400, why };
+            self.refuse(now, from, key, &mistake);
+            return None;
+        }
+        // The field for a secret stays empty: the publisher may be any program of this host.
+        let (name, reply_id) = (self.channel.settings.member_name.clone(), message.id.clone());
+        let ack = DigestForwardedAck { name, reply_id, secret: String::new() };
+        self.channel.send_to_client(now, from, key, &ack.into());
+        if self.channel.is_repeated(mark) {
+            return None;
+        }
+        self.deliver(now, &message, Some(from));
+        let publisher = self.clients.iter().find(|(_, client)| client.address == from);
+        let by = publisher.map_or_else(|| from.to_string(), |(name, _)| name.clone());
+        self.push_happened(Happened::Published { by, message: message.clone() });
+        Some(message)
+    }
+
+    /// Sends a published message to all clients that have subscribed to its type, except for the publisher.
+    pub(in crate::daemon::gossiperl) fn deliver(
+        &mut self,
+        now: Time,
+        message: &Published,
+        publisher: Option<SocketAddr>,
+    ) {
+        for (name, client) in &mut self.clients {
+            if !client.subscriptions.contains(&message.kind) || Some(client.address) == publisher {
+                continue;
+            }
+            // A client that is away gets it later.
+            let sent = client.liveness.is_reachable().then_some(now);
+            let lost = client.deliveries.push(message.clone(), sent);
+            if lost > 0 && self.channel.should_warn() {
+                log::warn!("gossiperl: the client {name} does not acknowledge its messages lost={lost}");
+            }
+            if sent.is_some() {
+                let message = Message::Published(message.clone());
+                self.channel.send_to_client(now, client.address, client.key, &message);
+            }
+        }
+    }
+
+    /// Sends messages again that are not acknowledged.
+    pub(super) fn redeliver(&mut self, now: Time) {
+        for client in self.clients.values_mut().filter(|client| client.liveness.is_reachable()) {
+            for message in client.deliveries.due(now, &self.channel.settings) {
+                let message = Message::Published(message);
+                self.channel.send_to_client(now, client.address, client.key, &message);
+            }
+        }
+    }
+
+    /// Sends an event about a member to all clients that have subscribed to its type.
+    pub(super) fn notify(&mut self, now: Time, member: &str, change: Change) {
+        let event = DigestEvent {
+            event_type: change.name().to_owned(),
+            event_object: member.to_owned(),
+            heartbeat: self.channel.unix_seconds(now),
+        };
+        let event = Message::from(event);
+        for client in self.clients.values() {
+            if client.subscriptions.contains(change.name()) && client.liveness.state != State::Unreachable {
+                self.channel.send_to_client(now, client.address, client.key, &event);
+            }
+        }
+    }
+}

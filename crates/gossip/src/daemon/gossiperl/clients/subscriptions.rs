@@ -1,0 +1,92 @@
+//! What clients have subscribed to.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use ovid_agent::time::Time;
+
+use super::answers::PACKET_BYTES_MAX;
+use super::{LocalClients, Mistake, TEXT_BYTES_MAX};
+use crate::daemon::gossiperl::channel::parts;
+use crate::daemon::gossiperl::cipher::KeyId;
+use crate::daemon::gossiperl::message::{
+    DigestSubscribe, DigestSubscribeAck, DigestSubscription, DigestUnsubscribe, DigestUnsubscribeAck,
+};
+
+/// Types that one client can subscribe to.
+const SUBSCRIPTIONS_MAX: usize = 1_000;
+
+impl LocalClients {
+    /// A client may subscribe before its first digest.
+    pub(super) fn subscribe(&mut self, now: Time, from: SocketAddr, key: KeyId, digest: DigestSubscribe) {
+        let DigestSubscribe { name, id, event_types, secret, .. } = digest;
+        let address = self.clients.get(&name).map_or(from, |client| client.address);
+        let entity = "digestSubscribe";
+        if let Err(mistake) = self.register(now, address, key, &name, &secret) {
+            return self.refuse(now, from, key, &Mistake { entity, reply_id: &id, ..mistake });
+        }
+        let Some(client) = self.clients.get_mut(&name) else {
+            return;
+        };
+        let is_valid = event_types.iter().all(|kind| !kind.is_empty() && kind.len() <= TEXT_BYTES_MAX);
+        let added = event_types.iter().filter(|kind| !client.subscriptions.contains(*kind)).count();
+        if !is_valid || client.subscriptions.len() + added > SUBSCRIPTIONS_MAX {
+            let why = "a client subscribes to at most 1000 types of up to 255 bytes";
+            return self.refuse(
+                now,
+                from,
+                key,
+                &Mistake { entity, name: &name, reply_id: &id, code: 400, why },
+            );
+        }
+        client.subscriptions.extend(event_types.iter().cloned());
+        let heartbeat = self.channel.unix_seconds(now);
+        for event_types in parts(event_types, PACKET_BYTES_MAX, 32 + id.len()) {
+            let ack = DigestSubscribeAck { heartbeat, reply_id: id.clone(), event_types };
+            self.channel.send_to_client(now, address, key, &ack.into());
+        }
+    }
+
+    /// A client that is not known has no subscriptions, which is what it asks for.
+    pub(super) fn unsubscribe(&mut self, now: Time, from: SocketAddr, key: KeyId, digest: DigestUnsubscribe) {
+        let DigestUnsubscribe { name, id, event_types, secret, .. } = digest;
+        let mut address = from;
+        if let Some(client) = self.clients.get_mut(&name) {
+            if client.secret != secret {
+                let (entity, why) = ("digestUnsubscribe", "the secret is wrong");
+                let mistake = Mistake { entity, name: &name, reply_id: &id, code: 401, why };
+                return self.refuse(now, from, key, &mistake);
+            }
+            address = client.address;
+            for kind in &event_types {
+                client.subscriptions.remove(kind);
+                client.deliveries.cancel(kind);
+            }
+        }
+        let heartbeat = self.channel.unix_seconds(now);
+        for event_types in parts(event_types, PACKET_BYTES_MAX, 32 + id.len()) {
+            let ack = DigestUnsubscribeAck { heartbeat, reply_id: id.clone(), event_types };
+            self.channel.send_to_client(now, address, key, &ack.into());
+        }
+    }
+
+    /// All types that a client has subscribed to.
+    pub(in crate::daemon::gossiperl) fn subscribed(&self) -> BTreeSet<&str> {
+        self.clients.values().flat_map(|client| &client.subscriptions).map(String::as_str).collect()
+    }
+
+    /// The subscriptions of clients.
+    pub fn subscriptions(&self, now: Time) -> Vec<DigestSubscription> {
+        let heartbeat = self.channel.unix_seconds(now);
+        let of_client = |(name, kinds): (&String, &BTreeSet<String>)| -> Vec<_> {
+            let subscription = |kind: &String| DigestSubscription {
+                event_type: kind.clone(),
+                member_name: name.clone(),
+                origin: self.channel.settings.member_name.clone(),
+                heartbeat,
+            };
+            kinds.iter().map(subscription).collect()
+        };
+        self.clients.iter().flat_map(|(name, client)| of_client((name, &client.subscriptions))).collect()
+    }
+}

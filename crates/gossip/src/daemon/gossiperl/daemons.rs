@@ -1,0 +1,369 @@
+//! An overlay with daemons of the original, by its own protocol.
+//!
+//! **Problem.** Every daemon sends a digest to another one every two seconds, and the answer names whom that one has heard of.
+//! The original believes all of it, so that old news replaces newer, a forged answer adds members, and a clock that is ahead
+//! hides a failure.
+//!
+//! **State.** Each member with the time at which it was last heard of, on this daemon's own clock. The digests that are not
+//! answered yet. The subscriptions of other daemons.
+//!
+//! **Invariants.**
+//! - A daemon is a member at an address only after it has answered a digest from there. So nobody can add members that do not
+//!   exist, and a recorded packet moves nobody.
+//! - News about a member counts only if it is newer than what is known. On its way its time is never put later, so that no
+//!   daemons can keep a dead member alive among themselves.
+//! - A daemon of this project signs its packets. Once it has done so, unsigned ones in its name change nothing.
+//! - A published message is passed on to this host's clients only, once. Its publisher sends it to all daemons that have
+//!   subscribers.
+//!
+//! Source: the original, gossiperl 1.2, and its protocol as seen on the wire. **Differences** that its daemons notice: answers
+//! are split into several packets, and those for the original leave out members that were not heard of lately, since it would put
+//! that over what it knows. A member that was not heard of for long is asked before it is given up. A seed that is not a member
+//! is tried now and then, so that the two sides of a partition find each other again.
+//!
+//! A limit of the protocol remains: published messages have no time. A recorded one can be repeated after [`super::channel`] has
+//! forgotten its mark.
+
+mod answers;
+mod routes;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use ovid_agent::rng::Rng;
+use ovid_agent::time::Time;
+
+use self::routes::Routes;
+use super::channel::Received;
+use super::cipher::{KeyId, Opened};
+use super::clients::{LocalClients, Row, TEXT_BYTES_MAX};
+use super::delivery::Deliveries;
+use super::liveness::{Change, Checks, Liveness, State};
+use super::message::{Digest, DigestExit, DigestSubscription, Message, Published};
+use super::settings::seconds;
+
+/// The other daemons of an overlay.
+#[derive(Debug)]
+pub struct Daemons {
+    members: BTreeMap<String, Daemon>,
+    /// Digests without an answer yet, by their ids.
+    asked: BTreeMap<String, Asked>,
+    routes: Routes,
+    /// Addresses that lead back to this daemon.
+    own_addresses: BTreeSet<SocketAddr>,
+    rng: Rng,
+    rounds: u64,
+    round_at: Time,
+    checks: Checks,
+}
+
+#[derive(Debug)]
+struct Daemon {
+    address: SocketAddr,
+    liveness: Liveness,
+    /// The newest time that it has given itself.
+    heartbeat: i64,
+    /// When it was last heard of, in seconds since 1970. Other daemons get this time.
+    heard: i64,
+    /// The newest key that it has.
+    key: KeyId,
+    /// The overlay's secret, as it knows it.
+    secret: Option<String>,
+    is_signing: bool,
+    deliveries: Deliveries,
+}
+
+#[derive(Debug)]
+struct Asked {
+    to: SocketAddr,
+    at: Time,
+}
+
+/// What a digest is sent for. Daemons of this project see it from its id. The original always answers with all members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Question {
+    /// Which members the other one has heard of.
+    Members,
+    /// Whether it is alive.
+    Alive,
+}
+
+/// Where a message comes from, and how it was sealed.
+#[derive(Clone, Copy, Debug)]
+struct Sender {
+    address: SocketAddr,
+    key: KeyId,
+    is_signed: bool,
+}
+
+const MEMBERS_MAX: usize = 5_000;
+const ASKED_MAX: usize = 5_000;
+/// How long an answer is waited for.
+const ANSWER_MAX: Duration = Duration::from_secs(20);
+/// Members that are asked in one round because they were not heard of for long.
+const DOUBTFUL_MAX: usize = 64;
+/// A seed that is not a member is asked in each round of this number.
+const SEED_ROUNDS: u64 = 5;
+const OWN_ADDRESSES_MAX: usize = 64;
+/// The packets of an answer to a member. If there are more members, each answer names others of them.
+const PACKETS_MAX: usize = 40;
+/// The packets of an answer to a daemon that is not a member yet.
+const FIRST_PACKETS_MAX: usize = 3;
+
+impl Daemons {
+    pub fn new(now: Time, rng: Rng) -> Self {
+        let mut checks = Checks::default();
+        checks.start(now);
+        Self {
+            members: BTreeMap::new(),
+            asked: BTreeMap::new(),
+            routes: Routes::default(),
+            own_addresses: BTreeSet::new(),
+            rng,
+            rounds: 0,
+            round_at: now,
+            checks,
+        }
+    }
+
+    pub fn deadline(&self) -> Option<Time> {
+        self.checks.deadline().into_iter().chain([self.round_at]).min()
+    }
+
+    pub fn timeout(&mut self, now: Time, local: &mut LocalClients) {
+        if let Some(pause) = self.checks.due(now) {
+            self.check(now, pause, local);
+        }
+        if self.round_at <= now {
+            self.round_at = now + seconds(local.channel.settings.gossip_round_every);
+            self.round(now, local);
+        }
+    }
+
+    pub(super) fn receive(
+        &mut self,
+        now: Time,
+        from: SocketAddr,
+        opened: Opened<Received>,
+        local: &mut LocalClients,
+    ) {
+        let Opened { content: Received { message, mark }, key, is_signed } = opened;
+        let sender = Sender { address: from, key, is_signed };
+        if !self.is_credible(&message, sender) {
+            if local.channel.should_warn() {
+                log::warn!("gossiperl: ignored an unsigned {} from {from}", message.kind());
+            }
+            return;
+        }
+        let message = match message {
+            // One that has come before still has to be acknowledged.
+            Message::Published(message) => return self.published(now, sender, message, mark, local),
+            message if local.channel.is_repeated(mark) => {
+                return log::trace!("gossiperl: ignored a repeated {} from {from}", message.kind());
+            }
+            message => message,
+        };
+        match message {
+            Message::Digest(digest) => self.digest(now, sender, &digest, local),
+            Message::DigestAck(ack) => self.acknowledged(now, sender, &ack, local),
+            Message::DigestSubscriptions(digest) if self.asked.contains_key(&digest.reply_id) => {
+                self.routes.learn(now, &digest, &local.channel);
+            }
+            Message::DigestForwardedAck(ack) if local.channel.is_secret(now, &ack.secret) => {
+                if let Some(member) = self.members.get_mut(&ack.name) {
+                    member.deliveries.acknowledge(&ack.reply_id);
+                }
+            }
+            Message::DigestExit(exit) => self.exit(now, &exit, local),
+            // The rest is for clients of this host only.
+            message => log::debug!("gossiperl: ignored a {} from {from}", message.kind()),
+        }
+    }
+
+    /// Sends a message to all daemons that have subscribers.
+    pub fn publish(&mut self, now: Time, message: &Published, local: &mut LocalClients) {
+        let channel = &mut local.channel;
+        for name in self.routes.subscribers(now, &message.kind, channel) {
+            let Some(member) = self.members.get_mut(name) else {
+                continue;
+            };
+            let sent = member.liveness.is_reachable().then_some(now);
+            let lost = member.deliveries.push(message.clone(), sent);
+            if lost > 0 && channel.should_warn() {
+                log::warn!("gossiperl: the member {name} does not acknowledge its messages lost={lost}");
+            }
+            if sent.is_some() {
+                let keys = member.keys(channel.keys.newest());
+                channel.send_to_daemon(now, member.address, &keys, &Message::Published(message.clone()));
+            }
+        }
+    }
+
+    /// Notifies the others that this daemon leaves.
+    pub fn leave(&mut self, now: Time, local: &mut LocalClients) {
+        let channel = &mut local.channel;
+        for member in self.members.values().filter(|member| member.liveness.is_reachable()) {
+            let exit = DigestExit {
+                name: channel.settings.member_name.clone(),
+                heartbeat: channel.unix_seconds(now),
+                secret: member.secret.clone().unwrap_or_else(|| channel.settings.secret.clone()),
+            };
+            channel.send_to_daemon(now, member.address, &member.keys(channel.keys.newest()), &exit.into());
+        }
+    }
+
+    /// The other daemons, for clients to see.
+    pub fn members(&self) -> Vec<Row> {
+        let row = |(name, member): (&String, &Daemon)| Row {
+            name: name.clone(),
+            state: member.liveness.state,
+            address: member.address,
+            heartbeat: member.heard,
+        };
+        self.members.iter().map(row).collect()
+    }
+
+    /// The subscriptions that other daemons have announced.
+    pub fn subscriptions(&self) -> Vec<DigestSubscription> {
+        self.routes.shown()
+    }
+
+    /// Whether a message can come from the daemon that it names. Only those of this project sign.
+    fn is_credible(&self, message: &Message, sender: Sender) -> bool {
+        let name = match message {
+            Message::Digest(digest) => &digest.name,
+            Message::DigestAck(ack) => &ack.name,
+            Message::DigestSubscriptions(digest) => &digest.name,
+            Message::DigestForwardedAck(ack) => &ack.name,
+            Message::DigestExit(exit) => &exit.name,
+            _ => "",
+        };
+        let is_signing = |member: &Daemon| member.is_signing && member.liveness.state != State::Unreachable;
+        let is_named = self.members.get(name).is_some_and(is_signing);
+        let is_at = |member: &Daemon| member.address == sender.address && is_signing(member);
+        sender.is_signed || !is_named && !self.members.values().any(is_at)
+    }
+
+    fn digest(&mut self, now: Time, sender: Sender, digest: &Digest, local: &mut LocalClients) {
+        let from = sender.address;
+        if digest.name == local.channel.settings.member_name {
+            match self.asked.get(&digest.id) {
+                // A group returns what this daemon sends to it.
+                Some(asked) if asked.to.ip().is_multicast() => {}
+                Some(asked) if self.own_addresses.len() < OWN_ADDRESSES_MAX => {
+                    self.own_addresses.insert(asked.to);
+                }
+                Some(_) => {}
+                None if !local.channel.should_warn() => {}
+                None => {
+                    log::warn!("gossiperl: the daemon at {from} has the name of this one, {:?}", digest.name);
+                }
+            }
+            return;
+        }
+        let port = u16::try_from(digest.port).ok().filter(|port| *port > 0);
+        let Some(port) = port.filter(|_| local.channel.is_secret(now, &digest.secret)) else {
+            if local.channel.should_warn() {
+                log::warn!("gossiperl: ignored a digest from {from} with a wrong secret or port");
+            }
+            return;
+        };
+        let to = SocketAddr::new(from.ip(), port);
+        if let Some(member) = self.members.get_mut(&digest.name)
+            && member.address == from
+            && member.heartbeat <= digest.heartbeat
+        {
+            member.heartbeat = digest.heartbeat;
+            member.secret = Some(digest.secret.clone());
+            member.heard = local.channel.unix_seconds(now);
+            (member.key, member.is_signing) = (sender.key, sender.is_signed);
+            if let Some(change) = member.liveness.hear(now, now, &local.channel.settings) {
+                local.changed(now, &digest.name, change);
+            }
+            return self.answer(now, to, sender, digest, PACKETS_MAX, local);
+        }
+        // A new daemon, an address that has changed, or an old packet. It gets a short answer, and has to answer a digest itself.
+        self.answer(now, to, sender, digest, FIRST_PACKETS_MAX, local);
+        self.ask(now, to, Some(&digest.secret), Question::Alive, local);
+    }
+
+    fn exit(&mut self, now: Time, exit: &DigestExit, local: &mut LocalClients) {
+        let is_newest = |member: &Daemon| member.heartbeat <= exit.heartbeat;
+        let is_known = self.members.get(&exit.name).is_some_and(is_newest);
+        if is_known && local.channel.is_secret(now, &exit.secret) {
+            self.members.remove(&exit.name);
+            local.changed(now, &exit.name, Change::Out);
+        }
+    }
+
+    /// Gives members up that were not heard of, and repeats messages that were not acknowledged.
+    fn check(&mut self, now: Time, pause: Duration, local: &mut LocalClients) {
+        let mut changes = Vec::new();
+        for (name, member) in &mut self.members {
+            member.liveness.excuse(pause);
+            let channel = &mut local.channel;
+            if let Some(change) = member.liveness.check(now, &channel.settings) {
+                changes.push((name.clone(), change));
+            }
+            if member.liveness.is_reachable() && !member.deliveries.is_empty() {
+                let keys = member.keys(channel.keys.newest());
+                for message in member.deliveries.due(now, &channel.settings) {
+                    channel.send_to_daemon(now, member.address, &keys, &Message::Published(message));
+                }
+            }
+        }
+        for (name, change) in changes {
+            local.changed(now, &name, change);
+            if change == Change::Drop {
+                self.members.remove(&name);
+                local.changed(now, &name, Change::Out);
+            }
+        }
+        self.asked.retain(|_, asked| now.since(asked.at) < ANSWER_MAX);
+        self.routes.expire(now, &local.channel);
+    }
+
+    /// Sends the digests of a round.
+    fn round(&mut self, now: Time, local: &mut LocalClients) {
+        self.rounds += 1;
+        if let Some(group) = local.channel.settings.group() {
+            return self.ask(now, group, None, Question::Members, local);
+        }
+        let quarantine = seconds(local.channel.settings.quarantine_after);
+        let (reachable, away): (Vec<&Daemon>, Vec<&Daemon>) =
+            self.members.values().partition(|member| member.liveness.is_reachable());
+        let known: BTreeSet<SocketAddr> = reachable.iter().map(|member| member.address).collect();
+        let mut seeds = local.channel.settings.seeds();
+        seeds.retain(|seed| !known.contains(seed) && !self.own_addresses.contains(seed));
+
+        let mut to = BTreeSet::new();
+        to.extend(self.rng.pick(&reachable).map(|member| member.address));
+        to.extend(self.rng.pick(&away).map(|member| member.address));
+        if reachable.is_empty() || self.rounds.is_multiple_of(SEED_ROUNDS) {
+            to.extend(self.rng.pick(&seeds).copied());
+        }
+        // Members that others have not heard of either are asked before they are given up.
+        let is_doubtful = |member: &&&Daemon| now.since(member.liveness.heard) > quarantine / 5 * 3;
+        let doubtful = reachable.iter().filter(is_doubtful).map(|member| member.address);
+        let doubtful: Vec<_> = doubtful.filter(|address| !to.contains(address)).take(DOUBTFUL_MAX).collect();
+        for address in to {
+            self.ask(now, address, None, Question::Members, local);
+        }
+        for address in doubtful {
+            self.ask(now, address, None, Question::Alive, local);
+        }
+    }
+}
+
+impl Daemon {
+    /// The keys for its packets: the newest, and until it has shown that it has this one, the one that it has.
+    fn keys(&self, newest: KeyId) -> Vec<KeyId> {
+        if self.key == newest { vec![newest] } else { vec![newest, self.key] }
+    }
+}
+
+/// Whether a name can be that of a daemon.
+fn is_name(name: &str) -> bool {
+    !name.is_empty() && name.len() <= TEXT_BYTES_MAX
+}

@@ -1,0 +1,130 @@
+//! One overlay: its clients on this host, and its other daemons if they speak the original's protocol.
+
+use std::net::SocketAddr;
+
+use ovid_agent::time::Time;
+use serde::{Deserialize, Serialize};
+
+use super::channel::{Datagram, Host};
+use super::clients::{Happened, LocalClients, Row, is_client, message_of};
+use super::daemons::Daemons;
+use super::message::{DigestSubscription, Published};
+use super::settings::Settings;
+use crate::daemon::model::{Event, Member};
+
+/// What the members of an overlay speak among themselves.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Protocol {
+    /// The protocol of this project. The host passes on what happens there.
+    Own,
+    /// The original's.
+    #[default]
+    Gossiperl,
+}
+
+#[derive(Debug)]
+pub struct Overlay {
+    clients: LocalClients,
+    daemons: Option<Daemons>,
+}
+
+impl Overlay {
+    pub fn new(now: Time, settings: Settings, protocol: Protocol, mut host: Host) -> Self {
+        let daemons = (protocol == Protocol::Gossiperl).then(|| Daemons::new(now, host.rng.fork()));
+        Self { clients: LocalClients::new(settings, host), daemons }
+    }
+
+    /// Handles a datagram. Returns whether it was one of this protocol. If not, it can be one of the overlay's own.
+    pub fn datagram(&mut self, now: Time, from: SocketAddr, bytes: &[u8]) -> bool {
+        let from = SocketAddr::new(from.ip().to_canonical(), from.port());
+        let Some(daemons) = &mut self.daemons else {
+            return self.clients.datagram(now, from, bytes);
+        };
+        let Some(opened) = self.clients.channel.open(now, bytes) else {
+            return false;
+        };
+        if !is_client(from.ip()) {
+            daemons.receive(now, from, opened, &mut self.clients);
+        } else if let Some(message) = self.clients.receive(now, from, opened) {
+            daemons.publish(now, &message, &mut self.clients);
+        }
+        true
+    }
+
+    pub fn timeout(&mut self, now: Time) {
+        self.clients.timeout(now);
+        if let Some(daemons) = &mut self.daemons {
+            daemons.timeout(now, &mut self.clients);
+        }
+    }
+
+    /// When [`Self::timeout`] has to be called next.
+    pub fn deadline(&self) -> Option<Time> {
+        let daemons = self.daemons.as_ref().and_then(Daemons::deadline);
+        self.clients.deadline().into_iter().chain(daemons).min()
+    }
+
+    /// Publishes an event: one of another member, or one of this daemon in an overlay of the original's protocol.
+    pub fn publish(&mut self, now: Time, event: &Event) {
+        self.publish_message(now, &message_of(event));
+    }
+
+    /// Notifies clients of the state of another member. Only for overlays with [`Protocol::Own`].
+    pub fn member_changed(&mut self, now: Time, member: &Member) {
+        self.clients.member_changed(now, member);
+    }
+
+    /// Notifies clients that a member is forgotten. Only for overlays with [`Protocol::Own`].
+    pub fn member_forgotten(&mut self, now: Time, name: &str) {
+        self.clients.member_forgotten(now, name);
+    }
+
+    /// Notifies the other daemons that this one leaves.
+    pub fn leave(&mut self, now: Time) {
+        if let Some(daemons) = &mut self.daemons {
+            daemons.leave(now, &mut self.clients);
+        }
+    }
+
+    pub fn next_datagram(&mut self) -> Option<Datagram> {
+        self.clients.next_datagram()
+    }
+
+    pub fn next_happened(&mut self) -> Option<Happened> {
+        self.clients.next_happened()
+    }
+
+    pub fn configure(&mut self, now: Time, settings: Settings) {
+        self.clients.configure(now, settings);
+    }
+
+    pub fn settings(&self) -> &Settings {
+        self.clients.settings()
+    }
+
+    /// This daemon, its clients and the other members.
+    pub fn members(&self, now: Time) -> Vec<Row> {
+        let mut members = self.clients.members(now);
+        members.extend(self.daemons.iter().flat_map(Daemons::members));
+        members
+    }
+
+    pub fn subscriptions(&self, now: Time) -> Vec<DigestSubscription> {
+        let mut subscriptions = self.clients.subscriptions(now);
+        subscriptions.extend(self.daemons.iter().flat_map(Daemons::subscriptions));
+        subscriptions
+    }
+
+    pub(super) fn clients(&mut self) -> &mut LocalClients {
+        &mut self.clients
+    }
+
+    pub(super) fn publish_message(&mut self, now: Time, message: &Published) {
+        if self.clients.publish_message(now, message)
+            && let Some(daemons) = &mut self.daemons
+        {
+            daemons.publish(now, message, &mut self.clients);
+        }
+    }
+}

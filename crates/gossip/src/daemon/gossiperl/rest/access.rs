@@ -1,0 +1,60 @@
+//! Who may do what: two users for the daemon, and a token for each overlay.
+
+use std::fmt;
+
+use ovid_agent::{HttpRequest, HttpResponse, is_same_secret};
+
+/// The users of the interface, with their passwords. What is for a user that is absent cannot be used.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Access {
+    /// May add overlays.
+    pub rest_user: Option<(String, String)>,
+    /// May see all tokens, and have the configuration read again.
+    pub superuser: Option<(String, String)>,
+    /// Whether the daemon has a configuration that it can read again.
+    pub has_file: bool,
+}
+
+impl fmt::Debug for Access {
+    /// Leaves out the passwords.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = |user: &Option<(String, String)>| user.as_ref().map(|(name, _)| name.clone());
+        let mut shown = f.debug_struct("Access");
+        shown.field("rest_user", &name(&self.rest_user)).field("superuser", &name(&self.superuser));
+        shown.field("has_file", &self.has_file).finish()
+    }
+}
+
+impl Access {
+    pub(super) fn check_rest_user(&self, request: &HttpRequest) -> Result<(), HttpResponse> {
+        check(request, self.rest_user.as_ref(), "the REST user is not configured")
+    }
+
+    pub(super) fn check_superuser(&self, request: &HttpRequest) -> Result<(), HttpResponse> {
+        check(request, self.superuser.as_ref(), "the superuser is not configured")
+    }
+}
+
+/// Checks the token of an overlay: in a header of its own, or as the password of a user with the name of the overlay.
+pub(super) fn check_token(request: &HttpRequest, overlay: &str, token: &str) -> Result<(), HttpResponse> {
+    let is_right = match request.header("x-session-token") {
+        Some(given) => is_same_secret(given, token),
+        None => request
+            .user_and_password()
+            .is_some_and(|(name, given)| name == overlay && is_same_secret(&given, token)),
+    };
+    if is_right { Ok(()) } else { Err(unauthorized()) }
+}
+
+fn check(request: &HttpRequest, user: Option<&(String, String)>, absent: &str) -> Result<(), HttpResponse> {
+    let (name, password) = user.ok_or_else(|| HttpResponse::error(412, absent))?;
+    match request.user_and_password() {
+        Some((given, with)) if given == *name && is_same_secret(&with, password) => Ok(()),
+        _ => Err(unauthorized()),
+    }
+}
+
+fn unauthorized() -> HttpResponse {
+    let challenge = "Basic realm=\"gossip overlays\", charset=\"UTF-8\"";
+    HttpResponse::error(401, "a valid password or token is needed").with_header("www-authenticate", challenge)
+}

@@ -1,0 +1,284 @@
+//! The overlays of a daemon, and what it has to do for them.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+
+use ovid_agent::time::Time;
+use ovid_agent::{HttpRequest, HttpResponse};
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use super::access::{Access, check_token};
+use crate::daemon::gossiperl::channel::{Datagram, Host};
+use crate::daemon::gossiperl::cipher::Nonces;
+use crate::daemon::gossiperl::clients::Happened;
+use crate::daemon::gossiperl::overlay::{Overlay, Protocol};
+use crate::daemon::gossiperl::settings::Settings;
+
+/// What the daemon has to do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Output {
+    /// Send from the port of the overlay.
+    Datagram { overlay: String, datagram: Datagram },
+    /// For overlays with a protocol of their own: pass it on to the members there.
+    Happened { overlay: String, happened: Happened },
+    /// Listen for the datagrams of a new overlay, at all addresses of its settings ([`Settings::addresses`]). With `iface`, the
+    /// first address of that interface takes the place of `ip`. If that fails, [`Overlays::failed`] has the answer for the
+    /// client.
+    Open { overlay: String, settings: Box<Settings> },
+    /// Close the port of an overlay that is removed.
+    Close { overlay: String },
+    /// Store [`Overlays::saved`], so that it is there after a restart.
+    Save,
+    /// Read the configuration again.
+    Reload,
+}
+
+/// The overlays as they are kept over a restart.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Saved(BTreeMap<String, SavedOverlay>);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct SavedOverlay {
+    token: String,
+    protocol: Protocol,
+    settings: Settings,
+    /// Whether it belonged to the configuration of the daemon, which says whether it is still there.
+    #[serde(default)]
+    configured: bool,
+}
+
+/// Why an overlay cannot be added.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum AddError {
+    #[error("there is an overlay of this name")]
+    Present,
+    #[error("the port {0} is that of the overlay {1}")]
+    PortTaken(u16, String),
+    #[error("a name has 1 to 64 characters, without control characters")]
+    Name,
+    #[error("this daemon has too many overlays")]
+    TooMany,
+}
+
+impl AddError {
+    /// The status for the client.
+    pub fn status(&self) -> u16 {
+        if *self == Self::TooMany { 507 } else { 409 }
+    }
+}
+
+/// The overlays of a daemon.
+#[derive(Debug)]
+pub struct Overlays {
+    overlays: BTreeMap<String, Entry>,
+    pub(super) access: Access,
+    pub(super) nonces: Nonces,
+    host: Host,
+    outputs: VecDeque<Output>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    token: String,
+    protocol: Protocol,
+    /// Whether it belongs to the configuration of the daemon.
+    is_configured: bool,
+    overlay: Overlay,
+}
+
+const OVERLAYS_MAX: usize = 64;
+const NAME_CHARACTERS_MAX: usize = 64;
+
+impl Overlays {
+    pub fn new(access: Access, mut host: Host) -> Self {
+        let nonces = Nonces::new(&host.secret, &mut host.rng);
+        Self { overlays: BTreeMap::new(), access, nonces, host, outputs: VecDeque::new() }
+    }
+
+    /// Adds the overlays of before a restart. Those that are there already keep their settings, and get their former tokens.
+    pub fn restore(&mut self, now: Time, Saved(overlays): Saved) {
+        for (name, SavedOverlay { token, protocol, settings, configured }) in overlays {
+            let added = match protocol {
+                Protocol::Gossiperl if !configured => self.insert(now, &name, settings, protocol),
+                // These are there if the configuration of the daemon still has them.
+                _ => Ok(String::new()),
+            };
+            if let Err(error) = added
+                && error != AddError::Present
+            {
+                log::warn!("gossiperl: the overlay {name} is not restored: {error}");
+            }
+            if let Some(entry) = self.overlays.get_mut(&name) {
+                entry.token = token;
+            }
+        }
+    }
+
+    pub fn saved(&self) -> Saved {
+        let saved = |(name, entry): (&String, &Entry)| {
+            let (token, settings) = (entry.token.clone(), entry.overlay.settings().clone());
+            let (protocol, configured) = (entry.protocol, entry.is_configured);
+            (name.clone(), SavedOverlay { token, protocol, settings, configured })
+        };
+        Saved(self.overlays.iter().map(saved).collect())
+    }
+
+    /// Adds an overlay, and returns its token.
+    pub fn insert(
+        &mut self,
+        now: Time,
+        name: &str,
+        settings: Settings,
+        protocol: Protocol,
+    ) -> Result<String, AddError> {
+        if self.overlays.contains_key(name) {
+            return Err(AddError::Present);
+        }
+        let length = name.chars().count();
+        if !(1..=NAME_CHARACTERS_MAX).contains(&length) || name.contains(char::is_control) {
+            return Err(AddError::Name);
+        }
+        if self.overlays.len() >= OVERLAYS_MAX {
+            return Err(AddError::TooMany);
+        }
+        let is_taken = |settings: &Settings, other: &Settings| {
+            let is_any = settings.ip.is_unspecified() || other.ip.is_unspecified();
+            settings.port == other.port && (is_any || settings.ip == other.ip)
+        };
+        if let Some((other, _)) =
+            self.overlays.iter().find(|(_, entry)| is_taken(&settings, entry.overlay.settings()))
+        {
+            return Err(AddError::PortTaken(settings.port, other.clone()));
+        }
+        let token = self.nonces.uuid();
+        let secret = [self.nonces.bytes(), self.nonces.bytes()].concat();
+        let host = Host {
+            calendar: self.host.calendar.clone(),
+            rng: self.host.rng.fork(),
+            secret: secret.try_into().expect("two times 16 bytes"),
+        };
+        let (overlay, settings) = (Overlay::new(now, settings.clone(), protocol, host), Box::new(settings));
+        let is_configured = protocol == Protocol::Own;
+        let entry = Entry { token: token.clone(), protocol, is_configured, overlay };
+        self.overlays.insert(name.to_owned(), entry);
+        self.push(Output::Open { overlay: name.to_owned(), settings });
+        self.push(Output::Save);
+        Ok(token)
+    }
+
+    /// Notes that an overlay belongs to the configuration of the daemon. Clients cannot change it.
+    pub fn set_configured(&mut self, name: &str) {
+        if let Some(entry) = self.overlays.get_mut(name) {
+            entry.is_configured = true;
+        }
+    }
+
+    pub fn is_configured(&self, name: &str) -> bool {
+        self.overlays.get(name).is_some_and(|entry| entry.is_configured)
+    }
+
+    /// Removes an overlay, after its other daemons are notified.
+    pub fn remove(&mut self, now: Time, name: &str) {
+        let Some(Entry { mut overlay, .. }) = self.overlays.remove(name) else {
+            return;
+        };
+        overlay.leave(now);
+        while let Some(datagram) = overlay.next_datagram() {
+            self.push(Output::Datagram { overlay: name.to_owned(), datagram });
+        }
+        self.push(Output::Close { overlay: name.to_owned() });
+        self.push(Output::Save);
+    }
+
+    /// Removes an overlay whose port cannot be opened. Returns the answer for the client that has added it.
+    pub fn failed(&mut self, name: &str, why: &str) -> HttpResponse {
+        self.overlays.remove(name);
+        // It may have another port, which is open.
+        self.push(Output::Close { overlay: name.to_owned() });
+        self.push(Output::Save);
+        HttpResponse::error(500, format!("the overlay {name} cannot be started: {why}"))
+    }
+
+    /// Takes other settings for an overlay.
+    pub fn configure(&mut self, now: Time, name: &str, settings: Settings) {
+        if let Some(overlay) = self.get_mut(name) {
+            overlay.configure(now, settings);
+            self.push(Output::Save);
+        }
+    }
+
+    pub fn get(&self, name: &str) -> Option<&Overlay> {
+        self.overlays.get(name).map(|entry| &entry.overlay)
+    }
+
+    pub fn get_mut(&mut self, name: &str) -> Option<&mut Overlay> {
+        self.overlays.get_mut(name).map(|entry| &mut entry.overlay)
+    }
+
+    /// Handles a datagram that has come to the port of an overlay. Returns whether it was one of this protocol.
+    pub fn datagram(&mut self, now: Time, overlay: &str, from: SocketAddr, bytes: &[u8]) -> bool {
+        self.get_mut(overlay).is_some_and(|overlay| overlay.datagram(now, from, bytes))
+    }
+
+    pub fn timeout(&mut self, now: Time) {
+        for Entry { overlay, .. } in self.overlays.values_mut() {
+            overlay.timeout(now);
+        }
+    }
+
+    /// When [`Self::timeout`] has to be called next.
+    pub fn deadline(&self) -> Option<Time> {
+        self.overlays.values().filter_map(|entry| entry.overlay.deadline()).min()
+    }
+
+    /// What the daemon has to do next, if there is more.
+    pub fn next_output(&mut self) -> Option<Output> {
+        self.outputs.pop_front().or_else(|| {
+            self.overlays.iter_mut().find_map(|(name, Entry { overlay, .. })| {
+                let name = || name.clone();
+                let datagram = overlay.next_datagram();
+                let datagram = datagram.map(|datagram| Output::Datagram { overlay: name(), datagram });
+                datagram.or_else(|| {
+                    let happened = overlay.next_happened();
+                    happened.map(|happened| Output::Happened { overlay: name(), happened })
+                })
+            })
+        })
+    }
+
+    pub(super) fn push(&mut self, output: Output) {
+        self.outputs.push_back(output);
+    }
+
+    /// Checks whether a request may change an overlay.
+    pub(super) fn check_changeable(&mut self, request: &HttpRequest, name: &str) -> Result<(), HttpResponse> {
+        self.authorized(request, name)?;
+        let why = "this overlay is part of the daemon's configuration, and can only be changed there";
+        if self.is_configured(name) { Err(HttpResponse::error(409, why)) } else { Ok(()) }
+    }
+
+    /// The overlay of a request, if its token is right.
+    pub(super) fn authorized(
+        &mut self,
+        request: &HttpRequest,
+        name: &str,
+    ) -> Result<&mut Overlay, HttpResponse> {
+        let entry = self.overlays.get_mut(name);
+        let entry = entry.ok_or_else(|| HttpResponse::error(404, "there is no overlay of this name"))?;
+        check_token(request, name, &entry.token)?;
+        Ok(&mut entry.overlay)
+    }
+
+    pub(super) fn names(&self) -> Vec<&String> {
+        self.overlays.keys().collect()
+    }
+
+    pub(super) fn tokens_by_name(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.overlays.iter().map(|(name, entry)| (name, &entry.token))
+    }
+
+    pub(super) fn unix_seconds(&self, now: Time) -> u64 {
+        self.host.calendar.unix_ms(now) / 1_000
+    }
+}

@@ -1,0 +1,171 @@
+//! How many messages of each type have come and gone, in all and in the windows of time that the original names.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use ovid_agent::time::Time;
+use serde_json::{Map, Value, json};
+
+use super::message::KINDS;
+
+/// The names of the windows, with their seconds. `total` has no end.
+const WINDOWS: [(&str, u64); 8] = [
+    ("1d", 86_400),
+    ("12h", 43_200),
+    ("6h", 21_600),
+    ("3h", 10_800),
+    ("1h", 3_600),
+    ("30m", 1_800),
+    ("10m", 600),
+    ("1m", 60),
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Way {
+    In,
+    Out,
+}
+
+#[derive(Debug)]
+pub struct Statistics {
+    total: Counts,
+    /// From short to long parts of time.
+    levels: [Level; 3],
+}
+
+/// The counts of the last parts of time.
+#[derive(Debug)]
+struct Level {
+    seconds: u64,
+    parts_max: usize,
+    /// With the number of each part. Parts without messages are left out.
+    parts: VecDeque<(u64, Counts)>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Counts {
+    kinds: [[Count; 2]; KINDS.len() + 1],
+    /// Packets that could not be read.
+    failed: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Count {
+    packets: u64,
+    bytes: u64,
+}
+
+impl Default for Statistics {
+    fn default() -> Self {
+        let level = |seconds, parts_max| Level { seconds, parts_max, parts: VecDeque::new() };
+        Self { total: Counts::default(), levels: [level(10, 7), level(60, 61), level(600, 145)] }
+    }
+}
+
+impl Statistics {
+    pub fn record(&mut self, now: Time, kind: &str, way: Way, bytes: usize) {
+        // All types of programs count as one.
+        let kind = KINDS.iter().position(|known| *known == kind).unwrap_or(KINDS.len());
+        self.change(now, |counts| {
+            let count = &mut counts.kinds[kind][way as usize];
+            count.packets += 1;
+            count.bytes += bytes as u64;
+        });
+    }
+
+    pub fn record_failed(&mut self, now: Time) {
+        self.change(now, |counts| counts.failed += 1);
+    }
+
+    /// The counts of a window, by type and direction. `None` if there is no such window.
+    pub fn window(&self, now: Time, name: &str) -> Option<Value> {
+        if name == "total" {
+            return Some(self.total.shown());
+        }
+        let (_, seconds) = WINDOWS.into_iter().find(|(known, _)| *known == name)?;
+        let covers = |level: &&Level| level.seconds * (level.parts_max as u64 - 1) >= seconds;
+        let level = self.levels.iter().find(covers).expect("the last level covers a day");
+        let first = now.since(Time::ZERO + Duration::from_secs(seconds)).as_secs() / level.seconds;
+        let mut sum = Counts::default();
+        for (_, counts) in level.parts.iter().filter(|(number, _)| *number >= first) {
+            sum.add(counts);
+        }
+        Some(sum.shown())
+    }
+
+    fn change(&mut self, now: Time, change: impl Fn(&mut Counts)) {
+        change(&mut self.total);
+        let seconds = now.since(Time::ZERO).as_secs();
+        for Level { seconds: length, parts_max, parts } in &mut self.levels {
+            let number = seconds / *length;
+            if parts.back().is_none_or(|(last, _)| *last < number) {
+                parts.push_back((number, Counts::default()));
+                if parts.len() > *parts_max {
+                    parts.pop_front();
+                }
+            }
+            if let Some((_, counts)) = parts.back_mut() {
+                change(counts);
+            }
+        }
+    }
+}
+
+impl Counts {
+    fn add(&mut self, other: &Self) {
+        for (sum, added) in self.kinds.iter_mut().flatten().zip(other.kinds.iter().flatten()) {
+            sum.packets += added.packets;
+            sum.bytes += added.bytes;
+        }
+        self.failed += other.failed;
+    }
+
+    fn shown(&self) -> Value {
+        let mut shown = Map::new();
+        for (kind, ways) in KINDS.iter().chain([&"published"]).zip(&self.kinds) {
+            for (count, way) in ways.iter().zip(["in", "out"]).filter(|(count, _)| count.packets > 0) {
+                let value = json!({"sum_packets": count.packets, "total_size": count.bytes});
+                shown.insert(format!("{kind}-{way}"), value);
+            }
+        }
+        if self.failed > 0 {
+            shown.insert("message-failed-in".to_owned(), json!({"sum_packets": self.failed}));
+        }
+        shown.into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_window_has_what_came_in_its_time() {
+        let at = |seconds| Time::since_start(Duration::from_secs(seconds));
+        let mut statistics = Statistics::default();
+        for seconds in (0..100_000).step_by(100) {
+            statistics.record(at(seconds), "digest", Way::In, 10);
+        }
+        statistics.record(at(100_000), "deployed", Way::Out, 7);
+        statistics.record_failed(at(100_000));
+        let packets = |window| {
+            let counts = statistics.window(at(100_000), window).expect("a known window");
+            counts["digest-in"]["sum_packets"].as_u64().unwrap_or(0)
+        };
+        // The first part of a window is counted as a whole.
+        for (window, least, most) in [
+            ("total", 1000, 1000),
+            ("1d", 864, 870),
+            ("3h", 108, 114),
+            ("1h", 36, 37),
+            ("10m", 6, 7),
+            ("1m", 0, 0),
+        ] {
+            assert!((least..=most).contains(&packets(window)), "{window}: {}", packets(window));
+        }
+        let last = statistics.window(at(100_000), "1m").unwrap();
+        assert_eq!(last["published-out"], json!({"sum_packets": 1, "total_size": 7}));
+        assert_eq!(last["message-failed-in"]["sum_packets"], 1);
+        assert_eq!(statistics.window(at(0), "2h"), None);
+    }
+}

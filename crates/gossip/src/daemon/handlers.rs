@@ -1,0 +1,289 @@
+//! Event handlers: commands that this host runs when something happens in the overlay. Scripts written for `serf agent -event-handler` run unchanged.
+//!
+//! **State.** Events that are gathered ([`gathering`]), then a queue of calls, of which one runs at a time. A slow handler delays all later ones.
+//!
+//! **Calls.** A handler runs by `/bin/sh -c` in the folder and the environment of the daemon, with variables that say what has happened: `SERF_EVENT`,
+//! `SERF_SELF_NAME`, `SERF_SELF_ROLE`, `SERF_TAG_X` for the own tag `x`, `SERF_USER_EVENT` and `SERF_USER_LTIME`, or `SERF_QUERY_NAME` and
+//! `SERF_QUERY_LTIME`. Its standard input has the payload, or a line for each member: name, address, role and tags, between tabs. What a handler of a
+//! query writes is the answer, if it is not longer than [`ANSWER_BYTES_MAX`], the exit status is 0, and no other handler has answered before.
+//!
+//! Where we differ from Serf: a member that was updated is reported once, not again with each later change of any member.
+
+mod filter;
+mod gathering;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use bytes::Bytes;
+use log::{debug, warn};
+use ovid_agent::time::Time;
+use ovid_agent::{CommandExit, CommandResult, Done, HostCommand, Work, seldom};
+
+use self::filter::Subject;
+pub use self::filter::{Handler, HandlerError};
+pub use self::gathering::MemberChange;
+use self::gathering::{EventGathering, MemberGathering};
+use super::model::{Event, Member, Query};
+
+/// The handlers of one overlay, and the calls that wait.
+///
+/// After each call of a method, take the outputs with [`next_output`](Self::next_output). Call [`timeout`](Self::timeout) when the
+/// [`deadline`](Self::deadline) has passed.
+#[derive(Debug)]
+pub struct Handlers {
+    handlers: Vec<Handler>,
+    token: u64,
+    /// What handlers learn about this member.
+    own: BTreeMap<String, String>,
+    members: MemberGathering,
+    events: EventGathering,
+    calls: VecDeque<Call>,
+    running: Option<Running>,
+    /// The last query that has an answer.
+    answered: Option<u128>,
+    outputs: VecDeque<HandlerOutput>,
+    dropped: u64,
+}
+
+/// What the daemon does for the handlers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum HandlerOutput {
+    /// Run a command. Its result goes to [`Handlers::computed`].
+    Work { token: u64, work: Work },
+    /// Answer a query.
+    Answer { query: u128, payload: Bytes },
+}
+
+#[derive(Debug)]
+struct Call {
+    command: HostCommand,
+    /// The query that it may answer, and until when.
+    query: Option<(u128, Time)>,
+}
+
+#[derive(Debug)]
+struct Running {
+    line: String,
+    query: Option<(u128, Time)>,
+    /// When a warning is due.
+    slow_at: Option<Time>,
+}
+
+/// The longest answer to a query.
+pub const ANSWER_BYTES_MAX: usize = 1024;
+/// How many calls may wait.
+const CALLS_MAX: usize = 4096;
+/// Slower handlers are logged: they delay all later ones.
+const SLOW: Duration = Duration::from_secs(1);
+
+impl Handlers {
+    /// The handlers run one after the other, so their work needs only one `token`.
+    pub fn new(handlers: Vec<Handler>, token: u64) -> Self {
+        Self {
+            handlers,
+            token,
+            own: BTreeMap::new(),
+            members: MemberGathering::default(),
+            events: EventGathering::default(),
+            calls: VecDeque::new(),
+            running: None,
+            answered: None,
+            outputs: VecDeque::new(),
+            dropped: 0,
+        }
+    }
+
+    /// Replaces the handlers, for later events.
+    pub fn set_handlers(&mut self, handlers: Vec<Handler>) {
+        self.handlers = handlers;
+    }
+
+    /// Sets the name and the tags of this member.
+    pub fn set_own(&mut self, name: &str, tags: &BTreeMap<String, String>) {
+        let role = tags.get("role").cloned().unwrap_or_default();
+        self.own = tags.iter().map(|(tag, value)| (variable_of(tag), value.clone())).collect();
+        self.own.insert("SERF_SELF_NAME".to_owned(), name.to_owned());
+        self.own.insert("SERF_SELF_ROLE".to_owned(), role);
+    }
+
+    /// Sets the variable that tells handlers which overlay an event is from. Serf has none for that. [`Self::set_own`] comes first.
+    pub fn set_overlay(&mut self, overlay: &str) {
+        self.own.insert("OVID_OVERLAY".to_owned(), overlay.to_owned());
+    }
+
+    /// Members have changed; this one may be among them.
+    pub fn members(&mut self, now: Time, change: MemberChange, members: &[Member]) {
+        if !self.handlers.is_empty() {
+            self.members.add(now, change, members);
+        }
+    }
+
+    /// An event was published.
+    pub fn event(&mut self, now: Time, event: &Event) {
+        if event.handle_each {
+            self.call_for_event(event);
+        } else if !self.handlers.is_empty() {
+            self.events.add(now, event);
+        }
+        self.timeout(now);
+    }
+
+    /// Whether a handler may answer queries of this name.
+    pub fn answers(&self, query: &str) -> bool {
+        self.handlers.iter().any(|handler| handler.is_for(Subject::Query(query)))
+    }
+
+    /// A member asks. Answers are for `deadline` at the latest.
+    pub fn query(&mut self, now: Time, query: &Query, deadline: Time) {
+        let variables =
+            [("SERF_QUERY_NAME", query.name.clone()), ("SERF_QUERY_LTIME", query.number.to_string())];
+        let answer = Some((query.id, deadline));
+        self.call(Subject::Query(&query.name), &variables, &with_newline(&query.payload), answer);
+        self.start_next(now);
+    }
+
+    /// Takes the result of a handler. `false` if the token is not that of handlers.
+    pub fn computed(&mut self, now: Time, token: u64, done: Done) -> bool {
+        if token != self.token {
+            return false;
+        }
+        if let Some(running) = self.running.take() {
+            self.finish(now, &running, done);
+        }
+        self.start_next(now);
+        true
+    }
+
+    /// What is to be done next.
+    pub fn next_output(&mut self) -> Option<HandlerOutput> {
+        self.outputs.pop_front()
+    }
+
+    pub fn deadline(&self) -> Option<Time> {
+        let slow_at = self.running.as_ref().and_then(|running| running.slow_at);
+        [self.members.due(), self.events.due(), slow_at].into_iter().flatten().min()
+    }
+
+    /// Does whatever is due.
+    pub fn timeout(&mut self, now: Time) {
+        if self.members.due().is_some_and(|due| due <= now) {
+            for (change, members) in self.members.take() {
+                let lines: String = members.iter().map(line_of).collect();
+                self.call(Subject::Members(change), &[], &lines.into(), None);
+            }
+        }
+        if self.events.due().is_some_and(|due| due <= now) {
+            for event in self.events.take() {
+                self.call_for_event(&event);
+            }
+        }
+        if let Some(running) = &mut self.running
+            && running.slow_at.take_if(|at| *at <= now).is_some()
+        {
+            let (waiting, line) = (self.calls.len(), &running.line);
+            warn!("handlers: a handler is slow, others wait for it waiting={waiting} handler={line:?}");
+        }
+        self.start_next(now);
+    }
+
+    fn call_for_event(&mut self, event: &Event) {
+        let variables =
+            [("SERF_USER_EVENT", event.name.clone()), ("SERF_USER_LTIME", event.number.to_string())];
+        self.call(Subject::Event(&event.name), &variables, &with_newline(&event.payload), None);
+    }
+
+    /// Queues a call of each handler for this subject.
+    fn call(
+        &mut self,
+        subject: Subject<'_>,
+        variables: &[(&str, String)],
+        input: &Bytes,
+        query: Option<(u128, Time)>,
+    ) {
+        for handler in self.handlers.iter().filter(|handler| handler.is_for(subject)) {
+            if self.calls.len() >= CALLS_MAX {
+                if seldom::should_log(&mut self.dropped) {
+                    warn!("handlers: too many calls wait, one is dropped so_far={}", self.dropped);
+                }
+                return;
+            }
+            let mut command = HostCommand::shell(handler.command());
+            command.environment = self.own.clone();
+            command.environment.insert("SERF_EVENT".to_owned(), subject.kind().to_owned());
+            let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), value.clone()));
+            command.environment.extend(variables);
+            command.input = input.clone();
+            // As in Serf, a handler may take as long as it needs.
+            (command.time_max, command.output_bytes_max) = (None, ANSWER_BYTES_MAX);
+            self.calls.push_back(Call { command, query });
+        }
+    }
+
+    fn start_next(&mut self, now: Time) {
+        if self.running.is_some() {
+            return;
+        }
+        let Some(Call { command, query }) = self.calls.pop_front() else { return };
+        let line = command.words.last().cloned().unwrap_or_default();
+        self.running = Some(Running { line, query, slow_at: Some(now + SLOW) });
+        self.outputs.push_back(HandlerOutput::Work { token: self.token, work: Work::Run(command) });
+    }
+
+    fn finish(&mut self, now: Time, running: &Running, done: Done) {
+        let line = &running.line;
+        let CommandResult { output, output_bytes, .. } = match done {
+            Done::Ran(result) if result.exit == CommandExit::Status(0) => result,
+            Done::Ran(CommandResult { exit, output, .. }) => {
+                let output = String::from_utf8_lossy(&output);
+                return warn!(
+                    "handlers: a handler has failed why=\"{exit}\" handler={line:?} output={output:?}"
+                );
+            }
+            Done::Failed(why) => return warn!("handlers: cannot run a handler why={why:?} handler={line:?}"),
+            _ => return,
+        };
+        debug!("handlers: a handler has run handler={line:?} output={:?}", String::from_utf8_lossy(&output));
+        let Some((query, until)) = running.query.filter(|_| output_bytes > 0) else { return };
+        if self.answered == Some(query) {
+            return;
+        }
+        if output_bytes > ANSWER_BYTES_MAX as u64 {
+            return warn!("handlers: an answer is too long bytes={output_bytes} handler={line:?}");
+        }
+        if now > until {
+            return warn!("handlers: an answer comes too late handler={line:?}");
+        }
+        self.answered = Some(query);
+        self.outputs.push_back(HandlerOutput::Answer { query, payload: output });
+    }
+}
+
+/// The variable for a tag: other characters than letters, digits and `_` become `_`.
+fn variable_of(tag: &str) -> String {
+    let fits = |letter: &char| letter.is_ascii_uppercase() || letter.is_ascii_digit();
+    let name =
+        tag.to_uppercase().chars().map(|letter| if fits(&letter) { letter } else { '_' }).collect::<String>();
+    format!("SERF_TAG_{name}")
+}
+
+/// A payload as handlers read it: `read` of the shell fails for a last line without a newline.
+fn with_newline(payload: &Bytes) -> Bytes {
+    if payload.is_empty() || payload.ends_with(b"\n") {
+        return payload.clone();
+    }
+    [payload, &b"\n"[..]].concat().into()
+}
+
+fn line_of(member: &Member) -> String {
+    let clean = |text: &str| text.replace('\t', "\\t").replace('\n', "\\n");
+    let tags: Vec<String> = member.tags.iter().map(|(tag, value)| format!("{tag}={value}")).collect();
+    let role = member.tags.get("role").map(|role| clean(role)).unwrap_or_default();
+    let mut line = clean(&member.name);
+    let _ = writeln!(line, "\t{}\t{role}\t{}", member.address.ip(), clean(&tags.join(",")));
+    line
+}
+
+#[cfg(test)]
+mod tests;

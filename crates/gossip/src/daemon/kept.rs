@@ -1,0 +1,88 @@
+//! What the daemon keeps over a restart: the services that clients have registered, the keys, and addresses of members. Each is a text with a value.
+//!
+//! A change is a record of the agent's log, and takes effect when the record is committed. The values are also the rows of the log, so that it
+//! does not grow for ever.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use ovid_agent::Row;
+use ovid_log::values::{self, Change};
+
+#[derive(Debug, Default)]
+pub(super) struct Kept {
+    values: BTreeMap<String, Bytes>,
+    /// What has changed since the rows were taken. Nothing is collected unless the log stores rows.
+    changed: Option<BTreeSet<String>>,
+}
+
+impl Kept {
+    pub(super) fn new(log_keeps_rows: bool) -> Self {
+        Self { values: BTreeMap::new(), changed: log_keeps_rows.then(BTreeSet::new) }
+    }
+
+    pub(super) fn get(&self, key: &str) -> Option<&Bytes> {
+        self.values.get(key)
+    }
+
+    /// The values whose keys begin with `prefix`, with the rest of the key.
+    pub(super) fn under<'k>(&'k self, prefix: &'k str) -> impl Iterator<Item = (&'k str, &'k Bytes)> {
+        values::under(&self.values, prefix)
+    }
+
+    /// Takes a record that is committed. `None` if it is none of these.
+    pub(super) fn apply(&mut self, record: &[u8]) -> Option<Change> {
+        let change = Change::read(record)?;
+        for (key, value) in &change.values {
+            self.set(key, value.clone());
+        }
+        Some(change)
+    }
+
+    fn set(&mut self, key: &str, value: Option<Bytes>) {
+        values::set(&mut self.values, key, value);
+        if let Some(changed) = &mut self.changed {
+            changed.insert(key.to_owned());
+        }
+    }
+
+    /// Takes a part of a snapshot.
+    pub(super) fn restore(&mut self, rows: &[Row], first: bool) {
+        values::restore(&mut self.values, rows, first);
+    }
+
+    pub(super) fn take_rows(&mut self) -> Vec<Row> {
+        let changed = self.changed.as_mut().map(std::mem::take).unwrap_or_default();
+        let row = |key: String| Row { value: self.values.get(&key).cloned(), key: key.into() };
+        changed.into_iter().map(row).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rows_and_later_records_give_the_same_values() {
+        let change = |token, values: &[(&str, Option<&'static str>)]| {
+            let value =
+                |(key, value): &(&str, Option<&'static str>)| ((*key).to_owned(), value.map(Bytes::from));
+            Change { token, values: values.iter().map(value).collect() }.to_record()
+        };
+        let mut kept = Kept::new(true);
+        kept.apply(&change(1, &[("service/a", Some("1")), ("service/b", Some("2")), ("t", Some("3"))]));
+        kept.apply(&change(2, &[("service/b", None)]));
+        let rows = kept.take_rows();
+        assert!(kept.take_rows().is_empty(), "each change is taken once");
+        let later = change(3, &[("service/c", Some("4"))]);
+        let mut copy = Kept::new(true);
+        copy.restore(&rows, true);
+        for kept in [&mut kept, &mut copy] {
+            assert_eq!(kept.apply(&later).map(|change| change.token), Some(3));
+            assert_eq!(kept.apply(b"something else"), None);
+        }
+        assert_eq!(kept.values, copy.values);
+        let services: Vec<&str> = kept.under("service/").map(|(key, _)| key).collect();
+        assert_eq!(services, ["a", "c"]);
+    }
+}

@@ -1,0 +1,225 @@
+//! An overlay whose members speak gossiperl's protocol, as clients of this daemon see it: in DNS, by the HTTP APIs and on the page.
+//!
+//! Members tell their names, their addresses and what they have subscribed to. The protocol has no services, checks and queries.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use ovid_agent::rng::Rng;
+use ovid_agent::time::Time;
+use ovid_agent::{Done, Exchange, HttpRequest, HttpResponse, NetworkRequest, NoMessage, Outbox};
+use serde_json::{Value, json};
+
+use super::super::api::command_of;
+use super::super::consul::{self, Consul, Outcome};
+use super::super::coordinate::Coordinate;
+use super::super::directory::Directory;
+use super::super::gossiperl::clients::is_client;
+use super::super::gossiperl::liveness::State;
+use super::super::gossiperl::{self, Row};
+use super::super::handlers::{HandlerOutput, Handlers, MemberChange};
+use super::super::model::{Event, Member, MemberState};
+use super::super::page::Page;
+use super::super::{prometheus, refused};
+
+#[derive(Debug)]
+pub(super) struct View {
+    pub(super) directory: Directory,
+    consul: Consul,
+    page: Page,
+    handlers: Handlers,
+    /// Where others reach this daemon. Its settings may only have the address that stands for all.
+    own_ip: IpAddr,
+    refreshed_at: Time,
+}
+
+/// What a client gets for the rest of the daemon's API.
+pub(super) const MISSING: &str = "the members of this overlay speak gossiperl's protocol, which has events, but no services, checks, queries and changes of keys";
+/// How old the view may be.
+const REFRESH_PERIOD: Duration = Duration::from_secs(1);
+/// A tag with subscriptions becomes no longer than about this.
+const SUBSCRIPTIONS_BYTES_MAX: usize = 400;
+
+/// What a view needs from the daemon around it.
+pub(super) struct Around {
+    pub(super) unix_ms: u64,
+    pub(super) own_ip: IpAddr,
+    pub(super) rng: Rng,
+    pub(super) handlers: Handlers,
+}
+
+impl View {
+    pub(super) fn new(now: Time, name: &str, overlay: &gossiperl::Overlay, around: Around) -> Self {
+        let Around { unix_ms, own_ip, mut rng, mut handlers } = around;
+        let own = &overlay.settings().member_name;
+        handlers.set_own(own, &BTreeMap::new());
+        handlers.set_overlay(name);
+        let mut view = Self {
+            directory: Directory::starting_at(unix_ms, own, name),
+            page: Page::new(name, own, rng.number()).of_gossiperl(),
+            consul: Consul::new(consul::Settings::default(), rng),
+            handlers,
+            own_ip,
+            refreshed_at: now,
+        };
+        view.refresh(now, overlay);
+        view
+    }
+
+    /// Takes over what the overlay knows now.
+    pub(super) fn refresh(&mut self, now: Time, overlay: &gossiperl::Overlay) {
+        self.refreshed_at = now;
+        let rows = overlay.members(now).into_iter();
+        let mut members: BTreeMap<String, Member> =
+            rows.map(|row| (row.name.clone(), self.member(row))).collect();
+        for subscription in overlay.subscriptions(now) {
+            // The subscribers of other daemons are no members here.
+            let is_member = members.contains_key(&subscription.member_name);
+            let owner = if is_member { &subscription.member_name } else { &subscription.origin };
+            let Some(member) = members.get_mut(owner) else { continue };
+            let kinds = member.tags.entry("subscriptions".to_owned()).or_default();
+            if kinds.len() < SUBSCRIPTIONS_BYTES_MAX {
+                let comma = if kinds.is_empty() { "" } else { ", " };
+                kinds.extend([comma, &subscription.event_type]);
+            }
+        }
+        let is_gone = |member: &&Member| !members.contains_key(&member.name);
+        for member in self.directory.members().filter(is_gone).cloned().collect::<Vec<_>>() {
+            if member.state.is_alive() {
+                // Only those that leave in order vanish while they are alive.
+                self.set_member(now, Member { state: MemberState::Left, ..member.clone() });
+            } else {
+                self.handlers.members(now, MemberChange::Reaped, std::slice::from_ref(&member));
+            }
+            self.page.member_forgotten(now, &member.name);
+            self.directory.forget(&member.name);
+        }
+        for member in members.into_values() {
+            self.set_member(now, member);
+        }
+    }
+
+    fn set_member(&mut self, now: Time, member: Member) {
+        if let Some(change) = MemberChange::of(self.directory.member(&member.name), &member) {
+            self.handlers.members(now, change, std::slice::from_ref(&member));
+        }
+        self.page.member_changed(now, &member);
+        self.directory.set_member(member);
+    }
+
+    fn member(&self, row: Row) -> Member {
+        let ip = if row.address.ip().is_unspecified() { self.own_ip } else { row.address.ip() };
+        let is_program = row.name != self.directory.own() && is_client(ip);
+        let tags = is_program.then(|| ("role".to_owned(), "client".to_owned()));
+        Member {
+            name: row.name,
+            id: 0,
+            address: SocketAddr::new(ip, row.address.port()),
+            state: match row.state {
+                State::Reachable => MemberState::Alive,
+                State::Quarantine => MemberState::Suspected,
+                State::Unreachable => MemberState::Failed,
+            },
+            rack: String::new(),
+            tags: tags.into_iter().collect(),
+            coordinate: Coordinate::ORIGIN,
+        }
+    }
+
+    /// A message was published.
+    pub(super) fn event(&mut self, now: Time, event: Event) {
+        self.page.event(now, &event);
+        self.handlers.event(now, &event);
+        self.directory.add_event(event);
+    }
+
+    /// The addresses of the other daemons that are alive.
+    pub(super) fn living_members(&self) -> Vec<SocketAddr> {
+        let own = self.directory.own();
+        let others = self.directory.members().filter(|member| member.name != own && member.state.is_alive());
+        others.map(|member| member.address).filter(|at| !is_client(at.ip())).collect()
+    }
+
+    /// What the daemon does with a request.
+    pub(super) fn request(&mut self, now: Time, exchange: Exchange, request: &HttpRequest) -> Outcome {
+        if let Some(response) = self.page.request(now, exchange, request) {
+            return Outcome::Respond(response);
+        }
+        let response = match (&*request.method, &request.segments()[..]) {
+            (_, ["v1", ..]) => return self.consul.request(now, &self.directory, exchange, request),
+            (_, ["sd", "prometheus"]) => prometheus::targets(&self.directory, request),
+            ("GET", ["api", "members"]) => HttpResponse::json(&self.member_list()),
+            ("GET", ["api", "services"]) => HttpResponse::json(&json!([])),
+            ("POST", ["api", path @ ..]) if let Some(command) = command_of(path, request) => {
+                return Outcome::Carry { command: Box::new(command), response: HttpResponse::empty(204) };
+            }
+            (_, ["api", ..]) => refused(501, MISSING),
+            _ => refused(404, "there is nothing here; the page is at /"),
+        };
+        Outcome::Respond(response)
+    }
+
+    fn member_list(&self) -> Vec<Value> {
+        let view = |member: &Member| {
+            json!({
+                "name": member.name,
+                "address": member.address,
+                "state": member.state,
+                "rack": member.rack,
+                "tags": member.tags,
+            })
+        };
+        self.directory.members().map(view).collect()
+    }
+
+    /// A client has gone. `false` if its request was not for a stream of the page.
+    pub(super) fn closed(&mut self, exchange: Exchange) -> bool {
+        self.consul.closed(exchange);
+        self.page.closed(exchange)
+    }
+
+    pub(super) fn deadline(&self) -> Option<Time> {
+        let parts = [self.page.deadline(), self.consul.deadline(), self.handlers.deadline()];
+        parts.into_iter().flatten().chain([self.refreshed_at + REFRESH_PERIOD]).min()
+    }
+
+    /// Takes the result of a command. `false` if this overlay has not asked for it.
+    pub(super) fn computed(&mut self, now: Time, token: u64, done: &Done) -> bool {
+        self.handlers.computed(now, token, done.clone())
+    }
+
+    pub(super) fn timeout(
+        &mut self,
+        now: Time,
+        overlay: Option<&gossiperl::Overlay>,
+        out: &mut Outbox<NoMessage>,
+    ) {
+        if let Some(overlay) = overlay.filter(|_| self.refreshed_at + REFRESH_PERIOD <= now) {
+            self.refresh(now, overlay);
+        }
+        self.handlers.timeout(now);
+        self.page.timeout(now).into_iter().for_each(|request| out.outside(request));
+        self.settle(now, out);
+    }
+
+    /// Passes on what is to be done after any input.
+    pub(super) fn settle(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+        while let Some(output) = self.handlers.next_output() {
+            // Nobody asks queries here.
+            if let HandlerOutput::Work { token, work } = output {
+                out.compute(token, work);
+            }
+        }
+        for (exchange, response) in self.consul.due(now, &self.directory) {
+            out.respond(exchange, response);
+        }
+    }
+
+    /// Ends what browsers receive, since the overlay is removed.
+    pub(super) fn end(&mut self, out: &mut Outbox<NoMessage>) {
+        for to in self.page.take_streams() {
+            out.outside(NetworkRequest::HttpBody { to, bytes: bytes::Bytes::new(), last: true });
+        }
+    }
+}

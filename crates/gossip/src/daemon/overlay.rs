@@ -1,0 +1,539 @@
+//! One overlay of the daemon: its members, and what all of them have told, for clients of every kind.
+//!
+//! The parts do not know each other. This module passes on what happens in one of them to the others: from the members to the directory,
+//! the page and the event handlers, and from the checks of this host to the members.
+
+mod commands;
+mod keys;
+mod queries;
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use bytes::Bytes;
+use log::{error, info};
+use ovid_agent::rng::Rng;
+use ovid_agent::time::{Calendar, Time};
+use ovid_agent::{Carries, Done, Exchange, NetworkEvent, NetworkRequest, NoMessage, Opening, Outbox, PortId};
+use serde_json::{Value, json};
+
+use self::keys::KeyChange;
+pub(super) use self::keys::key_of;
+use super::checks::{CheckOutput, Checks};
+use super::cluster::keys::Key;
+use super::cluster::{Cluster, ClusterEvent, ClusterSettings, MemberId, Record, Transmission};
+use super::consul::Consul;
+use super::coordinate::Coordinate;
+use super::directory::{Directory, Instance};
+use super::events::{self, Events};
+use super::gossiperl;
+use super::handlers::{HandlerOutput, Handlers, MemberChange};
+use super::model::{Check, Command, ForClients, Member, Service};
+use super::page::Page;
+use super::settings::{OverlaySettings, Settings};
+use super::streams::Streams;
+
+pub(super) struct Overlay {
+    settings: OverlaySettings,
+    /// The numbers of its ports and the first of its tokens.
+    ports: Ports,
+    pub(super) cluster: Cluster,
+    pub(super) directory: Directory,
+    pub(super) consul: Consul,
+    pub(super) page: Page,
+    pub(super) events: Events,
+    checks: Checks,
+    handlers: Handlers,
+    streams: Streams,
+    tags: BTreeMap<String, String>,
+    /// Where this member was when it last told the others.
+    told_place: Coordinate,
+    told_place_at: Option<Time>,
+    /// Queries whose answers go to a client.
+    asking: BTreeMap<u128, Exchange>,
+    /// Queries of others that this member may answer, and until when.
+    askers: BTreeMap<u128, (MemberId, Time)>,
+    keys: KeyChange,
+    /// Datagrams of this host that are not sealed. They can be those of gossiperl's clients.
+    pub(super) not_understood: Vec<(SocketAddr, Bytes)>,
+    pub(super) for_clients: Vec<ForClients>,
+    /// What is to be kept over a restart.
+    pub(super) to_keep: Vec<(String, Option<Bytes>)>,
+    /// Commands that this overlay has carried out by itself, to be kept as well.
+    pub(super) carried_out: Vec<Command>,
+    /// Another member has the name of this one.
+    pub(super) name_taken: Option<SocketAddr>,
+}
+
+/// What the host calls an overlay's ports and work. Each overlay has its own numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Ports(u32);
+
+/// The items that a member tells, by the beginnings of their keys. Those of events are in [`events`].
+const SERVICE: &str = "service/";
+const CHECK: &str = "check/";
+const TAGS: &str = "tags";
+const PLACE: &str = "place";
+const KEYS: &str = "keys";
+/// A member tells where it is when that differs by so much from what it has told. Each time costs all members some packets, and nobody looks for
+/// the nearest one within a site.
+const MOVED_SECONDS: f32 = 0.01;
+const PLACE_PERIOD: Duration = Duration::from_secs(600);
+
+/// The first number of an overlay's port. Smaller ones are those of the daemon.
+pub(super) const FIRST_PORT: u32 = Ports::PER_OVERLAY;
+
+impl Ports {
+    const PER_OVERLAY: u32 = 16;
+
+    pub(super) fn of(overlay: usize) -> Self {
+        Self(u32::try_from(overlay + 1).expect("few overlays") * Self::PER_OVERLAY)
+    }
+
+    fn datagrams(self) -> PortId {
+        PortId(self.0)
+    }
+
+    fn streams(self) -> PortId {
+        PortId(self.0 + 1)
+    }
+
+    fn discovery(self) -> PortId {
+        PortId(self.0 + 2)
+    }
+
+    fn first_token(self) -> u64 {
+        u64::from(self.0) << 40
+    }
+}
+
+/// What an overlay needs from the daemon around it.
+pub(super) struct Surroundings<'d> {
+    pub(super) settings: &'d Settings,
+    pub(super) calendar: Calendar,
+    pub(super) rng: &'d mut Rng,
+    /// The keys that were in use before a restart, as [`KeyChange`] writes them.
+    pub(super) keys: Option<Bytes>,
+    /// Members that were known before a restart.
+    pub(super) contacts: Vec<SocketAddr>,
+}
+
+impl Overlay {
+    pub(super) fn new(now: Time, settings: OverlaySettings, ports: Ports, around: Surroundings<'_>) -> Self {
+        let Surroundings { settings: daemon, calendar, rng, keys, contacts } = around;
+        let address = settings.advertise.unwrap_or(settings.at);
+        let record = Record { name: daemon.name.as_str().into(), rack: daemon.rack.as_str().into(), address };
+        let configured = Key::read(&settings.key).expect("it was checked");
+        let keys =
+            keys.and_then(|kept| KeyChange::read(&kept)).unwrap_or_else(|| KeyChange::first(configured));
+        let mut cluster = ClusterSettings::new(record, keys.keyring(configured));
+        cluster.contacts =
+            settings.join.iter().filter_map(|contact| settings.contact(contact)).chain(contacts).collect();
+        cluster.multicast = settings.discovery.is_some();
+        cluster.moves = settings.moves;
+        let unix_ms = calendar.unix_ms(now);
+        let cluster = Cluster::new(cluster, unix_ms, rng.fork(), now);
+        let consul = super::consul::Settings { allows_scripts: daemon.remote_scripts };
+        let first = ports.first_token();
+        Self {
+            ports,
+            directory: Directory::starting_at(unix_ms, &daemon.name, &settings.name),
+            consul: Consul::new(consul, rng.fork()),
+            page: Page::new(&settings.name, &daemon.name, cluster.own().0),
+            events: Events::new(rng.fork()),
+            checks: Checks::new(first..first + CHECK_TOKENS, rng.fork()),
+            handlers: Handlers::new(daemon.handlers.clone(), first + CHECK_TOKENS),
+            streams: Streams::new(first + CHECK_TOKENS + 1),
+            tags: daemon.tags.clone(),
+            told_place: Coordinate::ORIGIN,
+            told_place_at: None,
+            asking: BTreeMap::new(),
+            askers: BTreeMap::new(),
+            keys,
+            not_understood: Vec::new(),
+            for_clients: Vec::new(),
+            to_keep: Vec::new(),
+            carried_out: Vec::new(),
+            name_taken: None,
+            cluster,
+            settings,
+        }
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.settings.name
+    }
+
+    /// Opens the ports, and tells the first things about this member.
+    pub(super) fn start(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+        let Self { settings, ports, .. } = self;
+        out.outside(NetworkRequest::Listen {
+            port: ports.datagrams(),
+            at: settings.at,
+            carries: Carries::Datagrams,
+        });
+        let stream = Carries::Stream(Streams::stream());
+        out.outside(NetworkRequest::Listen { port: ports.streams(), at: settings.at, carries: stream });
+        if let Some(group) = settings.discovery {
+            let any = if group.is_ipv4() {
+                IpAddr::from(Ipv4Addr::UNSPECIFIED)
+            } else {
+                Ipv6Addr::UNSPECIFIED.into()
+            };
+            let carries = Carries::Multicast { group: group.ip(), interface: 0, ttl: 1 };
+            let at = SocketAddr::new(any, group.port());
+            out.outside(NetworkRequest::Listen { port: ports.discovery(), at, carries });
+        }
+        self.handlers.set_own(self.directory.own(), &self.tags);
+        self.handlers.set_overlay(&settings.name);
+        let tags = serde_json::to_vec(&self.tags).expect("a map of texts");
+        report(self.tell(now, TAGS, Some(tags)));
+        self.tell_keys(now);
+        self.settle(now, out);
+    }
+
+    /// Changes what this member tells about itself.
+    fn tell(&mut self, now: Time, key: &str, value: Option<Vec<u8>>) -> Result<(), String> {
+        match value {
+            None => self.cluster.remove(now, key),
+            Some(value) => self.cluster.set(now, key, value).map_err(|error| error.to_string())?,
+        }
+        Ok(())
+    }
+}
+
+/// What the daemon and its clients see.
+impl Overlay {
+    /// The addresses of the other members that are alive.
+    pub(super) fn living_members(&self) -> Vec<SocketAddr> {
+        let own = self.cluster.own();
+        let others = self.cluster.members().filter(|view| view.id != own && view.state.is_alive());
+        others.map(|view| view.record.address).collect()
+    }
+
+    pub(super) fn member_list(&self, now: Time) -> Vec<Value> {
+        let view = |member: &Member| {
+            let known = self.cluster.member(MemberId(member.id));
+            json!({
+                "name": member.name,
+                "address": member.address,
+                "state": member.state,
+                "rack": member.rack,
+                "tags": member.tags,
+                "state_ms": known.map(|known| u64::try_from(now.since(known.since).as_millis()).unwrap_or(u64::MAX)),
+                "false_alarms": known.map(|known| known.false_alarms),
+            })
+        };
+        self.directory.members().map(view).collect()
+    }
+
+    pub(super) fn service_list(&self) -> Vec<Value> {
+        let names = self.directory.names();
+        let instances = names.flat_map(|name| self.directory.instances_of_name(name));
+        let view = |instance: Instance<'_>| {
+            json!({
+                "name": instance.service.name,
+                "id": instance.service.id,
+                "member": instance.member.name,
+                "address": instance.target(),
+                "health": instance.status(),
+                "tags": instance.service.tags,
+                "meta": instance.service.meta,
+            })
+        };
+        instances.map(view).collect()
+    }
+
+    /// Sends a datagram from the port of this overlay.
+    pub(super) fn send_datagram(&self, to: SocketAddr, bytes: Bytes, out: &mut Outbox<NoMessage>) {
+        out.outside(NetworkRequest::Datagram { port: self.ports.datagrams(), to, bytes });
+    }
+
+    /// How clients of gossiperl see this overlay. Their key is that of the configuration, as text.
+    pub(super) fn for_original_clients(&self) -> gossiperl::Settings {
+        let rack = self.cluster.record().rack.to_string();
+        gossiperl::Settings {
+            member_name: self.directory.own().to_owned(),
+            ip: self.settings.at.ip(),
+            port: self.settings.at.port(),
+            rack_name: if rack.is_empty() { "default".to_owned() } else { rack },
+            symmetric_key: self.settings.client_key.clone().unwrap_or_else(|| self.settings.key.clone()),
+            ..gossiperl::Settings::default()
+        }
+    }
+
+    /// Leaves the overlay, since the daemon ends.
+    pub(super) fn leave(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+        self.cluster.leave(now);
+        self.settle(now, out);
+    }
+}
+
+/// Events of the network.
+impl Overlay {
+    /// Tells others where this member is in the network, if it has moved.
+    fn tell_place(&mut self, now: Time) {
+        let place = self.cluster.member(self.cluster.own()).map(|own| own.coordinate).unwrap_or_default();
+        let is_due = self.told_place_at.is_none_or(|at| now.since(at) >= PLACE_PERIOD);
+        if is_due && place.has_left(&self.told_place, MOVED_SECONDS) {
+            (self.told_place, self.told_place_at) = (place, Some(now));
+            let mut bytes = Vec::new();
+            place.encode(&mut bytes);
+            report(self.tell(now, PLACE, Some(bytes)));
+        }
+    }
+
+    /// Handles an event. `false` if it is not for this overlay.
+    pub(super) fn network(
+        &mut self,
+        now: Time,
+        event: &NetworkEvent<'_>,
+        out: &mut Outbox<NoMessage>,
+    ) -> bool {
+        let is_own = |port: PortId| port.0 / Ports::PER_OVERLAY == self.ports.0 / Ports::PER_OVERLAY;
+        match *event {
+            NetworkEvent::Datagram { port, from, bytes } if is_own(port) => {
+                let is_local = from.ip().to_canonical().is_loopback();
+                if !self.cluster.received(now, from, &mut bytes.to_vec()) && is_local {
+                    self.not_understood.push((from, Bytes::copy_from_slice(bytes)));
+                }
+            }
+            NetworkEvent::Listening { port, .. } if is_own(port) => {}
+            NetworkEvent::NotListening { port, why } if is_own(port) => {
+                error!(
+                    "gossip: port not open overlay={} at={} why=\"{why}\"",
+                    self.settings.name, self.settings.at
+                );
+            }
+            NetworkEvent::Opened { conn, by: Opening::Accepted(port), peer } if is_own(port) => {
+                self.streams.accepted(now, conn, peer);
+            }
+            NetworkEvent::Opened { conn, by: Opening::Dialled(token), .. }
+                if self.streams.opened(token, conn) => {}
+            NetworkEvent::Unreachable { token, .. } if self.streams.unreachable(token) => {}
+            NetworkEvent::Closed { conn, .. } if self.streams.closed(conn) => {}
+            NetworkEvent::Frames { conn, ref frames } if let Some(peer) = self.streams.peer(now, conn) => {
+                for frame in frames.clone() {
+                    if !self.cluster.received(now, peer, &mut frame.to_vec()) {
+                        // No member sends what is not sealed.
+                        self.streams.hang_up(conn);
+                        break;
+                    }
+                }
+            }
+            _ => {
+                if !self.checks.network(now, event) {
+                    return false;
+                }
+            }
+        }
+        self.settle(now, out);
+        true
+    }
+
+    /// Takes the result of a command. `false` if this overlay has not asked for it.
+    pub(super) fn computed(
+        &mut self,
+        now: Time,
+        token: u64,
+        done: &Done,
+        out: &mut Outbox<NoMessage>,
+    ) -> bool {
+        let is_own =
+            self.handlers.computed(now, token, done.clone()) || self.checks.computed(now, token, done);
+        if is_own {
+            self.settle(now, out);
+        }
+        is_own
+    }
+
+    pub(super) fn deadline(&self) -> Option<Time> {
+        let parts = [
+            self.cluster.deadline(),
+            self.checks.deadline(),
+            self.handlers.deadline(),
+            self.consul.deadline(),
+            self.page.deadline(),
+            self.streams.deadline(),
+            self.events.deadline(),
+        ];
+        parts.into_iter().flatten().min()
+    }
+
+    pub(super) fn timeout(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+        self.cluster.timeout(now);
+        self.checks.timeout(now);
+        self.handlers.timeout(now);
+        self.streams.timeout(now);
+        self.tell_place(now);
+        for request in self.page.timeout(now) {
+            out.outside(request);
+        }
+        for (query, acknowledged, answered) in self.events.over(now) {
+            if let Some(to) = self.asking.remove(&query) {
+                let end = json!({ "acknowledged": acknowledged, "answered": answered });
+                out.outside(NetworkRequest::HttpBody { to, bytes: line(&end), last: true });
+            }
+        }
+        self.settle(now, out);
+    }
+
+    /// Passes on everything that an input has caused, until nothing more happens.
+    pub(super) fn settle(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+        loop {
+            let mut is_quiet = true;
+            while let Some(event) = self.cluster.next_event() {
+                self.on_cluster_event(now, event, out);
+                is_quiet = false;
+            }
+            while let Some(output) = self.checks.next_output() {
+                self.on_check_output(now, output, out);
+                is_quiet = false;
+            }
+            while let Some(output) = self.handlers.next_output() {
+                match output {
+                    HandlerOutput::Work { token, work } => out.compute(token, work),
+                    HandlerOutput::Answer { query, payload } => self.answer(query, payload),
+                }
+                is_quiet = false;
+            }
+            if is_quiet {
+                break;
+            }
+        }
+        while let Some(transmission) = self.cluster.next_transmission() {
+            match transmission {
+                Transmission::Datagram { to, bytes } => self.send_datagram(to, bytes, out),
+                Transmission::Stream { to, bytes } => self.streams.send(now, to, &bytes),
+                Transmission::Multicast { bytes } => {
+                    if let Some(to) = self.settings.discovery {
+                        self.send_datagram(to, bytes, out);
+                    }
+                }
+            }
+        }
+        self.streams.take_requests().into_iter().for_each(|request| out.outside(request));
+        for (exchange, response) in self.consul.due(now, &self.directory) {
+            out.respond(exchange, response);
+        }
+    }
+}
+
+/// What happens among the members.
+impl Overlay {
+    fn on_cluster_event(&mut self, now: Time, event: ClusterEvent, out: &mut Outbox<NoMessage>) {
+        match event {
+            ClusterEvent::Member(id) => self.member_changed(now, id),
+            ClusterEvent::Forgotten { name, .. } => {
+                if let Some(member) = self.directory.member(&name).cloned() {
+                    self.handlers.members(now, MemberChange::Reaped, &[member]);
+                }
+                self.directory.forget(&name);
+                self.page.member_forgotten(now, &name);
+                self.for_clients.push(ForClients::Forgotten(name.to_string()));
+            }
+            ClusterEvent::Item { member, key, value, is_old } => {
+                self.item_changed(now, member, (&key, is_old), value);
+            }
+            ClusterEvent::Direct { from, payload } => self.on_answer(now, from, &payload, out),
+            ClusterEvent::NameTaken { by } => self.name_taken = Some(by),
+        }
+    }
+
+    /// A member as clients see it.
+    fn member(&self, id: MemberId) -> Option<Member> {
+        let view = self.cluster.member(id)?;
+        let tags = view.item(TAGS).and_then(|tags| serde_json::from_slice(tags).ok()).unwrap_or_default();
+        let place = view.item(PLACE).and_then(|place| Coordinate::decode(place[..].try_into().ok()?));
+        let coordinate = if id == self.cluster.own() { Some(view.coordinate) } else { place };
+        Some(Member {
+            name: view.record.name.to_string(),
+            id: id.0,
+            address: view.record.address,
+            state: view.state,
+            rack: view.record.rack.to_string(),
+            tags,
+            coordinate: coordinate.unwrap_or(Coordinate::ORIGIN),
+        })
+    }
+
+    fn member_changed(&mut self, now: Time, id: MemberId) {
+        let Some(member) = self.member(id) else { return };
+        if let Some(change) = MemberChange::of(self.directory.member(&member.name), &member) {
+            self.handlers.members(now, change, std::slice::from_ref(&member));
+        }
+        self.page.member_changed(now, &member);
+        if id != self.cluster.own() {
+            self.for_clients.push(ForClients::Member(member.clone()));
+        }
+        self.directory.set_member(member);
+        self.continue_rotation(now);
+    }
+
+    fn item_changed(&mut self, now: Time, id: MemberId, (key, is_old): (&str, bool), value: Option<Bytes>) {
+        let Some(name) = self.cluster.member(id).map(|view| view.record.name.clone()) else { return };
+        if let Some(service) = key.strip_prefix(SERVICE) {
+            let value: Option<Service> = value.and_then(|value| serde_json::from_slice(&value).ok());
+            self.page.service_changed(now, &name, service, value.as_ref());
+            self.directory.set_service(&name, service, value);
+        } else if let Some(check) = key.strip_prefix(CHECK) {
+            let value: Option<Check> = value.and_then(|value| serde_json::from_slice(&value).ok());
+            self.page.check_changed(now, &name, check, value.as_ref());
+            self.directory.set_check(&name, check, value);
+        } else if key.starts_with(events::EVENT) {
+            if let Some(event) = value.and_then(|value| self.events.read(&name, &value)) {
+                let is_ours = self.directory.add_event(event.clone());
+                if is_ours && !is_old {
+                    info!("gossip: event name={} from={name}", event.name);
+                    self.handlers.event(now, &event);
+                    self.page.event(now, &event);
+                    self.for_clients.push(ForClients::Event(event));
+                }
+            }
+        } else if key.starts_with(events::QUERY) {
+            if !is_old {
+                self.on_query(now, id, &name, value);
+            }
+        } else if key == KEYS {
+            self.learn_keys(now, value);
+        } else if key == TAGS || key == PLACE {
+            self.member_changed(now, id);
+        }
+    }
+
+    fn on_check_output(&mut self, now: Time, output: CheckOutput, out: &mut Outbox<NoMessage>) {
+        match output {
+            CheckOutput::Work { token, work } => out.compute(token, work),
+            CheckOutput::Network(request) => out.outside(request),
+            CheckOutput::Changed { id, check } => {
+                let key = format!("{CHECK}{id}");
+                let json = |check: &Check| serde_json::to_vec(check).expect("texts");
+                if self.tell(now, &key, check.as_ref().map(json)).is_err() {
+                    // The state matters most. There is always room for it instead of the former output.
+                    let check = check.map(|check| Check { output: String::new(), ..check });
+                    self.cluster.remove(now, &key);
+                    report(self.tell(now, &key, check.as_ref().map(json)));
+                }
+            }
+            CheckOutput::Command(command) => {
+                report(self.command(now, command.clone()));
+                self.carried_out.push(command);
+            }
+        }
+    }
+}
+
+fn report(result: Result<(), String>) {
+    if let Err(why) = result {
+        error!("gossip: others do not learn of a change why=\"{why}\"");
+    }
+}
+
+/// One line of a response that goes on.
+fn line(value: &Value) -> Bytes {
+    format!("{value}\n").into()
+}
+
+/// How many numbers the checks of an overlay have for their work and connections.
+const CHECK_TOKENS: u64 = 1 << 32;

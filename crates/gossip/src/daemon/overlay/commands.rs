@@ -1,0 +1,85 @@
+//! What clients and operators want this member to do.
+
+use ovid_agent::time::Time;
+
+use super::{Overlay, SERVICE};
+use crate::daemon::checks;
+use crate::daemon::model::{CheckDefinition, Command, Service};
+
+impl Overlay {
+    /// Checks whether a command can be carried out, before it is stored.
+    pub(in crate::daemon) fn validate(&self, command: &Command) -> Result<(), String> {
+        let valid = |check: &CheckDefinition| checks::validate(check).map_err(|error| error.to_string());
+        match command {
+            Command::Register { checks, .. } => checks.iter().try_for_each(valid),
+            Command::RegisterCheck { check } => {
+                let service = &check.service;
+                if !service.is_empty() && self.directory.service(self.directory.own(), service).is_none() {
+                    return Err(format!("there is no service {service:?} here"));
+                }
+                valid(check)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Carries out a command. An error is a text for the client.
+    pub(in crate::daemon) fn command(&mut self, now: Time, command: Command) -> Result<(), String> {
+        match command {
+            Command::Register { service, checks, replaces_checks } => {
+                self.register(now, &service, checks, replaces_checks)
+            }
+            Command::Deregister { service } => {
+                self.checks.deregister_service(&service, &[]);
+                self.tell(now, &format!("{SERVICE}{service}"), None)
+            }
+            Command::RegisterCheck { check } => {
+                self.checks.register(now, check).map_err(|error| error.to_string())
+            }
+            Command::DeregisterCheck { check } => {
+                self.checks.deregister(&check);
+                Ok(())
+            }
+            Command::Report { check, status, output } => {
+                self.checks.report(now, &check, status, &output).map_err(|error| error.to_string())
+            }
+            Command::Join { contact } => {
+                let address = self
+                    .settings
+                    .contact(&contact)
+                    .ok_or_else(|| format!("{contact:?} is no host or address"))?;
+                self.cluster.join(now, address);
+                Ok(())
+            }
+            Command::Leave => {
+                self.cluster.leave(now);
+                Ok(())
+            }
+            Command::ForceLeave { member, prune } => {
+                let found = self.cluster.force_leave(now, &member, prune);
+                found.then_some(()).ok_or_else(|| format!("there is no other member {member:?}"))
+            }
+            Command::Publish { event } => {
+                self.events.publish(now, event, &mut self.cluster).map_err(|error| error.to_string())
+            }
+        }
+    }
+
+    fn register(
+        &mut self,
+        now: Time,
+        service: &Service,
+        checks: Vec<CheckDefinition>,
+        replaces_checks: bool,
+    ) -> Result<(), String> {
+        if replaces_checks {
+            let kept: Vec<&str> = checks.iter().map(|check| check.id.as_str()).collect();
+            self.checks.deregister_service(&service.id, &kept);
+        }
+        for check in checks {
+            self.checks.register(now, check).map_err(|error| error.to_string())?;
+        }
+        let value = serde_json::to_vec(service).expect("texts and numbers");
+        self.tell(now, &format!("{SERVICE}{}", service.id), Some(value))
+    }
+}

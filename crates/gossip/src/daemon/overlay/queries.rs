@@ -1,0 +1,93 @@
+//! Queries: answering those of others, and passing answers on to the client that asks.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use ovid_agent::time::Time;
+use ovid_agent::{Exchange, HttpResponse, NetworkRequest, NoMessage, Outbox};
+use serde_json::json;
+
+use super::{Overlay, line};
+use crate::daemon::cluster::MemberId;
+use crate::daemon::events::{Events, Reply, Scope};
+
+impl Overlay {
+    /// Asks members, and sends each answer to the client as a line of JSON.
+    pub(in crate::daemon) fn ask(
+        &mut self,
+        now: Time,
+        exchange: Exchange,
+        (name, payload): (&str, Bytes),
+        scope: Scope,
+        out: &mut Outbox<NoMessage>,
+    ) -> Result<(), String> {
+        let asked = self.events.ask(now, name, payload, scope, &mut self.cluster);
+        let id = asked.map_err(|error| error.to_string())?;
+        self.asking.insert(id, exchange);
+        let response = HttpResponse::new("application/x-ndjson", Bytes::new());
+        out.respond(exchange, HttpResponse { open: true, ..response });
+        Ok(())
+    }
+
+    /// The client of an HTTP request no longer waits. `false` if it had not asked here.
+    pub(in crate::daemon) fn client_gone(&mut self, exchange: Exchange) -> bool {
+        self.consul.closed(exchange);
+        let known = self.asking.len();
+        self.asking.retain(|_, asker| *asker != exchange);
+        self.page.closed(exchange) || self.asking.len() < known
+    }
+
+    /// A member asks.
+    pub(super) fn on_query(&mut self, now: Time, asker: MemberId, name: &str, value: Option<Bytes>) {
+        let own = self.member(self.cluster.own());
+        let (Some(value), Some(own)) = (value, own) else { return };
+        let Some((query, deadline)) = self.events.read_query(now, name, &value, &own) else { return };
+        self.askers.retain(|_, (_, until)| *until > now);
+        self.askers.insert(query.id, (asker, deadline));
+        self.cluster.send(asker, Events::answer(query.id, None));
+        let uptime =
+            self.cluster.member(self.cluster.own()).map(|view| now.since(view.since)).unwrap_or_default();
+        match query.name.as_str() {
+            _ if self.handlers.answers(&query.name) => self.handlers.query(now, &query, deadline),
+            "uptime" => self.answer(query.id, shown(uptime).into()),
+            "version" => self.answer(query.id, env!("CARGO_PKG_VERSION").into()),
+            _ => {}
+        }
+    }
+
+    /// Sends an answer to the member that has asked.
+    pub(super) fn answer(&mut self, query: u128, payload: Bytes) {
+        if let Some((asker, _)) = self.askers.get(&query) {
+            self.cluster.send(*asker, Events::answer(query, Some(payload)));
+        }
+    }
+
+    /// A member has answered a query of this one.
+    pub(super) fn on_answer(
+        &mut self,
+        now: Time,
+        from: MemberId,
+        message: &Bytes,
+        out: &mut Outbox<NoMessage>,
+    ) {
+        let Some((query, reply)) = self.events.answered(now, from, message) else { return };
+        let Some(to) = self.asking.get(&query).copied() else { return };
+        let name = self.cluster.member(from).map(|view| view.record.name.to_string()).unwrap_or_default();
+        let shown = match reply {
+            Reply::Acknowledged => json!({ "from": name }),
+            Reply::Answered(payload) => json!({ "from": name, "payload": String::from_utf8_lossy(&payload) }),
+        };
+        out.outside(NetworkRequest::HttpBody { to, bytes: line(&shown), last: false });
+    }
+}
+
+/// A time as people read it: `3 days, 4:05:06`.
+fn shown(time: Duration) -> String {
+    let (days, seconds) = (time.as_secs() / 86_400, time.as_secs() % 86_400);
+    let clock = format!("{}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60);
+    match days {
+        0 => clock,
+        1 => format!("1 day, {clock}"),
+        days => format!("{days} days, {clock}"),
+    }
+}

@@ -1,0 +1,239 @@
+//! Requests and packets of clients, each for one overlay of the daemon, and what the daemon answers.
+
+#[cfg(test)]
+mod tests;
+
+use log::{error, info};
+use ovid_agent::time::Time;
+use ovid_agent::{
+    Conn, Exchange, HttpRequest, HttpResponse, NetworkEvent, NetworkRequest, NoMessage, Opening, Outbox,
+    PortId, is_same_secret,
+};
+
+use super::consul::{self, Outcome};
+use super::directory::Directory;
+use super::dns::{self, Questions, Transport};
+use super::model::Command;
+use super::originals::Originals;
+use super::overlay::Overlay;
+use super::settings::Settings;
+use super::{DNS_DATAGRAMS, DNS_STREAMS, Gossip, HTTP, Pending, overlay, page, prometheus, refused};
+
+/// The overlay that a request is for.
+enum Named {
+    /// The place of one whose members speak the protocol of this project.
+    Own(usize),
+    /// The name of one with the protocol of gossiperl.
+    Original(String),
+}
+
+impl Gossip {
+    pub(super) fn network(&mut self, now: Time, event: NetworkEvent<'_>, out: &mut Outbox<NoMessage>) {
+        match event {
+            NetworkEvent::HttpRequest { port, exchange, request } => {
+                self.http(now, port, exchange, request, out);
+            }
+            NetworkEvent::HttpClosed { exchange } => {
+                let is_of_originals =
+                    self.originals.as_mut().is_some_and(|originals| originals.client_gone(exchange));
+                if !is_of_originals {
+                    let _ = self.overlays.iter_mut().any(|overlay| overlay.client_gone(exchange));
+                }
+            }
+            NetworkEvent::Datagram { port: DNS_DATAGRAMS, from, bytes } => {
+                if let Some(bytes) = self.answer_dns(bytes, Transport::Udp) {
+                    out.outside(NetworkRequest::Datagram {
+                        port: DNS_DATAGRAMS,
+                        to: from,
+                        bytes: bytes.into(),
+                    });
+                }
+            }
+            NetworkEvent::Opened { conn, by: Opening::Accepted(DNS_STREAMS), .. } => {
+                self.resolvers.insert(conn, Questions::default());
+            }
+            NetworkEvent::Bytes { conn, bytes } if self.resolvers.contains_key(&conn) => {
+                self.answer_stream(conn, bytes, out);
+            }
+            NetworkEvent::Closed { conn, .. } if self.resolvers.remove(&conn).is_some() => {}
+            NetworkEvent::Listening { port, at } if port.0 < overlay::FIRST_PORT => {
+                info!("gossip: {} at={at}", if port.0 >= HTTP.0 { "http" } else { "dns" });
+            }
+            NetworkEvent::NotListening { port, why } if port.0 < overlay::FIRST_PORT => {
+                error!("gossip: port not open why=\"{why}\"");
+            }
+            event => {
+                if self.originals.as_mut().is_some_and(|originals| originals.network(now, &event)) {
+                    return;
+                }
+                for overlay in &mut self.overlays {
+                    if overlay.network(now, &event, out) {
+                        break;
+                    }
+                }
+            }
+        }
+    }
+
+    fn answer_dns(&mut self, question: &[u8], transport: Transport) -> Option<Vec<u8>> {
+        // A method would borrow the whole daemon, and an answer changes `dns`.
+        let directories = directories(&self.settings, &self.overlays, self.originals.as_ref());
+        self.dns.as_mut()?.answer(&directories, question, transport)
+    }
+
+    fn directories(&self) -> Vec<&Directory> {
+        directories(&self.settings, &self.overlays, self.originals.as_ref())
+    }
+
+    fn answer_stream(&mut self, conn: Conn, bytes: &[u8], out: &mut Outbox<NoMessage>) {
+        let Some(questions) = self.resolvers.get_mut(&conn) else { return };
+        for question in questions.read(bytes) {
+            if let Some(answer) = self.answer_dns(&question, Transport::Tcp) {
+                out.outside(NetworkRequest::Frames { conn, bytes: dns::framed(&answer).into() });
+            }
+        }
+    }
+
+    fn http(
+        &mut self,
+        now: Time,
+        port: PortId,
+        exchange: Exchange,
+        request: &HttpRequest,
+        out: &mut Outbox<NoMessage>,
+    ) {
+        if Originals::is_route(request) {
+            // These have users and tokens of their own.
+            if let Some(originals) = &mut self.originals {
+                out.respond(exchange, originals.rest(now, request));
+            }
+            return;
+        }
+        if request.method != "GET" && !self.may_change(port, request) {
+            return out.respond(
+                exchange,
+                refused(403, "changes need the token of this daemon: Authorization: Bearer TOKEN"),
+            );
+        }
+        if let Some(response) = self.answer_for_all(request) {
+            return out.respond(exchange, response);
+        }
+        let index = match self.overlay_of(request) {
+            Ok(Named::Own(index)) => index,
+            Ok(Named::Original(name)) => return self.ask_original(now, &name, exchange, request, out),
+            Err(response) => return out.respond(exchange, response),
+        };
+        let overlay = &mut self.overlays[index];
+        if let Some(response) = overlay.page.request(now, exchange, request) {
+            return out.respond(exchange, response);
+        }
+        match request.segments()[..] {
+            ["v1", ..] => match overlay.consul.request(now, &overlay.directory, exchange, request) {
+                Outcome::Respond(response) => out.respond(exchange, response),
+                Outcome::Wait => {}
+                Outcome::Carry { command, response } => {
+                    self.command(now, Pending { exchange, overlay: index, command: *command, response }, out);
+                }
+            },
+            ["sd", "prometheus"] => out.respond(exchange, prometheus::targets(&overlay.directory, request)),
+            ["api", ref path @ ..] => self.api(now, index, exchange, (path, request), out),
+            _ => out.respond(exchange, refused(404, "there is nothing here; the page is at /")),
+        }
+    }
+
+    /// Answers a request that concerns all overlays.
+    fn answer_for_all(&self, request: &HttpRequest) -> Option<HttpResponse> {
+        if request.method != "GET" {
+            return None;
+        }
+        Some(match request.segments()[..] {
+            ["metrics"] => prometheus::metrics(&self.directories()),
+            ["ui", "overlays"] => page::choices(&self.directories()),
+            ["v1", "catalog", "datacenters"] => {
+                let names: Vec<&str> = self.directories().iter().map(|known| known.overlay()).collect();
+                consul::datacenters(&names)
+            }
+            _ => return None,
+        })
+    }
+
+    /// Passes on a request for an overlay of gossiperl's protocol.
+    fn ask_original(
+        &mut self,
+        now: Time,
+        overlay: &str,
+        exchange: Exchange,
+        request: &HttpRequest,
+        out: &mut Outbox<NoMessage>,
+    ) {
+        let Some(originals) = &mut self.originals else { return };
+        match originals.request(now, overlay, exchange, request) {
+            Outcome::Respond(response) => out.respond(exchange, response),
+            Outcome::Wait => {}
+            Outcome::Carry { command, response } => {
+                let leaves = *command == Command::Leave;
+                let result = originals.command(now, overlay, *command);
+                out.respond(exchange, result.map(|()| response).map_err(|why| consul::refusal(&why)));
+                if leaves {
+                    self.leave(now, out);
+                    out.stop();
+                }
+            }
+        }
+    }
+
+    /// Whether a client may change something. On loopback all may, elsewhere those with the token.
+    fn may_change(&self, port: PortId, request: &HttpRequest) -> bool {
+        let at = self.settings.http.get((port.0 - HTTP.0) as usize);
+        let Some(token) = self.settings.token.as_deref() else {
+            return at.is_some_and(|at| at.ip().is_loopback());
+        };
+        let bearer = request
+            .header("authorization")
+            .and_then(|value| value.split_once(' '))
+            .map(|(_, token)| token.trim());
+        let headers = [bearer, request.header("x-consul-token"), request.header("x-session-token")];
+        at.is_some_and(|at| at.ip().is_loopback())
+            || headers.into_iter().flatten().any(|given| is_same_secret(token, given))
+    }
+
+    /// The overlay that a request names by `overlay` or, as clients of Consul do, by `dc`. Without a name it is the first one.
+    fn overlay_of(&self, request: &HttpRequest) -> Result<Named, HttpResponse> {
+        let known: Vec<&str> = self.directories().iter().map(|known| known.overlay()).collect();
+        let wanted = request.param("overlay").or_else(|| request.param("dc")).filter(|name| !name.is_empty());
+        let found = match &wanted {
+            None => known.first(),
+            Some(wanted) => {
+                let exact = known.iter().find(|name| *name == wanted);
+                exact.or_else(|| known.iter().find(|name| name.eq_ignore_ascii_case(wanted)))
+            }
+        };
+        let Some(name) = found else {
+            if request.segments()[0] == "v1" {
+                return Err(consul::no_datacenter());
+            }
+            let wanted = wanted.unwrap_or_default();
+            return Err(refused(
+                404,
+                format!("there is no overlay {wanted:?} here, but {}", known.join(", ")),
+            ));
+        };
+        let own = self.overlays.iter().position(|overlay| overlay.name() == *name);
+        Ok(own.map_or_else(|| Named::Original((*name).to_owned()), Named::Own))
+    }
+}
+
+/// What is known of each overlay: first those of the configuration in its order, then those that clients of gossiperl have added.
+fn directories<'d>(
+    settings: &Settings,
+    overlays: &'d [Overlay],
+    originals: Option<&'d Originals>,
+) -> Vec<&'d Directory> {
+    let own = overlays.iter().map(|overlay| &overlay.directory);
+    let mut all: Vec<&Directory> =
+        own.chain(originals.into_iter().flat_map(Originals::directories)).collect();
+    let place =
+        |known: &&Directory| settings.overlays.iter().position(|overlay| overlay.name == known.overlay());
+    all.sort_by_key(|known| place(known).unwrap_or(usize::MAX));
+    all
+}

@@ -1,0 +1,255 @@
+//! The attributes of the agent `gossip`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+
+use ovid_agent::grid::hosts;
+use ovid_agent::{Mistake, Setup};
+use serde::Deserialize;
+
+use super::cluster::keys::Key;
+use super::gossiperl::settings::seed;
+use super::gossiperl::{self, Access, Protocol};
+use super::handlers::Handler;
+use super::model::{CheckDefinition, Service};
+
+/// How a daemon is configured. `ovid gossip serve` makes this from its options.
+#[derive(Clone, Debug)]
+pub(super) struct Settings {
+    /// The name of this member in all overlays.
+    pub(super) name: String,
+    pub(super) rack: String,
+    pub(super) tags: BTreeMap<String, String>,
+    /// Addresses of the HTTP port: of the page, of the daemon's own API and of Consul's.
+    pub(super) http: Vec<SocketAddr>,
+    pub(super) tls: bool,
+    /// Allows HTTP without encryption on other addresses than loopback.
+    pub(super) plain: bool,
+    /// What clients need to change something through an HTTP port that is not on loopback.
+    pub(super) token: Option<String>,
+    pub(super) dns: Option<SocketAddr>,
+    pub(super) domain: String,
+    pub(super) handlers: Vec<Handler>,
+    /// Whether clients may register checks that run commands. Those of files always may.
+    pub(super) remote_scripts: bool,
+    /// Services from files.
+    pub(super) services: Vec<(Service, Vec<CheckDefinition>)>,
+    pub(super) checks: Vec<CheckDefinition>,
+    /// The users of gossiperl's HTTP interface.
+    pub(super) rest_user: Option<User>,
+    pub(super) superuser: Option<User>,
+    /// The first one is that of clients that name none.
+    pub(super) overlays: Vec<OverlaySettings>,
+}
+
+/// One overlay.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct OverlaySettings {
+    #[serde(default = "default_overlay")]
+    pub(super) name: String,
+    /// The address for other daemons and for clients of gossiperl.
+    pub(super) at: SocketAddr,
+    /// The address at which others reach this member, if it differs.
+    #[serde(default)]
+    pub(super) advertise: Option<SocketAddr>,
+    /// Whether this member follows when others see it at another address.
+    #[serde(default)]
+    pub(super) moves: bool,
+    /// What the members speak among themselves.
+    #[serde(default = "own_protocol")]
+    pub(super) wire: Protocol,
+    /// The key in base64. In an overlay of gossiperl's protocol it is any text.
+    pub(super) key: String,
+    /// What daemons of gossiperl show to each other, if it is not their default.
+    #[serde(default)]
+    pub(super) secret: Option<String>,
+    /// What clients of gossiperl have as their symmetric key, if that is not the text of `key`.
+    #[serde(default)]
+    pub(super) client_key: Option<String>,
+    /// Members to join through, as `host` or `host:port`.
+    #[serde(default)]
+    pub(super) join: Vec<String>,
+    /// The address of a multicast group in which members find each other.
+    #[serde(default)]
+    pub(super) discovery: Option<SocketAddr>,
+}
+
+fn default_overlay() -> String {
+    "default".to_owned()
+}
+
+/// Checks the name of an overlay. An error is a text for people.
+pub fn check_overlay_name(name: &str) -> Result<(), String> {
+    let is_allowed = |character: char| character.is_ascii_alphanumeric() || "-_.".contains(character);
+    if name.is_empty() || name.len() > OVERLAY_BYTES_MAX || !name.chars().all(is_allowed) {
+        return Err(format!("a name has 1 to {OVERLAY_BYTES_MAX} letters, digits, \"-\", \"_\" and \".\""));
+    }
+    Ok(())
+}
+
+fn own_protocol() -> Protocol {
+    Protocol::Own
+}
+
+/// The longest name of an overlay.
+const OVERLAY_BYTES_MAX: usize = 64;
+
+/// The longest key and the longest secret of gossiperl.
+const TEXT_BYTES_MAX: usize = 255;
+
+/// A user of gossiperl's HTTP interface.
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct User {
+    name: String,
+    password: String,
+}
+
+impl Settings {
+    /// Who may use gossiperl's HTTP interface.
+    pub(super) fn access(&self) -> Access {
+        let pair = |user: &User| (user.name.clone(), user.password.clone());
+        Access {
+            rest_user: self.rest_user.as_ref().map(pair),
+            superuser: self.superuser.as_ref().map(pair),
+            has_file: false,
+        }
+    }
+
+    pub(super) fn read(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
+        let name: String = setup.attr_or("name", setup.id().to_owned())?;
+        if name.is_empty()
+            || name.len() > 128
+            || name.chars().any(|character| character.is_control() || character == '/')
+        {
+            return Err(Mistake::in_attr(
+                "name",
+                "expected 1 to 128 bytes without slashes and control characters",
+            ));
+        }
+        let mut settings = Self {
+            name,
+            rack: setup.attr_or("rack", String::new())?,
+            tags: setup.attr_or("tags", BTreeMap::new())?,
+            http: setup.attr_or("http", Vec::new())?,
+            tls: setup.attr_or("tls", false)?,
+            plain: setup.attr_or("plain", false)?,
+            token: setup.attr("token")?,
+            dns: setup.attr("dns")?,
+            domain: setup.attr_or("domain", "ovid".to_owned())?,
+            handlers: Vec::new(),
+            remote_scripts: setup.attr_or("remote_scripts", false)?,
+            services: setup.attr_or("services", Vec::new())?,
+            checks: setup.attr_or("checks", Vec::new())?,
+            rest_user: setup.attr("rest_user")?,
+            superuser: setup.attr("superuser")?,
+            overlays: setup.need_attr("overlays")?,
+        };
+        for line in setup.attr_or::<Vec<String>>("handlers", Vec::new())? {
+            let handler =
+                line.parse().map_err(|error| Mistake::in_attr("handlers", format!("{line}: {error}")))?;
+            settings.handlers.push(handler);
+        }
+        settings.check()?;
+        Ok(settings)
+    }
+
+    fn check(&self) -> Result<(), Mistake> {
+        if self.token.as_deref() == Some("") {
+            return Err(Mistake::in_attr("token", "a token has at least one character"));
+        }
+        for at in self.http.iter().filter(|at| !at.ip().is_loopback()) {
+            if !self.tls && !self.plain {
+                let what = format!(
+                    "{at} is open to other hosts: it needs a certificate, or \"plain\" if its network can be trusted"
+                );
+                return Err(Mistake::in_attr("http", what));
+            }
+            if self.token.is_none() {
+                let what = format!(
+                    "{at} is open to other hosts: it needs a \"token\", by which clients may change something"
+                );
+                return Err(Mistake::in_attr("http", what));
+            }
+        }
+        if self.overlays.is_empty() {
+            return Err(Mistake::in_attr("overlays", "expected at least one"));
+        }
+        let mut names = BTreeSet::new();
+        for overlay in &self.overlays {
+            overlay
+                .check()
+                .map_err(|what| Mistake::in_attr("overlays", format!("{}: {what}", overlay.name)))?;
+            // DNS and clients of Consul ignore the case.
+            if !names.insert(overlay.name.to_ascii_lowercase()) {
+                return Err(Mistake::in_attr("overlays", format!("{:?} is there twice", overlay.name)));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl OverlaySettings {
+    /// Where the keys of the overlay are kept. Another key in the configuration begins anew.
+    pub(super) fn keys_key(&self) -> String {
+        let configured = Key::read(&self.key).map(|key| key.fingerprint()).unwrap_or_default();
+        format!("keys/{}/{configured}", self.name)
+    }
+
+    fn check(&self) -> Result<(), String> {
+        check_overlay_name(&self.name)?;
+        if self.wire == Protocol::Gossiperl {
+            return self.check_original();
+        }
+        if self.secret.is_some() {
+            return Err("only overlays of gossiperl's protocol have a secret beside the key".to_owned());
+        }
+        Key::read(&self.key).map_err(|error| error.to_string())?;
+        let own = self.advertise.unwrap_or(self.at);
+        if own.ip().is_unspecified() {
+            return Err(format!("others cannot reach this member at {own}: set the address to advertise"));
+        }
+        for contact in &self.join {
+            self.contact(contact).ok_or_else(|| format!("{contact:?} is no host or address"))?;
+        }
+        Ok(())
+    }
+
+    fn check_original(&self) -> Result<(), String> {
+        let is_text = |text: &String| (1..=TEXT_BYTES_MAX).contains(&text.len());
+        if !is_text(&self.key) || !self.secret.iter().all(is_text) {
+            return Err(format!("a key and a secret of gossiperl have 1 to {TEXT_BYTES_MAX} bytes"));
+        }
+        if self.discovery.is_some() {
+            return Err("daemons of gossiperl do not find each other on the local network".to_owned());
+        }
+        self.join.iter().try_for_each(|contact| seed(contact, self.at.port()).map(drop))
+    }
+
+    /// The settings as those of a daemon of gossiperl. `seeds` are further members to join through.
+    pub(super) fn to_original(&self, daemon: &Settings, seeds: &[SocketAddr]) -> gossiperl::Settings {
+        let defaults = gossiperl::Settings::default();
+        let rack = if daemon.rack.is_empty() { defaults.rack_name } else { daemon.rack.clone() };
+        let configured = self.join.iter().filter_map(|contact| seed(contact, self.at.port()).ok());
+        let seeds: Vec<IpAddr> = configured.chain(seeds.iter().map(SocketAddr::ip)).collect();
+        gossiperl::Settings {
+            member_name: daemon.name.clone(),
+            ip: self.at.ip(),
+            port: self.at.port(),
+            ip_hint: self.advertise.map(|at| at.ip()),
+            racks: [(rack.clone(), seeds)].into(),
+            rack_name: rack,
+            secret: self.secret.clone().unwrap_or(defaults.secret),
+            symmetric_key: self.key.clone(),
+            ..gossiperl::Settings::default()
+        }
+    }
+
+    /// The address of a member to join through. Without a port it has the same one as this member.
+    pub(super) fn contact(&self, text: &str) -> Option<SocketAddr> {
+        hosts::socket_of(text).or_else(|| {
+            let host = text.trim_start_matches('[').trim_end_matches(']');
+            Some(SocketAddr::new(hosts::address_of(host)?, self.advertise.unwrap_or(self.at).port()))
+        })
+    }
+}

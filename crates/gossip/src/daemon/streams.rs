@@ -1,0 +1,174 @@
+//! Connections between the daemons of an overlay, for packets that are too long for a datagram.
+//!
+//! There is one connection to an address at most, whichever side has opened it. It carries sealed packets as frames, like datagrams, and it is
+//! closed when nothing was sent for a while.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use ovid_agent::time::Time;
+use ovid_agent::wire::length_frame;
+use ovid_agent::{Conn, NetworkRequest, Stream};
+
+#[derive(Debug)]
+pub(super) struct Streams {
+    /// The number of the first dial; the others follow.
+    first_token: u64,
+    dials: u64,
+    lines: BTreeMap<SocketAddr, Line>,
+    conns: BTreeMap<Conn, SocketAddr>,
+    tokens: BTreeMap<u64, SocketAddr>,
+    requests: Vec<NetworkRequest>,
+    check_at: Option<Time>,
+}
+
+#[derive(Debug)]
+struct Line {
+    conn: Option<Conn>,
+    /// What waits until the connection is open.
+    waiting: Vec<Bytes>,
+    used_at: Time,
+}
+
+/// The longest packet: everything that one member tells, or a part of a long list of members.
+pub(super) const FRAME_BYTES_MAX: usize = 4 << 20;
+const WAITING_BYTES_MAX: usize = 8 << 20;
+/// Members need few connections at a time. More are those of strangers.
+const CONNECTIONS_MAX: usize = 1024;
+const IDLE: Duration = Duration::from_secs(30);
+
+impl Streams {
+    /// The dials have the numbers `first_token` and above.
+    pub(super) fn new(first_token: u64) -> Self {
+        Self {
+            first_token,
+            dials: 0,
+            lines: BTreeMap::new(),
+            conns: BTreeMap::new(),
+            tokens: BTreeMap::new(),
+            requests: Vec::new(),
+            check_at: None,
+        }
+    }
+
+    pub(super) const fn stream() -> Stream {
+        Stream::of_frames(FRAME_BYTES_MAX, false)
+    }
+
+    /// Sends a packet. It is lost if no connection can be opened.
+    pub(super) fn send(&mut self, now: Time, to: SocketAddr, packet: &Bytes) {
+        let frame = length_frame(|bytes| bytes.extend_from_slice(packet));
+        self.check_at.get_or_insert(now + IDLE);
+        let (requests, tokens) = (&mut self.requests, &mut self.tokens);
+        let line = self.lines.entry(to).or_insert_with(|| {
+            let token = self.first_token + self.dials;
+            self.dials += 1;
+            tokens.insert(token, to);
+            requests.push(NetworkRequest::Connect { token, to, stream: Self::stream() });
+            Line { conn: None, waiting: Vec::new(), used_at: now }
+        });
+        line.used_at = now;
+        match line.conn {
+            Some(conn) => requests.push(NetworkRequest::Frames { conn, bytes: frame }),
+            None if line.waiting.iter().map(Bytes::len).sum::<usize>() < WAITING_BYTES_MAX => {
+                line.waiting.push(frame);
+            }
+            None => {}
+        }
+    }
+
+    pub(super) fn hang_up(&mut self, conn: Conn) {
+        self.requests.push(NetworkRequest::HangUp { conn });
+    }
+
+    /// Another daemon has opened a connection.
+    pub(super) fn accepted(&mut self, now: Time, conn: Conn, peer: SocketAddr) {
+        if self.conns.len() >= CONNECTIONS_MAX {
+            return self.hang_up(conn);
+        }
+        self.check_at.get_or_insert(now + IDLE);
+        self.conns.insert(conn, peer);
+        // Answers go back on it.
+        self.lines.insert(peer, Line { conn: Some(conn), waiting: Vec::new(), used_at: now });
+    }
+
+    /// A dial has succeeded. `false` if it was not for a packet.
+    pub(super) fn opened(&mut self, token: u64, conn: Conn) -> bool {
+        let Some(to) = self.tokens.remove(&token) else { return false };
+        self.conns.insert(conn, to);
+        if let Some(line) = self.lines.get_mut(&to) {
+            line.conn = Some(conn);
+            let frames = std::mem::take(&mut line.waiting);
+            self.requests.extend(frames.into_iter().map(|bytes| NetworkRequest::Frames { conn, bytes }));
+        }
+        true
+    }
+
+    /// A dial has failed. `false` if it was not for a packet.
+    pub(super) fn unreachable(&mut self, token: u64) -> bool {
+        let to = self.tokens.remove(&token);
+        to.is_some_and(|to| self.lines.remove(&to).is_some())
+    }
+
+    /// The other side of a connection, if it is one of these.
+    pub(super) fn peer(&mut self, now: Time, conn: Conn) -> Option<SocketAddr> {
+        let peer = *self.conns.get(&conn)?;
+        if let Some(line) = self.lines.get_mut(&peer) {
+            line.used_at = now;
+        }
+        Some(peer)
+    }
+
+    pub(super) fn closed(&mut self, conn: Conn) -> bool {
+        let Some(peer) = self.conns.remove(&conn) else { return false };
+        if self.lines.get(&peer).is_some_and(|line| line.conn == Some(conn)) {
+            self.lines.remove(&peer);
+        }
+        true
+    }
+
+    pub(super) fn take_requests(&mut self) -> Vec<NetworkRequest> {
+        std::mem::take(&mut self.requests)
+    }
+
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.check_at
+    }
+
+    /// Closes what is not used.
+    pub(super) fn timeout(&mut self, now: Time) {
+        if self.check_at.is_none_or(|at| now < at) {
+            return;
+        }
+        for line in self.lines.values().filter(|line| now.since(line.used_at) >= IDLE) {
+            self.requests.extend(line.conn.map(|conn| NetworkRequest::HangUp { conn }));
+        }
+        self.check_at = (!self.lines.is_empty()).then(|| now + IDLE);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn packets_wait_for_their_connection_and_answers_go_back_on_it() {
+        let (to, now) = ("10.0.0.1:7946".parse().expect("valid"), Time::ZERO);
+        let mut streams = Streams::new(100);
+        streams.send(now, to, &Bytes::from_static(b"one"));
+        streams.send(now, to, &Bytes::from_static(b"two"));
+        assert!(matches!(streams.take_requests()[..], [NetworkRequest::Connect { token: 100, .. }]));
+        assert!(streams.opened(100, Conn(7)) && !streams.opened(101, Conn(8)));
+        let frame = |text: &'static str| NetworkRequest::Frames { conn: Conn(7), bytes: text.into() };
+        assert_eq!(streams.take_requests(), [frame("\0\0\0\u{3}one"), frame("\0\0\0\u{3}two")]);
+        streams.timeout(now + IDLE);
+        assert_eq!(streams.take_requests(), [NetworkRequest::HangUp { conn: Conn(7) }]);
+        assert!(streams.closed(Conn(7)));
+        let peer = "10.0.0.2:50000".parse().expect("valid");
+        streams.accepted(now, Conn(9), peer);
+        streams.send(now, peer, &Bytes::from_static(b"x"));
+        assert!(matches!(streams.take_requests()[..], [NetworkRequest::Frames { conn: Conn(9), .. }]));
+    }
+}

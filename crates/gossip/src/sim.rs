@@ -1,0 +1,287 @@
+//! The scenario `gossip-daemon`: gossip daemons with services and event handlers, and programs on their hosts that register services,
+//! publish events and ask where services are.
+//!
+//! Rules:
+//! - *once*: from its start until it crashes, a daemon runs its event handler at most once for each event.
+//! - *agree*: within 60 s of simulated time after all faults have ended, all daemons know the same members, all alive, and the same services.
+//! - *kept*: a service whose registration was acknowledged is there until a program deregisters it.
+
+pub(crate) mod experiments;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use ovid_agent::rng::Rng;
+use ovid_agent::time::Calendar;
+use ovid_agent::{Attrs, CommandResult, Configure as _, HostCommand, HttpRequest, Peer, Setup};
+use ovid_sim::course::{Service, run_service};
+use ovid_sim::world::address_of;
+use ovid_sim::{Carrier, Checker, Delay, FailureModel, Fault, Outcome, Plan, Scenario, Settings, World};
+use ovid_trace::Event;
+use serde_json::{Value, json};
+
+use crate::daemon::{Gossip, Key};
+
+/// The port of the daemons among themselves, and that of their clients.
+const PORT: u16 = 7946;
+const HTTP: u16 = 8080;
+/// Services have one of so many names, so that programs often change the same ones.
+const NAMES: u64 = 3;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct GossipDaemon;
+
+impl Scenario for GossipDaemon {
+    fn name(&self) -> &'static str {
+        "gossip-daemon"
+    }
+
+    fn about(&self) -> &'static str {
+        "gossip daemons with services and event handlers, and programs that use them by HTTP"
+    }
+
+    fn default_plan(&self) -> Plan {
+        let carrier = Carrier::Stream;
+        let (faults, failure_model) = (self.faults(carrier), FailureModel::Rst);
+        Plan { servers: 7, seed: 1, faults, steps: 300, carrier, failure_model, wire: false }
+    }
+
+    fn carriers(&self) -> &'static [Carrier] {
+        &[Carrier::Stream]
+    }
+
+    fn faults(&self, carrier: Carrier) -> BTreeSet<Fault> {
+        let of_datagrams = [Fault::Loss, Fault::Duplicate, Fault::Reorder];
+        carrier.faults().into_iter().chain(of_datagrams).filter(|fault| *fault != Fault::Torn).collect()
+    }
+
+    fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
+        run_service(&mut Daemons::default(), plan, trace)
+    }
+}
+
+/// The programs that use the daemons.
+#[derive(Default)]
+struct Daemons {
+    members: u32,
+    events: u64,
+    handled: Arc<Mutex<Handled>>,
+}
+
+/// What the handlers have got.
+#[derive(Default)]
+struct Handled {
+    /// How often each daemon has started.
+    starts: BTreeMap<Peer, u64>,
+    /// The daemon, which of its lives it was, and the number of the event.
+    events: BTreeSet<(Peer, u64, u64)>,
+    repeated: Option<(Peer, u64)>,
+}
+
+impl Service for Daemons {
+    type Agent = Gossip;
+
+    fn make(&mut self, peer: Peer, seed: u64) -> Gossip {
+        let at = |peer: Peer| SocketAddr::new(address_of(peer), PORT);
+        let key = Key::new([7; 32]).to_text();
+        let attrs = json!({
+            "name": peer.to_string(),
+            "rack": (peer.0 % 2).to_string(),
+            "http": [format!("127.0.0.1:{HTTP}")],
+            "handlers": ["user=handle"],
+            "overlays": [{
+                "at": at(peer),
+                "key": key,
+                "join": [at(Peer(0)), at(Peer(1))],
+            }],
+        });
+        let attrs: Attrs = serde_json::from_value(attrs).expect("an object");
+        let mut handled = self.handled.lock().unwrap_or_else(PoisonError::into_inner);
+        let starts = handled.starts.entry(peer).or_default();
+        *starts += 1;
+        // The clock of a host may be behind after a restart.
+        let calendar = Calendar::new(1_700_000_000_000 - *starts % 3 * 1000);
+        let id = peer.to_string();
+        let mut setup = Setup::new(&id, &attrs, &[], seed).with_calendar(calendar);
+        Gossip::configure(&mut setup).expect("nothing is missing")
+    }
+
+    fn build(&mut self, world: &mut World<Gossip>, plan: &Plan) {
+        self.members = plan.servers;
+        let handled = Arc::clone(&self.handled);
+        world.run_commands_by(move |peer, command| {
+            let mut handled = handled.lock().unwrap_or_else(PoisonError::into_inner);
+            let life = handled.starts.get(&peer).copied().unwrap_or(0);
+            if let Some(event) = event_of(command)
+                && !handled.events.insert((peer, life, event))
+            {
+                handled.repeated = Some((peer, event));
+            }
+            CommandResult::exited(0, "")
+        });
+        for peer in (0..plan.servers).map(Peer) {
+            let agent = self.make(peer, world.seed_for(peer));
+            world.add(agent);
+            world.give_log(peer);
+        }
+    }
+
+    fn act(&mut self, world: &mut World<Gossip>, _: u64, rng: &mut Rng) {
+        let peer = Peer(u32::try_from(rng.below(u64::from(self.members))).expect("few"));
+        let name = format!("service{}", rng.below(NAMES));
+        let request = match rng.below(10) {
+            0..4 => {
+                self.events += 1;
+                let target = format!("/api/event/{peer}?coalesce=false");
+                HttpRequest::new("POST", &target).with_body(self.events.to_string())
+            }
+            4..7 => {
+                let port = rng.between(1..=65_535);
+                let check = json!({ "TTL": "1h", "Status": "passing" });
+                let service = json!({ "Name": name, "Port": port, "Check": check });
+                HttpRequest::new("PUT", "/v1/agent/service/register").with_json(&service)
+            }
+            7 => HttpRequest::new("PUT", &format!("/v1/agent/service/deregister/{name}")),
+            _ => HttpRequest::new("GET", &format!("/v1/health/service/{name}?passing")),
+        };
+        world.request(peer, HTTP, request);
+    }
+
+    fn last_act(&mut self, world: &mut World<Gossip>) {
+        for peer in (0..self.members).map(Peer) {
+            world.request(peer, HTTP, HttpRequest::new("GET", "/api/members"));
+        }
+    }
+
+    fn checkers(&mut self) -> Vec<Box<dyn Checker<Gossip>>> {
+        vec![Box::new(Once(Arc::clone(&self.handled))), Box::new(Kept::default()), Box::new(Agree)]
+    }
+
+    fn pace(&self) -> Delay {
+        Delay::uniform_ms(0, 300)
+    }
+
+    fn patience(&self) -> Duration {
+        Duration::from_secs(60)
+    }
+
+    fn settings(&self, plan: &Plan) -> Settings {
+        Settings { syncing: Delay::uniform_ms(0, 20), ..Settings::of(plan) }
+    }
+}
+
+/// The number of the event that a handler gets.
+fn event_of(command: &HostCommand) -> Option<u64> {
+    std::str::from_utf8(&command.input).ok()?.trim().parse().ok()
+}
+
+/// The rule *once*.
+struct Once(Arc<Mutex<Handled>>);
+
+impl Checker<Gossip> for Once {
+    fn name(&self) -> &'static str {
+        "once"
+    }
+
+    fn check(&mut self, _: &World<Gossip>) -> Result<(), String> {
+        match self.0.lock().unwrap_or_else(PoisonError::into_inner).repeated {
+            Some((peer, event)) => Err(format!("daemon {peer} has handled event {event} twice")),
+            None => Ok(()),
+        }
+    }
+}
+
+/// The rule *kept*.
+#[derive(Default)]
+struct Kept {
+    services: BTreeMap<(Peer, String), Registration>,
+}
+
+/// What programs know about a service.
+#[derive(Default)]
+struct Registration {
+    /// How many changes are not answered yet.
+    open: usize,
+    /// Whether changes were sent at the same time, so that nobody knows which was the last one.
+    ambiguous: bool,
+    /// The port after the last change, if that is known.
+    port: Option<Value>,
+}
+
+impl Checker<Gossip> for Kept {
+    fn name(&self) -> &'static str {
+        "kept"
+    }
+
+    fn check(&mut self, world: &World<Gossip>) -> Result<(), String> {
+        for sent in &world.happened().requests {
+            let Some((name, _)) = change_of(&sent.request) else { continue };
+            let service = self.services.entry((sent.to, name)).or_default();
+            service.ambiguous = service.open > 0;
+            service.open += 1;
+            service.port = None;
+        }
+        for reply in &world.happened().replies {
+            let Some((name, port)) = change_of(&reply.to.request) else { continue };
+            let service = self.services.entry((reply.to.to, name)).or_default();
+            service.open = service.open.saturating_sub(1);
+            let is_done = reply.response().is_some_and(|response| response.status == 200);
+            // An unanswered request may still have changed it.
+            service.ambiguous |= !is_done;
+            service.port = (is_done && service.open == 0 && !service.ambiguous).then_some(port);
+        }
+        Ok(())
+    }
+
+    fn settled(&mut self, world: &World<Gossip>) -> Result<(), String> {
+        for ((peer, name), service) in &self.services {
+            let Some(port) = &service.port else { continue };
+            let Some(daemon) = world.agent(*peer) else { continue };
+            let known = daemon
+                .directory()
+                .and_then(|known| known.service(&peer.to_string(), name).map(|it| it.service.port));
+            if known.map_or(Value::Null, Value::from) != *port {
+                return Err(format!("{name} of daemon {peer} has the port {known:?} instead of {port}"));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The service that a request changes, and its port afterwards; null if it deregisters the service.
+fn change_of(request: &HttpRequest) -> Option<(String, Value)> {
+    if let Some(name) = request.path.strip_prefix("/v1/agent/service/deregister/") {
+        return Some((name.to_owned(), Value::Null));
+    }
+    let is_registration = request.path == "/v1/agent/service/register";
+    let service: Value = serde_json::from_slice(&request.body).ok().filter(|_| is_registration)?;
+    Some((service["Name"].as_str()?.to_owned(), service["Port"].clone()))
+}
+
+/// The rule *agree*.
+struct Agree;
+
+impl Checker<Gossip> for Agree {
+    fn name(&self) -> &'static str {
+        "agree"
+    }
+
+    fn settled(&mut self, world: &World<Gossip>) -> Result<(), String> {
+        let members = world.peers().count();
+        let mut digests = BTreeMap::new();
+        for peer in world.peers() {
+            let Some(daemon) = world.agent(peer) else { continue };
+            let (alive, digest) = daemon.view();
+            if alive != members {
+                return Err(format!("daemon {peer} knows {alive} living members instead of {members}"));
+            }
+            digests.entry(digest).or_insert(peer);
+        }
+        match digests.len() {
+            0 | 1 => Ok(()),
+            _ => Err(format!("daemons {:?} know different things", digests.values())),
+        }
+    }
+}

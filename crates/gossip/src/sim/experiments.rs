@@ -1,0 +1,300 @@
+//! Experiments with thousands of members of a gossip overlay: how soon a dead one is noticed, how often a living one is called dead, and
+//! what that costs.
+//!
+//! The members know each other from the beginning. A [`Unit`] is one run with one seed, and all of them can run in parallel. Nothing here
+//! reads a clock or starts a thread; the command line does that.
+
+mod beliefs;
+mod network;
+
+use std::time::Duration;
+
+use ovid_agent::rng::Probability;
+use ovid_agent::time::Time;
+use ovid_overlay::sim::experiments::{Report, Sample, Samples, Table, Unit, float};
+
+use self::network::{Faults, Network, Traffic};
+
+/// The parameters of an experiment.
+#[derive(Clone, Debug)]
+pub(crate) struct Setup {
+    pub(crate) members: usize,
+    /// The first seed, and their number.
+    pub(crate) seed: u64,
+    pub(crate) seeds: u64,
+    /// The mean time that a packet takes. Each one takes between half and one and a half of it.
+    pub(crate) latency: Duration,
+}
+
+/// An experiment, which is repeated at several levels of a fault.
+pub(crate) struct Experiment {
+    pub(crate) name: &'static str,
+    /// What is done.
+    method: &'static str,
+    levels: fn(&Setup) -> &'static [u64],
+    /// What a level stands for, with `{}` for the number.
+    level: &'static str,
+    run: fn(&mut Network, u64) -> Vec<Sample>,
+}
+
+/// All experiments.
+pub(crate) const ALL: [Experiment; 7] = [
+    Experiment {
+        name: "rest",
+        method: "Nothing happens for a minute.",
+        levels: |_| &[0],
+        level: "",
+        run: |network, _| {
+            let start = (network.traffic, network.now());
+            network.run(MINUTE);
+            traffic_since(network, start)
+        },
+    },
+    Experiment {
+        name: "detection",
+        method: "A member is killed, three times, 5 s apart.",
+        levels: |_| &[0],
+        level: "",
+        run: |network, _| {
+            network.beliefs.begin();
+            let mut samples = Vec::new();
+            for _ in 0..3 {
+                samples.push(detection(network));
+                network.run(Duration::from_secs(5));
+            }
+            samples.push(called_dead(network));
+            samples
+        },
+    },
+    Experiment {
+        name: "news",
+        method: "A member changes an item of 100 bytes, three times, 5 s apart.",
+        levels: |_| &[0],
+        level: "",
+        run: |network, _| {
+            let mut samples = Vec::new();
+            for number in 0..3 {
+                let member = network.any_living();
+                network.publish(member, vec![number; 100]);
+                let time = network.run_until(MINUTE, Network::all_informed);
+                samples.push(measured("s until all members have it", seconds(time)));
+                network.run(Duration::from_secs(5));
+            }
+            samples
+        },
+    },
+    Experiment {
+        name: "loss",
+        method: "Packets are lost for a minute. Then a member is killed, while packets still are lost.",
+        levels: |_| &[1, 5, 10],
+        level: "{} % of the packets lost",
+        run: |network, percent| {
+            network.faults.loss = Probability::percent(u32::try_from(percent).expect("a percentage"));
+            faulty_minute(network)
+        },
+    },
+    Experiment {
+        name: "one-way",
+        method: "Links work in one direction only, for a minute. Then a member is killed, while they still do.",
+        levels: |_| &[1, 10],
+        level: "{} % of the links one-way",
+        run: |network, percent| {
+            // Of such a pair one direction of two is cut.
+            network.faults.one_way = Probability::millionths(u32::try_from(percent * 5_000).expect("small"));
+            faulty_minute(network)
+        },
+    },
+    Experiment {
+        name: "pause",
+        method: "One member of a hundred does not run for a while, all of them at the same time. What arrives meanwhile waits.",
+        levels: |_| &[2, 5, 10],
+        level: "paused for {} s",
+        run: |network, seconds| paused(network, Duration::from_secs(seconds), 100),
+    },
+    Experiment {
+        name: "partition",
+        method: "Some members and all others hear nothing of each other for a minute.",
+        // Each member learns of each death, which takes hours with halves of 10,000.
+        levels: |setup| if setup.members > HALVED_MAX { &[1] } else { &[1, 50] },
+        level: "{} % of the members cut off",
+        run: partitioned,
+    },
+];
+
+/// The most members that are divided into halves.
+const HALVED_MAX: usize = 2_000;
+const MINUTE: Duration = Duration::from_secs(60);
+/// Members greet each other with longer packets than later.
+const WARM_UP: Duration = Duration::from_secs(15);
+
+impl Experiment {
+    pub(crate) fn units(&self, setup: &Setup) -> Vec<Unit> {
+        let seeds = |level: u64| {
+            (0..setup.seeds).map(move |number| Unit { seed: setup.seed.wrapping_add(number), level })
+        };
+        (self.levels)(setup).iter().copied().flat_map(seeds).collect()
+    }
+
+    pub(crate) fn run(&self, setup: &Setup, unit: Unit) -> Vec<Sample> {
+        let mut network = Network::new(setup, unit.seed);
+        network.run(WARM_UP);
+        let mut samples = (self.run)(&mut network, unit.level);
+        for sample in &mut samples {
+            sample.at = unit.level;
+        }
+        samples
+    }
+
+    pub(crate) fn report(&self, setup: &Setup, samples: &Samples) -> Report {
+        let mut table = Table::new(["", "median", "worst"]);
+        for level in (self.levels)(setup) {
+            for what in samples.values().keys() {
+                let label = match self.level {
+                    "" => what.clone(),
+                    level_text => format!("{}: {what}", level_text.replace("{}", &level.to_string())),
+                };
+                let [median, worst] = [samples.median(what, *level), samples.max(what, *level)].map(cell);
+                table.row([label, median, worst]);
+            }
+        }
+        Report { method: vec![self.method.to_owned()], tables: vec![table], ..Report::default() }
+    }
+}
+
+fn detection(network: &mut Network) -> Sample {
+    let member = network.any_living();
+    network.kill(member);
+    let time = network.run_until(MINUTE, |network| network.beliefs.all_know(member));
+    measured("s until all know that a killed member is dead", seconds(time))
+}
+
+fn called_dead(network: &Network) -> Sample {
+    measured("living members that were called dead", float(network.beliefs.called_dead(|_| true) as u64))
+}
+
+/// What happens in a minute with faults.
+fn faulty_minute(network: &mut Network) -> Vec<Sample> {
+    let start = (network.traffic, network.now());
+    network.run(MINUTE);
+    let mut samples = traffic_since(network, start);
+    samples.push(called_dead(network));
+    samples.push(measured(
+        "s that one was called dead at most",
+        network.beliefs.longest(network.now()).as_secs_f64(),
+    ));
+    samples.push(detection(network));
+    samples
+}
+
+/// One member of so many does not run for a while.
+fn paused(network: &mut Network, time: Duration, one_of: usize) -> Vec<Sample> {
+    let mut members = network.living();
+    network.rng.shuffle(&mut members);
+    members.truncate(members.len().div_ceil(one_of));
+    for member in &members {
+        network.pause(*member, time);
+    }
+    network.run(time);
+    let back = network.run_until(MINUTE, |network| network.beliefs.are_right());
+    // Late suspicions.
+    network.run(Duration::from_secs(20));
+    let count =
+        |is_paused| network.beliefs.called_dead(|member| members.contains(&member) == is_paused) as u64;
+    vec![
+        measured(
+            "% of the paused members called dead",
+            100.0 * float(count(true)) / float(members.len() as u64),
+        ),
+        measured("other members called dead", float(count(false))),
+        measured("s until all are known to be alive again", seconds(back)),
+    ]
+}
+
+fn partitioned(network: &mut Network, percent: u64) -> Vec<Sample> {
+    let members = network.living().len();
+    let cut_off = members * usize::try_from(percent).expect("a percentage") / 100;
+    let mut sides: Vec<bool> = (0..members).map(|member| member < cut_off.max(1)).collect();
+    network.rng.shuffle(&mut sides);
+    network.faults.sides = sides;
+    network.run(MINUTE);
+    network.faults = Faults::default();
+    let healed = network.run_until(MINUTE * 2, |network| network.beliefs.are_right());
+    vec![measured("s until all know that all are alive", seconds(healed))]
+}
+
+fn traffic_since(network: &Network, (traffic, start): (Traffic, Time)) -> Vec<Sample> {
+    let share = float(network.beliefs.living() as u64) * network.now().since(start).as_secs_f64();
+    vec![
+        measured(
+            "IP bytes that a member sends in a second",
+            float(network.traffic.bytes - traffic.bytes) / share,
+        ),
+        measured(
+            "packets that a member sends in a second",
+            float(network.traffic.packets - traffic.packets) / share,
+        ),
+    ]
+}
+
+/// The level is added in the end.
+fn measured(what: &str, value: f64) -> Sample {
+    Sample::new(what, 0, value)
+}
+
+/// What has not happened in time counts as infinitely late.
+fn seconds(time: Option<Duration>) -> f64 {
+    time.map_or(f64::INFINITY, |time| time.as_secs_f64())
+}
+
+fn cell(value: Option<f64>) -> String {
+    match value {
+        None => "-".to_owned(),
+        Some(value) if value.is_infinite() => "not in time".to_owned(),
+        Some(value) if value == 0.0 || value >= 100.0 => format!("{value:.0}"),
+        Some(value) if value >= 10.0 => format!("{value:.1}"),
+        Some(value) => format!("{value:.2}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The worst value of a quantity in an experiment with one seed.
+    fn worst(members: usize, name: &str, level: u64, what: &str) -> f64 {
+        let setup = Setup { members, seed: 1, seeds: 1, latency: Duration::from_micros(500) };
+        let experiment = ALL.iter().find(|experiment| experiment.name == name).expect("one of them");
+        let samples = experiment.run(&setup, Unit { seed: setup.seed, level });
+        let values = samples.iter().filter(|sample| sample.what.contains(what)).map(|sample| sample.value);
+        values.reduce(f64::max).expect("it was measured")
+    }
+
+    #[test]
+    fn news_reaches_all_members_without_waiting_for_a_comparison_of_tables() {
+        let time = worst(400, "news", 0, "s until");
+        assert!(time < 0.2, "{time} s");
+    }
+
+    #[test]
+    fn lost_packets_cause_few_suspicions_however_many_members_there_are() {
+        let samples = ["called dead", "IP bytes"].map(|what| worst(200, "loss", 10, what));
+        assert!(samples[0] == 0.0 && samples[1] < 450.0, "{samples:?}");
+    }
+
+    #[test]
+    fn many_members_that_stop_for_two_seconds_can_all_defend_themselves() {
+        let setup = Setup { members: 300, seed: 1, seeds: 1, latency: Duration::from_micros(500) };
+        let mut network = Network::new(&setup, setup.seed);
+        let samples = paused(&mut network, Duration::from_secs(2), 3);
+        assert!(samples.iter().all(|sample| sample.value == 0.0), "{samples:?}");
+    }
+
+    #[test]
+    fn equal_seeds_give_equal_figures() {
+        let setup = Setup { members: 30, seed: 3, seeds: 1, latency: Duration::from_millis(1) };
+        let run = |experiment: &Experiment| experiment.run(&setup, Unit { seed: 3, level: 1 });
+        for experiment in &ALL {
+            assert_eq!(run(experiment), run(experiment), "{}", experiment.name);
+        }
+    }
+}

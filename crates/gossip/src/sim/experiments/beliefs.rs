@@ -1,0 +1,152 @@
+//! Who believes that whom is dead, and for how long living members were called dead.
+
+use std::time::Duration;
+
+use ovid_agent::time::Time;
+
+pub(super) struct Beliefs {
+    members: Vec<Member>,
+    living: usize,
+    /// Pairs of living members of which one believes that the other is dead.
+    pub(super) errors: usize,
+    corrections: Vec<Duration>,
+}
+
+/// What others believe about a member.
+#[derive(Clone, Default)]
+struct Member {
+    is_killed: bool,
+    /// One bit for each member that believes it dead. Empty if none ever did.
+    believers: Vec<u64>,
+    count: usize,
+    /// Since when anyone believes it dead.
+    since: Option<Time>,
+    was_called_dead: bool,
+}
+
+impl Beliefs {
+    pub(super) fn new(members: usize) -> Self {
+        Self {
+            members: vec![Member::default(); members],
+            living: members,
+            errors: 0,
+            corrections: Vec::new(),
+        }
+    }
+
+    pub(super) fn living(&self) -> usize {
+        self.living
+    }
+
+    /// Notes what `observer` believes about a member.
+    pub(super) fn set(&mut self, now: Time, observer: usize, member: usize, is_dead: bool) {
+        let words = self.members.len().div_ceil(64);
+        let about = &mut self.members[member];
+        if about.believers.is_empty() {
+            if !is_dead {
+                return;
+            }
+            about.believers = vec![0; words];
+        }
+        let (word, bit) = (&mut about.believers[observer / 64], 1 << (observer % 64));
+        if (*word & bit != 0) == is_dead {
+            return;
+        }
+        *word ^= bit;
+        about.count = if is_dead { about.count + 1 } else { about.count - 1 };
+        if about.is_killed {
+            return;
+        }
+        self.errors = if is_dead { self.errors + 1 } else { self.errors - 1 };
+        if is_dead {
+            about.since.get_or_insert(now);
+            about.was_called_dead = true;
+        } else if about.count == 0 {
+            self.corrections.extend(about.since.take().map(|since| now.since(since)));
+        }
+    }
+
+    /// A member no longer exists, and believes nothing.
+    pub(super) fn killed(&mut self, member: usize) {
+        self.living -= 1;
+        let about = &mut self.members[member];
+        about.is_killed = true;
+        self.errors -= about.count;
+        for about in &mut self.members {
+            if let Some(word) = about.believers.get_mut(member / 64)
+                && *word & 1 << (member % 64) != 0
+            {
+                *word ^= 1 << (member % 64);
+                about.count -= 1;
+                self.errors -= usize::from(!about.is_killed);
+            }
+        }
+    }
+
+    /// Whether all living members know that a killed one is dead.
+    pub(super) fn all_know(&self, killed: usize) -> bool {
+        self.members[killed].count == self.living
+    }
+
+    /// Whether no living member is believed dead.
+    pub(super) fn are_right(&self) -> bool {
+        self.errors == 0
+    }
+
+    /// Forgets who was called dead until now.
+    pub(super) fn begin(&mut self) {
+        self.corrections.clear();
+        for about in &mut self.members {
+            about.was_called_dead = about.since.is_some() && !about.is_killed;
+        }
+    }
+
+    /// How many living members were called dead by any other, of those that `counts` selects.
+    pub(super) fn called_dead(&self, counts: impl Fn(usize) -> bool) -> usize {
+        let members = self.members.iter().enumerate();
+        members.filter(|(index, about)| about.was_called_dead && !about.is_killed && counts(*index)).count()
+    }
+
+    /// For how long a living member was called dead at most.
+    pub(super) fn longest(&self, now: Time) -> Duration {
+        let open = self.members.iter().filter(|about| !about.is_killed).filter_map(|about| about.since);
+        let open = open.map(|since| now.since(since));
+        open.chain(self.corrections.iter().copied()).max().unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn at(second: u64) -> Time {
+        Time::from_nanos(second * 1_000_000_000)
+    }
+
+    #[test]
+    fn a_living_member_that_was_called_dead_counts_until_all_know_better() {
+        let mut beliefs = Beliefs::new(100);
+        for (second, observer, is_dead) in [(1, 70, true), (2, 71, true), (3, 70, false), (7, 71, false)] {
+            assert_eq!(beliefs.called_dead(|_| true), usize::from(second > 1));
+            beliefs.set(at(second), observer, 5, is_dead);
+            assert_eq!(beliefs.are_right(), second == 7);
+        }
+        assert_eq!(beliefs.longest(at(9)), Duration::from_secs(6));
+        beliefs.begin();
+        assert_eq!((beliefs.called_dead(|_| true), beliefs.longest(at(9))), (0, Duration::ZERO));
+    }
+
+    #[test]
+    fn a_death_is_known_when_all_others_believe_it() {
+        let mut beliefs = Beliefs::new(4);
+        beliefs.set(at(1), 3, 1, true);
+        beliefs.killed(0);
+        for observer in 1..4 {
+            assert!(!beliefs.all_know(0));
+            beliefs.set(at(2), observer, 0, true);
+        }
+        assert!(beliefs.all_know(0) && !beliefs.are_right());
+        beliefs.killed(3);
+        assert!(beliefs.all_know(0) && beliefs.are_right(), "a dead member believes nothing");
+    }
+}

@@ -1,0 +1,145 @@
+//! `ovid backup`: lists, checks and restores the backups that a configuration names.
+
+mod fit;
+mod folders;
+mod restore;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use clap::{Args, Subcommand};
+use indicatif::{HumanBytes, ProgressBar, ProgressFinish, ProgressStyle};
+use ovid_agent::{OwnFronts, Registry, SHARD};
+use ovid_server::backup::History;
+use ovid_server::config::{AgentId, Backup, BackupPlace, Configuration, Entry};
+use ovid_server::reactor::open_backup;
+
+pub(crate) use self::folders::check_start;
+use super::grid::{read_running, show, table};
+
+#[derive(Debug, Subcommand)]
+#[command(defer = true)]
+pub enum BackupCommand {
+    /// Show from when until when each log can be restored
+    List(LogsArgs),
+    /// Read and check all that a restore would read, and write nothing
+    Verify(restore::MomentArgs),
+    /// Make the data folders of this machine's servers from the backup; existing data is never replaced
+    Restore(restore::RestoreArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct LogsArgs {
+    /// The configuration, or the nodes file of a chat, in JSON or TOML
+    file: PathBuf,
+    /// Only the log of this name, with all its shards
+    #[arg(long, value_name = "NAME")]
+    log: Option<String>,
+    /// Read from this bucket or folder, instead of the configured one
+    #[arg(long, value_name = "PLACE")]
+    from: Option<String>,
+}
+
+/// A log of the configuration with its backup.
+struct Log<'a> {
+    backup: Backup,
+    /// Never empty.
+    members: Vec<(&'a AgentId, &'a Entry)>,
+    histories: Vec<History>,
+    own_fronts: Option<OwnFronts>,
+}
+
+pub fn run(command: &BackupCommand, registry: &Registry) -> anyhow::Result<ExitCode> {
+    ovid_server::cli::start_log(0);
+    let read = |args: &LogsArgs| read_running(&args.file, registry);
+    match command {
+        BackupCommand::List(args) => return list(&args.logs(&read(args)?, registry)?),
+        BackupCommand::Verify(args) => restore::verify(args, &read(&args.logs)?, registry)?,
+        BackupCommand::Restore(args) => restore::restore(args, &read(&args.moment.logs)?, registry)?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+impl LogsArgs {
+    /// Lists the backups of the chosen logs. The shards of a service follow one another.
+    fn logs<'a>(
+        &self,
+        configuration: &'a Configuration,
+        registry: &Registry,
+    ) -> anyhow::Result<Vec<Log<'a>>> {
+        let from = self.from.as_deref().map(str::parse::<BackupPlace>).transpose();
+        let from = from.map_err(anyhow::Error::msg).context("--from")?;
+        let mut logs = BTreeMap::new();
+        for (id, entry) in &configuration.agents {
+            let unconfigured = || entry.read_backup(id, &self.from.as_deref()?.into()).ok();
+            let Some(backup) = entry.backup(id).or_else(unconfigured) else { continue };
+            let key = (backup.name.clone(), backup.to.clone(), backup.shard);
+            let backup = Backup { to: from.clone().unwrap_or(backup.to), ..backup };
+            let own_fronts = registry.own_fronts(entry.kind.strip_suffix(SHARD).unwrap_or(&entry.kind));
+            let log = logs.entry(key).or_insert(Log {
+                backup,
+                members: Vec::new(),
+                histories: Vec::new(),
+                own_fronts,
+            });
+            log.members.push((id, entry));
+        }
+        let file = self.file.display();
+        ensure!(!logs.is_empty(), "{file} has no log with a \"backup\"");
+        let mut names: Vec<String> = logs.keys().map(|(name, ..)| name.clone()).collect();
+        names.dedup();
+        logs.retain(|(name, ..), _| self.log.as_ref().is_none_or(|wanted| wanted == name));
+        ensure!(!logs.is_empty(), "--log: {file} has no such log; it has {}", names.join(", "));
+        for log in logs.values_mut() {
+            let _spinner = spinner("listing {msg}: {elapsed}", &log.backup);
+            log.histories = History::all(&open_backup(&log.backup)?).with_context(|| log.title())?;
+        }
+        Ok(logs.into_values().collect())
+    }
+}
+
+impl Log<'_> {
+    fn title(&self) -> String {
+        format!("the log {} in {}", self.backup.log(), self.backup.to)
+    }
+}
+
+/// Fails if a log has no backup, or if objects are missing.
+fn list(logs: &[Log<'_>]) -> anyhow::Result<ExitCode> {
+    let mut rows =
+        vec![["log", "history", "from", "until", "last entry", "size"].map(str::to_owned).to_vec()];
+    let mut faults = Vec::new();
+    for log in logs {
+        let before = rows.len();
+        for (history, from) in log.histories.iter().filter_map(|history| Some((history, history.from()?))) {
+            rows.push(vec![
+                log.backup.log(),
+                history.id.to_string(),
+                from.to_string(),
+                history.until().to_string(),
+                history.last().to_string(),
+                HumanBytes(history.bytes()).to_string(),
+            ]);
+            if history.has_gaps() {
+                faults.push(format!("{}: objects of history {} are missing", log.title(), history.id));
+            }
+        }
+        if rows.len() == before {
+            faults.push(format!("{} has no complete backup", log.title()));
+        }
+    }
+    let status = if faults.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+    show(&[table::lines(&rows), faults].concat())?;
+    Ok(status)
+}
+
+/// Shows progress in a terminal until it is dropped.
+fn spinner(template: &str, backup: &Backup) -> ProgressBar {
+    let style = ProgressStyle::with_template(template).expect("the templates are valid");
+    let spinner = ProgressBar::new_spinner().with_style(style).with_message(backup.log());
+    spinner.enable_steady_tick(Duration::from_millis(250));
+    spinner.with_finish(ProgressFinish::AndClear)
+}

@@ -1,0 +1,118 @@
+//! Checks that the shards of a service fit together as they are restored.
+
+use anyhow::bail;
+use ovid_agent::{OwnFronts, RestoredShard, Write};
+use ovid_log::raft::RecordReader;
+use ovid_log::shard::{Misfit, MoveHistory};
+use ovid_server::backup::Moment;
+use ovid_server::config::Entry;
+
+/// What the restore of one log shows about the other shards.
+pub(super) struct ShardFacts {
+    /// `None` for a local log, whose entries are its records.
+    reader: Option<RecordReader>,
+    contents: Contents,
+    /// Whether the rows so far are those of a whole snapshot. A damaged one is given up in the middle.
+    is_installed: bool,
+}
+
+enum Contents {
+    Keys(MoveHistory),
+    /// The state of a service with its own fronts, and how to make an empty one.
+    Own(Box<dyn RestoredShard>, fn() -> Box<dyn RestoredShard>),
+}
+
+impl ShardFacts {
+    /// `None` if the agent is no shard.
+    pub(super) fn of(entry: &Entry, own_fronts: Option<OwnFronts>) -> Option<Self> {
+        let contents = match own_fronts {
+            // A service without shards may have had some at that moment.
+            Some(OwnFronts { restored, .. }) => Contents::Own(restored(), restored),
+            None => entry.part().map(|_| Contents::Keys(MoveHistory::default()))?,
+        };
+        Some(Self { reader: entry.is_replicated().then(RecordReader::default), contents, is_installed: true })
+    }
+
+    /// Follows the restore. What cannot be decoded is skipped, as the servers will do.
+    pub(super) fn observe(&mut self, write: &Write) {
+        match write {
+            Write::Receive { part, rows } => {
+                if *part == 0 {
+                    self.clear();
+                }
+                self.is_installed = false;
+                match &mut self.contents {
+                    Contents::Keys(history) => history.add_rows(rows),
+                    Contents::Own(state, _) => state.add_rows(rows, *part == 0, false),
+                }
+            }
+            Write::Install { applied } => {
+                self.is_installed = true;
+                if let Some(reader) = &mut self.reader {
+                    *reader = RecordReader::behind(applied).unwrap_or_default();
+                }
+                if let Contents::Own(state, _) = &mut self.contents {
+                    state.add_rows(&[], false, true);
+                }
+            }
+            Write::Append { entry } => {
+                if !self.is_installed {
+                    self.clear();
+                }
+                let record = self.reader.as_mut().map_or(Some(entry.record.clone()), |it| it.read(entry));
+                if let Some(record) = record {
+                    self.add_record(&record);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn add_record(&mut self, record: &[u8]) {
+        match &mut self.contents {
+            Contents::Keys(history) => history.add_record(record),
+            Contents::Own(state, _) => state.add_record(record),
+        }
+    }
+
+    fn clear(&mut self) {
+        self.is_installed = true;
+        match &mut self.contents {
+            Contents::Keys(history) => *history = MoveHistory::default(),
+            Contents::Own(state, empty) => *state = empty(),
+        }
+    }
+}
+
+/// Fails if the shards of `service`, restored to the moment `at`, would lose keys or could not start.
+pub(super) fn check(service: &str, at: Moment, shards: Vec<ShardFacts>) -> anyhow::Result<()> {
+    let (mut histories, mut states) = (Vec::new(), Vec::new());
+    for shard in shards {
+        match shard.contents {
+            Contents::Keys(history) => histories.push(history),
+            Contents::Own(state, _) => states.push(state),
+        }
+    }
+    let why = match MoveHistory::check(&histories) {
+        Err(misfit @ Misfit::Shards(_)) => bail!("{service} cannot be restored: {misfit}"),
+        Err(misfit) => misfit.to_string(),
+        Ok(()) => {
+            let Some((first, others)) = states.split_first() else { return Ok(()) };
+            if let Some(count) = first.shard_count().filter(|count| *count > states.len()) {
+                bail!("{service} cannot be restored: {}", Misfit::Shards(count.try_into()?));
+            }
+            let lacked = |(number, other): (usize, &dyn RestoredShard)| Some((number, first.lacks(other)?));
+            let Some((number, change)) = (2..).zip(others.iter().map(AsRef::as_ref)).find_map(lacked) else {
+                return Ok(());
+            };
+            format!("shard {number} has {change} that the first shard lacks")
+        }
+    };
+    let advice = match at {
+        Moment::END => "leave out --at end".to_owned(),
+        Moment(ms) => format!("try an earlier one, such as --at {}", Moment(ms.saturating_sub(1000))),
+    };
+    bail!(
+        "the shards of {service} do not fit together at this moment: {why}; {advice}, with the \"shards\" of that moment"
+    )
+}

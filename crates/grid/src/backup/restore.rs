@@ -1,0 +1,281 @@
+//! `ovid backup restore` and `ovid backup verify`: chooses a moment for each log, and reads it.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, bail, ensure};
+use clap::Args;
+use jiff::tz::TimeZone;
+use jiff::{Timestamp, civil};
+use ovid_agent::grid::BoxAddress;
+use ovid_agent::{Registry, Write};
+use ovid_log::raft;
+use ovid_server::backup::{History, LogType, Moment, Restore, Restored, choose};
+use ovid_server::cli::names::is_host_here;
+use ovid_server::config::{AgentId, Backup, Configuration, LogChoice};
+use ovid_server::reactor::open_backup;
+use ovid_store::LogStore;
+use sha2::{Digest as _, Sha256};
+
+use super::fit::{self, ShardFacts};
+use super::folders::LogFolder;
+use super::{Log, LogsArgs, spinner};
+use crate::grid::show;
+
+#[derive(Debug, Args)]
+pub struct MomentArgs {
+    #[command(flatten)]
+    pub(super) logs: LogsArgs,
+    /// The moment: 2026-03-01T14:30:00Z, "2026-03-01 15:30" in local time, or `end` for all that each log has [default: the last one that all shards of a service have]
+    #[arg(long, value_name = "TIME", value_parser = moment)]
+    at: Option<Moment>,
+    /// Take this history of `ovid backup list` for its log; can be repeated [default: the one of that moment]
+    #[arg(long, value_name = "NAME")]
+    history: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub struct RestoreArgs {
+    #[command(flatten)]
+    pub(super) moment: MomentArgs,
+    /// Restore this box; can be repeated [default: all boxes with an address of this machine]
+    #[arg(long = "box", value_name = "BOX", value_parser = BoxAddress::read)]
+    boxes: Vec<BoxAddress>,
+    /// The folder for persistent data, instead of the configured one
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
+}
+
+/// What is restored of one log.
+struct Plan<'a> {
+    log: &'a Log<'a>,
+    history: &'a History,
+    at: Moment,
+}
+
+pub(super) fn verify(
+    args: &MomentArgs,
+    configuration: &Configuration,
+    registry: &Registry,
+) -> anyhow::Result<()> {
+    let logs = args.logs.logs(configuration, registry)?;
+    for shards in args.plans(&logs)?.chunk_by(|one, next| one.log.is_followed_by(next.log)) {
+        let facts = shards.iter().map(|plan| Ok(plan.run(&mut [])?.1));
+        check_fit(shards, facts.collect::<anyhow::Result<_>>()?)?;
+    }
+    show(&["all of this can be restored".to_owned()])
+}
+
+pub(super) fn restore(
+    args: &RestoreArgs,
+    configuration: &Configuration,
+    registry: &Registry,
+) -> anyhow::Result<()> {
+    let boxes = args.boxes(configuration)?;
+    let logs = args.moment.logs.logs(configuration, registry)?;
+    let folders_of = |log: &Log<'_>| -> Vec<LogFolder> {
+        let voters = log.voters();
+        let is_voter = |id: &AgentId| voters.as_ref().is_none_or(|voters| voters.contains(&id.as_str()));
+        let here = log.members.iter().filter(|(id, entry)| boxes.contains(&entry.on) && is_voter(id));
+        here.filter_map(|(id, entry)| LogFolder::of(args.data.as_deref(), configuration, id, entry)).collect()
+    };
+    let folders: Vec<Vec<LogFolder>> = logs.iter().map(folders_of).collect();
+    // A later growth would take the log of a shard that the configuration lacks for its own.
+    let last_shards = logs.chunk_by(Log::is_followed_by).filter_map(<[Log<'_>]>::last);
+    for (id, entry) in last_shards.flat_map(|log| &log.members).filter(|(_, entry)| boxes.contains(&entry.on))
+    {
+        let folder = LogFolder::of(args.data.as_deref(), configuration, id, entry);
+        if let Some(other) = folder.and_then(|folder| folder.later_shard(entry)) {
+            bail!("{} is left of a shard that the configuration lacks: move it away", other.display());
+        }
+    }
+    let missing: Vec<&LogFolder> =
+        folders.iter().flatten().filter(|folder| folder.existing().is_none()).collect();
+    if let Some(existing) = folders.iter().flatten().find_map(LogFolder::existing) {
+        ensure!(
+            !missing.is_empty() && missing.iter().all(|folder| folder.is_written()),
+            "{} exists, and a restore replaces nothing: stop the servers and move their data away, or choose another folder with --data",
+            existing.display()
+        );
+        show(&["finishing the restore that was interrupted, to the moment chosen then".to_owned()])?;
+    } else {
+        ensure!(!missing.is_empty(), "no box with such a log belongs to this machine; name one with --box");
+        write(&args.moment.plans(&logs)?, &folders)?;
+    }
+    missing.iter().try_for_each(|folder| folder.finish())?;
+    let mut lines: Vec<String> =
+        missing.iter().map(|folder| format!("restored {}", folder.path.display())).collect();
+    if logs.iter().flat_map(|log| &log.members).any(|(_, entry)| !boxes.contains(&entry.on)) {
+        lines.push("restore the other boxes to the same moment before you start any".to_owned());
+    }
+    show(&lines)
+}
+
+/// Writes each log into its unfinished folders.
+fn write(plans: &[Plan<'_>], mut folders: &[Vec<LogFolder>]) -> anyhow::Result<()> {
+    folders.iter().flatten().try_for_each(LogFolder::clear)?;
+    let mut receipts = Vec::new();
+    for shards in plans.chunk_by(|one, next| one.log.is_followed_by(next.log)) {
+        let own;
+        (own, folders) = folders.split_at(shards.len());
+        if own.iter().all(Vec::is_empty) {
+            continue;
+        }
+        // Shards on other machines are read too: all have to fit together.
+        let mut facts = Vec::new();
+        for (plan, folders) in shards.iter().zip(own) {
+            let (last, of_shard) = plan.write(folders)?;
+            facts.push(of_shard);
+            receipts.extend(folders.iter().map(|folder| (folder, plan.describe(last))));
+        }
+        check_fit(shards, facts)?;
+    }
+    receipts.iter().try_for_each(|(folder, text)| folder.write_receipt(text))
+}
+
+fn check_fit(shards: &[Plan<'_>], facts: Vec<Option<ShardFacts>>) -> anyhow::Result<()> {
+    fit::check(&shards[0].log.backup.name, shards[0].at, facts.into_iter().flatten().collect())
+}
+
+impl RestoreArgs {
+    fn boxes(&self, configuration: &Configuration) -> anyhow::Result<Vec<BoxAddress>> {
+        let all = configuration.boxes();
+        if let Some(unknown) = self.boxes.iter().find(|on| !all.contains(on)) {
+            bail!("--box: {} names no box {unknown}", self.moment.logs.file.display());
+        }
+        let is_local = |on: &BoxAddress| is_host_here(on.ip());
+        Ok(if self.boxes.is_empty() {
+            all.into_iter().filter(is_local).collect()
+        } else {
+            self.boxes.clone()
+        })
+    }
+}
+
+impl MomentArgs {
+    /// One plan for each log. Prints what the user may not expect of them.
+    fn plans<'a>(&self, logs: &'a [Log<'a>]) -> anyhow::Result<Vec<Plan<'a>>> {
+        for name in &self.history {
+            let is_known =
+                logs.iter().flat_map(|log| &log.histories).any(|history| history.id.to_string() == *name);
+            ensure!(is_known, "--history: there is no history {name:?}; `ovid backup list` shows all");
+        }
+        let mut plans = Vec::new();
+        for shards in logs.chunk_by(Log::is_followed_by) {
+            let plans_at =
+                |at| shards.iter().map(|log| self.plan(log, at)).collect::<anyhow::Result<Vec<_>>>();
+            let mut chosen = plans_at(self.at.unwrap_or(Moment::END))?;
+            let common = chosen.iter().map(|plan| plan.history.until()).min().unwrap_or_default();
+            if shards.len() > 1 && self.at.is_none() {
+                chosen = plans_at(common)?;
+            }
+            for note in self.notes(&chosen)? {
+                show(&[format!("note: {note}")])?;
+            }
+            plans.extend(chosen);
+        }
+        Ok(plans)
+    }
+
+    fn plan<'a>(&self, log: &'a Log<'a>, at: Moment) -> anyhow::Result<Plan<'a>> {
+        let named = log.histories.iter().find(|history| self.history.contains(&history.id.to_string()));
+        let history = choose(named.map_or(&log.histories[..], std::slice::from_ref), at);
+        Ok(Plan { log, history: history.with_context(|| log.title())?, at })
+    }
+
+    /// The notes about the shards of one service.
+    fn notes(&self, shards: &[Plan<'_>]) -> anyhow::Result<Vec<String>> {
+        let mut notes = Vec::new();
+        for Plan { log, history, at } in shards {
+            let (name, until) = (log.backup.log(), history.until());
+            if until < *at && *at != Moment::END {
+                notes.push(format!("the backup of {name} has nothing between {until} and {at}"));
+            }
+            let is_longer = |other: &&History| other.from().is_some() && other.last() > history.last();
+            if let Some(other) = log.histories.iter().rfind(is_longer).filter(|_| self.at.is_none()) {
+                let (id, until) = (other.id, other.until());
+                notes.push(format!("history {id} of {name} has more entries; --at {until} restores it"));
+            }
+        }
+        let Some(Plan { log: Log { backup, .. }, at, .. }) = shards.last() else { return Ok(notes) };
+        if shards.len() > 1 && shards.iter().any(|plan| plan.history.until() < *at) {
+            notes.push(format!("the shards of {} end at different moments", backup.name));
+        } else if shards.len() > 1 && self.at.is_none() {
+            notes.push(format!("{at} is the last moment that all shards of {} have", backup.name));
+        }
+        let next = Backup { shard: backup.shard + 1, ..backup.clone() };
+        if let Ok(history) = choose(&History::all(&open_backup(&next)?)?, *at) {
+            let (name, until) = (next.log(), history.until());
+            notes.push(format!(
+                "{name} has a backup until {until} and is left out: the configuration has fewer shards"
+            ));
+        }
+        Ok(notes)
+    }
+}
+
+impl Log<'_> {
+    /// Whether `next` is a later shard of the same service.
+    fn is_followed_by(&self, next: &Self) -> bool {
+        self.backup.name == next.backup.name && self.backup.shard < next.backup.shard
+    }
+
+    /// The voters of a replicated log.
+    fn voters(&self) -> Option<Vec<&str>> {
+        let LogChoice::Replicated(log) = &self.members[0].1.log else { return None };
+        Some(log.voters.iter().map(AgentId::as_str).collect())
+    }
+}
+
+impl Plan<'_> {
+    fn write(&self, folders: &[LogFolder]) -> anyhow::Result<(Restored, Option<ShardFacts>)> {
+        let mut disks: Vec<LogStore> = folders.iter().map(LogFolder::open).collect::<anyhow::Result<_>>()?;
+        let (last, facts) = self.run(&mut disks)?;
+        let found =
+            |voters: Vec<&str>| raft::found_restored(last.index, last.term, &voters, self.number(last));
+        let writes = self.log.voters().map(found);
+        for disk in &mut disks {
+            writes.iter().flatten().try_for_each(|write| disk.write(write))?;
+            disk.sync()?;
+        }
+        Ok((last, facts))
+    }
+
+    fn run(&self, disks: &mut [LogStore]) -> anyhow::Result<(Restored, Option<ShardFacts>)> {
+        let (Self { log, history, at }, entry) = (self, self.log.members[0].1);
+        let log_type = &LogType { agent: entry.kind.clone(), is_replicated: entry.is_replicated() };
+        let spinner = spinner("reading {msg}: {bytes} in {elapsed}", &log.backup);
+        let (bucket, progress) = (&open_backup(&log.backup)?, &|bytes| spinner.inc(bytes));
+        let mut facts = ShardFacts::of(entry, log.own_fronts);
+        let observer = &mut |write: &Write| facts.iter_mut().for_each(|facts| facts.observe(write));
+        let last = Restore { bucket, history, at: *at, log_type, disks, progress, observer }
+            .run()
+            .with_context(|| log.title())?;
+        spinner.finish_and_clear();
+        show(&[self.describe(last)])?;
+        Ok((last, facts))
+    }
+
+    fn describe(&self, last: Restored) -> String {
+        let (name, id, all) = (self.log.backup.log(), self.history.id, self.history.last());
+        format!("{name}: history {id} up to entry {} of {all}, committed at {}", last.index, last.at)
+    }
+
+    /// The number of the new log. Machines that restore the same get the same number without talking to each other.
+    /// Once that log has run it has a history, so a later restore gets another number and cannot pose as its member.
+    fn number(&self, last: Restored) -> u64 {
+        let newest = self.log.histories.last().unwrap_or(self.history).id;
+        let voters = self.log.voters().unwrap_or_default().join(" ");
+        let digest = Sha256::digest(format!("{} {} {newest} {voters}", self.history.id, last.index));
+        u64::from_le_bytes(*digest.first_chunk().expect("32 bytes"))
+    }
+}
+
+fn moment(text: &str) -> Result<Moment, String> {
+    if text == "end" {
+        return Ok(Moment::END);
+    }
+    let local = |_| TimeZone::system().to_ambiguous_timestamp(text.parse::<civil::DateTime>()?).unambiguous();
+    let time = text.parse::<Timestamp>().or_else(local).ok();
+    let unix_ms = time.and_then(|time| u64::try_from(time.as_millisecond()).ok());
+    unix_ms.map(Moment).ok_or_else(|| "expected a time such as 2026-03-01T14:30:00Z, or `end`".to_owned())
+}

@@ -1,0 +1,88 @@
+//! `ovid grid`: grids of boxes, with agents and routes defined in a configuration file.
+//!
+//! Only `run` is a box itself. The other commands use the file and the control ports of the boxes.
+
+mod attach;
+mod check;
+pub mod control;
+mod data;
+mod experiments;
+mod file;
+mod init;
+pub mod parent;
+mod picture;
+mod reload;
+mod run;
+mod status;
+pub mod table;
+mod up;
+
+use std::borrow::Cow;
+use std::io::{self, Write as _};
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::Context;
+use clap::{Args, Subcommand};
+use ovid_agent::{Registry, text};
+
+pub use self::file::{read_as, read_running};
+pub use self::init::Examples;
+pub use self::run::{RunArgs, by_chance, random_bytes, run_box};
+
+#[derive(Debug, Args)]
+pub struct GridArgs {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+#[command(defer = true)]
+enum Command {
+    /// Write an example configuration
+    Init(init::InitArgs),
+    /// Check a configuration for mistakes, and show the grid that it describes
+    Check(check::CheckArgs),
+    /// Run one box of a configuration (a server process that hosts agents)
+    Run(RunArgs),
+    /// Run all boxes of a configuration that belong to this machine, and show their state
+    Up(up::UpArgs),
+    /// Show the status of the running boxes of a configuration
+    Status(status::StatusArgs),
+    /// Apply a changed configuration to the running boxes, without a restart
+    Reload(reload::ReloadArgs),
+    /// Send commands to an agent of a running grid
+    Attach(attach::AttachArgs),
+}
+
+pub fn run(args: GridArgs, registry: &Registry, examples: &Examples) -> anyhow::Result<ExitCode> {
+    match args.command {
+        Command::Init(args) => init::run(&args, examples),
+        Command::Check(args) => check::run(&args, registry),
+        Command::Run(args) => run::run(&args, registry),
+        Command::Up(args) => up::run(&args, registry),
+        Command::Status(args) => status::run(&args, registry),
+        Command::Reload(args) => reload::run(&args, registry),
+        Command::Attach(args) => attach::run(&args, registry),
+    }
+}
+
+/// Quotes a path for a shell command that is printed for the user.
+pub fn shell_word(path: &Path) -> String {
+    let path = path.to_string_lossy();
+    // Only a zero byte cannot be quoted, and a path cannot contain one.
+    shlex::try_quote(&path).map_or_else(|_| path.to_string(), Cow::into_owned)
+}
+
+/// Prints lines to standard output. It is no error if the reader has closed it, as in `| head`.
+pub fn show(lines: &[String]) -> anyhow::Result<()> {
+    let mut shown = lines.join("\n");
+    shown.push('\n');
+    let mut stdout = text::stdout();
+    match stdout.write_all(shown.as_bytes()).and_then(|()| stdout.flush()) {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+            Err(error).context("cannot write the answer")
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,328 @@
+//! A client of a box's control port, which speaks lines of text.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufRead, BufReader, Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
+
+use ovid_agent::LogStatus;
+use ovid_agent::grid::BoxAddress;
+use ovid_server::cli::names::places_of;
+use ovid_server::config::{Configuration, Reported};
+use serde::Deserialize;
+use thiserror::Error;
+
+/// The time limit for connecting to a box.
+const CONNECT_LIMIT: Duration = Duration::from_secs(1);
+/// The time limit for an answer.
+const ANSWER_LIMIT: Duration = Duration::from_secs(5);
+/// The maximum length of an answer, in bytes.
+const LINE_BYTES_MAX: u64 = 16 << 20;
+
+/// Why a box gave no usable answer.
+#[derive(Debug, Error)]
+pub enum ControlError {
+    /// The configuration gives the box no control port.
+    #[error("has no control port")]
+    NoPort,
+    /// No process listens there, or this machine cannot reach it.
+    #[error("cannot be reached at {0}: {1}")]
+    Unreachable(SocketAddr, io::Error),
+    /// The box accepted the connection but sent no answer in time, or closed the connection.
+    #[error("does not answer at {0}: {1}")]
+    Silent(SocketAddr, io::Error),
+    /// The box answered with an error.
+    #[error("refused: {0}")]
+    Refused(String),
+    /// The process that listens there is not this box.
+    #[error("{0} gives an answer that is not understood: {1}")]
+    Nonsense(SocketAddr, String),
+}
+
+/// The status of a box, as it reports it.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub struct Status {
+    /// The address of the box.
+    #[serde(rename = "box")]
+    pub(crate) on: BoxAddress,
+    /// The time since its start, in milliseconds.
+    pub(crate) uptime_ms: u64,
+    pub agents: Vec<AgentStatus>,
+    /// The other boxes that it knows.
+    pub(crate) boxes: Vec<PeerStatus>,
+    /// The bytes in the send queues to other boxes.
+    #[serde(default)]
+    pub(crate) bytes_queued: u64,
+    /// Frames that were not sent or were invalid.
+    #[serde(default)]
+    pub(crate) frames_dropped: u64,
+    /// Frames that were dropped by a configured network fault.
+    #[serde(default)]
+    pub(crate) frames_lost_on_purpose: u64,
+    /// Whether it may use unencrypted connections to other machines.
+    #[serde(default)]
+    pub plain: bool,
+}
+
+/// The status of one agent of a box.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub struct AgentStatus {
+    pub id: String,
+    #[serde(rename = "type")]
+    pub(crate) kind: String,
+    #[serde(default)]
+    pub counters: BTreeMap<String, u64>,
+    #[serde(default)]
+    pub about: Option<String>,
+    #[serde(default)]
+    pub(crate) log: Option<LogStatus>,
+}
+
+/// The state of another box, as a box sees it.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub(crate) struct PeerStatus {
+    pub(crate) address: BoxAddress,
+    /// `alive`, `suspected` or `absent`.
+    pub(crate) state: String,
+}
+
+impl Status {
+    /// How many of the other boxes are alive, as `alive/all`.
+    pub(crate) fn seen(&self) -> String {
+        let alive = self.boxes.iter().filter(|peer| peer.state == "alive").count();
+        format!("{alive}/{}", self.boxes.len())
+    }
+
+    /// The ids of the agents, separated by commas.
+    pub(crate) fn ids(&self) -> String {
+        self.agents.iter().map(|agent| agent.id.as_str()).collect::<Vec<_>>().join(", ")
+    }
+}
+
+/// A connection to the control port of one box.
+#[derive(Debug)]
+pub struct Control {
+    on: BoxAddress,
+    address: SocketAddr,
+    stream: BufReader<TcpStream>,
+}
+
+impl Control {
+    /// Connects to the box `on` of `configuration`.
+    pub fn connect(configuration: &Configuration, on: BoxAddress) -> Result<Self, ControlError> {
+        let address = configuration.settings_of(on).control_of(on).ok_or(ControlError::NoPort)?;
+        let open = |ip| {
+            let stream = TcpStream::connect_timeout(&SocketAddr::new(ip, address.port()), CONNECT_LIMIT)?;
+            stream.set_nodelay(true)?;
+            stream.set_read_timeout(Some(ANSWER_LIMIT))?;
+            stream.set_write_timeout(Some(ANSWER_LIMIT))?;
+            // A connection to an unused port of this machine can connect to itself.
+            if stream.local_addr()? == stream.peer_addr()? {
+                return Err(io::ErrorKind::ConnectionRefused.into());
+            }
+            Ok(stream)
+        };
+        let mut why = io::Error::other("the host name cannot be resolved now");
+        for ip in places_of(address.ip()) {
+            match open(ip) {
+                Ok(stream) => return Ok(Self { on, address, stream: BufReader::new(stream) }),
+                Err(error) => why = error,
+            }
+        }
+        Err(ControlError::Unreachable(address, why))
+    }
+
+    /// Sends a line and waits for the answer, which is one line too.
+    pub fn ask(&mut self, line: &str) -> Result<String, ControlError> {
+        self.send(line).map_err(|error| self.silent(error))?;
+        let answer = self.line()?;
+        match answer.strip_prefix("error ") {
+            Some(what) => Err(ControlError::Refused(what.to_owned())),
+            None => Ok(answer),
+        }
+    }
+
+    /// Requests the status of the box.
+    pub fn status(&mut self) -> Result<Status, ControlError> {
+        let answer = self.ask("status")?;
+        let status: Status = serde_json::from_str(&answer).map_err(|error| {
+            ControlError::Nonsense(self.address, format!("{error} in {}", short(&answer)))
+        })?;
+        if status.on == self.on {
+            Ok(status)
+        } else {
+            Err(ControlError::Nonsense(self.address, format!("it is the box {}", status.on)))
+        }
+    }
+
+    /// The connection itself, with all bytes that were read ahead, for a session that is not a series of requests and answers.
+    pub fn into_stream(self) -> io::Result<BufReader<TcpStream>> {
+        self.stream.get_ref().set_read_timeout(None)?;
+        Ok(self.stream)
+    }
+
+    fn send(&self, line: &str) -> io::Result<()> {
+        // One write, so that the line is sent as a whole.
+        let mut stream = self.stream.get_ref();
+        stream.write_all(format!("{line}\n").as_bytes())
+    }
+
+    fn line(&mut self) -> Result<String, ControlError> {
+        let mut bytes = Vec::new();
+        let read = (&mut self.stream).take(LINE_BYTES_MAX).read_until(b'\n', &mut bytes);
+        match read {
+            Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut) => {
+                let what = format!("nothing for {} s", ANSWER_LIMIT.as_secs());
+                return Err(self.silent(io::Error::new(io::ErrorKind::TimedOut, what)));
+            }
+            Err(error) => return Err(self.silent(error)),
+            Ok(_) => {}
+        }
+        if bytes.pop() != Some(b'\n') {
+            let closed = io::Error::new(io::ErrorKind::UnexpectedEof, "it closed the connection");
+            return Err(self.silent(closed));
+        }
+        String::from_utf8(bytes).map_err(|_| ControlError::Nonsense(self.address, "not UTF-8".to_owned()))
+    }
+
+    fn silent(&self, error: io::Error) -> ControlError {
+        ControlError::Silent(self.address, error)
+    }
+}
+
+/// The beginning of a long text, for an error message.
+fn short(text: &str) -> String {
+    let begin: String = text.chars().take(60).collect();
+    if begin.len() < text.len() { format!("{begin:?}...") } else { format!("{begin:?}") }
+}
+
+/// Requests the status of all boxes of `configuration` in parallel.
+pub fn ask_all(configuration: &Configuration) -> Vec<(BoxAddress, Result<Status, ControlError>)> {
+    let ask = |on| Control::connect(configuration, on).and_then(|mut control| control.status());
+    std::thread::scope(|scope| {
+        let asked: Vec<_> =
+            configuration.boxes().into_iter().map(|on| (on, scope.spawn(move || ask(on)))).collect();
+        asked.into_iter().map(|(on, asked)| (on, asked.join().expect("asking does not panic"))).collect()
+    })
+}
+
+/// The agents of the boxes that have answered, by their ids.
+pub(super) fn reports(asked: &[(BoxAddress, Result<Status, ControlError>)]) -> BTreeMap<&str, Reported<'_>> {
+    let agents = asked.iter().flat_map(|(_, status)| status).flat_map(|status| &status.agents);
+    let reports = agents
+        .map(|agent| (agent.id.as_str(), Reported { counters: &agent.counters, log: agent.log.as_ref() }));
+    reports.collect()
+}
+
+#[cfg(test)]
+pub(crate) mod fake {
+    //! A box whose answers a test defines.
+
+    use std::net::TcpListener;
+    use std::thread;
+
+    use super::*;
+
+    /// Answers each line with the result of `answer`, one connection at a time; `None` closes the connection.
+    pub(in crate::grid) fn start(
+        mut answer: impl FnMut(&str) -> Option<String> + Send + 'static,
+    ) -> SocketAddr {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let address = listener.local_addr().expect("an address");
+        thread::spawn(move || {
+            for stream in listener.incoming() {
+                let mut stream = BufReader::new(stream.expect("a connection"));
+                loop {
+                    let mut line = String::new();
+                    if stream.read_line(&mut line).unwrap_or(0) == 0 {
+                        break;
+                    }
+                    let Some(answer) = answer(line.trim_end()) else { break };
+                    if stream.get_mut().write_all(answer.as_bytes()).is_err() {
+                        break;
+                    }
+                }
+            }
+        });
+        address
+    }
+
+    /// A configuration of boxes without agents, from addresses and control ports.
+    pub(in crate::grid) fn configuration(boxes: &[(&str, Option<SocketAddr>)]) -> Configuration {
+        let mut configuration = Configuration::default();
+        for (on, control) in boxes {
+            let on: BoxAddress = on.parse().expect("an address");
+            let mut settings = ovid_server::config::BoxSettings::default_of(on);
+            settings.control = *control;
+            configuration.settings.insert(on, settings);
+        }
+        configuration
+    }
+
+    /// The answer of a healthy box to `status`.
+    pub(in crate::grid) fn status(on: &str, others: &[&str]) -> String {
+        let boxes: Vec<_> = others
+            .iter()
+            .map(|other| serde_json::json!({"address": other, "state": "alive", "silent_ms": 5}))
+            .collect();
+        let agents = serde_json::json!([{"id": "a", "type": "kvs", "counters": {"records": 3}, "about": "standing=leader"}]);
+        let status = serde_json::json!({"box": on, "uptime_ms": 61_000, "agents": agents, "boxes": boxes,
+            "bytes_queued": 7, "frames_dropped": 0, "frames_lost_on_purpose": 2});
+        format!("{status}\n")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ON: &str = "127.0.0.1:4000";
+
+    fn status_of(answer: impl Fn(&str) -> Option<String> + Send + 'static) -> Result<Status, ControlError> {
+        let control = fake::start(answer);
+        let configuration = fake::configuration(&[(ON, Some(control))]);
+        Control::connect(&configuration, ON.parse().expect("an address"))
+            .and_then(|mut control| control.status())
+    }
+
+    #[test]
+    fn a_box_reports_its_status() {
+        let status = status_of(|line| {
+            assert_eq!(line, "status");
+            Some(fake::status(ON, &["[::1]:4001"]))
+        });
+        let status = status.expect("an answer");
+        assert_eq!((status.uptime_ms, status.seen().as_str(), status.ids().as_str()), (61_000, "1/1", "a"));
+        assert_eq!((status.agents[0].counters["records"], status.bytes_queued), (3, 7));
+    }
+
+    #[test]
+    fn errors_and_invalid_answers_are_distinguished() {
+        let refused = status_of(|_| Some("error not now\n".to_owned()));
+        assert!(matches!(refused, Err(ControlError::Refused(what)) if what == "not now"));
+        let other = status_of(|_| Some(fake::status("127.0.0.1:9", &[])));
+        assert!(matches!(other, Err(ControlError::Nonsense(_, what)) if what == "it is the box 127.0.0.1:9"));
+        let nonsense = status_of(|_| Some("SSH-2.0\n".to_owned()));
+        assert!(matches!(nonsense, Err(ControlError::Nonsense(_, what)) if what.ends_with("in \"SSH-2.0\"")));
+    }
+
+    #[test]
+    fn a_box_that_closes_the_connection_is_silent() {
+        let closed = status_of(|_| None);
+        assert!(matches!(closed, Err(ControlError::Silent(..))), "{closed:?}");
+    }
+
+    #[test]
+    fn the_error_of_an_unreachable_box_names_its_address() {
+        let unused = std::net::TcpListener::bind("127.0.0.1:0")
+            .and_then(|socket| socket.local_addr())
+            .expect("a port");
+        let configuration = fake::configuration(&[(ON, Some(unused)), ("127.0.0.1:4001", None)]);
+        let asked = ask_all(&configuration);
+        assert!(
+            matches!(&asked[0].1, Err(ControlError::Unreachable(place, _)) if *place == unused),
+            "{asked:?}"
+        );
+        assert!(matches!(asked[1].1, Err(ControlError::NoPort)), "{asked:?}");
+    }
+}

@@ -1,0 +1,353 @@
+//! Finds the data folder of a box.
+//!
+//! Data belongs to the identity of a box, not to its address. A box that has moved, or has been given a name, takes over the logs of its agents from
+//! its old folder, and leaves those of other boxes alone.
+//!
+//! A box with a name keeps its logs in a folder of that name, other boxes in a folder named after their address. A file in the folder names its owner.
+//! Older releases always named folders after addresses and wrote no such file.
+
+mod growing;
+
+use std::fs;
+use std::io::{self, ErrorKind, Write as _};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail};
+use log::{info, warn};
+use ovid_agent::grid::BoxAddress;
+use ovid_server::config::{Configuration, file_name_of};
+use ovid_store::{Folder, make_folder};
+use serde::{Deserialize, Serialize};
+
+/// The file that names the owner of a folder. The folder of a log never has this name.
+const OWNER: &str = "owner.json";
+
+/// The contents of that file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Owner {
+    /// The name of the box, if it has one.
+    #[serde(default)]
+    name: Option<String>,
+    /// The address at its last start.
+    #[serde(rename = "box")]
+    at: String,
+}
+
+/// The folder of one box, below the data folder.
+#[derive(Debug)]
+struct DataFolder {
+    path: PathBuf,
+    owner: Owner,
+    on: BoxAddress,
+}
+
+/// Another folder with a log of the same agent.
+#[derive(Debug)]
+struct Found {
+    path: PathBuf,
+    owner: Option<Owner>,
+    /// Whether its owner had the same port.
+    same_port: bool,
+}
+
+/// Prepares the folder of the box `on` below `data`, and moves logs there that this box has written under another address. Fails if the folder belongs
+/// to another box.
+pub(super) fn prepare(data: &Path, configuration: &Configuration, on: BoxAddress) -> anyhow::Result<()> {
+    let logs: Vec<String> =
+        configuration.agents_on(on).filter_map(|(id, entry)| entry.log_folder(id)).collect();
+    let settings = configuration.settings_of(on);
+    let folder = DataFolder {
+        path: data.join(settings.folder_of(on)),
+        owner: Owner { name: settings.name, at: on.to_string() },
+        on,
+    };
+    if logs.is_empty() {
+        return growing::take_over(&folder.path, configuration, on);
+    }
+    folder.check()?;
+    for log in &logs {
+        if !folder.path.join(log).exists() {
+            folder.adopt(log, data)?;
+        }
+    }
+    folder.check_no_local_log_is_left(data, configuration)?;
+    growing::take_over(&folder.path, configuration, on)?;
+    if let Err(error) = folder.write_owner() {
+        // The logs themselves report a full disk.
+        warn!(
+            "server: cannot write the owner of the data folder path={} why=\"{error:#}\"",
+            folder.path.display()
+        );
+    }
+    Ok(())
+}
+
+impl DataFolder {
+    /// Fails if the folder belongs to another box.
+    fn check(&self) -> anyhow::Result<()> {
+        let Some(Owner { name: Some(other), .. }) = owner_of(&self.path) else { return Ok(()) };
+        if self.owner.name.as_ref() == Some(&other) {
+            return Ok(());
+        }
+        let own = self.owner.name.as_ref().unwrap_or(&self.owner.at);
+        let (folder, file) = (self.path.display(), self.path.join(OWNER));
+        bail!(
+            "the data in {folder} belongs to {other}, and this is {own}: choose another folder with --data; or, if {other} is gone for good \
+             and {own} is to go on with its data, remove {}",
+            file.display()
+        )
+    }
+
+    /// Fails if this box has a local log under its former address or name, and a service would begin without it. It is not moved: several boxes
+    /// of the service may take it for their own.
+    fn check_no_local_log_is_left(&self, data: &Path, configuration: &Configuration) -> anyhow::Result<()> {
+        let folder_of = |on| data.join(configuration.settings_of(on).folder_of(on));
+        let in_use: Vec<PathBuf> = configuration.boxes().into_iter().map(folder_of).collect();
+        let former = data.join(file_name_of(&self.on.to_string()));
+        for (id, entry) in configuration.agents_on(self.on) {
+            for agent in growing::predecessors(id, entry) {
+                let log = format!("{}.local", file_name_of(&agent));
+                let mut found = self.others_with(&log, data).into_iter();
+                if let Some(left) =
+                    found.find(|found| self.is_own(found, &former) && !in_use.contains(&found.path))
+                {
+                    bail!(
+                        "{} has records of {agent}: move it into {} to go on with them, or out of {} to begin without them",
+                        left.path.join(log).display(),
+                        self.path.display(),
+                        data.display()
+                    );
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes over a log that this box has written under another address. Logs a warning if it may have missed one.
+    fn adopt(&self, log: &str, data: &Path) -> anyhow::Result<()> {
+        let found = self.others_with(log, data);
+        let former = data.join(file_name_of(&self.on.to_string()));
+        let (own, others): (Vec<Found>, Vec<Found>) =
+            found.into_iter().partition(|found| self.is_own(found, &former));
+        let chosen = own.iter().find(|found| found.path == former).or(own.first());
+        match chosen {
+            Some(found) if own.len() == 1 || found.path == former => self.take(log, &found.path),
+            Some(_) => {
+                let folders: Vec<String> = own.iter().map(|found| found.path.display().to_string()).collect();
+                bail!(
+                    "several folders have a log {log}, and nothing says which one belongs to this server: {}; move that one to {}, and the others to another place",
+                    folders.join(", "),
+                    self.path.display()
+                )
+            }
+            None => {
+                for found in others.iter().filter(|found| found.same_port || found.owner.is_none()) {
+                    let (other, own) = (found.path.join(log), self.path.join(log));
+                    warn!(
+                        "server: starts with an empty log path={} why=\"{} may belong to this server; if so, stop the server and move that log here\"",
+                        own.display(),
+                        other.display()
+                    );
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// The other folders below `data` that contain such a log.
+    fn others_with(&self, log: &str, data: &Path) -> Vec<Found> {
+        let Ok(entries) = fs::read_dir(data) else { return Vec::new() };
+        let mut found: Vec<Found> = entries
+            .filter_map(|entry| {
+                let path = entry.ok()?.path();
+                if path == self.path || !path.join(log).is_dir() {
+                    return None;
+                }
+                let owner = owner_of(&path);
+                let place = owner.as_ref().map_or_else(
+                    || path.file_name().unwrap_or_default().to_string_lossy().into_owned(),
+                    |owner| owner.at.clone(),
+                );
+                let port = place.rsplit([':', '-']).next().and_then(|port| port.parse().ok());
+                Some(Found { path, owner, same_port: port == Some(self.on.port()) })
+            })
+            .collect();
+        found.sort_by(|one, other| one.path.cmp(&other.path));
+        found
+    }
+
+    /// Whether this box has written it. A folder without a name belongs to this box if the port is the same.
+    fn is_own(&self, found: &Found, former: &Path) -> bool {
+        match found.owner.as_ref().and_then(|owner| owner.name.as_ref()) {
+            Some(name) => self.owner.name.as_ref() == Some(name),
+            None => found.path == former || found.same_port,
+        }
+    }
+
+    /// Moves a log, and the files of its older format, into this box's folder. The log itself is moved last, so that the next start resumes after a crash.
+    fn take(&self, log: &str, from: &Path) -> anyhow::Result<()> {
+        if let Err(error) = Folder::open(&from.join(log)) {
+            bail!(
+                "this server's data is to be moved from {} to {}: {error}",
+                from.display(),
+                self.path.display()
+            );
+        }
+        make_folder(&self.path)?;
+        let moved = || -> io::Result<()> {
+            let former =
+                log.strip_suffix(".local").map(|id| [format!("{id}.log.taken"), format!("{id}.log")]);
+            for name in former.iter().flatten().map(String::as_str).chain([log]) {
+                if from.join(name).exists() && !self.path.join(name).exists() {
+                    fs::rename(from.join(name), self.path.join(name))?;
+                }
+            }
+            sync(&self.path)?;
+            sync(from)
+        };
+        let (old, new) = (from.join(log), self.path.join(log));
+        moved().with_context(|| format!("cannot move {} to {}", old.display(), new.display()))?;
+        info!("server: took over a log from={} to={}", old.display(), new.display());
+        // A folder that is empty now belonged to this server alone.
+        if fs::read_dir(from).is_ok_and(|left| left.flatten().all(|entry| entry.file_name() == OWNER)) {
+            let _ = fs::remove_file(from.join(OWNER));
+            let _ = fs::remove_dir(from);
+        }
+        Ok(())
+    }
+
+    /// Writes the owner of the folder.
+    fn write_owner(&self) -> anyhow::Result<()> {
+        if owner_of(&self.path).as_ref() == Some(&self.owner) {
+            return Ok(());
+        }
+        make_folder(&self.path)?;
+        let unfinished = self.path.join("owner.json.new");
+        let mut file = fs::File::create(&unfinished)?;
+        file.write_all((serde_json::to_string(&self.owner)? + "\n").as_bytes())?;
+        file.sync_all()?;
+        fs::rename(&unfinished, self.path.join(OWNER))?;
+        sync(&self.path)?;
+        Ok(())
+    }
+}
+
+/// The owner of a folder, if it names one.
+fn owner_of(folder: &Path) -> Option<Owner> {
+    let path = folder.join(OWNER);
+    match fs::read(&path) {
+        Ok(text) => serde_json::from_slice(&text)
+            .inspect_err(|error| warn!("server: cannot be read path={} why=\"{error}\"", path.display()))
+            .ok(),
+        Err(error) if error.kind() == ErrorKind::NotFound => None,
+        Err(error) => {
+            warn!("server: cannot be read path={} why=\"{error}\"", path.display());
+            None
+        }
+    }
+}
+
+/// Syncs a folder, so that its entries are durable.
+fn sync(folder: &Path) -> io::Result<()> {
+    fs::File::open(folder)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+
+    use ovid_server::config::{Format, read};
+
+    use super::*;
+
+    const LOG: &str = r#""log": {"members": ["chat-1"]}"#;
+
+    /// Writes a log, as an older release or the current version does.
+    fn write(folder: &Path, log: &str, text: &str) {
+        fs::create_dir_all(folder.join(log)).expect("a folder");
+        fs::write(folder.join(log).join("segment"), text).expect("written");
+    }
+
+    fn prepared(data: &Path, on: &str, name: Option<&str>) -> Result<String, String> {
+        let name = name.map_or(String::new(), |name| format!(r#""name": "{name}""#));
+        let text = format!(
+            r#"{{"chat-1": {{"type": "ledger", "box": "{on}", "attrs": {{{LOG}}}}},
+                "s": {{"type": "box", "box": "{on}", "attrs": {{{name}}}}}}}"#
+        );
+        let configuration = read(&text, Format::Json, &ovid::agent::Registry::builtin()).expect("right");
+        let on = on.parse().expect("an address");
+        prepare(data, &configuration, on).map_err(|error| format!("{error:#}"))?;
+        let path = data.join(configuration.settings_of(on).folder_of(on)).join("chat-1.store/segment");
+        Ok(fs::read_to_string(path).unwrap_or_default())
+    }
+
+    #[test]
+    fn a_server_with_a_new_address_or_name_finds_its_data() {
+        let scratch = tempfile::tempdir().expect("a folder");
+        let data = scratch.path().join("data");
+        assert_eq!(prepared(&data, "10.0.0.1:4101", None).as_deref(), Ok(""), "the first start");
+        write(&data.join("10.0.0.1-4101"), "chat-1.store", "old");
+        assert_eq!(prepared(&data, "10.0.0.2:4101", None).as_deref(), Ok("old"));
+        assert!(!data.join("10.0.0.1-4101").exists());
+        assert_eq!(prepared(&data, "10.0.0.3:4101", Some("east-1")).as_deref(), Ok("old"));
+        assert_eq!(prepared(&data, "[::1]:4105", Some("east-1")).as_deref(), Ok("old"), "wherever it is");
+    }
+
+    #[test]
+    fn data_of_an_older_release_is_taken_over() {
+        let scratch = tempfile::tempdir().expect("a folder");
+        write(&scratch.path().join("[--1]-4101"), "chat-1.store", "old");
+        write(&scratch.path().join("[--1]-4201"), "chat-1.store", "of another cluster");
+        assert_eq!(prepared(scratch.path(), "[::1]:4101", Some("east-1")).as_deref(), Ok("old"));
+        assert_eq!(
+            prepared(scratch.path(), "[::1]:4201", Some("west-1")).as_deref(),
+            Ok("of another cluster")
+        );
+    }
+
+    #[test]
+    fn data_that_may_belong_to_another_server_is_not_moved() {
+        let scratch = tempfile::tempdir().expect("a folder");
+        let data = scratch.path();
+        write(&data.join("10.0.0.1-4101"), "chat-1.store", "old");
+        assert_eq!(prepared(data, "10.0.0.1:4102", None).as_deref(), Ok(""), "another port");
+        assert_eq!(prepared(data, "10.0.0.1:4101", Some("east-1")).as_deref(), Ok("old"));
+        assert_eq!(prepared(data, "10.0.0.1:4101", Some("west-1")).as_deref(), Ok(""), "another cluster");
+        fs::remove_dir_all(data.join("west-1")).expect("removed");
+        fs::rename(data.join("east-1"), data.join("west-1")).expect("a wrong move");
+        let refused = prepared(data, "10.0.0.1:4101", Some("west-1")).expect_err("refused");
+        assert!(
+            refused.contains("west-1 belongs to east-1, and this is west-1: choose another"),
+            "{refused}"
+        );
+        fs::remove_file(data.join("west-1/owner.json")).expect("removed");
+        assert_eq!(prepared(data, "10.0.0.1:4101", Some("west-1")).as_deref(), Ok("old"));
+    }
+
+    #[test]
+    fn a_box_that_moves_and_gets_replicas_does_not_leave_its_local_log_behind() {
+        let scratch = tempfile::tempdir().expect("a folder");
+        write(&scratch.path().join("127.0.0.1-4061"), "store.local", "old");
+        let prepare_on = |on: &str| {
+            let text = format!(r#"{{"store": {{"type": "kvs", "replicas": 1, "boxes": ["{on}"]}}}}"#);
+            let configuration = read(&text, Format::Json, &ovid::agent::Registry::builtin()).expect("right");
+            prepare(scratch.path(), &configuration, on.parse().expect("an address"))
+        };
+        let refused = prepare_on("127.0.0.2:4061").expect_err("refused").to_string();
+        assert!(refused.contains("store.local has records of store: move it into"), "{refused}");
+        prepare_on("127.0.0.2:4062").expect("another box");
+    }
+
+    #[test]
+    fn data_of_a_running_or_an_unknown_server_is_not_moved() {
+        let scratch = tempfile::tempdir().expect("a folder");
+        let data = scratch.path();
+        write(&data.join("10.0.0.1-4101"), "chat-1.store", "one");
+        let lock = Folder::open(&data.join("10.0.0.1-4101/chat-1.store")).expect("in use from now on");
+        let busy = prepared(data, "10.0.0.3:4101", None).expect_err("refused");
+        assert!(busy.contains("in use"), "{busy}");
+        drop(lock);
+        write(&data.join("10.0.0.2-4101"), "chat-1.store", "other");
+        let which = prepared(data, "10.0.0.3:4101", None).expect_err("refused");
+        assert!(which.contains("10.0.0.1-4101, ") && which.contains("nothing says which"), "{which}");
+    }
+}

@@ -1,0 +1,125 @@
+//! Reads configuration files.
+
+use std::fs;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+
+use ovid_agent::{Registry, text};
+use ovid_server::config::{self, Configuration, Finding, Format};
+use thiserror::Error;
+
+use crate::nodes::{ServeOptions, configuration_of};
+
+/// The maximum size of a file, in bytes. A larger file cannot be a configuration.
+const FILE_BYTES_MAX: u64 = 64 << 20;
+
+/// Why a configuration file cannot be used. The file or its name is wrong.
+#[derive(Debug, Error)]
+pub enum FileError {
+    /// It cannot be read, or is not text.
+    #[error("cannot read the configuration {}: {why}", path.display())]
+    Unreadable { path: PathBuf, why: String },
+    /// It contains mistakes.
+    #[error("the configuration {} has mistakes\n{}", path.display(), lines(path, findings).join("\n"))]
+    Mistakes {
+        path: PathBuf,
+        /// The mistakes, in the order of the text.
+        findings: Vec<Finding>,
+    },
+}
+
+/// The mistakes, one per line, as `FILE:line:column: field: what`.
+pub(super) fn lines(path: &Path, findings: &[Finding]) -> Vec<String> {
+    findings.iter().map(|finding| format!("{}:{finding}", path.display())).collect()
+}
+
+/// Reads and checks the configuration in the file `path`.
+pub(super) fn read(path: &Path, registry: &Registry) -> Result<Configuration, FileError> {
+    read_as(path, |text, format| config::read(text, format, registry))
+}
+
+/// Reads and checks the configuration of running boxes. It can also be the nodes file of a chat.
+pub fn read_running(path: &Path, registry: &Registry) -> anyhow::Result<Configuration> {
+    let as_grid = match read(path, registry) {
+        Ok(configuration) => return Ok(configuration),
+        Err(error) => error,
+    };
+    let FileError::Mistakes { findings, .. } = &as_grid else { return Err(as_grid.into()) };
+    // In a grid's configuration each entry is an object; a nodes file has a list of servers.
+    let is_list = |finding: &Finding| finding.field.len() < 2 && finding.what.ends_with("found a list");
+    if !findings.iter().any(is_list) {
+        return Err(as_grid.into());
+    }
+    let nodes = read_as(path, config::read_nodes_file)?;
+    configuration_of(path, &nodes, ServeOptions::default(), registry)
+}
+
+/// Reads the file `path` and parses its text with `check`.
+pub fn read_as<T>(
+    path: &Path,
+    check: impl FnOnce(&str, Format) -> Result<T, Vec<Finding>>,
+) -> Result<T, FileError> {
+    let unreadable = |why: String| FileError::Unreadable { path: path.to_owned(), why };
+    let file = fs::File::open(path).map_err(|error| unreadable(error.to_string()))?;
+    let mut bytes = Vec::new();
+    file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|error| unreadable(error.to_string()))?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(unreadable(format!("it has more than {FILE_BYTES_MAX} bytes")));
+    }
+    let text = text::plain(&bytes).map_err(|error| unreadable(error.to_string()))?;
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let Some(format) = Format::of(&text, &name) else {
+        return Err(unreadable("it is empty, or has only comments".to_owned()));
+    };
+    check(&text, format).map_err(|findings| FileError::Mistakes { path: path.to_owned(), findings })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_nodes_file_of_a_chat_can_be_read() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("nodes.conf");
+        let nodes = r#"{"groupTag": "east", "nodes": [
+            {"id": 1, "host": "127.0.0.1", "internalPort": 4101, "clientPort": 4201},
+            {"id": 2, "host": "localhost", "internalPort": 4102, "clientPort": 4202}]}"#;
+        fs::write(&path, nodes).expect("written");
+        let configuration = read_running(&path, &ovid::agent::Registry::builtin()).expect("right");
+        for (id, control) in [("chat-1", "127.0.0.1:14101"), ("chat-2", "127.0.0.1:14102")] {
+            let on = configuration.agents[&id.parse().expect("an id")].on;
+            let control = control.parse().expect("an address");
+            assert_eq!(configuration.settings_of(on).control_of(on), Some(control));
+        }
+        let error = |text: &str| {
+            fs::write(&path, text).expect("written");
+            format!("{:#}", read_running(&path, &ovid::agent::Registry::builtin()).expect_err("wrong"))
+        };
+        assert!(error(&nodes.replace("4102", "0")).contains("nodes.1.internalPort: expected a port"));
+        assert!(error(r#"{"a": {"type": "dummy"}}"#).contains("a.box: is missing"));
+    }
+
+    #[test]
+    fn the_error_of_an_unreadable_file_has_the_reason() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("grid.json");
+        let error =
+            |path: &Path| read(path, &ovid::agent::Registry::builtin()).expect_err("wrong").to_string();
+        assert!(error(&path).contains("No such file"), "{}", error(&path));
+        assert!(error(folder.path()).contains("directory"), "{}", error(folder.path()));
+        fs::write(&path, b"{\n\"a\xff").expect("written");
+        assert!(error(&path).contains(": line 2 has the byte \\xff "), "{}", error(&path));
+        for empty in ["", "\u{feff}\r\n", "# nothing yet\n"] {
+            fs::write(&path, empty).expect("written");
+            assert!(
+                error(&path).ends_with("grid.json: it is empty, or has only comments"),
+                "{}",
+                error(&path)
+            );
+        }
+        fs::write(&path, "{\n 1}").expect("written");
+        let place = format!("\n{}:2:2: no JSON: ", path.display());
+        assert!(error(&path).contains(&place), "{}", error(&path));
+    }
+}

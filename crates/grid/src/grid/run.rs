@@ -1,0 +1,236 @@
+//! `ovid grid run`: runs one box of a configuration in this process.
+
+use std::collections::hash_map::RandomState;
+use std::hash::{BuildHasher, Hasher};
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{anyhow, bail};
+use clap::Args;
+use log::{info, warn};
+use ovid_agent::grid::{BoxAddress, hosts};
+use ovid_agent::time::Time;
+use ovid_agent::{Registry, Secret};
+use ovid_server::cli::names::own_place;
+use ovid_server::config::{AgentId, BoxSettings, Configuration};
+use ovid_server::reactor::{Credentials, ListenAddresses, Reactor};
+use ovid_server::server::{BoxSetup, LinkSettings, ReplyFraming, Roster, Server, Settings};
+
+use super::experiments::Experiments;
+
+#[derive(Debug, Args)]
+pub struct RunArgs {
+    /// The configuration, in JSON or TOML
+    pub(super) file: PathBuf,
+    /// The address of the box to run
+    #[arg(value_name = "BOX", value_parser = BoxAddress::read)]
+    pub(super) on: BoxAddress,
+    #[command(flatten)]
+    pub(super) experiments: Experiments,
+    /// The folder for persistent data, instead of the configured one
+    #[arg(long, value_name = "DIR")]
+    pub data: Option<String>,
+    /// The address of the control port, instead of the configured one
+    #[arg(long, value_name = "ADDRESS")]
+    pub(super) control: Option<SocketAddr>,
+    /// Send standard input to this agent [default: in a terminal, the box's agent of type `tty` if there is exactly one]
+    #[arg(long, value_name = "AGENT")]
+    pub(super) attach: Option<AgentId>,
+    /// Write a trace to this file, for `ovid trace`
+    #[arg(long, value_name = "FILE")]
+    pub(super) trace: Option<PathBuf>,
+    /// Log more to standard error: -v agents and boxes, -vv each message, -vvv bytes; `RUST_LOG` overrides it
+    #[arg(short, long, action = clap::ArgAction::Count)]
+    pub(super) verbose: u8,
+    /// Exit when standard input, a pipe from the parent process, is closed
+    #[arg(long, hide = true)]
+    pub die_with_parent: bool,
+}
+
+impl RunArgs {
+    /// Runs the box `on` of `file`, with all other options at their defaults.
+    pub fn plain(file: PathBuf, on: BoxAddress) -> Self {
+        Self {
+            file,
+            on,
+            experiments: Experiments::default(),
+            data: None,
+            control: None,
+            attach: None,
+            trace: None,
+            verbose: 0,
+            die_with_parent: false,
+        }
+    }
+}
+
+pub(super) fn run(args: &RunArgs, registry: &Registry) -> anyhow::Result<ExitCode> {
+    ovid_server::cli::start_log(args.verbose);
+    run_box(args, super::file::read(&args.file, registry)?, registry)
+}
+
+/// Runs a box of a configuration.
+pub fn run_box(
+    args: &RunArgs,
+    mut configuration: Configuration,
+    registry: &Registry,
+) -> anyhow::Result<ExitCode> {
+    if !configuration.boxes().contains(&args.on) {
+        let known: Vec<String> = configuration.boxes().iter().map(ToString::to_string).collect();
+        bail!("{} names no box {}; it names {}", args.file.display(), args.on, known.join(", "));
+    }
+    let console = console(args, &configuration)?;
+    let mut own = configuration.settings_of(args.on);
+    args.experiments.apply(&mut own);
+    let seed = own.seed.unwrap_or_else(by_chance);
+    let data = PathBuf::from(args.data.clone().unwrap_or_else(|| own.data.clone()));
+    let control = args.control.or(own.control);
+    let experiment = args.experiments.setup();
+    configuration.settings.insert(args.on, own);
+    let place = own_place(args.on.socket());
+    let settings = settings(args, place, &configuration)?;
+    crate::backup::check_start(&data, &configuration, args.on)?;
+
+    let mut reactor = Reactor::new(&ListenAddresses { links: place, masters: control })?;
+    // This process holds the box's port now, so no other process can be the same box.
+    super::data::prepare(&data, &configuration, args.on)?;
+    reactor.keep_logs_in(data);
+    if let Some(credentials) =
+        credentials(args.on, place.ip(), &configuration.settings_of(args.on), &args.file)?
+    {
+        reactor.use_tls(credentials);
+    }
+    if let Some(path) = &args.trace {
+        ovid_server::cli::write_trace(&mut reactor, path, &args.on.to_string())?;
+    }
+    if args.die_with_parent {
+        super::parent::die_with_parent()?;
+    }
+    if let Some(page) = configuration.page_of(args.on) {
+        print_page(&page);
+    }
+    let unix_ms_at_start = unix_ms_at(reactor.now());
+    let registry = registry.clone();
+    let (address, secret) = (args.on, Some(secret()?));
+    let setup = BoxSetup { address, configuration, registry, seed, secret, unix_ms_at_start, experiment };
+    let mut server = Server::of_box(settings, setup, reactor.now());
+    let control = control.map_or_else(|| "none".to_owned(), |address| address.to_string());
+    info!("server: started box={} control={control} seed={seed}", args.on);
+    if let Some(agent) = console {
+        let conn = reactor.open_console(&mut server)?;
+        server.attach(conn, &agent);
+    }
+    ovid_server::cli::run_server(&mut reactor, &mut server)
+}
+
+/// Tells the user where the status page is. `ovid grid up` shows this line, too.
+#[expect(clippy::print_stderr, reason = "standard output belongs to the agent that is attached")]
+fn print_page(page: &str) {
+    eprintln!("status page: {page}");
+}
+
+/// The agent that receives standard input, if any.
+fn console(args: &RunArgs, configuration: &Configuration) -> anyhow::Result<Option<AgentId>> {
+    if let Some(agent) = &args.attach {
+        if args.die_with_parent {
+            bail!("--attach needs standard input, which --die-with-parent uses");
+        }
+        if !configuration.agents_on(args.on).any(|(id, _)| id == agent) {
+            let known: Vec<&str> = configuration.agents_on(args.on).map(|(id, _)| id.as_str()).collect();
+            bail!("--attach {agent}: no such agent on box {}; there are {}", args.on, known.join(", "));
+        }
+        return Ok(Some(agent.clone()));
+    }
+    if args.die_with_parent || !ovid_server::cli::in_foreground() {
+        return Ok(None);
+    }
+    let mut terminals = configuration.agents_on(args.on).filter(|(_, entry)| entry.kind == "tty");
+    let only = terminals.next().filter(|_| terminals.next().is_none());
+    Ok(only.map(|(id, _)| id.clone()))
+}
+
+/// The calendar time at which the reactor's clock was zero, given that it shows `now`.
+fn unix_ms_at(now: Time) -> u64 {
+    let began = ovid_server::cli::since_1970().saturating_sub(now.since(Time::ZERO));
+    u64::try_from(began.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// The TLS credentials of the box, if it has any. Logs a warning if its links leave this machine unencrypted.
+fn credentials(
+    on: BoxAddress,
+    place: IpAddr,
+    own: &BoxSettings,
+    file: &Path,
+) -> anyhow::Result<Option<Credentials>> {
+    let folder = file.parent().unwrap_or(Path::new(""));
+    let load = |tls| {
+        let credentials = Credentials::load(tls, folder)?;
+        if let Some(name) = hosts::name_of(on.ip()) {
+            credentials.learn(&name, &[place]);
+        }
+        credentials.check(place)?;
+        anyhow::Ok(credentials)
+    };
+    let credentials = own.tls.as_ref().map(load);
+    if !own.tls.as_ref().is_some_and(|tls| tls.links) && !own.plain && !place.is_loopback() {
+        warn!(
+            "server: links of {on} are not encrypted, so others on the network can read and forge messages: \
+             set \"tls\" with \"links\": true in the settings of all boxes, or \"plain\": true if that is intended"
+        );
+    }
+    credentials.transpose()
+}
+
+fn settings(args: &RunArgs, place: SocketAddr, configuration: &Configuration) -> anyhow::Result<Settings> {
+    let roster = Roster::of_box(args.on);
+    let settings = Settings {
+        links: LinkSettings {
+            roster: if args.on.is_named() { roster.with_place(args.on.ip(), &[place.ip()]) } else { roster },
+            heartbeat: HEARTBEAT,
+            silence_max: SILENCE_MAX,
+            line_bytes_max: FRAME_BYTES_MAX,
+            queue_bytes_max: QUEUE_BYTES_MAX,
+            strangers_max: STRANGERS_MAX.max(configuration.boxes().len()),
+        },
+        reply_framing: ReplyFraming::Newline,
+        masters_max: SESSIONS_MAX,
+        connections_max: CONNECTIONS_MAX,
+        tracing: args.trace.is_some(),
+    };
+    ovid_server::cli::files::fit_limit(settings, configuration.boxes().len())
+}
+
+/// The secret from which keys are derived. It is random even if a seed is given, since the log contains the seed.
+fn secret() -> anyhow::Result<Secret> {
+    Ok(Secret(random_bytes()?.to_vec().into()))
+}
+
+/// Bytes that nobody can guess.
+pub fn random_bytes() -> anyhow::Result<[u8; 32]> {
+    let mut bytes = [0; 32];
+    let chance = rustls::crypto::ring::default_provider().secure_random;
+    chance.fill(&mut bytes).map_err(|_| anyhow!("the system provides no random bytes for keys"))?;
+    Ok(bytes)
+}
+
+/// A random seed, from the source that the standard library uses for its hash maps. It is logged, so that a run can be repeated.
+pub fn by_chance() -> u64 {
+    RandomState::new().build_hasher().finish()
+}
+
+/// The interval between heartbeats, as in a lab's server; doubled while other traffic flows.
+const HEARTBEAT: Duration = Duration::from_millis(240);
+/// The time without traffic after which a box is suspected to have failed.
+const SILENCE_MAX: Duration = Duration::from_millis(800);
+/// The maximum length of a frame's body and of a session's line, in bytes. A configuration with thousands of agents is one line.
+const FRAME_BYTES_MAX: usize = 4 << 20;
+/// The maximum size of the send queue to one box, in bytes; a link whose queue is full is closed.
+const QUEUE_BYTES_MAX: usize = 64 << 20;
+/// The maximum number of unidentified connections, in a grid with fewer boxes than that.
+const STRANGERS_MAX: usize = 256;
+/// The maximum number of control and agent sessions.
+const SESSIONS_MAX: usize = 256;
+/// The maximum number of connections between agents and other programs.
+const CONNECTIONS_MAX: usize = 65_536;

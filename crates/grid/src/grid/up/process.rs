@@ -1,0 +1,93 @@
+//! The child process of a box.
+
+use std::ffi::OsString;
+use std::io;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Child, ChildStderr, ChildStdout, Command, ExitStatus, Stdio};
+
+use anyhow::Context;
+use ovid_agent::grid::BoxAddress;
+use rustix::process::{Pid, Signal, kill_process_group};
+
+/// The output streams of a process.
+pub(super) struct Streams {
+    pub(super) stdout: Option<ChildStdout>,
+    pub(super) stderr: Option<ChildStderr>,
+}
+
+/// A process in its own process group, so that Ctrl-C reaches only this process, which then stops it. Its standard input is a pipe whose end tells it that
+/// this process has ended. Dropping it kills the whole group.
+#[derive(Debug)]
+pub(super) struct Process {
+    on: BoxAddress,
+    child: Child,
+    runs: bool,
+}
+
+impl Process {
+    pub(super) fn start(
+        on: BoxAddress,
+        program: &Path,
+        arguments: &[OsString],
+    ) -> anyhow::Result<(Self, Streams)> {
+        let mut child = Command::new(program)
+            .args(arguments)
+            .process_group(0)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .with_context(|| format!("cannot start the box {on} with {}", program.display()))?;
+        let streams = Streams { stdout: child.stdout.take(), stderr: child.stderr.take() };
+        Ok((Self { on, child, runs: true }, streams))
+    }
+
+    pub(super) fn on(&self) -> BoxAddress {
+        self.on
+    }
+
+    pub(super) fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
+    /// Whether its exit status has not been collected yet. Only until then is the process id certain to be its own.
+    pub(super) fn runs(&self) -> bool {
+        self.runs
+    }
+
+    /// The exit status, once, if it has ended.
+    pub(super) fn reap(&mut self) -> anyhow::Result<Option<ExitStatus>> {
+        if !self.runs {
+            return Ok(None);
+        }
+        let ended = self.child.try_wait().with_context(|| format!("cannot wait for the box {}", self.on))?;
+        self.runs = ended.is_none();
+        Ok(ended)
+    }
+
+    pub(super) fn terminate(&self) -> io::Result<()> {
+        self.signal(Signal::TERM)?;
+        // A process that is stopped handles SIGTERM only after SIGCONT.
+        self.signal(Signal::CONT)
+    }
+
+    pub(super) fn kill(&self) -> io::Result<()> {
+        self.signal(Signal::KILL)
+    }
+
+    fn signal(&self, signal: Signal) -> io::Result<()> {
+        let pid = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw);
+        let pid = pid.ok_or_else(|| io::Error::from(io::ErrorKind::InvalidInput))?;
+        Ok(kill_process_group(pid, signal)?)
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        if self.runs {
+            let _ = self.kill();
+            let _ = self.child.wait();
+        }
+    }
+}

@@ -1,0 +1,14 @@
+//! The commands that operate grids (`ovid grid`, `backup`, `log` and `cert`), what the commands of the systems share
+//! with them, and small agents for examples.
+
+pub mod backup;
+pub mod cert;
+pub mod daemon;
+pub mod dummy;
+pub mod grid;
+pub mod http;
+pub mod inspect;
+pub mod nodes;
+pub mod stream;
+pub mod talk_demo;
+pub mod tty;

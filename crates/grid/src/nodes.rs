@@ -1,0 +1,83 @@
+//! What the nodes file of a chat means as a configuration of boxes. `ovid chat` and `ovid grid` both read such files.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::Path;
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use crossbeam_channel::{after, bounded, select};
+use ovid_agent::Registry;
+use ovid_agent::grid::{BoxAddress, hosts};
+use ovid_server::cli::names::places_of;
+use ovid_server::config::{BoxSettings, CONTROL_PORT_ABOVE, Configuration, Format, NodesFile, read};
+
+/// Options of `ovid chat serve` that are not in the nodes file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ServeOptions {
+    /// Whether the client of the 2017 class is served.
+    pub quirks: bool,
+    /// Whether unencrypted connections are allowed on addresses other than loopback.
+    pub plain: bool,
+}
+
+/// The configuration that a nodes file describes. Host names are resolved only for a connection, so they need not be resolvable now.
+pub fn configuration_of(
+    file: &Path,
+    nodes: &NodesFile,
+    options: ServeOptions,
+    registry: &Registry,
+) -> anyhow::Result<Configuration> {
+    let json = nodes.configuration(options.quirks, options.plain, address_of)?;
+    let mut configuration = read(&json.to_string(), Format::Json, registry).map_err(|findings| {
+        // Without line numbers: they refer to generated text, not to the user's file.
+        let what: Vec<String> =
+            findings.iter().map(|finding| format!("{}: {}", finding.field.join("."), finding.what)).collect();
+        anyhow!("{} cannot be used: {}", file.display(), what.join("; "))
+    })?;
+    // As with a literal address, a server on loopback gets a control port.
+    let is_open = |(on, settings): &(&BoxAddress, &BoxSettings)| on.is_named() && settings.control.is_none();
+    let named = configuration.settings.iter().filter(is_open).map(|(on, _)| on.ip()).collect();
+    for (host, at) in places_of_all(&named) {
+        let Some(ip) = at.first().filter(|ip| ip.is_loopback()) else { continue };
+        for (on, settings) in configuration.settings.iter_mut().filter(|(on, _)| on.ip() == host) {
+            settings.control = BoxSettings::default_of(BoxAddress::new((*ip, on.port()).into())).control;
+        }
+    }
+    Ok(configuration)
+}
+
+/// The control port of a server on this machine, for any address of the server.
+pub fn control_on_loopback(on: BoxAddress) -> SocketAddr {
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), on.port().saturating_add(CONTROL_PORT_ABOVE))
+}
+
+/// The address of a host, or the placeholder address for its name.
+pub fn address_of(host: &str) -> anyhow::Result<IpAddr> {
+    let bare = host.trim_start_matches('[').trim_end_matches(']');
+    hosts::address_of(bare).with_context(|| format!("{host:?} is neither an address nor the name of a host"))
+}
+
+/// The addresses of all hosts that can be resolved within [`FIND_LIMIT`].
+pub fn places_of_all(hosts: &BTreeSet<IpAddr>) -> BTreeMap<IpAddr, Vec<IpAddr>> {
+    let (answer, answers) = bounded(hosts.len().max(1));
+    for host in hosts.iter().copied() {
+        let answer = answer.clone();
+        thread::spawn(move || answer.send((host, places_of(host))));
+    }
+    drop(answer);
+    let (mut places, too_late) = (BTreeMap::new(), after(FIND_LIMIT));
+    loop {
+        select! {
+            recv(answers) -> found => match found {
+                Ok((host, at)) => drop(places.insert(host, at)),
+                Err(_) => return places,
+            },
+            recv(too_late) -> _ => return places,
+        }
+    }
+}
+
+/// The time limit for resolving hosts whose addresses are not essential.
+const FIND_LIMIT: Duration = Duration::from_secs(2);

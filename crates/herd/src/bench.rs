@@ -1,0 +1,293 @@
+//! Groups without a server beside an IRC server: messages between people, a node that catches up, and a node with many groups.
+//!
+//! All nodes run on this machine, in a network namespace of their own, where each has an address. People are clients of IRC, so the same ones can use
+//! another server.
+
+#![expect(clippy::disallowed_methods, reason = "real processes need real time")]
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail};
+use bytes::Bytes;
+use ovid_grid::http::request;
+use ovid_testbed::bench::groups::{Folder, Group};
+use ovid_testbed::bench::namespace::{bytes_sent, ip_of};
+use ovid_testbed::bench::report::{Progress, Report, milliseconds, spread};
+use ovid_testbed::bench::stats::{as_f64, median, percentile, sorted};
+use ovid_testbed::bench::usage::Usage;
+use ovid_testbed::bench::{Setup, require};
+use serde_json::json;
+
+use self::people::Person;
+use crate::groups::console::Answer;
+
+mod people;
+
+/// What is measured.
+#[derive(Clone, Debug)]
+pub struct Options {
+    pub nodes: Vec<usize>,
+    /// How many messages one person writes to the others, and how many of them a second.
+    pub messages: usize,
+    pub rate: u32,
+    /// How many messages a new node has to fetch.
+    pub history: usize,
+    /// How many groups one node follows.
+    pub groups: usize,
+    /// How long idle nodes are watched.
+    pub idle: Duration,
+    /// The program of ngIRCd, to be measured as well.
+    pub ngircd: Option<PathBuf>,
+}
+
+/// Running nodes, each with its data.
+struct Nodes {
+    program: PathBuf,
+    folder: Folder,
+    groups: Vec<Group>,
+}
+
+/// The group of all measurements.
+const GROUP: &str = "bench";
+/// The longest wait for anything.
+const LIMIT: Duration = Duration::from_secs(120);
+const POLL: Duration = Duration::from_millis(10);
+/// How long nodes are left alone before they are idle: at first they look for others more often, and publish their groups.
+const SETTLE: Duration = Duration::from_secs(60);
+/// The number of groups that one command follows. A line of IRC has 512 bytes.
+const GROUPS_AT_ONCE: usize = 40;
+/// How many people write the history. A node keeps a limited part of what one person writes.
+const AUTHORS: usize = 4;
+
+/// Measures everything in turn.
+pub fn run(options: &Options, setup: &Setup) -> (Report, anyhow::Result<()>) {
+    let head = ["", "people", "first message ms", "median ms", "99 % ms", "slowest ms", "B/s a node, idle"];
+    let facts = json!({
+        "nodes": options.nodes, "messages": options.messages, "rate": options.rate, "history": options.history, "groups": options.groups,
+    });
+    let mut report = Report::new("herd", setup, facts, &head);
+    let outcome = measure_all(options, &mut report);
+    (report, outcome)
+}
+
+fn measure_all(options: &Options, report: &mut Report) -> anyhow::Result<()> {
+    let sizes = options.nodes.len();
+    let progress = Progress::new(sizes * (1 + usize::from(options.ngircd.is_some())) + 2);
+    for &count in &options.nodes {
+        require((2..=100).contains(&count), "2 to 100 nodes can be measured")?;
+        progress.say(format!("{count} nodes"));
+        let mut nodes = Nodes::new()?;
+        for node in 0..count {
+            nodes.start(node)?;
+        }
+        let places: Vec<String> = (0..count).map(|node| format!("{}:6667", ip_of(node))).collect();
+        let delays = talk(&places, options)?;
+        thread::sleep(SETTLE);
+        let (bytes, begun) = (bytes_sent()?, Instant::now());
+        thread::sleep(options.idle);
+        let bytes = as_f64(bytes_sent()? - bytes) / begun.elapsed().as_secs_f64() / as_f64(count as u64);
+        delays.add_to(report, "ovid herd", count, Some(bytes));
+        progress.step();
+        if let Some(program) = &options.ngircd {
+            progress.say(format!("{count} people on one ngIRCd"));
+            let folder = Folder::create_in(&std::env::temp_dir(), "ovid-bench-ngircd")?;
+            let _server = start_ngircd(program, folder.path())?;
+            let places = vec![format!("{}:6667", ip_of(0)); count];
+            talk(&places, options)?.add_to(report, "ngIRCd", count, None);
+            progress.step();
+        }
+    }
+    progress.say(format!("a new node fetches {} messages", options.history));
+    report.note(catch_up(options.history)?);
+    progress.step();
+    progress.say(format!("a node follows {} groups", options.groups));
+    report.note(follow_many(options)?);
+    progress.step();
+    Ok(())
+}
+
+/// The milliseconds from sending a message until each of the others had it.
+struct Delays {
+    first: f64,
+    later: Vec<f64>,
+}
+
+impl Delays {
+    fn add_to(&self, report: &mut Report, program: &str, people: usize, bytes: Option<f64>) {
+        let later = sorted(&self.later);
+        let last = later.last().copied().unwrap_or(f64::NAN);
+        report.table.push(vec![
+            program.to_owned(),
+            people.to_string(),
+            format!("{:.0}", self.first),
+            format!("{:.1}", median(&later)),
+            format!("{:.1}", percentile(&later, 99.0)),
+            format!("{last:.0}"),
+            bytes.map_or_else(String::new, |bytes| format!("{bytes:.0}")),
+        ]);
+        report.samples.push(json!({
+            "program": program, "people": people, "first_ms": self.first, "delays_ms": self.later, "bytes_a_second": bytes,
+        }));
+    }
+}
+
+/// One person at each place. The first one writes as soon as all are there.
+fn talk(places: &[String], options: &Options) -> anyhow::Result<Delays> {
+    let mut people = Vec::new();
+    for (number, place) in places.iter().enumerate() {
+        people.push(Person::join(place, &format!("p{number}"), GROUP)?);
+    }
+    let (writer, readers) = people.split_first_mut().context("there is nobody")?;
+    writer.wait_for_people(GROUP, places.len(), LIMIT)?;
+    let pause = Duration::from_secs(1) / options.rate.max(1);
+    let mut delays = Vec::new();
+    for number in 0..=options.messages {
+        let text = format!("message {number}");
+        let sent = Instant::now();
+        writer.say(GROUP, &text)?;
+        for reader in &mut *readers {
+            let come = reader.wait_for(&text, LIMIT)?;
+            delays.push(milliseconds(come.saturating_duration_since(sent)));
+        }
+        thread::sleep(pause.saturating_sub(sent.elapsed()));
+    }
+    let later = delays.split_off(readers.len());
+    Ok(Delays { first: delays.into_iter().fold(0.0, f64::max), later })
+}
+
+/// Lets several people write, and measures how long a node that starts afterwards needs for all of it.
+fn catch_up(history: usize) -> anyhow::Result<String> {
+    let mut times = Vec::new();
+    for _ in 0..3 {
+        let mut nodes = Nodes::new()?;
+        for node in 0..AUTHORS {
+            nodes.start(node)?;
+            command(node, &format!("follow {GROUP}"))?;
+        }
+        for number in 0..history {
+            command(number % AUTHORS, &format!("say {GROUP} message {number}"))?;
+        }
+        wait("everybody to have all messages", || {
+            Ok((0..AUTHORS).all(|node| messages(node).is_ok_and(|count| count >= history)))
+        })?;
+        let begun = Instant::now();
+        nodes.start(AUTHORS)?;
+        command(AUTHORS, &format!("follow {GROUP}"))?;
+        wait("the new node to have all messages", || Ok(messages(AUTHORS)? >= history))?;
+        times.push(begun.elapsed().as_secs_f64());
+    }
+    Ok(format!(
+        "a node that starts when {history} messages are there has all of them after {} s",
+        spread(&times, 1)
+    ))
+}
+
+/// One of three nodes follows many groups.
+fn follow_many(options: &Options) -> anyhow::Result<String> {
+    let mut nodes = Nodes::new()?;
+    for node in 0..3 {
+        nodes.start(node)?;
+    }
+    let many = nodes.groups[0].pgid();
+    let before = Usage::of_groups(&[many])?;
+    let begun = Instant::now();
+    let names: Vec<String> = (0..options.groups).map(|number| format!("g{number}")).collect();
+    let mut person = Person::connect(&format!("{}:6667", ip_of(0)), "many")?;
+    for names in names.chunks(GROUPS_AT_ONCE) {
+        person.join_all(names, LIMIT)?;
+    }
+    let followed = begun.elapsed().as_secs_f64();
+    drop(person);
+    thread::sleep(SETTLE);
+    let (early, bytes) = (Usage::of_groups(&[many])?, bytes_sent()?);
+    thread::sleep(options.idle);
+    let (late, bytes) = (Usage::of_groups(&[many])?, bytes_sent()? - bytes);
+    let seconds = options.idle.as_secs_f64();
+    Ok(format!(
+        "a node with {} groups, made in {followed:.1} s: {} MiB of memory instead of {}; idle, {:.1} % of a core and {:.1} KiB/s sent by all three nodes",
+        options.groups,
+        late.resident_kib >> 10,
+        before.resident_kib >> 10,
+        as_f64(late.cpu_ns - early.cpu_ns) / 1e7 / seconds,
+        as_f64(bytes) / 1024.0 / seconds,
+    ))
+}
+
+impl Nodes {
+    fn new() -> anyhow::Result<Self> {
+        let folder = Folder::create_in(&std::env::temp_dir(), "ovid-bench-herd")?;
+        Ok(Self { program: std::env::current_exe()?, folder, groups: Vec::new() })
+    }
+
+    /// Starts the next node, which joins through the first one, and waits until it answers.
+    fn start(&mut self, node: usize) -> anyhow::Result<()> {
+        let ip = ip_of(node);
+        let log = File::create(self.folder.path().join(format!("{node}.log")))?;
+        let mut command = Command::new(&self.program);
+        command.args([
+            "herd",
+            "--listen",
+            &ip,
+            "--irc",
+            &format!("{ip}:6667"),
+            "--http",
+            &format!("{ip}:8080"),
+        ]);
+        command
+            .args(["--nick", &format!("n{node}"), "--data"])
+            .arg(self.folder.path().join(node.to_string()));
+        if node > 0 {
+            command.args(["--join", &ip_of(0)]);
+        }
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
+        self.groups.push(Group::start(&mut command)?);
+        wait("the node to answer", || Ok(self::command(node, "groups").is_ok()))
+    }
+}
+
+fn command(node: usize, line: &str) -> anyhow::Result<Answer> {
+    let at = format!("{}:8080", ip_of(node)).parse()?;
+    let answer = request(at, "POST", "/v1/command", Bytes::copy_from_slice(line.as_bytes()), LIMIT);
+    match serde_json::from_slice(&answer.map_err(|error| anyhow::anyhow!("{error}"))?)? {
+        Answer::Error(why) => bail!("{line}: {why}"),
+        answer => Ok(answer),
+    }
+}
+
+/// How many messages of the group a node has.
+fn messages(node: usize) -> anyhow::Result<usize> {
+    let Answer::Groups(groups) = command(node, "groups")? else { bail!("expected groups") };
+    Ok(groups.iter().find(|group| group.name == GROUP).map_or(0, |group| group.messages))
+}
+
+fn start_ngircd(program: &Path, folder: &Path) -> anyhow::Result<Group> {
+    let file = folder.join("ngircd.conf");
+    let ip = ip_of(0);
+    let text = format!(
+        "[Global]\nName = irc.example.net\nListen = {ip}\nPorts = 6667\nPidFile = {}\n[Limits]\nMaxConnectionsIP = 0\nMaxPenaltyTime = 0\n\
+         [Options]\nDNS = no\nIdent = no\nPAM = no\n",
+        folder.join("ngircd.pid").display()
+    );
+    fs::write(&file, text)?;
+    let mut command = Command::new(program);
+    command.arg("--nodaemon").arg("--config").arg(&file);
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    let group = Group::start(&mut command)?;
+    wait("ngIRCd to answer", || Ok(std::net::TcpStream::connect((ip.as_str(), 6667)).is_ok()))?;
+    Ok(group)
+}
+
+fn wait(what: &str, mut holds: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
+    let begun = Instant::now();
+    while !holds()? {
+        if begun.elapsed() > LIMIT {
+            bail!("waited for {what} for {LIMIT:?}");
+        }
+        thread::sleep(POLL);
+    }
+    Ok(())
+}

@@ -1,0 +1,417 @@
+//! What a run has shown: figures, and what the nodes did wrong.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use ovid_testbed::chaos::members::journal::{Record, What};
+use ovid_testbed::chaos::members::{name_of, spread};
+
+use super::groups::Group;
+use super::ledger::{Evidence, Listing, Post};
+
+#[derive(Clone, Debug, Default)]
+pub struct Findings {
+    /// Messages that nodes have accepted, and how many of them were answers.
+    pub accepted: u64,
+    pub answers: u64,
+    /// How often pages have shown a message, and how long after it was sent: median, 99th percentile and maximum.
+    pub shown: u64,
+    pub delays: [Duration; 3],
+    /// Accepted messages that are gone since all nodes that had them were wiped.
+    pub wiped: u64,
+    /// How often a page has shown an answer without its message, which came later: everybody who had that was out of reach for so long.
+    pub forced: u64,
+    pub violations: Vec<String>,
+}
+
+/// What is checked.
+struct Checked<'r> {
+    groups: &'r [Group],
+    evidence: &'r Evidence,
+    /// The faults.
+    records: &'r [Record],
+    /// What each follower of each group lists in the end.
+    last: &'r [Listing],
+}
+
+/// A message that has come from others is on the disk after this time, unless its node is killed before.
+const STORED_AFTER: Duration = Duration::from_secs(2);
+
+/// So long a node waits for a message before it shows the answer. Lists have the right order in any case.
+const WAITS_MAX: Duration = Duration::from_secs(30);
+
+impl Findings {
+    /// Checks a run. `last` has what each follower of each group lists in the end.
+    pub fn new(groups: &[Group], evidence: &Evidence, records: &[Record], last: &[Listing]) -> Self {
+        let checked = Checked { groups, evidence, records, last };
+        let accepted = evidence.posts.iter().filter(|post| post.accepted.is_some());
+        let shown = evidence.pages.iter().flat_map(|page| &page.shown);
+        let delays = shown.filter_map(|(at, number)| {
+            let post = evidence.post(*number)?;
+            Some(at.saturating_sub(post.sent).as_secs_f64())
+        });
+        let delays: Vec<f64> = delays.collect();
+        let mut findings = Self {
+            accepted: accepted.clone().count() as u64,
+            answers: accepted.filter(|post| post.answers.is_some()).count() as u64,
+            shown: delays.len() as u64,
+            delays: spread(&delays),
+            ..Self::default()
+        };
+        findings.violations.extend(checked.outsiders());
+        findings.violations.extend(checked.repeated());
+        let (wrong, forced) = checked.answers_too_early();
+        findings.violations.extend(wrong);
+        findings.forced = forced;
+        findings.violations.extend(checked.differences());
+        findings.violations.extend(checked.other_orders());
+        findings.check_lost(&checked);
+        findings
+    }
+
+    /// A message is not lost while a follower that has it lives.
+    fn check_lost(&mut self, checked: &Checked<'_>) {
+        let listed: BTreeSet<u64> =
+            checked.last.iter().flat_map(|listing| &listing.messages).copied().collect();
+        let keepers = checked.keepers();
+        for (number, post) in
+            (0..).zip(&checked.evidence.posts).filter(|(number, _)| !listed.contains(number))
+        {
+            if let Some(keeper) = keepers.get(&number) {
+                self.violations.push(format!(
+                    "{} is lost, although {} had it and kept its disk",
+                    checked.name(number),
+                    name_of(*keeper)
+                ));
+            } else if post.accepted.is_some() {
+                self.wiped += 1;
+            }
+        }
+    }
+}
+
+impl Evidence {
+    pub fn post(&self, number: u64) -> Option<&Post> {
+        self.posts.get(usize::try_from(number).ok()?)
+    }
+}
+
+impl Checked<'_> {
+    /// A message for readers.
+    fn name(&self, number: u64) -> String {
+        match self.evidence.post(number) {
+            Some(post) => format!(
+                "#{number} of {} to {} at {:.1} s",
+                name_of(post.by),
+                self.groups[post.group].title(),
+                post.sent.as_secs_f64()
+            ),
+            None => format!("#{number}"),
+        }
+    }
+
+    /// For each message somebody who has it on a disk that was not wiped since.
+    fn keepers(&self) -> BTreeMap<u64, usize> {
+        let ends = |member: usize, from: Duration, until: Duration, is_wipe: bool| {
+            let is_end = |what: &What| match what {
+                What::Wiped(wiped) => is_wipe && *wiped == member,
+                What::Down { member: down, .. } => !is_wipe && *down == member,
+                _ => false,
+            };
+            let mut later = self.records.iter().filter(|record| record.at >= from && record.at <= until);
+            later.any(|record| is_end(&record.what))
+        };
+        let keeps = |member, from| !ends(member, from, Duration::MAX, true);
+        let mut keepers = BTreeMap::new();
+        for (number, post) in (0..).zip(&self.evidence.posts) {
+            // A node stores what is written there before it says so.
+            if post.accepted.is_some() && keeps(post.by, post.sent) {
+                keepers.insert(number, post.by);
+            }
+        }
+        let pages = self.evidence.pages.iter().filter(|page| keeps(page.member, page.opened));
+        let shown = pages
+            .flat_map(|page| page.shown.iter().map(|(at, number)| (page.member, page.opened, *at, *number)));
+        let listings = self.evidence.listings.iter().filter(|listing| keeps(listing.member, listing.at));
+        let listed = listings.flat_map(|listing| {
+            listing.messages.iter().map(|number| (listing.member, listing.at, listing.at, *number))
+        });
+        for (member, from, at, number) in shown.chain(listed) {
+            if !keepers.contains_key(&number) && !ends(member, from, at + STORED_AFTER, false) {
+                keepers.insert(number, member);
+            }
+        }
+        keepers
+    }
+
+    /// All listings, also those during the run.
+    fn listings(&self) -> impl Iterator<Item = &Listing> {
+        self.evidence.listings.iter().chain(self.last)
+    }
+
+    /// Messages that somebody sees who is not in their group, and those that nobody has written there.
+    fn outsiders(&self) -> Vec<String> {
+        let shown = self
+            .evidence
+            .pages
+            .iter()
+            .flat_map(|page| page.shown.iter().map(|(_, number)| (page.member, None, *number)));
+        let listed = self.listings().flat_map(|listing| {
+            listing.messages.iter().map(|number| (listing.member, Some(listing.group), *number))
+        });
+        let mut seen: Vec<(usize, Option<usize>, u64)> = shown.chain(listed).collect();
+        seen.sort_unstable();
+        seen.dedup();
+        let wrong = seen.into_iter().filter_map(|(member, group, number)| {
+            let by = name_of(member);
+            let Some(post) = self.evidence.post(number) else {
+                return Some(format!("{by} sees #{number}, which nobody has written"));
+            };
+            if !self.groups[post.group].people.contains(&member) {
+                return Some(format!("{by} sees {}, which is not for {by}", self.name(number)));
+            }
+            let group = group.filter(|group| *group != post.group)?;
+            Some(format!("{by} sees {} in {}", self.name(number), self.groups[group].title()))
+        });
+        wrong.collect()
+    }
+
+    /// Messages that one page or one list shows twice.
+    fn repeated(&self) -> Vec<String> {
+        let pages = self.evidence.pages.iter().map(|page| {
+            (page.member, "page", page.shown.iter().map(|(_, number)| *number).collect::<Vec<_>>())
+        });
+        let lists = self.listings().map(|listing| (listing.member, "list", listing.messages.clone()));
+        let mut wrong = Vec::new();
+        for (member, what, numbers) in pages.chain(lists) {
+            let mut seen = BTreeSet::new();
+            for number in numbers.into_iter().filter(|number| !seen.insert(*number)) {
+                wrong.push(format!("a {what} of {} shows {} twice", name_of(member), self.name(number)));
+            }
+        }
+        wrong
+    }
+
+    /// Answers before the message that they answer, on a page or in a list. Also returns how many pages had to show one without the message.
+    fn answers_too_early(&self) -> (Vec<String>, u64) {
+        let pages = self.evidence.pages.iter().map(|page| (page.member, "page", page.shown.clone()));
+        let lists = self.listings().map(|listing| {
+            let shown = listing.messages.iter().map(|number| (listing.at, *number));
+            (listing.member, "list", shown.collect())
+        });
+        let (mut wrong, mut forced) = (Vec::new(), 0);
+        for (member, what, shown) in pages.chain(lists) {
+            let mut answered = BTreeMap::new();
+            for (at, number) in shown {
+                match answered.get(&number) {
+                    Some((_, true)) if what == "page" => forced += 1,
+                    Some((answer, _)) => wrong.push(format!(
+                        "a {what} of {} shows #{answer} before {}, which it answers",
+                        name_of(member),
+                        self.name(number)
+                    )),
+                    None => {}
+                }
+                if let Some((post, message)) =
+                    self.evidence.post(number).and_then(|post| Some((post, post.answers?)))
+                {
+                    answered.insert(message, (number, at >= post.sent + WAITS_MAX));
+                }
+            }
+        }
+        (wrong, forced)
+    }
+
+    /// What a follower lacks in the end, although another one of the group has it.
+    fn differences(&self) -> Vec<String> {
+        let mut wrong = Vec::new();
+        for group in 0..self.groups.len() {
+            let last: Vec<&Listing> = self.last.iter().filter(|listing| listing.group == group).collect();
+            let mut owners = BTreeMap::new();
+            for listing in &last {
+                owners.extend(listing.messages.iter().map(|number| (*number, listing.member)));
+            }
+            for listing in &last {
+                let has: BTreeSet<u64> = listing.messages.iter().copied().collect();
+                let lacking = owners.iter().filter(|(number, _)| !has.contains(number));
+                wrong.extend(lacking.map(|(number, owner)| {
+                    let (by, owner) = (name_of(listing.member), name_of(*owner));
+                    format!("{by} lacks {}, which {owner} has", self.name(*number))
+                }));
+            }
+        }
+        wrong
+    }
+
+    /// Messages that two followers list in different orders, at any time.
+    fn other_orders(&self) -> Vec<String> {
+        let mut orders: BTreeMap<usize, BTreeMap<u64, usize>> = BTreeMap::new();
+        for listing in self.last {
+            let places = listing.messages.iter().copied().zip(0..);
+            // The longest list has all messages, unless something is missing.
+            let order = orders.entry(listing.group).or_default();
+            if listing.messages.len() > order.len() {
+                *order = places.collect();
+            }
+        }
+        let mut wrong = Vec::new();
+        for listing in self.listings() {
+            let Some(order) = orders.get(&listing.group) else { continue };
+            let known: Vec<u64> =
+                listing.messages.iter().copied().filter(|number| order.contains_key(number)).collect();
+            let swapped = known.windows(2).find(|two| order[&two[0]] > order[&two[1]]);
+            wrong.extend(swapped.map(|two| {
+                format!(
+                    "{} listed #{} before {} at {:.1} s, and others list it behind",
+                    name_of(listing.member),
+                    two[0],
+                    self.name(two[1]),
+                    listing.at.as_secs_f64()
+                )
+            }));
+        }
+        wrong
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::groups::Kind;
+    use super::super::ledger::Page;
+    use super::*;
+
+    fn s(seconds: u64) -> Duration {
+        Duration::from_secs(seconds)
+    }
+
+    /// Three people, two of whom have a private group. Message 0 is open, 1 answers it, and 2 is private.
+    struct History {
+        evidence: Evidence,
+        records: Vec<Record>,
+        last: Vec<Listing>,
+    }
+
+    impl History {
+        fn new() -> Self {
+            let post =
+                |by, group, answers, at| Post { by, group, answers, sent: s(at), accepted: Some(s(at)) };
+            let posts = vec![post(0, 0, None, 1), post(1, 0, Some(0), 2), post(0, 1, None, 3)];
+            let page = |member, numbers: &[u64]| Page {
+                member,
+                opened: s(0),
+                shown: numbers.iter().map(|number| (s(4), *number)).collect(),
+            };
+            let pages = vec![page(0, &[0, 1, 2]), page(1, &[0, 2, 1]), page(2, &[0, 1])];
+            let listing = |member, group, messages: &[u64]| Listing {
+                member,
+                group,
+                at: s(9),
+                messages: messages.into(),
+            };
+            let last = vec![
+                listing(0, 0, &[0, 1]),
+                listing(1, 0, &[0, 1]),
+                listing(2, 0, &[0, 1]),
+                listing(0, 1, &[2]),
+                listing(1, 1, &[2]),
+            ];
+            Self { evidence: Evidence { posts, pages, listings: Vec::new() }, records: Vec::new(), last }
+        }
+
+        fn findings(&self) -> Findings {
+            let groups = [
+                Group { kind: Kind::Open, name: "square", people: vec![0, 1, 2] },
+                Group { kind: Kind::Private, name: "tea", people: vec![0, 1] },
+            ];
+            Findings::new(&groups, &self.evidence, &self.records, &self.last)
+        }
+
+        /// The only violation.
+        fn violation(&self) -> String {
+            let mut violations = self.findings().violations;
+            assert_eq!(violations.len(), 1, "{violations:?}");
+            violations.remove(0)
+        }
+    }
+
+    #[test]
+    fn a_history_without_a_mistake_has_figures_only() {
+        let findings = History::new().findings();
+        assert_eq!(findings.violations, Vec::<String>::new());
+        assert_eq!((findings.accepted, findings.answers, findings.shown, findings.wiped), (3, 1, 8, 0));
+    }
+
+    #[test]
+    fn a_follower_that_lacks_a_message_is_found() {
+        let mut history = History::new();
+        history.last[2].messages = vec![0];
+        assert_eq!(history.violation(), "m03 lacks #1 of m02 to square at 2.0 s, which m02 has");
+    }
+
+    #[test]
+    fn a_message_that_is_shown_twice_is_found() {
+        let mut history = History::new();
+        history.evidence.pages[2].shown.push((s(5), 1));
+        assert_eq!(history.violation(), "a page of m03 shows #1 of m02 to square at 2.0 s twice");
+    }
+
+    #[test]
+    fn followers_with_different_orders_are_found() {
+        let mut history = History::new();
+        history.evidence.posts[1].answers = None;
+        history.last[1].messages.reverse();
+        let expected =
+            "m02 listed #1 before #0 of m01 to square at 1.0 s at 9.0 s, and others list it behind";
+        assert_eq!(history.violation(), expected);
+        // The order must not change during the run either.
+        let early = Listing { at: s(4), ..history.last[1].clone() };
+        history.last[1].messages.reverse();
+        history.evidence.listings.push(early);
+        assert!(history.violation().contains("at 4.0 s"));
+    }
+
+    #[test]
+    fn an_answer_before_its_message_is_found() {
+        let mut history = History::new();
+        history.evidence.pages[2].shown.reverse();
+        let expected = "a page of m03 shows #1 before #0 of m01 to square at 1.0 s, which it answers";
+        assert_eq!(history.violation(), expected);
+        for shown in &mut history.evidence.pages[2].shown {
+            shown.0 = s(32);
+        }
+        let findings = history.findings();
+        assert_eq!((findings.violations, findings.forced), (Vec::new(), 1), "it has waited");
+        history.last[2].messages.reverse();
+        assert!(!history.findings().violations.is_empty(), "lists always have the right order");
+    }
+
+    #[test]
+    fn somebody_who_sees_what_is_for_others_is_found() {
+        let mut history = History::new();
+        history.evidence.pages[2].shown.push((s(5), 2));
+        assert_eq!(history.violation(), "m03 sees #2 of m01 to tea (private) at 3.0 s, which is not for m03");
+        let mut history = History::new();
+        history.last[0].messages.push(2);
+        history.last[1].messages.push(2);
+        history.last[2].messages.push(2);
+        assert_eq!(history.findings().violations.len(), 3, "a private message stands in the open group");
+    }
+
+    #[test]
+    fn an_accepted_message_is_lost_only_if_all_who_had_it_were_wiped() {
+        let mut history = History::new();
+        history.last[3].messages.clear();
+        history.last[4].messages.clear();
+        assert!(
+            history
+                .violation()
+                .starts_with("#2 of m01 to tea (private) at 3.0 s is lost, although m01 had it")
+        );
+        history.records.push(Record { at: s(6), what: What::Wiped(0) });
+        assert!(history.violation().ends_with("although m02 had it and kept its disk"));
+        // It was killed before the message was on its disk.
+        history.records.push(Record { at: s(5), what: What::Down { member: 1, life: 1 } });
+        let findings = history.findings();
+        assert_eq!((findings.violations, findings.wiped), (Vec::new(), 1));
+    }
+}

@@ -1,0 +1,161 @@
+//! The people of a run: one at each node. They write, read and answer, and have a page open that shows what is new.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail};
+use ovid_agent::rng::{Probability, Rng};
+use ovid_grid::http::HttpError;
+use ovid_testbed::chaos::members::journal::Journal;
+use ovid_testbed::chaos::members::name_of;
+
+use super::groups::{Group, Kind};
+use super::ledger::{Ledger, Listing, Post, numbers_of, text_of};
+use super::nodes::{Node, is_for_now};
+
+/// The people while they write.
+#[derive(Debug)]
+pub struct People {
+    ending: Arc<AtomicBool>,
+    threads: Vec<JoinHandle<anyhow::Result<()>>>,
+}
+
+/// What everybody needs.
+#[derive(Clone, Debug)]
+pub struct Surroundings {
+    pub groups: Arc<Vec<Group>>,
+    pub journal: Arc<Journal>,
+    pub ledger: Arc<Ledger>,
+}
+
+struct Person {
+    member: usize,
+    node: Node,
+    around: Surroundings,
+    rng: Rng,
+}
+
+/// How many messages a person reads before writing.
+const READ: usize = 20;
+/// The pause before a page is opened again.
+const REOPEN: Duration = Duration::from_millis(100);
+
+impl People {
+    /// Lets the person of each node write so many messages a second on average.
+    pub fn start(
+        nodes: Vec<Node>,
+        around: &Surroundings,
+        (mut rng, rate): (Rng, u32),
+    ) -> anyhow::Result<Self> {
+        let ending = Arc::new(AtomicBool::new(false));
+        let mut threads = Vec::new();
+        for (member, node) in nodes.into_iter().enumerate() {
+            let (around, is_ending) = (around.clone(), Arc::clone(&ending));
+            let (page, page_around) = (node.clone(), around.clone());
+            let person = Person { member, node, around, rng: rng.fork() };
+            let thread = thread::Builder::new().name(format!("person {}", name_of(member)));
+            let thread = thread.spawn(move || person.run(rate, &is_ending));
+            threads.push(thread.context("cannot start the thread of a person")?);
+            let is_ending = Arc::clone(&ending);
+            let thread = thread::Builder::new().name(format!("page {}", name_of(member)));
+            let thread = thread.spawn(move || watch(member, &page, &page_around, &is_ending));
+            threads.push(thread.context("cannot start the thread of a page")?);
+        }
+        Ok(Self { ending, threads })
+    }
+
+    /// Lets everybody end after the last request.
+    pub fn finish(self) -> anyhow::Result<()> {
+        self.ending.store(true, Ordering::Relaxed);
+        let ends: Vec<_> = self.threads.into_iter().map(JoinHandle::join).collect();
+        ends.into_iter()
+            .try_for_each(|end| end.map_err(|_| anyhow!("the thread of a person has panicked"))?)
+    }
+}
+
+impl Person {
+    fn run(mut self, rate: u32, is_ending: &AtomicBool) -> anyhow::Result<()> {
+        self.node.enter()?;
+        let groups = Arc::clone(&self.around.groups);
+        let own = groups.iter().enumerate().filter(|(_, group)| group.people.contains(&self.member));
+        let own: Vec<(usize, &Group)> = own.collect();
+        while !is_ending.load(Ordering::Relaxed) {
+            let (number, group) = self.rng.pick(&own).copied().expect("everybody has groups");
+            match self.write(number, group) {
+                Ok(()) => {}
+                Err(HttpError::NoConnection(_)) => self.around.ledger.counts().unsent += 1,
+                Err(HttpError::NoAnswer(_)) => self.around.ledger.counts().unknown += 1,
+                Err(HttpError::Refused { text, .. }) if is_for_now(group.kind, &text) => {
+                    self.around.ledger.counts().unsent += 1;
+                }
+                // A node under faults still accepts what is right.
+                Err(HttpError::Refused { status, text }) => bail!(
+                    "{} has refused a message to {} with status {status}: {text}",
+                    name_of(self.member),
+                    group.title()
+                ),
+            }
+            let pause = self.rng.duration(Duration::ZERO, 2 * Duration::from_secs(1) / rate);
+            thread::sleep(pause);
+        }
+        Ok(())
+    }
+
+    /// Reads a group, and writes to it. Every second message answers the last one.
+    fn write(&mut self, number: usize, group: &Group) -> Result<(), HttpError> {
+        let Surroundings { journal, ledger, .. } = &self.around;
+        let at = journal.now();
+        let messages = numbers_of(&self.node.read(group, READ)?);
+        let answers = messages.last().copied().filter(|_| self.rng.chance(Probability::percent(50)));
+        ledger.evidence().listings.push(Listing { member: self.member, group: number, at, messages });
+        post(&self.node, self.member, &self.around, number, answers)
+    }
+}
+
+/// Writes a message to a group.
+fn post(
+    node: &Node,
+    member: usize,
+    around: &Surroundings,
+    group: usize,
+    answers: Option<u64>,
+) -> Result<(), HttpError> {
+    let Surroundings { groups, journal, ledger } = around;
+    let number = ledger.add_post(Post { by: member, group, answers, sent: journal.now(), accepted: None });
+    let verb = if groups[group].kind == Kind::Direct { "to" } else { "say" };
+    let text = text_of(number, answers);
+    node.command(&format!("{verb} {} {text}", groups[group].name_for(member)))?;
+    let place = usize::try_from(number).expect("it is the place of the message");
+    ledger.evidence().posts[place].accepted = Some(journal.now());
+    Ok(())
+}
+
+/// Writes one more message to each group of a person. Returns what the node refuses.
+pub fn write_to_all(node: &Node, member: usize, around: &Surroundings) -> anyhow::Result<Vec<String>> {
+    node.enter()?;
+    let groups = around.groups.iter().enumerate().filter(|(_, group)| group.people.contains(&member));
+    let refusal = |(number, group): (usize, &Group)| {
+        let error = post(node, member, around, number, None).err()?;
+        Some(format!("{} cannot write to {} in the end: {error}", name_of(member), group.title()))
+    };
+    Ok(groups.filter_map(refusal).collect())
+}
+
+/// Has a page open all the time. After a restart of the node it is a new one.
+fn watch(member: usize, node: &Node, around: &Surroundings, is_ending: &AtomicBool) -> anyhow::Result<()> {
+    let Surroundings { journal, ledger, .. } = around;
+    node.enter()?;
+    while !is_ending.load(Ordering::Relaxed) {
+        let page = ledger.add_page(member, journal.now());
+        let end = node.watch(is_ending, |number| {
+            ledger.evidence().pages[page].shown.push((journal.now(), number));
+        });
+        if let Err(HttpError::Refused { status, text }) = end {
+            bail!("{} has refused a page with status {status}: {text}", name_of(member));
+        }
+        thread::sleep(REOPEN);
+    }
+    Ok(())
+}

@@ -1,0 +1,72 @@
+//! `ovid herd`: runs a node of groups without a server, and talks to one.
+
+pub mod bench;
+pub mod chaos;
+mod client;
+mod key;
+mod manager;
+mod serve;
+pub mod sim;
+
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+use ovid_agent::Registry;
+
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_value_name = "COMMAND")]
+pub struct HerdArgs {
+    #[command(subcommand)]
+    command: Option<HerdCommand>,
+    #[command(flatten)]
+    serve: serve::ServeArgs,
+}
+
+#[derive(Debug, Subcommand)]
+enum HerdCommand {
+    /// Follow a group, by its name or an invitation
+    Follow(client::GroupArgs),
+    /// No longer follow a group
+    Leave(client::GroupArgs),
+    /// Write to a group; with `-` the text comes from standard input
+    Say(client::SayArgs),
+    /// Write to one person; with `-` the text comes from standard input
+    To(client::SayArgs),
+    /// List the groups that you follow, and others that there are
+    Groups(client::ListArgs),
+    /// Show who is there in a group
+    Who(client::WhoArgs),
+    /// Show the last messages of a group
+    Log(client::LogArgs),
+    /// Found a group that you moderate
+    Found(client::FoundArgs),
+    /// Print a line that lets others into a private group
+    Invite(client::GroupArgs),
+    /// Moderate: topic, mute, unmute, remove, readmit, moderator, dismiss; also nick, ignore and unignore
+    Tell(client::TellArgs),
+    /// Run a manager for clients and nodes of the original Herd
+    Manager(manager::ManagerArgs),
+}
+
+pub fn run(args: &HerdArgs, registry: &Registry) -> anyhow::Result<ExitCode> {
+    match &args.command {
+        None => serve::run(&args.serve, registry),
+        Some(HerdCommand::Manager(args)) => manager::run(args, registry),
+        Some(command) => {
+            match command {
+                HerdCommand::Follow(args) => client::group(args, "follow"),
+                HerdCommand::Leave(args) => client::group(args, "leave"),
+                HerdCommand::Say(args) => client::say(args, "say"),
+                HerdCommand::To(args) => client::say(args, "to"),
+                HerdCommand::Groups(args) => client::groups(args),
+                HerdCommand::Who(args) => client::who(args),
+                HerdCommand::Log(args) => client::log(args),
+                HerdCommand::Found(args) => client::found(args),
+                HerdCommand::Invite(args) => client::group(args, "invite"),
+                HerdCommand::Tell(args) => client::tell(args),
+                HerdCommand::Manager(_) => unreachable!("it is run above"),
+            }?;
+            Ok(ExitCode::SUCCESS)
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! `ovid bench herd`.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use ovid_testbed::bench::Setup;
+use ovid_testbed::bench::namespace::enter_namespace;
+use ovid_testbed::cli::bench::OutputArgs;
+
+use crate::bench::{Options, run};
+
+#[derive(Debug, Args)]
+pub struct HerdArgs {
+    /// The numbers of nodes to measure with, each with one person.
+    #[arg(long, value_delimiter = ',', default_values_t = [3, 10, 30], value_name = "LIST")]
+    nodes: Vec<usize>,
+    /// How many messages one person writes to the others.
+    #[arg(long, default_value_t = 300, value_name = "COUNT")]
+    messages: usize,
+    /// How many messages that person writes a second.
+    #[arg(long, default_value_t = 20, value_name = "COUNT")]
+    rate: u32,
+    /// How many messages a new node fetches.
+    #[arg(long, default_value_t = 10_000, value_name = "COUNT")]
+    history: usize,
+    /// How many groups one node follows.
+    #[arg(long, default_value_t = 10_000, value_name = "COUNT")]
+    groups: usize,
+    /// How long idle nodes are watched.
+    #[arg(long, default_value_t = 20, value_name = "SECONDS")]
+    seconds: u64,
+    /// Also measure an IRC server.
+    #[arg(long)]
+    peer: Option<HerdPeer>,
+    /// The program of ngIRCd.
+    #[arg(long, default_value = "ngircd", value_name = "PATH")]
+    peer_bin: PathBuf,
+    /// Write every sample, the machine and the command as JSON; `-` writes to standard output instead of the table.
+    #[arg(long, value_name = "PATH")]
+    json: Option<PathBuf>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum HerdPeer {
+    Ngircd,
+}
+
+impl HerdArgs {
+    pub fn run(self) -> anyhow::Result<ExitCode> {
+        enter_namespace()?;
+        let output = OutputArgs::with_default_ports(self.json);
+        let setup =
+            Setup { systems: Vec::new(), servers: self.nodes.clone(), repeats: 1, ports: output.ports() };
+        let options = Options {
+            nodes: self.nodes,
+            messages: self.messages,
+            rate: self.rate,
+            history: self.history,
+            groups: self.groups,
+            idle: Duration::from_secs(self.seconds),
+            ngircd: self.peer.map(|HerdPeer::Ngircd| self.peer_bin),
+        };
+        output.finish(run(&options, &setup))
+    }
+}

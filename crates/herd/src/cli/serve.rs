@@ -1,0 +1,226 @@
+//! `ovid herd`: runs the node of this machine.
+
+use std::fs;
+use std::io::Write as _;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs as _, UdpSocket};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::{Context as _, anyhow, bail};
+use clap::Args;
+use ovid_agent::Registry;
+use ovid_grid::daemon::{box_address, own_ip};
+use ovid_grid::grid::{RunArgs, run_box};
+use ovid_server::config::{Format, read};
+use serde_json::json;
+
+use super::key;
+use crate::groups::PORT_DEFAULT;
+use crate::groups::names::is_nick;
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Other nodes")]
+pub(super) struct ServeArgs {
+    /// Find other nodes on the local network by multicast
+    #[arg(long)]
+    lan: bool,
+    /// Join through this node, as `host` or `host:port`; can be repeated
+    #[arg(long, value_name = "HOST")]
+    join: Vec<String>,
+    /// The address for other nodes, as `address` or `address:port` [default: 127.0.0.1:7870; all addresses with --lan, or with --join and another machine]
+    #[arg(long, value_name = "ADDRESS")]
+    listen: Option<String>,
+    /// The address at which others reach this node [default: the one from which packets leave this machine]
+    #[arg(long, value_name = "ADDRESS")]
+    advertise: Option<IpAddr>,
+    /// Your nickname at first; `/nick` in a client changes it [default: that of your first client of IRC, or the name of your user]
+    #[arg(long, value_name = "NAME", help_heading = "This machine")]
+    nick: Option<String>,
+    /// Follow this group; can be repeated. Groups of former starts are followed as well
+    #[arg(long, value_name = "GROUP", help_heading = "This machine")]
+    follow: Vec<String>,
+    /// The folder for your groups and their messages [default: ~/.local/share/ovid-herd]
+    #[arg(long, value_name = "DIR", help_heading = "This machine")]
+    data: Option<PathBuf>,
+    /// The file with your key, which is made at the first start [default: herd.key in the data folder]
+    #[arg(long, value_name = "FILE", help_heading = "This machine")]
+    key: Option<PathBuf>,
+    /// The port for clients of IRC; `none` for none
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:6667", help_heading = "This machine")]
+    irc: Port,
+    /// The file with the password that clients of IRC send; needed if --irc is not on loopback
+    #[arg(long, value_name = "FILE", help_heading = "This machine")]
+    password: Option<PathBuf>,
+    /// The port for the page and for `ovid herd`; `none` for none
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8080", help_heading = "This machine")]
+    http: Port,
+    /// The port for clients of the original Herd, such as 127.0.0.2:8888
+    #[arg(long, value_name = "ADDRESS", help_heading = "The original Herd")]
+    control: Option<SocketAddr>,
+    /// A manager of the original Herd, as `address:port`, that is told of this node; can be repeated
+    #[arg(long, value_name = "ADDRESS", requires = "control", help_heading = "The original Herd")]
+    manager: Vec<SocketAddr>,
+    /// Log more to standard error: -v people, -vv each message; `RUST_LOG` overrides it
+    #[arg(short, long, action = clap::ArgAction::Count, help_heading = "This machine")]
+    verbose: u8,
+    /// Exit when standard input, a pipe from the parent process, is closed
+    #[arg(long, hide = true)]
+    die_with_parent: bool,
+}
+
+/// The address of a port for clients, if there is one.
+#[derive(Clone, Copy, Debug)]
+struct Port(Option<SocketAddr>);
+
+impl std::str::FromStr for Port {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if text == "none" {
+            return Ok(Self(None));
+        }
+        let port = text.parse().map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+        let address = port.or_else(|_| text.parse());
+        address.map(|at| Self(Some(at))).map_err(|_| "expected `address:port`, a port, or `none`".to_owned())
+    }
+}
+
+pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitCode> {
+    ovid_server::cli::start_log(args.verbose);
+    let data = match &args.data {
+        Some(data) => data.clone(),
+        None => default_data()?,
+    };
+    // The folder has a key and private messages, so it is for its owner alone.
+    let folder = fs::DirBuilder::new().recursive(true).mode(0o700).create(&data);
+    folder.with_context(|| format!("data folder {}", data.display()))?;
+    let join = addresses(&args.join)?;
+    let at = listening(args, &join)?;
+    check_ports(args, at)?;
+    let advertised = args.advertise.unwrap_or_else(|| own_ip(at.ip()));
+    if args.lan && advertised.is_loopback() {
+        bail!("--lan: this machine has no address on a network yet; --advertise names one");
+    }
+    let identity = key::find(&args.key.clone().unwrap_or_else(|| data.join("herd.key")))?;
+    let on = box_address(at);
+    let mut attrs = json!({
+        "log": "local",
+        "identity": identity,
+        "nick_default": default_nick(),
+        "at": at,
+        "advertise": SocketAddr::new(advertised, at.port()),
+        "join": join.iter().map(ToString::to_string).collect::<Vec<_>>(),
+        "lan": args.lan,
+        "follow": args.follow,
+    });
+    if let Some(control) = args.control {
+        (attrs["control"], attrs["managers"]) = (json!(control), json!(args.manager));
+    }
+    if let Some(nick) = &args.nick {
+        attrs["nick"] = json!(nick);
+    }
+    if let Some(file) = &args.password {
+        let password = fs::read_to_string(file).with_context(|| format!("--password {}", file.display()))?;
+        attrs["password"] = json!(password.trim_end());
+    }
+    for (name, port) in [("irc", args.irc), ("http", args.http)] {
+        if let Port(Some(at)) = port {
+            attrs[name] = json!(at);
+        }
+    }
+    let configuration = json!({
+        "herd": { "type": "herd", "box": on.to_string(), "attrs": attrs },
+        "host": {
+            "type": "box",
+            "box": on.to_string(),
+            "attrs": { "control": false, "name": "herd", "data": data, "plain": true },
+        },
+    });
+    let configuration = read(&configuration.to_string(), Format::Json, registry).map_err(|findings| {
+        let what = |finding: &ovid_server::config::Finding| {
+            format!("--{}: {}", finding.field.last().map_or("", String::as_str), finding.what)
+        };
+        anyhow!("{}", findings.iter().map(what).collect::<Vec<_>>().join("; "))
+    })?;
+    print_greeting(args, SocketAddr::new(advertised, at.port()));
+    let mut run = RunArgs::plain(PathBuf::new(), on);
+    run.die_with_parent = args.die_with_parent;
+    run_box(&run, configuration, registry)
+}
+
+/// The addresses of the nodes to join through.
+fn addresses(join: &[String]) -> anyhow::Result<Vec<SocketAddr>> {
+    let mut found = Vec::new();
+    for host in join {
+        let with_port = (host.as_str(), PORT_DEFAULT).to_socket_addrs();
+        let addresses = host.to_socket_addrs().or(with_port);
+        let addresses = addresses.with_context(|| format!("--join {host}: there is no such host"))?;
+        found.extend(addresses);
+    }
+    Ok(found)
+}
+
+/// The address for other nodes. Without a reason to do otherwise it is on loopback.
+fn listening(args: &ServeArgs, join: &[SocketAddr]) -> anyhow::Result<SocketAddr> {
+    if let Some(listen) = &args.listen {
+        let ip = listen.parse().map(|ip: IpAddr| SocketAddr::new(ip, PORT_DEFAULT));
+        return ip
+            .or_else(|_| listen.parse())
+            .map_err(|_| anyhow!("--listen {listen}: expected `address:port`"));
+    }
+    let is_open = args.lan || join.iter().any(|at| !at.ip().is_loopback());
+    let ip = if is_open { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST };
+    Ok((ip, PORT_DEFAULT).into())
+}
+
+/// Fails if a port is in use.
+fn check_ports(args: &ServeArgs, at: SocketAddr) -> anyhow::Result<()> {
+    let in_use = |at: SocketAddr, option: &str| format!("{at} cannot be used: choose another {option}");
+    TcpListener::bind(at).with_context(|| in_use(at, "--listen"))?;
+    UdpSocket::bind(at).with_context(|| in_use(at, "--listen"))?;
+    for (port, option) in [(args.irc, "--irc"), (args.http, "--http")] {
+        if let Port(Some(at)) = port {
+            TcpListener::bind(at).with_context(|| in_use(at, option))?;
+        }
+    }
+    Ok(())
+}
+
+fn default_data() -> anyhow::Result<PathBuf> {
+    let variable = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    let home = || Some(variable("HOME")?.join(".local/share"));
+    match variable("XDG_DATA_HOME").or_else(home) {
+        Some(folder) => Ok(folder.join("ovid-herd")),
+        None => bail!("there is no home folder: choose a folder by --data"),
+    }
+}
+
+/// The name of the user, if it can be a nickname.
+fn default_nick() -> String {
+    let user = std::env::var("USER").or_else(|_| std::env::var("LOGNAME"));
+    user.ok().filter(|user| is_nick(user)).unwrap_or_else(|| "somebody".to_owned())
+}
+
+/// Tells the person how to go on.
+///
+/// Errors are ignored: standard output may be closed.
+fn print_greeting(args: &ServeArgs, advertised: SocketAddr) {
+    let mut out = std::io::stdout().lock();
+    if !advertised.ip().is_loopback() {
+        let host = if advertised.port() == PORT_DEFAULT {
+            advertised.ip().to_string()
+        } else {
+            advertised.to_string()
+        };
+        let _ = writeln!(out, "on other machines: ovid herd --join {host}");
+    } else if args.join.is_empty() && args.listen.is_none() {
+        let _ = writeln!(out, "only this machine reaches this node; --lan or --listen 0.0.0.0 changes that");
+    }
+    if let Port(Some(irc)) = args.irc {
+        let _ = writeln!(out, "clients of IRC:    irssi -c {} -p {}", irc.ip(), irc.port());
+    }
+    if let Port(Some(http)) = args.http {
+        let _ = writeln!(out, "in a browser:      http://{http}/");
+    }
+}

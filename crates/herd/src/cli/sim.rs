@@ -1,0 +1,59 @@
+//! `ovid sim dht --experiment`: measures the distributed hash table with thousands of nodes.
+
+use std::io::Write;
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use ovid_overlay::Options;
+use ovid_overlay::sim::experiments::{Experiment, Setup};
+use ovid_sim::FailureModel;
+use ovid_testbed::cli::sim::SimArgs;
+use ovid_testbed::cli::sim::experiments::Suite;
+use ovid_testbed::cli::sim::units::{ALL, jobs, measure_experiment, seeds};
+use serde_json::json;
+
+use crate::dht::sim::experiments;
+
+pub const SUITE: Suite =
+    Suite { scenario: "dht", names: || experiments::all().map(Experiment::name).into(), run };
+
+/// Runs the experiment `name`, or all of them.
+fn run(name: &str, args: &SimArgs, out: &mut dyn Write) -> anyhow::Result<()> {
+    if let Some(option) = args.of_scenarios().or_else(|| args.experiments.of_overlays(args)) {
+        bail!(
+            "{option} does not apply; the experiments of dht have --nodes, --seed, --seeds, --jobs and --json"
+        );
+    }
+    let setup = Setup {
+        nodes: args.experiments.nodes.unwrap_or(1_000),
+        seed: args.seed,
+        seeds: args.experiments.seeds.unwrap_or(1),
+        failure_model: FailureModel::Send,
+        options: Options::default(),
+        broadcasts: 0,
+        latency: Duration::ZERO,
+    };
+    ensure!(u16::try_from(setup.nodes).is_ok(), "--nodes: at most {} in this simulation", u16::MAX);
+    for experiment in
+        experiments::all().into_iter().filter(|experiment| [experiment.name(), ALL].contains(&name))
+    {
+        let done = measure_experiment(experiment, &setup, jobs(args));
+        if args.json {
+            let line = json!({
+                "experiment": experiment.name(),
+                "nodes": setup.nodes,
+                "seed": setup.seed,
+                "seeds": setup.seeds,
+                "elapsed_ms": u64::try_from(done.elapsed.as_millis()).unwrap_or(u64::MAX),
+                "report": done.report,
+                "values": done.samples.values(),
+            });
+            writeln!(out, "{line}")?;
+        } else {
+            let seeds = seeds(setup.seed, setup.seeds);
+            writeln!(out, "## {}\n\n{} nodes, {seeds}.\n{}", experiment.name(), setup.nodes, done.report)?;
+            writeln!(out, "\n{} in {:.1} s\n", experiment.name(), done.elapsed.as_secs_f64())?;
+        }
+    }
+    Ok(())
+}

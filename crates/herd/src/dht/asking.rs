@@ -1,0 +1,215 @@
+//! Requests of this node, and what it learns from their answers.
+
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use ovid_agent::codec::Encoded;
+use ovid_agent::time::Time;
+
+use super::id::{Half, Id, Node};
+use super::packet::{
+    AMPLIFICATION_MAX, ANSWER_BYTES, NODE_BYTES, PACKET_BYTES_MAX, PROOF_BYTES, Packet, Question, Reply,
+    Request, signed_part,
+};
+use super::ranges::may_name;
+use super::requests::{Overdue, Pending, Purpose};
+use super::table::Admission;
+use super::{Dht, DhtEvent, Transmission, Work};
+
+impl Dht {
+    pub(super) fn ask(&mut self, now: Time, node: Node, question: Question, purpose: Purpose) {
+        let prove = !self.table.has_proved(node);
+        let work = purpose.work();
+        let answer_bytes = match purpose {
+            // The next record may be a long one.
+            Purpose::More { .. } => PACKET_BYTES_MAX,
+            _ => self.answer_bytes(&question) + if prove { PROOF_BYTES } else { 0 },
+        };
+        let number = self.requests.add(now, node, purpose, prove, &self.key);
+        let to = u64::try_from(node.half.0 >> 64).expect("64 bits");
+        let request =
+            Request { number, to, from: self.key.id().half(), prove, question, padding: Bytes::new() };
+        let mut bytes = Packet::Request(request).encoded();
+        // The other node answers with a multiple of this length at most.
+        let wanted = answer_bytes.min(PACKET_BYTES_MAX).div_ceil(AMPLIFICATION_MAX);
+        bytes.resize(bytes.len().max(wanted).max(REQUEST_BYTES_MIN), 0);
+        self.transmit(node.address, bytes, work);
+    }
+
+    /// How long the answer may become.
+    fn answer_bytes(&self, question: &Question) -> usize {
+        match question {
+            Question::Ping | Question::Store { .. } => ANSWER_BYTES,
+            // Most keys have one short value or none. A second question gets the others.
+            Question::Nodes { .. } | Question::Values { .. } => {
+                ANSWER_BYTES + self.settings.copies * NODE_BYTES
+            }
+        }
+    }
+
+    pub(super) fn transmit(&mut self, to: SocketAddr, bytes: Vec<u8>, work: Work) {
+        debug_assert!(bytes.len() <= PACKET_BYTES_MAX, "{} bytes in a packet", bytes.len());
+        self.traffic.sent(work, bytes.len());
+        self.transmissions.push_back(Transmission { to, bytes: bytes.into() });
+    }
+
+    pub(super) fn received(&mut self, now: Time, from: SocketAddr, datagram: &[u8]) {
+        if datagram.len() > PACKET_BYTES_MAX {
+            return self.traffic.refused += 1;
+        }
+        let from = SocketAddr::new(from.ip().to_canonical(), from.port());
+        let (number, reply, proved) = match Packet::decode(datagram) {
+            Ok(Packet::Request(request)) => return self.requested(now, from, request, datagram.len()),
+            Ok(Packet::Answer { number, reply }) => (number, reply, None),
+            Ok(Packet::Proved { number, proof, reply, signature }) => {
+                (number, reply, Some((proof, signature)))
+            }
+            Err(_) => return self.traffic.refused += 1,
+        };
+        // Only the node that was asked knows the number. An answer from elsewhere is not from it.
+        if self.requests.of(number).is_none_or(|pending| pending.node.address != from) {
+            return self.traffic.refused += 1;
+        }
+        let Some(pending) = self.requests.answered(now, number) else { return };
+        let Some((proof, signature)) = proved else {
+            if pending.prove {
+                self.traffic.refused += 1;
+                return self.no_answer(now, &pending);
+            }
+            return match self.table.id_at(pending.node) {
+                Some(id) => self.answered(now, id, pending, reply),
+                // It was dropped from the table meanwhile.
+                None => self.no_answer(now, &pending),
+            };
+        };
+        let id = self.checker.id_of(proof.key).filter(|id| *id != self.key.id());
+        let is_signed = |_: &Id| self.checker.is_signed(proof.key, signed_part(datagram), &signature);
+        let Some(id) = id.filter(is_signed) else {
+            self.traffic.refused += 1;
+            return self.no_answer(now, &pending);
+        };
+        let expected = pending.node;
+        if expected.half != Half::default() && expected.half != id.half() {
+            // Another node has the address now.
+            self.no_answer(now, &pending);
+            self.admit(now, id, from);
+            return;
+        }
+        // Only now: anyone can make this node ask for a node that does not exist.
+        if self.clock.learn(now, from, proof.unix_s) {
+            self.publish_again(now);
+        }
+        self.seen_at(from, proof.you_are_at);
+        self.answered(now, id, pending, reply);
+    }
+
+    /// The node with this id has answered.
+    fn answered(&mut self, now: Time, id: Id, pending: Pending, reply: Reply) {
+        let node = Node { half: id.half(), address: pending.node.address };
+        self.admit(now, id, node.address);
+        let named: Vec<Node> = match &reply {
+            // A hostile node could name many of its kind.
+            Reply::Found { nodes, .. } => nodes.iter().take(NAMED_MAX).copied().collect(),
+            _ => Vec::new(),
+        };
+        let named: Vec<Node> = named.into_iter().filter(|named| self.may_ask(node, *named)).collect();
+        for other in &named {
+            self.table.named(*other);
+        }
+        match (pending.purpose, reply) {
+            (Purpose::Greet, _) => self.greeting_ended(now),
+            (Purpose::Lookup { lookup, path }, Reply::Found { held, records, .. }) => {
+                self.lookup_answered(now, (lookup, path), node, (held, records), &named);
+            }
+            (Purpose::More { lookup, skip }, Reply::Found { held, records, .. }) => {
+                self.more_answered(now, (lookup, skip), node, (held, records));
+            }
+            (Purpose::More { lookup, .. }, _) => self.more_silent(now, lookup),
+            (Purpose::Lookup { lookup, path }, _) => self.lookup_silent(now, (lookup, path), node),
+            (Purpose::Publish { key, slot }, Reply::Stored { outcomes }) => {
+                self.published_at(now, (key, slot), Some(node), outcomes.first().copied());
+            }
+            (Purpose::Publish { key, slot }, _) => self.published_at(now, (key, slot), None, None),
+            (Purpose::Recheck, Reply::Found { held: 0, .. }) => {
+                self.store.forget_copies_at(node.half);
+                self.replication.neighbours_changed(now);
+            }
+            (
+                Purpose::Check
+                | Purpose::Fill
+                | Purpose::Replicate { .. }
+                | Purpose::Repair
+                | Purpose::Recheck,
+                _,
+            ) => {}
+        }
+    }
+
+    /// Whether this node may ask a node that another one has named.
+    fn may_ask(&self, by: Node, named: Node) -> bool {
+        named.half != self.key.id().half()
+            && named.half != Half::default()
+            && may_name(by.address, named.address)
+    }
+
+    /// A node has proved itself at this address, now or earlier.
+    fn admit(&mut self, now: Time, id: Id, address: SocketAddr) {
+        if self.table.answered(now, id, address) == Admission::New {
+            self.store.forget_copies_at(id.half());
+            self.replication.neighbours_changed(now);
+        }
+    }
+
+    pub(super) fn handle_overdue(&mut self, now: Time) {
+        for overdue in self.requests.overdue(now) {
+            match overdue {
+                Overdue::Slow(pending) => match pending.purpose {
+                    Purpose::Lookup { lookup, path } => {
+                        self.lookup_slow(now, (lookup, path), pending.node);
+                    }
+                    Purpose::Greet => self.greeting_ended(now),
+                    _ => {}
+                },
+                Overdue::Silent(pending) => {
+                    let was_known = self.table.has_proved(pending.node);
+                    self.table.silent(now, pending.node);
+                    if was_known {
+                        self.replication.neighbours_changed(now);
+                    }
+                    self.no_answer(now, &pending);
+                }
+            }
+        }
+    }
+
+    /// A request has no answer that counts.
+    fn no_answer(&mut self, now: Time, pending: &Pending) {
+        match &pending.purpose {
+            Purpose::Lookup { lookup, path } => self.lookup_silent(now, (*lookup, *path), pending.node),
+            Purpose::More { lookup, .. } => self.more_silent(now, *lookup),
+            Purpose::Publish { key, slot } => self.published_at(now, (*key, *slot), None, None),
+            Purpose::Replicate { keys } => {
+                for key in keys {
+                    self.store.forget_copy(*key, pending.node.half);
+                }
+            }
+            Purpose::Greet => self.greeting_ended(now),
+            Purpose::Check | Purpose::Fill | Purpose::Repair | Purpose::Recheck => {}
+        }
+    }
+
+    /// Another node sees this one at an address. If most of the last ones agree on a new one, the owner learns it.
+    fn seen_at(&mut self, by: SocketAddr, address: SocketAddr) {
+        if !may_name(by, address) {
+            return;
+        }
+        if let Some(address) = self.upkeep.own_address.seen(by, address) {
+            self.events.push_back(DhtEvent::SeenAt { address });
+        }
+    }
+}
+
+/// Any answer can be a proof, even to an address of IPv6.
+const REQUEST_BYTES_MIN: usize = 44;
+/// The most nodes of one answer that are remembered.
+const NAMED_MAX: usize = 20;

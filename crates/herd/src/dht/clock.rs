@@ -1,0 +1,133 @@
+//! The time of day, as most nodes have it.
+//!
+//! Records say when they were published. A node whose calendar is wrong would publish records that others refuse, and refuse theirs. So each proof
+//! names what its sender's calendar shows, and a node corrects its calendar by the median.
+//!
+//! A site can have two or three machines, and all of them have to agree. So there the node's own calendar is one of few. Of two that differ the earlier one
+//! counts, unless it is impossible.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use ovid_agent::time::{Calendar, POSSIBLE_FROM_MS, Time};
+
+use super::ranges::{Scope, may_share_owner, scope};
+
+#[derive(Debug)]
+pub(super) struct Clock {
+    calendar: Calendar,
+    /// By how many seconds the clocks of others are ahead of this one. Each owner of addresses has one sample.
+    ahead_s: VecDeque<(SocketAddr, i64)>,
+}
+
+const SAMPLES_MAX: usize = 15;
+/// With fewer samples from the Internet a few hostile nodes could set the clock.
+const SAMPLES_MIN: usize = 5;
+/// Smaller differences do no harm.
+const TOLERATED: Duration = Duration::from_secs(60);
+
+impl Clock {
+    pub(super) fn new(calendar: Calendar) -> Self {
+        Self { calendar, ahead_s: VecDeque::new() }
+    }
+
+    /// Notes the time of another node. Returns whether this node's own has changed by it.
+    pub(super) fn learn(&mut self, now: Time, by: SocketAddr, unix_s: u64) -> bool {
+        let before_s = self.correction_s(now);
+        self.ahead_s.retain(|(other, _)| !may_share_owner(*other, by));
+        if self.ahead_s.len() >= SAMPLES_MAX {
+            self.ahead_s.pop_front();
+        }
+        let ahead_s = unix_s.wrapping_sub(self.calendar.unix_ms(now) / 1_000).cast_signed();
+        self.ahead_s.push_back((by, ahead_s));
+        self.correction_s(now).abs_diff(before_s) > TOLERATED.as_secs()
+    }
+
+    /// What this machine's calendar shows, for others. If nodes told each other corrected times, one wrong calendar could spread.
+    pub(super) fn own_ms(&self, now: Time) -> u64 {
+        self.calendar.unix_ms(now)
+    }
+
+    pub(super) fn unix_ms(&self, now: Time) -> u64 {
+        let correction_ms = self.correction_s(now).saturating_mul(1_000);
+        self.calendar.unix_ms(now).saturating_add_signed(correction_ms)
+    }
+
+    /// By how many seconds this machine's calendar is behind.
+    fn correction_s(&self, now: Time) -> i64 {
+        let mut sorted: Vec<i64> = self.ahead_s.iter().map(|(_, ahead_s)| *ahead_s).collect();
+        if sorted.len() < SAMPLES_MIN {
+            if self.ahead_s.iter().any(|(by, _)| scope(*by) >= Some(Scope::Internet)) {
+                return 0;
+            }
+            let own_s = self.calendar.unix_ms(now) / 1_000;
+            sorted.push(0);
+            sorted.retain(|ahead_s| own_s.saturating_add_signed(*ahead_s) >= POSSIBLE_FROM_MS / 1_000);
+        }
+        sorted.sort_unstable();
+        let median = sorted.get(sorted.len().saturating_sub(1) / 2).copied().unwrap_or(0);
+        if median.unsigned_abs() <= TOLERATED.as_secs() { 0 } else { median }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn address(range: u8, host: u8) -> SocketAddr {
+        ([203, 0, range, host], 7_946).into()
+    }
+
+    #[test]
+    fn a_wrong_calendar_is_corrected_by_the_median_and_a_right_one_stays() {
+        let now = Time::ZERO + Duration::from_secs(9);
+        let (right_ms, year_ms) = (1_700_000_000_000, 365 * 24 * 3_600_000);
+        for start_ms in [right_ms, right_ms - year_ms, right_ms + year_ms, 0] {
+            let mut clock = Clock::new(Calendar::new(start_ms));
+            assert_eq!(clock.unix_ms(now), start_ms + 9_000);
+            // A third of the others lies.
+            for (range, lie) in (0..).step_by(3).zip([0, u64::MAX, 0, 1, u64::MAX]) {
+                clock.learn(now, address(range, 1), lie);
+                clock.learn(now, address(range + 1, 1), right_ms / 1_000 + 10);
+                clock.learn(now, address(range + 2, 1), right_ms / 1_000 + 9);
+            }
+            assert!(clock.unix_ms(now).abs_diff(right_ms + 9_000) <= 1_000, "{start_ms}");
+        }
+    }
+
+    #[test]
+    fn few_machines_of_a_site_agree_on_a_possible_time() {
+        let (now, noon_ms, hour_ms) = (Time::ZERO, 1_800_000_000_000, 3_600_000);
+        let at_home = |host| SocketAddr::from(([192, 168, 1, host], 7_946));
+        for (clocks, expected_ms) in [
+            (vec![noon_ms, noon_ms + hour_ms], noon_ms),
+            (vec![5_000, noon_ms], noon_ms),
+            (vec![5_000, noon_ms, noon_ms], noon_ms),
+            (vec![noon_ms - hour_ms, noon_ms, noon_ms + hour_ms], noon_ms),
+        ] {
+            for own in &clocks {
+                let mut clock = Clock::new(Calendar::new(*own));
+                let mut others = clocks.clone();
+                others.remove(others.iter().position(|other| other == own).expect("it is one of them"));
+                for (host, other) in (1..).zip(others) {
+                    clock.learn(now, at_home(host), other / 1_000);
+                }
+                assert_eq!(clock.unix_ms(now), expected_ms, "{own} among {clocks:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn one_owner_of_many_addresses_does_not_set_the_clock() {
+        let (now, right_ms) = (Time::ZERO, 1_700_000_000_000);
+        let mut clock = Clock::new(Calendar::new(right_ms));
+        for range in 2..7 {
+            clock.learn(now, address(range, 1), right_ms / 1_000);
+        }
+        for host in 0..100 {
+            clock.learn(now, address(1, host), 0);
+        }
+        assert_eq!(clock.unix_ms(now), right_ms);
+    }
+}

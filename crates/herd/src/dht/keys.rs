@@ -1,0 +1,213 @@
+//! The keys of nodes. A node's id is the hash of its public key, and the key has to solve a puzzle. So nobody chooses a place in the table, and
+//! many nodes cost much computation.
+//!
+//! Source: Baumgart and Mies, "S/Kademlia: A Practicable Approach Towards Secure Key-Based Routing", ICPADS 2007, section 4.1. The puzzle is the
+//! static one: of the hash of the id, the first bits are zero.
+
+use std::fmt;
+use std::sync::Arc;
+
+use ovid_agent::hash::scramble;
+use ring::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
+use sha2::{Digest, Sha256};
+
+use super::id::Id;
+
+/// The public key of a node, by which its records are known.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PublicKey(pub [u8; 32]);
+
+pub(super) type Signature = [u8; 64];
+
+/// How nodes sign. All nodes of a table have the same scheme.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Scheme {
+    #[default]
+    Ed25519,
+    /// A checksum in place of a signature, of the same size. Anyone can forge it. For simulations with thousands of nodes only.
+    StandIn,
+}
+
+/// The key of a node.
+#[derive(Clone)]
+pub struct NodeKey {
+    scheme: Scheme,
+    seed: [u8; 32],
+    public: PublicKey,
+    id: Id,
+    pair: Option<Arc<Ed25519KeyPair>>,
+}
+
+/// How many first bits of the puzzle's hash are zero. A key takes 4,096 tries on average.
+pub const PUZZLE_BITS: u32 = 12;
+
+impl NodeKey {
+    /// Finds a key that solves the puzzle. The same secret always gives the same key. The search takes a tenth of a second or so, so a node keeps
+    /// the [`seed`](Self::seed) of its key.
+    pub fn find(secret: [u8; 32]) -> Self {
+        Self::find_with(Scheme::Ed25519, PUZZLE_BITS, secret)
+    }
+
+    /// As [`find`](Self::find), for simulations.
+    pub fn find_with(scheme: Scheme, puzzle_bits: u32, secret: [u8; 32]) -> Self {
+        let (mut seed, checker) = (secret, KeyChecker { scheme, puzzle_bits });
+        loop {
+            let key = Self::of_seed_with(scheme, seed);
+            if checker.id_of(key.public).is_some() {
+                return key;
+            }
+            seed = Sha256::digest(seed).into();
+        }
+    }
+
+    /// The key that had this seed.
+    pub fn of_seed(seed: [u8; 32]) -> Self {
+        Self::of_seed_with(Scheme::Ed25519, seed)
+    }
+
+    fn of_seed_with(scheme: Scheme, seed: [u8; 32]) -> Self {
+        let (public, pair) = match scheme {
+            Scheme::Ed25519 => {
+                let pair = Ed25519KeyPair::from_seed_unchecked(&seed).expect("any 32 bytes are a seed");
+                let public = pair.public_key().as_ref().try_into().expect("32 bytes");
+                (PublicKey(public), Some(Arc::new(pair)))
+            }
+            Scheme::StandIn => (PublicKey(seed), None),
+        };
+        Self { scheme, seed, public, id: KeyChecker { scheme, puzzle_bits: 0 }.hash(public), pair }
+    }
+
+    pub fn seed(&self) -> [u8; 32] {
+        self.seed
+    }
+
+    pub fn public(&self) -> PublicKey {
+        self.public
+    }
+
+    pub fn id(&self) -> Id {
+        self.id
+    }
+
+    pub fn scheme(&self) -> Scheme {
+        self.scheme
+    }
+
+    pub(super) fn sign(&self, message: &[u8]) -> Signature {
+        match &self.pair {
+            Some(pair) => pair.sign(message).as_ref().try_into().expect("64 bytes"),
+            None => stand_in(self.public, message),
+        }
+    }
+
+    /// A number that only this node can compute. Requests have such numbers, so nobody else can answer them.
+    pub(super) fn unguessable(&self, purpose: u64, of: u64) -> u64 {
+        if self.scheme == Scheme::StandIn {
+            return scramble(word(&self.seed) ^ scramble(of ^ purpose.rotate_left(32)));
+        }
+        let mut hash = Sha256::new_with_prefix(self.seed);
+        hash.update(purpose.to_be_bytes());
+        hash.update(of.to_be_bytes());
+        word(&hash.finalize())
+    }
+}
+
+impl fmt::Debug for NodeKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NodeKey").field("id", &self.id).finish_non_exhaustive()
+    }
+}
+
+/// Checks public keys and signatures of other nodes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct KeyChecker {
+    pub(super) scheme: Scheme,
+    pub(super) puzzle_bits: u32,
+}
+
+impl KeyChecker {
+    /// The id of the node with this key; `None` if the key does not solve the puzzle.
+    pub(super) fn id_of(self, public: PublicKey) -> Option<Id> {
+        let id = self.hash(public);
+        if self.puzzle_bits == 0 {
+            return Some(id);
+        }
+        let puzzle = match self.scheme {
+            Scheme::Ed25519 => word(&Sha256::digest(id.to_bytes())),
+            Scheme::StandIn => scramble(word(&id.to_bytes())),
+        };
+        (puzzle.leading_zeros() >= self.puzzle_bits).then_some(id)
+    }
+
+    pub(super) fn is_signed(self, by: PublicKey, message: &[u8], signature: &Signature) -> bool {
+        match self.scheme {
+            Scheme::Ed25519 => UnparsedPublicKey::new(&ED25519, by.0).verify(message, signature).is_ok(),
+            Scheme::StandIn => *signature == stand_in(by, message),
+        }
+    }
+
+    fn hash(self, public: PublicKey) -> Id {
+        match self.scheme {
+            Scheme::Ed25519 => Id::new(Sha256::digest(public.0).into()),
+            Scheme::StandIn => Id::new(spread(word(&public.0))),
+        }
+    }
+}
+
+/// The first eight bytes.
+fn word(bytes: &[u8]) -> u64 {
+    bytes.iter().take(8).fold(0, |word, &byte| word << 8 | u64::from(byte))
+}
+
+/// 32 bytes that depend on a number.
+fn spread<const LEN: usize>(number: u64) -> [u8; LEN] {
+    let (mut bytes, mut state) = ([0; LEN], number);
+    for chunk in bytes.chunks_exact_mut(8) {
+        state = scramble(state.wrapping_add(ovid_agent::hash::GOLDEN_RATIO));
+        chunk.copy_from_slice(&state.to_be_bytes());
+    }
+    bytes
+}
+
+fn stand_in(by: PublicKey, message: &[u8]) -> Signature {
+    let sum = message.chunks(8).fold(word(&by.0), |sum, chunk| scramble(sum.rotate_left(5) ^ word(chunk)));
+    spread(sum)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// S/Kademlia, section 4.1.
+    #[test]
+    fn a_node_can_not_choose_its_id_freely() {
+        let checker = KeyChecker { scheme: Scheme::Ed25519, puzzle_bits: PUZZLE_BITS };
+        let key = NodeKey::find([7; 32]);
+        assert_eq!(checker.id_of(key.public()), Some(key.id()));
+        assert_eq!(key.id(), Id::new(Sha256::digest(key.public().0).into()));
+        assert!(Sha256::digest(key.id().to_bytes())[0] == 0, "the puzzle is solved");
+        let unsolved = (0..100).map(|byte| NodeKey::of_seed([byte; 32]).public());
+        assert!(unsolved.filter(|key| checker.id_of(*key).is_some()).count() < 3);
+        assert_eq!(NodeKey::of_seed(key.seed()).id(), key.id());
+    }
+
+    #[test]
+    fn only_the_owner_of_a_key_signs_with_it() {
+        for scheme in [Scheme::Ed25519, Scheme::StandIn] {
+            let [anna, ben] = [1, 2].map(|seed| NodeKey::find_with(scheme, 0, [seed; 32]));
+            let checker = KeyChecker { scheme, puzzle_bits: 0 };
+            let signature = anna.sign(b"hello, this is anna");
+            assert!(checker.is_signed(anna.public(), b"hello, this is anna", &signature));
+            assert!(!checker.is_signed(anna.public(), b"hello, this is anne", &signature));
+            assert!(!checker.is_signed(ben.public(), b"hello, this is anna", &signature));
+        }
+    }
+
+    #[test]
+    fn numbers_of_requests_differ_by_node_and_request() {
+        let [anna, ben] = [1, 2].map(|seed| NodeKey::of_seed([seed; 32]));
+        let numbers =
+            [anna.unguessable(0, 1), anna.unguessable(0, 2), anna.unguessable(1, 1), ben.unguessable(0, 1)];
+        assert!((1..4).all(|place| !numbers[..place].contains(&numbers[place])));
+    }
+}

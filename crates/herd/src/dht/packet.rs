@@ -1,0 +1,289 @@
+//! What nodes send to each other: requests, and answers with the number of their request. A packet is one datagram.
+//!
+//! An answer is at most [`AMPLIFICATION_MAX`] times as long as its request, since the address of a request may be forged. So a request that wants
+//! a long answer is padded.
+
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use ovid_agent::WireError;
+use ovid_agent::codec::{Encoded, Fixed, Reader, Rest, encoded};
+
+use super::id::{Half, Id, Node};
+use super::keys::{NodeKey, PublicKey, Signature};
+use super::record::Record;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Packet {
+    Request(Request),
+    /// An answer to a node that knows the sender by this address.
+    Answer {
+        number: u64,
+        reply: Reply,
+    },
+    /// An answer that proves who sent it.
+    Proved {
+        number: u64,
+        proof: Proof,
+        reply: Reply,
+        signature: Signature,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Request {
+    pub(super) number: u64,
+    /// The first bits of the id of the node that is asked; zero for whichever node has the address.
+    pub(super) to: u64,
+    /// The sender; zero if it does not want to be known.
+    pub(super) from: Half,
+    /// Whether the answer has to prove who sent it.
+    pub(super) prove: bool,
+    pub(super) question: Question,
+    pub(super) padding: Bytes,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Question {
+    /// Are you alive?
+    Ping,
+    /// Which nodes do you know that are close to this place?
+    Nodes { place: Id },
+    /// Which values has this key, from this one on in your order? If there are none: which nodes are close to it?
+    Values { key: Id, skip: usize },
+    /// Please keep these records.
+    Store { records: Vec<(Id, Record)> },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Reply {
+    Pong,
+    /// Nodes that are close to the place, the closest first. `held` is the number of values that the sender has for the key.
+    Found {
+        held: usize,
+        records: Vec<Record>,
+        nodes: Vec<Node>,
+    },
+    /// The result of each record.
+    Stored {
+        outcomes: Vec<Outcome>,
+    },
+}
+
+/// Who answers, and what else a node wants to know from others that it does not know yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Proof {
+    pub(super) key: PublicKey,
+    /// The address from which the request came.
+    pub(super) you_are_at: SocketAddr,
+    /// The time of day, in seconds since 1970.
+    pub(super) unix_s: u64,
+}
+
+/// The result of a record that a node was asked to keep.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Kept,
+    /// The node has a newer one. The publisher's clock was set back.
+    Outdated {
+        published_ms: u64,
+    },
+    /// Expired, from the future, too long-lived, or not signed by its publisher.
+    Invalid,
+    /// There is no room for it.
+    Full,
+    /// The node knows enough others that are closer to the key.
+    NotClose,
+    /// The node has checked too many signatures in this second.
+    Busy,
+}
+
+/// The longest packet: below what every usual network carries in one piece.
+pub(super) const PACKET_BYTES_MAX: usize = 1_200;
+/// How many times as long as its request an answer may be. QUIC allows the same (RFC 9000, section 8.1).
+pub(super) const AMPLIFICATION_MAX: usize = 3;
+/// The bytes of a proof with its signature, if the address is one of IPv4.
+pub(super) const PROOF_BYTES: usize = 32 + 7 + 5 + 64;
+/// The bytes of an answer without nodes and records.
+pub(super) const ANSWER_BYTES: usize = 1 + 8 + 4;
+/// The bytes of a node in an answer, if it has an address of IPv4.
+pub(super) const NODE_BYTES: usize = 16 + 7;
+
+encoded! { struct Node { half, address } }
+encoded! { struct PublicKey(key) }
+encoded! { struct Proof { key, you_are_at, unix_s } }
+encoded! { struct Request { number as Fixed, to as Fixed, from, prove, question, padding as Rest } }
+encoded! {
+    enum Packet {
+        1 => Request(request),
+        2 => Answer { number as Fixed, reply },
+        3 => Proved { number as Fixed, proof, reply, signature },
+    }
+}
+encoded! {
+    enum Question {
+        1 => Ping,
+        2 => Nodes { place },
+        3 => Values { key, skip },
+        4 => Store { records },
+    }
+}
+encoded! {
+    enum Reply {
+        1 => Pong,
+        2 => Found { held, records, nodes },
+        3 => Stored { outcomes },
+    }
+}
+encoded! {
+    enum Outcome {
+        1 => Kept,
+        2 => Outdated { published_ms },
+        3 => Invalid,
+        4 => Full,
+        5 => NotClose,
+        6 => Busy,
+    }
+}
+
+/// 16 bytes, the most significant one first.
+impl Encoded for Half {
+    fn put(&self, bytes: &mut Vec<u8>) {
+        bytes.extend_from_slice(&self.0.to_be_bytes());
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, WireError> {
+        reader.array().map(|bytes| Self(u128::from_be_bytes(bytes)))
+    }
+}
+
+impl Encoded for Id {
+    fn put(&self, bytes: &mut Vec<u8>) {
+        bytes.extend_from_slice(&self.to_bytes());
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, WireError> {
+        reader.array().map(Self::new)
+    }
+}
+
+impl Packet {
+    /// The packet that a datagram consists of.
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, WireError> {
+        Reader::copying(bytes).read_all()
+    }
+
+    /// An answer that proves that it comes from the owner of `key`.
+    pub(super) fn proved(number: u64, proof: Proof, reply: Reply, key: &NodeKey) -> Vec<u8> {
+        let mut bytes = Self::Proved { number, proof, reply, signature: [0; SIGNATURE_BYTES] }.encoded();
+        let signed = bytes.len() - SIGNATURE_BYTES;
+        let signature = key.sign(&bytes[..signed]);
+        bytes[signed..].copy_from_slice(&signature);
+        bytes
+    }
+}
+
+/// What the signature at the end of a proved answer covers. The tag of the packet is its first byte, so it is no record.
+pub(super) fn signed_part(datagram: &[u8]) -> &[u8] {
+    &datagram[..datagram.len().saturating_sub(SIGNATURE_BYTES)]
+}
+
+const SIGNATURE_BYTES: usize = size_of::<Signature>();
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::dht::keys::{KeyChecker, Scheme};
+
+    fn node() -> impl Strategy<Value = Node> {
+        (any::<u128>(), any::<SocketAddr>()).prop_map(|(half, address)| {
+            // Scopes and flows of IPv6 do not travel.
+            Node { half: Half(half), address: SocketAddr::new(address.ip(), address.port()) }
+        })
+    }
+
+    fn record() -> impl Strategy<Value = Record> {
+        let parts =
+            (any::<[u8; 32]>(), any::<u8>(), any::<(u64, u64)>(), any::<Vec<u8>>(), any::<[u8; 32]>());
+        parts.prop_map(|(key, slot, (published_ms, lifetime_s), value, half)| Record {
+            publisher: PublicKey(key),
+            slot,
+            published_ms,
+            lifetime_s,
+            value: value.into(),
+            signature: [half, key].concat().try_into().expect("64 bytes"),
+        })
+    }
+
+    fn question() -> impl Strategy<Value = Question> {
+        let id = || any::<[u8; 32]>().prop_map(Id::new);
+        prop_oneof![
+            Just(Question::Ping),
+            id().prop_map(|place| Question::Nodes { place }),
+            (id(), any::<usize>()).prop_map(|(key, skip)| Question::Values { key, skip }),
+            prop::collection::vec((id(), record()), 0..4).prop_map(|records| Question::Store { records }),
+        ]
+    }
+
+    fn reply() -> impl Strategy<Value = Reply> {
+        let outcome = prop_oneof![
+            Just(Outcome::Kept),
+            any::<u64>().prop_map(|published_ms| Outcome::Outdated { published_ms }),
+            Just(Outcome::Invalid),
+            Just(Outcome::Full),
+            Just(Outcome::NotClose),
+            Just(Outcome::Busy),
+        ];
+        let lists =
+            (any::<usize>(), prop::collection::vec(record(), 0..3), prop::collection::vec(node(), 0..9));
+        prop_oneof![
+            Just(Reply::Pong),
+            lists.prop_map(|(held, records, nodes)| Reply::Found { held, records, nodes }),
+            prop::collection::vec(outcome, 0..4).prop_map(|outcomes| Reply::Stored { outcomes }),
+        ]
+    }
+
+    proptest! {
+        #[test]
+        fn requests_survive_a_round_trip(
+            numbers in any::<(u64, u64, u128)>(), prove in any::<bool>(), question in question(), padding in any::<Vec<u8>>(),
+        ) {
+            let (number, to, from) = numbers;
+            let (from, padding) = (Half(from), padding.into());
+            let packet = Packet::Request(Request { number, to, from, prove, question, padding });
+            prop_assert_eq!(Packet::decode(&packet.encoded()), Ok(packet));
+        }
+
+        #[test]
+        fn answers_survive_a_round_trip(number in any::<u64>(), reply in reply()) {
+            let packet = Packet::Answer { number, reply };
+            prop_assert_eq!(Packet::decode(&packet.encoded()), Ok(packet));
+        }
+
+        #[test]
+        fn a_proof_covers_every_byte_of_its_answer(number in any::<u64>(), reply in reply(), flip in any::<prop::sample::Index>()) {
+            let key = NodeKey::find_with(Scheme::StandIn, 0, [5; 32]);
+            let checker = KeyChecker { scheme: Scheme::StandIn, puzzle_bits: 0 };
+            let you_are_at = "10.0.0.1:7946".parse().expect("valid");
+            let proof = Proof { key: key.public(), you_are_at, unix_s: 1_700_000_000 };
+            let mut bytes = Packet::proved(number, proof, reply.clone(), &key);
+            let Ok(Packet::Proved { signature, reply: read, .. }) = Packet::decode(&bytes) else {
+                return Err(TestCaseError::fail("not decoded"));
+            };
+            prop_assert_eq!(read, reply);
+            prop_assert!(checker.is_signed(key.public(), signed_part(&bytes), &signature));
+            let place = flip.index(bytes.len());
+            bytes[place] ^= 1;
+            if let Ok(Packet::Proved { signature, .. }) = Packet::decode(&bytes) {
+                prop_assert!(!checker.is_signed(key.public(), signed_part(&bytes), &signature));
+            }
+        }
+
+        #[test]
+        fn any_bytes_are_read_or_refused(bytes: Vec<u8>) {
+            let _ = Packet::decode(&bytes);
+        }
+    }
+}

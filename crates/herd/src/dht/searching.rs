@@ -1,0 +1,416 @@
+//! Lookups in progress, and searches for values.
+//!
+//! A search reports values as they arrive, and goes on until its owner stops it or nothing is left to ask. So a hostile node that answers with values
+//! of its own does not end it. After a first lookup comes a second one with more paths, which begin elsewhere.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use ovid_agent::time::Time;
+
+use super::id::{Half, Id, Node};
+use super::keys::PublicKey;
+use super::lookup::Lookup;
+use super::packet::Question;
+use super::record::Record;
+use super::requests::Purpose;
+use super::store::KEY_RECORDS_MAX;
+use super::{Dht, DhtError, DhtEvent, DhtSettings, Found, Search};
+
+#[derive(Debug)]
+pub(super) struct Running {
+    lookup: Lookup,
+    aim: Aim,
+    /// How many questions for more values of a node are not answered yet.
+    open: usize,
+}
+
+/// What a lookup is for.
+#[derive(Debug)]
+pub(super) enum Aim {
+    Join,
+    /// To find the nodes for a record. The second lookup knows what the first one has found.
+    Publish {
+        key: Id,
+        slot: u8,
+        first: Option<Vec<Node>>,
+    },
+    Values(Values),
+}
+
+/// A search for values.
+#[derive(Debug)]
+pub(super) struct Values {
+    search: Search,
+    /// Whether it is part of a list of groups, and not of the owner.
+    is_inner: bool,
+    is_second: bool,
+    /// When the newest record of each value was published.
+    newest: BTreeMap<Place, u64>,
+    /// A few of the newest records, for nodes that should have them.
+    repair_records: BTreeMap<Place, Record>,
+    /// Which of these each node has shown, as it was published then.
+    versions_by_node: BTreeMap<Half, BTreeMap<Place, u64>>,
+}
+
+/// The publisher of a value, and its number there.
+type Place = (PublicKey, u8);
+
+/// The most lookups at once. More wait.
+const RUNNING_MAX: usize = 64;
+const WAITING_MAX: usize = 1_024;
+/// How many more paths the second lookup of a search has.
+const SECOND_PATHS: usize = 8;
+/// The most values that a search reports.
+const VALUES_MAX: usize = 4_096;
+/// A place that shares so many bits with a node has the same closest nodes.
+const NEIGHBOUR_BITS: u32 = 120;
+/// For how many records a search repairs what nodes have.
+const REPAIRED_MAX: usize = 3;
+
+impl Dht {
+    /// Searches the values of a key. Stop it as soon as enough values are found.
+    pub fn find(&mut self, now: Time, key: Id) -> Result<Search, DhtError> {
+        let search = self.new_search(WAITING_MAX)?;
+        self.search(now, key, search, false);
+        Ok(search)
+    }
+
+    /// The number of a search, unless so many wait already.
+    pub(super) fn new_search(&mut self, waiting_max: usize) -> Result<Search, DhtError> {
+        if self.waiting.len() >= waiting_max {
+            return Err(DhtError::Busy);
+        }
+        self.last_search += 1;
+        Ok(Search(self.last_search))
+    }
+
+    /// Starts a search at the next timeout, which is due at once. So a search that ends at once does not do so inside the one that has led to it.
+    pub(super) fn search(&mut self, now: Time, key: Id, search: Search, is_inner: bool) {
+        let mut values = Values::new(search, is_inner);
+        let records: Vec<Record> = self.store.records(now, key).cloned().collect();
+        self.found(now, key, None, &mut values, records);
+        let lookup = self.lookup(key, &[]);
+        self.waiting.push_back(Running { lookup, aim: Aim::Values(values), open: 0 });
+    }
+
+    /// Ends a search. No more events follow.
+    pub fn stop(&mut self, now: Time, search: Search) {
+        let is_it =
+            |running: &Running| matches!(&running.aim, Aim::Values(values) if values.search == search);
+        self.waiting.retain(|running| !is_it(running));
+        let number = self.running.iter().find(|(_, running)| is_it(running)).map(|(number, _)| *number);
+        if let Some(Running { lookup, aim: Aim::Values(values), .. }) =
+            number.and_then(|number| self.running.remove(&number))
+        {
+            self.repair(now, &lookup, &values);
+        }
+        self.groups.stop(search);
+        self.events.retain(|event| event.search() != Some(search));
+    }
+
+    /// Looks for the nodes close to a place. `known` were the closest before.
+    pub(super) fn start_lookup(&mut self, now: Time, place: Id, aim: Aim, known: &[Node]) {
+        let lookup = self.lookup(place, known);
+        self.start(now, Running { lookup, aim, open: 0 });
+    }
+
+    /// Only the first path begins with the known nodes: if they are hostile, the others are not led astray.
+    fn lookup(&self, place: Id, known: &[Node]) -> Lookup {
+        let DhtSettings { paths, copies, .. } = self.settings;
+        let mut lookup = Lookup::new(place, paths, copies, &self.table.candidates(place, paths * copies));
+        for node in known {
+            lookup.add(0, *node);
+        }
+        lookup
+    }
+
+    /// A lookup with more paths, which begin at other nodes than those that were asked before.
+    fn second_lookup(&self, place: Id, has_asked: impl Fn(Node) -> bool) -> Lookup {
+        let seeds = self.table.candidates(place, usize::MAX).into_iter();
+        let seeds: Vec<Node> =
+            seeds.filter(|node| !has_asked(*node)).take(SECOND_PATHS * self.settings.copies).collect();
+        Lookup::new(place, SECOND_PATHS, self.settings.copies, &seeds)
+    }
+
+    /// Looks for the neighbours of this node on many paths. If hostile nodes have kept them from it when it joined, it finds them now.
+    pub(super) fn refresh_neighbours(&mut self, now: Time) {
+        // Not exactly its own place: who asks for that has just started.
+        let place = self.key.id().somewhere_at(NEIGHBOUR_BITS, &mut self.rng);
+        let lookup = self.second_lookup(place, |_| false);
+        self.start(now, Running { lookup, aim: Aim::Join, open: 0 });
+    }
+
+    fn start(&mut self, now: Time, running: Running) {
+        self.last_search += 1;
+        self.go_on(now, self.last_search, running);
+    }
+
+    /// Whether a search can start now.
+    pub(super) fn is_search_due(&self) -> bool {
+        !self.waiting.is_empty() && self.has_room_for_lookups()
+    }
+
+    pub(super) fn start_waiting(&mut self, now: Time) {
+        for _ in 0..self.waiting.len() {
+            if self.has_room_for_lookups()
+                && let Some(running) = self.waiting.pop_front()
+            {
+                self.start(now, running);
+            }
+        }
+    }
+
+    pub(super) fn has_room_for_lookups(&self) -> bool {
+        self.running.len() < RUNNING_MAX
+    }
+
+    /// Asks the next nodes, or ends the lookup.
+    fn go_on(&mut self, now: Time, number: u64, mut running: Running) {
+        let place = running.lookup.place;
+        for (path, node) in running.lookup.next() {
+            let question = match running.aim {
+                Aim::Values(_) => Question::Values { key: place, skip: 0 },
+                Aim::Join | Aim::Publish { .. } => Question::Nodes { place },
+            };
+            self.ask(now, node, question, Purpose::Lookup { lookup: number, path });
+        }
+        if running.open > 0 || !running.lookup.is_done() {
+            self.running.insert(number, running);
+            return;
+        }
+        let is_plausible = self.spreads.is_plausible(&running.lookup, self.settings.copies);
+        match running.aim {
+            Aim::Join => self.joined(now),
+            Aim::Publish { key, slot, first } => {
+                let is_second = first.is_some();
+                let mut closest = first.unwrap_or_default();
+                closest.extend(running.lookup.closest(self.settings.copies));
+                closest.sort_unstable_by_key(|node| node.half.place().distance(key));
+                closest.dedup_by_key(|node| node.half);
+                closest.truncate(self.settings.copies);
+                if is_plausible || is_second {
+                    return self.publish_to(now, (key, slot), closest);
+                }
+                let lookup = self.second_lookup(key, |node| running.lookup.has_asked(node));
+                let aim = Aim::Publish { key, slot, first: Some(closest) };
+                self.start(now, Running { lookup, aim, open: 0 });
+            }
+            Aim::Values(values) => self.search_ended(now, &running.lookup, values),
+        }
+    }
+
+    fn search_ended(&mut self, now: Time, lookup: &Lookup, mut values: Values) {
+        let is_enough = values.is_second || values.is_inner && !values.newest.is_empty();
+        if !is_enough && !self.table.is_empty() {
+            values.is_second = true;
+            let lookup = self.second_lookup(lookup.place, |node| lookup.has_asked(node));
+            return self.start(now, Running { lookup, aim: Aim::Values(values), open: 0 });
+        }
+        self.repair(now, lookup, &values);
+        if values.is_inner {
+            self.listed(now, values.search);
+        } else {
+            self.events.push_back(DhtEvent::Done { search: values.search });
+        }
+    }
+
+    pub(super) fn lookup_answered(
+        &mut self,
+        now: Time,
+        (number, path): (u64, usize),
+        node: Node,
+        (held, records): (usize, Vec<Record>),
+        named: &[Node],
+    ) {
+        let Some(mut running) = self.running.remove(&number) else { return };
+        if let Aim::Values(values) = &mut running.aim {
+            running.open += usize::from(self.ask_for_more(
+                now,
+                number,
+                (running.lookup.place, node),
+                records.len(),
+                held,
+            ));
+            self.found(now, running.lookup.place, Some(node.half), values, records);
+        }
+        running.lookup.answered(path, node, named);
+        self.go_on(now, number, running);
+    }
+
+    /// The next values of a node that has more than one answer can carry.
+    pub(super) fn more_answered(
+        &mut self,
+        now: Time,
+        (number, skipped): (u64, usize),
+        node: Node,
+        (held, records): (usize, Vec<Record>),
+    ) {
+        let Some(mut running) = self.running.remove(&number) else { return };
+        running.open = running.open.saturating_sub(1);
+        if let Aim::Values(values) = &mut running.aim {
+            let (place, so_far) = (running.lookup.place, skipped + records.len());
+            if !records.is_empty() {
+                running.open += usize::from(self.ask_for_more(now, number, (place, node), so_far, held));
+            }
+            self.found(now, place, Some(node.half), values, records);
+        }
+        self.go_on(now, number, running);
+    }
+
+    fn ask_for_more(
+        &mut self,
+        now: Time,
+        lookup: u64,
+        (key, node): (Id, Node),
+        skip: usize,
+        held: usize,
+    ) -> bool {
+        let has_more = skip < held.min(KEY_RECORDS_MAX);
+        if has_more {
+            // An answer without a record had no room for the first one.
+            self.ask(now, node, Question::Values { key, skip }, Purpose::More { lookup, skip });
+        }
+        has_more
+    }
+
+    pub(super) fn more_silent(&mut self, now: Time, number: u64) {
+        self.change(now, number, |running| running.open = running.open.saturating_sub(1));
+    }
+
+    pub(super) fn lookup_slow(&mut self, now: Time, (number, path): (u64, usize), node: Node) {
+        self.change(now, number, |running| running.lookup.slow(path, node));
+    }
+
+    pub(super) fn lookup_silent(&mut self, now: Time, (number, path): (u64, usize), node: Node) {
+        self.change(now, number, |running| running.lookup.silent(path, node));
+    }
+
+    fn change(&mut self, now: Time, number: u64, change: impl FnOnce(&mut Running)) {
+        if let Some(mut running) = self.running.remove(&number) {
+            change(&mut running);
+            self.go_on(now, number, running);
+        }
+    }
+
+    /// Reports what is new among the records that a node has, or this one.
+    fn found(&mut self, now: Time, key: Id, by: Option<Half>, search: &mut Values, records: Vec<Record>) {
+        let unix_ms = self.clock.unix_ms(now);
+        if let Some(by) = by {
+            search.versions_by_node.entry(by).or_default();
+        }
+        let mut values = Vec::new();
+        for record in records {
+            let place = (record.publisher, record.slot);
+            let newest = search.newest.get(&place).copied();
+            if newest.is_some_and(|newest| newest > record.published_ms) {
+                search.remember_version(by, place, record.published_ms);
+                continue;
+            }
+            let is_known = newest == Some(record.published_ms);
+            if !is_known {
+                if search.newest.len() >= VALUES_MAX || record.remaining(key, unix_ms, self.checker).is_none()
+                {
+                    continue;
+                }
+                search.newest.insert(place, record.published_ms);
+                if search.repair_records.len() < REPAIRED_MAX || search.repair_records.contains_key(&place) {
+                    search.repair_records.insert(place, record.clone());
+                }
+                // Report a withdrawal only if the value was reported before.
+                if !record.value.is_empty() || newest.is_some() {
+                    let Record { publisher, slot, published_ms, value, .. } = record;
+                    values.push(Found { publisher, slot, value, published_ms });
+                }
+            }
+            search.remember_version(by, place, record.published_ms);
+        }
+        if values.is_empty() {
+            return;
+        }
+        if search.is_inner {
+            self.groups.found(search.search, values);
+        } else {
+            self.events.push_back(DhtEvent::Found { search: search.search, values });
+        }
+    }
+
+    /// Gives records to nodes that have older ones, and to the closest node that has none (Kademlia, section 2.3).
+    fn repair(&mut self, now: Time, lookup: &Lookup, values: &Values) {
+        let is_without =
+            |node: &Node| values.versions_by_node.get(&node.half).is_some_and(BTreeMap::is_empty);
+        let closest: Vec<Node> = lookup.closest(self.settings.copies).collect();
+        let lacking = closest.iter().find(|node| is_without(node)).copied();
+        for node in closest {
+            let is_needed = |(place, record): &(&Place, &Record)| {
+                let shown = values.versions_by_node.get(&node.half).and_then(|shown| shown.get(place));
+                shown.map_or(lacking == Some(node), |shown| *shown < record.published_ms)
+            };
+            let records = values
+                .repair_records
+                .iter()
+                .filter(is_needed)
+                .map(|(_, record)| (lookup.place, record.clone()));
+            let records: Vec<(Id, Record)> = records.collect();
+            if !records.is_empty() {
+                self.send_copies(now, node, records, &Purpose::Repair);
+            }
+        }
+    }
+}
+
+impl Values {
+    fn new(search: Search, is_inner: bool) -> Self {
+        Self {
+            search,
+            is_inner,
+            is_second: false,
+            newest: BTreeMap::new(),
+            repair_records: BTreeMap::new(),
+            versions_by_node: BTreeMap::new(),
+        }
+    }
+
+    fn remember_version(&mut self, by: Option<Half>, place: Place, published_ms: u64) {
+        let shown = by.and_then(|by| self.versions_by_node.get_mut(&by));
+        if let Some(shown) =
+            shown.filter(|shown| shown.len() < REPAIRED_MAX || self.repair_records.contains_key(&place))
+        {
+            shown.insert(place, published_ms);
+        }
+    }
+}
+
+/// How far the closest nodes of the last lookups were from their places.
+///
+/// All places have about as many nodes around them. If the closest nodes of a lookup are several times as far away as usual, there must be others,
+/// and those that were asked have kept quiet about them.
+#[derive(Debug, Default)]
+pub(super) struct Spreads(VecDeque<u64>);
+
+const SPREADS_MAX: usize = 9;
+/// By how many times the spread of a lookup may exceed the usual one. With a fifth of the nodes hostile it is five times as large.
+const SPREAD_FACTOR: u64 = 5;
+const SPREAD_DIVISOR: u64 = 2;
+
+impl Spreads {
+    fn is_plausible(&mut self, lookup: &Lookup, count: usize) -> bool {
+        let Some(last) = lookup.closest(count).nth(count - 1) else { return true };
+        let spread = last.half.place().distance(lookup.place).leading();
+        if self.0.len() >= SPREADS_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back(spread);
+        let mut sorted: Vec<u64> = self.0.iter().copied().collect();
+        sorted.sort_unstable();
+        spread / SPREAD_FACTOR <= sorted[(sorted.len() - 1) / 2] / SPREAD_DIVISOR
+    }
+}
+
+impl DhtEvent {
+    fn search(&self) -> Option<Search> {
+        match self {
+            Self::Found { search, .. } | Self::Groups { search, .. } | Self::Done { search } => Some(*search),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,207 @@
+//! The records that a node keeps for others.
+//!
+//! **Limits**, and what happens when they are reached:
+//! - A publisher has [`SLOTS`](super::record::SLOTS) values for a key, and [`PUBLISHER_RECORDS_MAX`] records at one node. More are refused.
+//! - A key has [`KEY_RECORDS_MAX`] records. If there are more, each node keeps a random sample: the records with the smallest hashes, each node with
+//!   a hash of its own. So late publishers are found as well as early ones, nobody can push out a certain value of others, and all nodes together
+//!   have more values than one.
+//! - All keys together have [`RECORDS_MAX`] records. A full node gives up records of the publishers that have most there, and of each those of the
+//!   farthest keys: other nodes are closer to them. So nobody pushes out the few records of others with many of his own.
+
+use std::collections::BTreeMap;
+
+use ovid_agent::hash::scramble;
+use ovid_agent::time::Time;
+
+use super::id::{Half, Id};
+use super::keys::PublicKey;
+use super::packet::Outcome;
+use super::record::Record;
+
+#[derive(Debug)]
+pub(super) struct Store {
+    own: Id,
+    /// A number that only this node knows, for its samples.
+    salt: u64,
+    keys: BTreeMap<Id, Vec<Kept>>,
+    publishers: BTreeMap<PublicKey, usize>,
+    len: usize,
+}
+
+#[derive(Debug)]
+pub(super) struct Kept {
+    pub(super) record: Record,
+    pub(super) expires_at: Time,
+    /// The place in the sample of a full key.
+    rank: u64,
+    /// Nodes that have the record, as far as this one knows.
+    pub(super) copies: Vec<Half>,
+}
+
+pub(super) const KEY_RECORDS_MAX: usize = 128;
+pub(super) const PUBLISHER_RECORDS_MAX: usize = 16_384;
+pub(super) const RECORDS_MAX: usize = 65_536;
+const KEYS_SEARCHED: usize = 32;
+
+impl Store {
+    pub(super) fn new(own: Id, salt: u64) -> Self {
+        Self { own, salt, keys: BTreeMap::new(), publishers: BTreeMap::new(), len: 0 }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.len
+    }
+
+    /// The number of values of the key that has most.
+    #[cfg(test)]
+    pub(super) fn largest(&self) -> usize {
+        let values = |kept: &Vec<Kept>| kept.iter().filter(|kept| !kept.record.value.is_empty()).count();
+        self.keys.values().map(values).max().unwrap_or(0)
+    }
+
+    /// The first key from `from` on.
+    pub(super) fn key_from(&self, from: Id) -> Option<Id> {
+        self.keys.range(from..).next().map(|(key, _)| *key)
+    }
+
+    /// The records of a key that have not expired, always in the same order.
+    pub(super) fn records(&self, now: Time, key: Id) -> impl Iterator<Item = &Record> {
+        let kept = self.keys.get(&key).into_iter().flatten();
+        kept.filter(move |kept| now < kept.expires_at).map(|kept| &kept.record)
+    }
+
+    pub(super) fn kept_mut(&mut self, key: Id) -> impl Iterator<Item = &mut Kept> {
+        self.keys.get_mut(&key).into_iter().flatten()
+    }
+
+    /// Keeps a record that is valid. `copies` are other nodes that have it.
+    pub(super) fn insert(&mut self, key: Id, record: Record, expires_at: Time, copies: Vec<Half>) -> Outcome {
+        let rank = self.rank(&record);
+        let kept = self.kept_in(key);
+        if let Some(former) = kept.iter_mut().find(|kept| kept.rank == rank && is_same(&kept.record, &record))
+        {
+            if former.record.published_ms > record.published_ms {
+                return Outcome::Outdated { published_ms: former.record.published_ms };
+            }
+            if former.record.published_ms < record.published_ms {
+                *former = Kept { record, expires_at, rank, copies };
+            }
+            return Outcome::Kept;
+        }
+        let is_full = kept.len() >= KEY_RECORDS_MAX && kept.last().is_some_and(|last| last.rank < rank)
+            || self.publishers.get(&record.publisher).is_some_and(|count| *count >= PUBLISHER_RECORDS_MAX);
+        if is_full {
+            self.forget_if_empty(key);
+            return Outcome::Full;
+        }
+        if self.len >= RECORDS_MAX {
+            self.make_room();
+        }
+        let publisher = record.publisher;
+        let kept = self.kept_in(key);
+        let place = kept.partition_point(|kept| kept.rank < rank);
+        kept.insert(place, Kept { record, expires_at, rank, copies });
+        let surplus = if kept.len() > KEY_RECORDS_MAX { kept.pop() } else { None };
+        self.len += 1;
+        *self.publishers.entry(publisher).or_default() += 1;
+        if let Some(surplus) = surplus {
+            self.count_removed(surplus.record.publisher);
+        }
+        Outcome::Kept
+    }
+
+    /// Removes what has expired.
+    pub(super) fn expire(&mut self, now: Time) {
+        let mut removed = Vec::new();
+        self.keys.retain(|_, kept| {
+            kept.retain(|kept| {
+                let stays = now < kept.expires_at;
+                if !stays {
+                    removed.push(kept.record.publisher);
+                }
+                stays
+            });
+            !kept.is_empty()
+        });
+        for publisher in removed {
+            self.count_removed(publisher);
+        }
+    }
+
+    /// A node has not taken a copy.
+    pub(super) fn forget_copy(&mut self, key: Id, node: Half) {
+        self.kept_mut(key).for_each(|kept| kept.copies.retain(|copy| *copy != node));
+    }
+
+    /// A key close to a node that should have a record of it.
+    pub(super) fn copied_to(&self, now: Time, node: Half) -> Option<Id> {
+        let has_copy = |kept: &Kept| now < kept.expires_at && kept.copies.contains(&node);
+        // Neighbours in the order of keys are close to each other. Anyone can make this node search, so it looks at few.
+        let (after, before) = (self.keys.range(node.place()..), self.keys.range(..node.place()).rev());
+        let near = after.take(KEYS_SEARCHED).chain(before.take(KEYS_SEARCHED));
+        let copied = near.filter(|(_, kept)| kept.iter().any(has_copy)).map(|(key, _)| *key);
+        copied.min_by_key(|key| key.distance(node.place()))
+    }
+
+    /// A node has started anew, and has nothing of what it had.
+    pub(super) fn forget_copies_at(&mut self, node: Half) {
+        for kept in self.keys.values_mut().flatten() {
+            kept.copies.retain(|copy| *copy != node);
+        }
+    }
+
+    /// Gives up a sixteenth of all records at once, since it has to look at all of them.
+    fn make_room(&mut self) {
+        let records = self.keys.iter().flat_map(|(key, kept)| {
+            let distance = key.distance(self.own);
+            kept.iter().map(move |kept| (distance, *key, kept.record.publisher, kept.record.slot))
+        });
+        let mut records: Vec<_> = records.collect();
+        records.sort_unstable();
+        let mut nearer: BTreeMap<PublicKey, usize> = BTreeMap::new();
+        // The first record of each publisher comes first, then the second of each.
+        let in_turn = records.into_iter().map(|record| {
+            let turn = nearer.entry(record.2).or_default();
+            *turn += 1;
+            (*turn, record)
+        });
+        let mut in_turn: Vec<_> = in_turn.collect();
+        in_turn.sort_unstable();
+        for (_, (_, key, publisher, slot)) in in_turn.into_iter().skip(RECORDS_MAX - RECORDS_MAX / 16) {
+            self.kept_in(key).retain(|kept| (kept.record.publisher, kept.record.slot) != (publisher, slot));
+            self.count_removed(publisher);
+            self.forget_if_empty(key);
+        }
+    }
+
+    fn kept_in(&mut self, key: Id) -> &mut Vec<Kept> {
+        self.keys.entry(key).or_default()
+    }
+
+    fn forget_if_empty(&mut self, key: Id) {
+        if self.keys.get(&key).is_some_and(Vec::is_empty) {
+            self.keys.remove(&key);
+        }
+    }
+
+    fn count_removed(&mut self, publisher: PublicKey) {
+        self.len -= 1;
+        if let Some(count) = self.publishers.get_mut(&publisher) {
+            *count -= 1;
+            if *count == 0 {
+                self.publishers.remove(&publisher);
+            }
+        }
+    }
+
+    fn rank(&self, record: &Record) -> u64 {
+        let words = record.publisher.0.chunks_exact(8);
+        let number = |chunk: &[u8]| u64::from_be_bytes(chunk.try_into().expect("8 bytes"));
+        words.fold(scramble(self.salt ^ u64::from(record.slot)), |hash, chunk| scramble(hash ^ number(chunk)))
+    }
+}
+
+/// Whether one record can replace the other.
+fn is_same(one: &Record, other: &Record) -> bool {
+    (one.publisher, one.slot) == (other.publisher, other.slot)
+}

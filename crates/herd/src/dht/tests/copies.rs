@@ -1,0 +1,81 @@
+//! When nodes send each other copies of records, and how many.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use ovid_agent::codec::Encoded;
+
+use super::network::{HOUR, Network, UNIX_MS, address};
+use crate::dht::id::{Id, Node};
+use crate::dht::packet::{Packet, Question, Request};
+use crate::dht::record::Record;
+use crate::dht::replication::COPIES_A_SECOND;
+
+/// A network in which nodes keep ten long values of a key, and the two nodes that are the closest to it.
+fn with_values() -> (Network, usize, usize) {
+    let (mut network, key) = (Network::new(20), Id::of("test", b"key"));
+    let closest = network.closest(key, 20);
+    for &number in &closest[10..] {
+        let now = network.now;
+        network.node(number).publish(now, key, 0, vec![b'x'; 300].into(), HOUR).expect("a right value");
+    }
+    network.run(Duration::from_secs(20));
+    (network, closest[0], closest[1])
+}
+
+/// How many long packets one node sends to another within some seconds.
+fn copies(network: &mut Network, from: usize, to: usize) -> usize {
+    let before = network.sent.len();
+    network.run(Duration::from_secs(8));
+    let sent = network.sent[before..].iter();
+    sent.filter(|(by, receiver, len)| *by == from && *receiver == address(to) && *len > 400).count()
+}
+
+#[test]
+fn a_forged_request_does_not_make_a_node_send_its_records() {
+    let (mut network, node, victim) = with_values();
+    let place = network.node(victim).id();
+    let question = Question::Nodes { place };
+    let request =
+        Request { number: 1, to: 0, from: place.half(), prove: false, question, padding: Bytes::new() };
+    network.deliver(node, address(victim), &Packet::Request(request).encoded());
+    assert_eq!(copies(&mut network, node, victim), 0);
+}
+
+#[test]
+fn a_contact_that_has_missed_a_request_does_not_get_its_copies_again() {
+    let (mut network, node, other) = with_values();
+    let (id, now) = (network.node(other).id(), network.now);
+    let contact = Node { half: id.half(), address: address(other) };
+    network.node(node).table.silent(now, contact);
+    network.node(node).replication.neighbours_changed(now);
+    assert_eq!(copies(&mut network, node, other), 0);
+    let now = network.now;
+    network.node(node).table.answered(now, id, contact.address);
+    network.node(node).replication.neighbours_changed(now);
+    assert_eq!(copies(&mut network, node, other), 0);
+}
+
+#[test]
+fn a_node_sends_a_limited_number_of_copies_in_a_second() {
+    let mut network = Network::new(3);
+    let (now, publisher) = (network.now, network.key(1));
+    let keys: Vec<Id> = (0..200).map(|number: u8| Id::of("test", &[number])).collect();
+    for key in &keys {
+        for slot in 0..3 {
+            let record = Record::new(*key, slot, Bytes::from_static(b"x"), UNIX_MS, HOUR, &publisher);
+            network.node(1).store.insert(*key, record, now + HOUR, Vec::new());
+        }
+    }
+    let copies = |network: &mut Network| -> usize {
+        let store = &mut network.node(1).store;
+        keys.iter()
+            .flat_map(|key| store.kept_mut(*key).map(|kept| kept.copies.len()).collect::<Vec<_>>())
+            .sum()
+    };
+    network.node(1).replication.neighbours_changed(now);
+    network.node(1).replicate(now + Duration::from_secs(2));
+    assert!((1..=COPIES_A_SECOND).contains(&copies(&mut network)));
+    network.run(Duration::from_secs(20));
+    assert!(copies(&mut network) >= 600, "the others follow");
+}

@@ -1,0 +1,149 @@
+//! Maymounkov and Mazières, "Kademlia: A Peer-to-peer Information System Based on the XOR Metric", 2002.
+
+use std::time::Duration;
+
+use ovid_agent::rng::Rng;
+use ovid_agent::time::Time;
+
+use super::network::{HOUR, Network, address};
+use crate::dht::id::{Id, Node};
+use crate::dht::lookup::Lookup;
+use crate::dht::table::{Admission, Table};
+
+fn at(seconds: u64) -> Time {
+    Time::ZERO + Duration::from_secs(seconds)
+}
+
+/// A table with a full bucket, and its contacts.
+fn full_bucket() -> (Table, Vec<(Id, Node)>) {
+    let (own, mut rng) = (Id::of("test", b"own"), Rng::new(1));
+    let mut table = Table::new(own, 3);
+    let nodes: Vec<(Id, Node)> = (0..4)
+        .map(|number| (own.somewhere_at(0, &mut rng), address(number)))
+        .map(|(id, address)| (id, Node { half: id.half(), address }))
+        .collect();
+    for (id, node) in &nodes[..3] {
+        assert_eq!(table.answered(at(0), *id, node.address), Admission::New);
+    }
+    (table, nodes)
+}
+
+#[test]
+fn section_2_2_a_full_bucket_keeps_contacts_that_answer() {
+    let (mut table, nodes) = full_bucket();
+    let (id, new) = nodes[3];
+    assert_eq!(table.answered(at(100), id, new.address), Admission::Refused);
+    let asked = table.due_for_check(at(100));
+    assert!(!asked.is_empty(), "the contact that was silent for longest is asked");
+    for (id, node) in &nodes[..3] {
+        table.answered(at(101), *id, node.address);
+    }
+    assert_eq!(table.answered(at(102), id, new.address), Admission::Refused);
+    assert!(nodes[..3].iter().all(|(_, node)| table.has_proved(*node)));
+}
+
+#[test]
+fn section_2_2_a_new_node_takes_the_place_of_a_contact_that_does_not_answer() {
+    let (mut table, nodes) = full_bucket();
+    let (id, new) = nodes[3];
+    table.silent(at(100), nodes[1].1);
+    assert_eq!(table.answered(at(101), id, new.address), Admission::New);
+    assert!(!table.has_proved(nodes[1].1) && table.has_proved(nodes[0].1));
+}
+
+#[test]
+fn section_4_1_a_contact_that_does_not_answer_stays_while_nobody_could_replace_it() {
+    let (mut table, nodes) = full_bucket();
+    table.silent(at(100), nodes[1].1);
+    table.silent(at(110), nodes[1].1);
+    assert!(table.has_proved(nodes[1].1), "perhaps only the own network has failed");
+    assert!(!table.closest(nodes[1].0, 9).contains(&nodes[1].1), "but nobody else learns of it");
+    assert_eq!(table.answered(at(111), nodes[1].0, nodes[1].1.address), Admission::Known);
+    assert!(table.closest(nodes[1].0, 9).contains(&nodes[1].1));
+}
+
+#[test]
+fn section_2_3_a_lookup_finds_the_closest_of_all_nodes() {
+    let mut network = Network::new(60);
+    for name in ["a", "b", "c", "d", "e"] {
+        let key = Id::of("test", name.as_bytes());
+        network.publish(3, key, "value");
+        assert_eq!(network.holders(key), sorted(network.closest(key, 8)), "{name}");
+    }
+}
+
+#[test]
+fn section_2_3_a_lookup_asks_several_nodes_at_once_and_does_not_wait_for_slow_ones() {
+    let nodes: Vec<Node> = (0..9)
+        .map(|number| Node { half: Id::of("test", &[number]).half(), address: address(usize::from(number)) })
+        .collect();
+    let mut lookup = Lookup::new(Id::ZERO, 3, 8, &nodes);
+    let asked = lookup.next();
+    assert_eq!(asked.len(), 3);
+    assert!(lookup.next().is_empty(), "it waits for answers");
+    lookup.slow(asked[1].0, asked[1].1);
+    assert_eq!(lookup.next().len(), 1, "another one in place of the slow one");
+    assert!(!lookup.is_done());
+}
+
+#[test]
+fn section_2_3_a_search_copies_a_value_to_the_closest_node_that_lacked_it() {
+    let mut network = Network::new(30);
+    let key = Id::of("test", b"key");
+    network.publish(1, key, "value");
+    let lacking = network.closest(key, 1)[0];
+    let now = network.now;
+    network.node(lacking).store.expire(now + HOUR * 2);
+    assert!(!network.holders(key).contains(&lacking));
+    let searcher = (0..30).find(|number| !network.holders(key).contains(number) && *number != lacking);
+    network.find(searcher.expect("most have none"), key);
+    assert!(network.holders(key).contains(&lacking));
+}
+
+#[test]
+fn section_2_3_a_node_that_joins_is_known_to_its_neighbours() {
+    let mut network = Network::new(40);
+    let new = network.add();
+    network.run(Duration::from_secs(10));
+    let own = network.node(new).id();
+    let neighbours = network.closest(own, 6);
+    for neighbour in neighbours.into_iter().filter(|neighbour| *neighbour != new) {
+        let contacts = network.node(neighbour).table.closest(own, 1);
+        assert_eq!(contacts[0].half, own.half(), "node {neighbour} does not know it");
+    }
+}
+
+#[test]
+fn section_2_5_a_new_node_gets_the_values_of_keys_that_it_is_close_to() {
+    let mut network = Network::new(40);
+    let keys: Vec<Id> = (0..30).map(|number| Id::of("test", &[number])).collect();
+    for key in &keys {
+        network.publish(1, *key, "value");
+    }
+    let new = network.add();
+    network.run(Duration::from_secs(15));
+    let its: Vec<Id> = keys.into_iter().filter(|key| network.closest(*key, 7).contains(&new)).collect();
+    assert!(!its.is_empty(), "the test needs another number of keys");
+    assert!(its.iter().all(|key| network.holders(*key).contains(&new)));
+}
+
+#[test]
+fn section_2_5_a_value_outlives_all_nodes_that_first_had_it() {
+    let mut network = Network::new(40);
+    let key = Id::of("test", b"key");
+    network.publish(1, key, "value");
+    // The publisher is gone, too, so only copies keep the value.
+    network.kill(1);
+    for first in network.holders(key) {
+        network.kill(first);
+        network.run(Duration::from_secs(60));
+        assert!(network.holders(key).len() >= 4, "{:?}", network.holders(key));
+    }
+    let searcher = network.living().last().expect("some live").0;
+    assert!(network.find(searcher, key).contains("value"));
+}
+
+fn sorted(mut numbers: Vec<usize>) -> Vec<usize> {
+    numbers.sort_unstable();
+    numbers
+}

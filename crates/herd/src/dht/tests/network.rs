@@ -1,0 +1,212 @@
+//! A few nodes that exchange datagrams, each after some milliseconds.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use ovid_agent::rng::Rng;
+use ovid_agent::time::{Calendar, Time};
+
+use crate::dht::id::Id;
+use crate::dht::keys::{NodeKey, Scheme};
+use crate::dht::packet::{Outcome, Packet, Proof, Question, Reply, Request};
+use crate::dht::{Dht, DhtEvent, DhtInput, DhtSettings, Found, Search};
+
+pub(super) struct Network {
+    pub(super) now: Time,
+    pub(super) nodes: Vec<Option<Dht>>,
+    pub(super) events: Vec<(usize, DhtEvent)>,
+    /// Every datagram so far: sender, receiver and length.
+    pub(super) sent: Vec<(usize, SocketAddr, usize)>,
+    /// Nodes that keep no records, and what they say about each.
+    pub(super) liars: BTreeMap<usize, Outcome>,
+    addresses: Vec<SocketAddr>,
+    travelling: BTreeMap<(Time, u64), (SocketAddr, SocketAddr, Bytes)>,
+    rng: Rng,
+    scheme: Scheme,
+}
+
+pub(super) const HOUR: Duration = Duration::from_secs(3_600);
+pub(super) const UNIX_MS: u64 = 1_700_000_000_000;
+
+impl Network {
+    pub(super) fn new(nodes: usize) -> Self {
+        Self::with(Scheme::StandIn, nodes)
+    }
+
+    /// A network whose nodes have joined through the first one.
+    pub(super) fn with(scheme: Scheme, nodes: usize) -> Self {
+        let mut network = Self {
+            now: Time::ZERO,
+            nodes: Vec::new(),
+            events: Vec::new(),
+            sent: Vec::new(),
+            liars: BTreeMap::new(),
+            addresses: Vec::new(),
+            travelling: BTreeMap::new(),
+            rng: Rng::new(7),
+            scheme,
+        };
+        for _ in 0..nodes {
+            network.add();
+            network.run(Duration::from_millis(300));
+        }
+        network.run(Duration::from_secs(20));
+        network
+    }
+
+    pub(super) fn add(&mut self) -> usize {
+        let number = self.nodes.len();
+        self.nodes.push(None);
+        self.addresses.push(address(number));
+        self.start(number);
+        number
+    }
+
+    /// Starts a node, always with the same key.
+    pub(super) fn start(&mut self, number: usize) {
+        let contacts = if number == 0 { Vec::new() } else { vec![self.addresses[0]] };
+        let mut settings = DhtSettings::new(contacts, Calendar::new(UNIX_MS));
+        (settings.scheme, settings.puzzle_bits) = (self.scheme, 0);
+        self.start_with(number, settings);
+    }
+
+    pub(super) fn start_with(&mut self, number: usize, settings: DhtSettings) {
+        self.nodes[number] = Some(Dht::new(settings, self.key(number), self.rng.fork(), self.now));
+    }
+
+    pub(super) fn key(&self, number: usize) -> NodeKey {
+        let mut seed = [3; 32];
+        seed[..8].copy_from_slice(&(number as u64 + 1).to_be_bytes());
+        NodeKey::find_with(self.scheme, 0, seed)
+    }
+
+    pub(super) fn kill(&mut self, number: usize) {
+        self.nodes[number] = None;
+    }
+
+    pub(super) fn move_to(&mut self, number: usize, address: SocketAddr) {
+        self.addresses[number] = address;
+    }
+
+    pub(super) fn node(&mut self, number: usize) -> &mut Dht {
+        self.nodes[number].as_mut().expect("it runs")
+    }
+
+    pub(super) fn living(&self) -> impl Iterator<Item = (usize, &Dht)> {
+        self.nodes.iter().enumerate().filter_map(|(number, node)| Some((number, node.as_ref()?)))
+    }
+
+    /// The living nodes that are the closest to a place.
+    pub(super) fn closest(&self, place: Id, count: usize) -> Vec<usize> {
+        let mut nodes: Vec<_> =
+            self.living().map(|(number, node)| (node.id().distance(place), number)).collect();
+        nodes.sort_unstable();
+        nodes.into_iter().take(count).map(|(_, number)| number).collect()
+    }
+
+    /// The nodes that keep a record of a key.
+    pub(super) fn holders(&self, key: Id) -> Vec<usize> {
+        let holds = |node: &Dht| node.store.records(self.now, key).any(|record| !record.value.is_empty());
+        self.living().filter(|(_, node)| holds(node)).map(|(number, _)| number).collect()
+    }
+
+    pub(super) fn publish(&mut self, number: usize, key: Id, value: &'static str) {
+        let now = self.now;
+        self.node(number)
+            .publish(now, key, 0, Bytes::from_static(value.as_bytes()), HOUR)
+            .expect("a right value");
+        self.run(Duration::from_secs(5));
+    }
+
+    /// The values that a search finds.
+    pub(super) fn find(&mut self, number: usize, key: Id) -> BTreeSet<String> {
+        let now = self.now;
+        let search = self.node(number).find(now, key).expect("there is room");
+        self.run(Duration::from_secs(20));
+        assert!(self.events.contains(&(number, DhtEvent::Done { search })), "the search does not end");
+        let found = self.found(search).into_iter();
+        let newest: BTreeMap<_, _> =
+            found.map(|found| ((found.publisher, found.slot), found.value)).collect();
+        let values = newest.into_values().filter(|value| !value.is_empty());
+        values.map(|value| String::from_utf8_lossy(&value).into_owned()).collect()
+    }
+
+    pub(super) fn found(&self, search: Search) -> Vec<Found> {
+        let of_search = self.events.iter().filter_map(|(_, event)| match event {
+            DhtEvent::Found { search: found, values } if *found == search => Some(values.clone()),
+            _ => None,
+        });
+        of_search.flatten().collect()
+    }
+
+    pub(super) fn run(&mut self, time: Duration) {
+        let end = self.now + time;
+        while self.step(end) {}
+        self.now = end;
+    }
+
+    fn step(&mut self, end: Time) -> bool {
+        let due = self.living().map(|(number, node)| (node.deadline().max(self.now), number)).min();
+        let packet = self.travelling.first_key_value().map(|((at, _), _)| *at);
+        let next = due.map(|(at, _)| at).into_iter().chain(packet).min();
+        let Some(next) = next.filter(|next| *next <= end) else { return false };
+        self.now = next;
+        if packet == Some(next) {
+            let (_, (from, to, bytes)) = self.travelling.pop_first().expect("one is due");
+            let receiver = self.addresses.iter().position(|address| *address == to);
+            if let Some(number) = receiver.filter(|number| self.nodes[*number].is_some()) {
+                self.deliver(number, from, &bytes);
+            }
+        } else if let Some((_, number)) = due {
+            self.node(number).handle(next, DhtInput::Timeout);
+            self.collect(number);
+        }
+        true
+    }
+
+    pub(super) fn deliver(&mut self, number: usize, from: SocketAddr, bytes: &[u8]) {
+        let now = self.now;
+        if let Some(outcome) = self.liars.get(&number)
+            && let Ok(Packet::Request(Request {
+                number: request, question: Question::Store { records }, ..
+            })) = Packet::decode(bytes)
+        {
+            let (key, reply) = (self.key(number), Reply::Stored { outcomes: vec![*outcome; records.len()] });
+            let unix_s = UNIX_MS / 1_000 + now.since(Time::ZERO).as_secs();
+            let proof = Proof { key: key.public(), you_are_at: from, unix_s };
+            return self.send(number, from, Packet::proved(request, proof, reply, &key).into());
+        }
+        self.node(number).handle(now, DhtInput::Datagram { from, bytes });
+        self.collect(number);
+    }
+
+    fn collect(&mut self, number: usize) {
+        while let Some(event) = self.node(number).next_event() {
+            self.events.push((number, event));
+        }
+        while let Some(sent) = self.node(number).next_transmission() {
+            self.send(number, sent.to, sent.bytes);
+        }
+    }
+
+    /// The packet that was sent last.
+    pub(super) fn last_packet(&self) -> Packet {
+        let last = self.travelling.iter().max_by_key(|((_, number), _)| *number);
+        Packet::decode(&last.expect("one travels").1.2).expect("it is right")
+    }
+
+    fn send(&mut self, number: usize, to: SocketAddr, bytes: Bytes) {
+        assert!(bytes.len() <= 1_200, "{} bytes", bytes.len());
+        self.sent.push((number, to, bytes.len()));
+        let at = self.now + self.rng.duration(Duration::from_millis(5), Duration::from_millis(40));
+        self.travelling.insert((at, self.sent.len() as u64), (self.addresses[number], to, bytes));
+    }
+}
+
+/// Nodes are in ranges of their own.
+pub(super) fn address(number: usize) -> SocketAddr {
+    let [high, low] = u16::try_from(number).expect("few").to_be_bytes();
+    SocketAddr::from(([50, high, low, 1], 7_946))
+}

@@ -1,0 +1,319 @@
+//! The agent `herd`: a node with its clients.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::SocketAddr;
+
+use log::info;
+use ovid_agent::grid::BoxAddress;
+use ovid_agent::rng::Rng;
+use ovid_agent::time::Time;
+use ovid_agent::{
+    Agent, Configure, Exchange, HttpRequest, HttpResponse, Input, LogKeeper, Mistake, NetworkEvent,
+    NoMessage, Outbox, PortId, Request, Row, Setup,
+};
+use ovid_irc::web_chat::WebChat;
+
+use super::clients::Clients;
+use super::console::{Answer, GroupLine, Outcome};
+use super::history::Limits;
+use super::node::{Node, NodeEvent, NodeSettings, NodeSetup};
+use super::original::Original;
+use super::person::Identity;
+use crate::dht::Search;
+use crate::dht::keys::PUZZLE_BITS;
+
+/// The agent `herd`.
+pub struct Herd {
+    settings: Settings,
+    node: Node,
+    rng: Rng,
+    clients: Clients,
+    original: Original,
+    /// Who waits for the answer to a command, by the number of a message.
+    writers: BTreeMap<u64, Asker>,
+    commands: u64,
+    /// Who waits for a list of groups.
+    lists: BTreeMap<Search, Asker>,
+    watcher: Option<Watcher>,
+}
+
+/// Is called with each event of the node.
+type Watcher = Box<dyn FnMut(&NodeEvent) + Send>;
+
+/// The ports for clients.
+#[derive(Clone, Debug)]
+struct Settings {
+    http: Option<SocketAddr>,
+    /// Groups to follow from the start.
+    follow: Vec<String>,
+}
+
+/// Who has sent a command.
+#[derive(Clone, Copy, Debug)]
+enum Asker {
+    Terminal(Request),
+    Http(Exchange),
+}
+
+const HTTP: PortId = PortId(16);
+
+impl fmt::Debug for Herd {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Herd").field("node", &self.node).finish_non_exhaustive()
+    }
+}
+
+impl Configure for Herd {
+    fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
+        let identity: Option<String> = setup.attr("identity")?;
+        let identity = match identity {
+            Some(letters) => super::person::bytes_of(&letters)
+                .ok_or_else(|| Mistake::in_attr("identity", "expected the 52 letters of a secret key"))?,
+            None => setup.secret(),
+        };
+        // The first client of IRC can replace the default.
+        let nick_default = setup.attr_or("nick_default", setup.id().to_owned())?;
+        let nick: String = setup.attr_or("nick", nick_default)?;
+        if !super::names::is_nick(&nick) {
+            return Err(Mistake::in_attr("nick", super::node::CommandError::Nick.to_string()));
+        }
+        let mut join = Vec::new();
+        for contact in setup.attr_or::<Vec<String>>("join", Vec::new())? {
+            let contact = BoxAddress::read(&contact)
+                .map_err(|error| Mistake::in_attr("join", format!("{contact}: {error}")))?;
+            join.push(contact);
+        }
+        let follow: Vec<String> = setup.attr_or("follow", Vec::new())?;
+        for group in &follow {
+            let is_name = group.parse::<super::group::GroupRef>();
+            is_name.map_err(|error| Mistake::in_attr("follow", format!("{group}: {error}")))?;
+        }
+        let settings = NodeSettings {
+            at: setup.attr_or("at", SocketAddr::from(([127, 0, 0, 1], PORT_DEFAULT)))?,
+            advertise: setup.attr("advertise")?,
+            join,
+            lan: setup.attr_or("lan", false)?,
+            limits: Limits::default(),
+            puzzle_bits: setup.attr_or("puzzle_bits", PUZZLE_BITS)?,
+        };
+        if settings.at.ip().is_unspecified() && settings.advertise.is_none() {
+            return Err(Mistake::in_attr(
+                "advertise",
+                "is needed, since others cannot reach this node at `at`",
+            ));
+        }
+        let setup_of_node = NodeSetup {
+            identity: Identity::of_seed(identity),
+            nick,
+            secret: setup.secret(),
+            rng: setup.rng(),
+            calendar: setup.calendar(),
+            has_log: setup.log() != LogKeeper::Nothing,
+            log_keeps_rows: setup.log_keeps_rows(),
+        };
+        Ok(Self {
+            settings: Settings { http: setup.attr("http")?, follow },
+            node: Node::new(settings, setup_of_node),
+            clients: Clients::configure(setup)?,
+            original: Original::configure(setup)?,
+            rng: setup.rng(),
+            writers: BTreeMap::new(),
+            commands: 0,
+            lists: BTreeMap::new(),
+            watcher: None,
+        })
+    }
+}
+
+/// The port of a node, unless a setting says otherwise.
+pub const PORT_DEFAULT: u16 = 7870;
+
+impl Agent for Herd {
+    type Msg = NoMessage;
+
+    fn handle(&mut self, now: Time, input: Input<'_, NoMessage>, out: &mut Outbox<NoMessage>) {
+        match input {
+            Input::Start => {
+                self.node.start(now);
+                for group in std::mem::take(&mut self.settings.follow) {
+                    if let Err(error) = self.node.follow(now, &group) {
+                        log::error!("herd: cannot follow {group}: {error}");
+                    }
+                }
+                self.clients.start(now, &mut self.node, out);
+                self.original.start(now, &self.node, self.rng.fork());
+                if let Some(at) = self.settings.http {
+                    out.serve(HTTP, at, WebChat::settings(false));
+                }
+            }
+            Input::Timeout => {
+                self.node.timeout(now);
+                self.clients.timeout(now, &mut self.node, out);
+                self.original.timeout(now, &mut self.node);
+            }
+            Input::Stopping => self.node.stop(now),
+            Input::Outside(event) => {
+                if let Some(event) = self.node.on_event(now, event) {
+                    self.client_event(now, &event, out);
+                }
+            }
+            Input::Commands { mut commands } => {
+                if let Some(line) = commands.take() {
+                    let line = String::from_utf8_lossy(line).trim_end().to_owned();
+                    self.command(now, &line, Asker::Terminal(commands.will_answer()), out);
+                }
+            }
+            Input::Restore { rows, first, .. } => self.node.stored.restore(rows, first),
+            Input::Committed { record, .. } => self.node.committed(now, record),
+            Input::NotCommitted { record, why } => self.node.not_committed(now, record, why),
+            _ => {}
+        }
+        self.settle(now, out);
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        [self.node.deadline(), self.clients.deadline(), self.original.deadline()].into_iter().flatten().min()
+    }
+
+    fn keeps_rows(&self) -> bool {
+        true
+    }
+
+    fn take_rows(&mut self) -> Vec<Row> {
+        self.node.stored.take_rows()
+    }
+
+    fn counters(&self) -> Vec<(&'static str, u64)> {
+        self.node.counters()
+    }
+}
+
+impl Herd {
+    pub fn node(&self) -> &Node {
+        &self.node
+    }
+
+    /// Calls `watcher` with all that clients are notified of.
+    pub fn watch(&mut self, watcher: impl FnMut(&NodeEvent) + Send + 'static) {
+        self.watcher = Some(Box::new(watcher));
+    }
+
+    fn settle(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+        loop {
+            while let Some(event) = self.node.next_event() {
+                if let Some(watcher) = &mut self.watcher {
+                    watcher(&event);
+                }
+                self.clients.on_node_event(now, &mut self.node, &event);
+                self.node_event(event, out);
+            }
+            if !self.clients.relay(now, &mut self.node, out) {
+                break;
+            }
+        }
+        self.original.relay(out);
+        if let Some(record) = self.node.take_record(now) {
+            out.propose(record);
+        }
+        while let Some(request) = self.node.next_request() {
+            out.outside(request);
+        }
+    }
+
+    fn node_event(&mut self, event: NodeEvent, out: &mut Outbox<NoMessage>) {
+        match event {
+            NodeEvent::Message { message, writer: Some(writer), .. } => {
+                if let Some(asker) = self.writers.remove(&writer) {
+                    answer(asker, &Answer::Done(message.id.to_string()), out);
+                }
+            }
+            NodeEvent::NotWritten { writer, why, .. } => {
+                if let Some(asker) = self.writers.remove(&writer) {
+                    answer(asker, &Answer::Error(format!("not stored: {why}")), out);
+                }
+            }
+            NodeEvent::Listed { list, names } => {
+                if let Some(asker) = self.lists.remove(&list) {
+                    answer(asker, &Answer::Groups(self.all_groups(names)), out);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// The groups that this node follows, and those that others do.
+    fn all_groups(&self, names: Vec<String>) -> Vec<GroupLine> {
+        let mut lines = self.node.group_lines();
+        lines.extend(names.into_iter().map(|name| GroupLine {
+            name,
+            people: None,
+            messages: 0,
+            topic: String::new(),
+            is_private: false,
+        }));
+        lines
+    }
+
+    fn command(&mut self, now: Time, line: &str, asker: Asker, out: &mut Outbox<NoMessage>) {
+        self.commands += 1;
+        let writer = self.commands;
+        // The event of a message can come before the command returns.
+        self.writers.insert(writer, asker);
+        match self.node.command(now, line, writer) {
+            Outcome::Writing => {}
+            Outcome::Answer(text) => {
+                self.writers.remove(&writer);
+                answer(asker, &text, out);
+            }
+            Outcome::Listing(list) => {
+                self.writers.remove(&writer);
+                self.lists.insert(list, asker);
+            }
+        }
+    }
+
+    fn client_event(&mut self, now: Time, event: &NetworkEvent<'_>, out: &mut Outbox<NoMessage>) {
+        if self.original.network(now, &mut self.node, event)
+            || self.clients.on_network_event(now, &mut self.node, event, out)
+        {
+            return;
+        }
+        match *event {
+            NetworkEvent::HttpRequest { exchange, request, .. } => self.http(now, exchange, request, out),
+            NetworkEvent::Listening { port: HTTP, at } => info!("herd: http at={at}"),
+            NetworkEvent::NotListening { port: HTTP, why } => {
+                log::error!("herd: cannot listen for http why=\"{why}\"");
+                out.stop();
+            }
+            _ => {}
+        }
+    }
+
+    fn http(&mut self, now: Time, exchange: Exchange, request: &HttpRequest, out: &mut Outbox<NoMessage>) {
+        let is_own = request.peer.is_none_or(|peer| peer.ip().to_canonical().is_loopback());
+        match (&*request.method, &*request.segments()) {
+            ("POST", ["v1", "command"]) if !is_own => {
+                out.respond(exchange, HttpResponse::error(403, "commands come from this machine only"));
+            }
+            ("POST", ["v1", "command"]) => match std::str::from_utf8(&request.body) {
+                Ok(line) => self.command(now, line.trim_end(), Asker::Http(exchange), out),
+                Err(_) => out.respond(exchange, HttpResponse::error(400, "the command is not UTF-8")),
+            },
+            _ => self.clients.http(now, &mut self.node, exchange, request),
+        }
+    }
+}
+
+fn answer(asker: Asker, answer: &Answer, out: &mut Outbox<NoMessage>) {
+    match asker {
+        Asker::Terminal(request) => {
+            let line = serde_json::to_string(answer).expect("texts and numbers");
+            out.reply(request, line);
+        }
+        Asker::Http(exchange) => {
+            let status = if matches!(answer, Answer::Error(_)) { 400 } else { 200 };
+            out.respond(exchange, HttpResponse::json(answer).with_status(status));
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! One signed setting: who has set what, and when.
+
+use ovid_agent::codec::{Encoded, encoded};
+use sha2::{Digest, Sha256};
+
+use crate::groups::group::GroupSecret;
+use crate::groups::message::GroupId;
+use crate::groups::person::{BoxKey, Identity, PersonId, Signature};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Setting {
+    pub author: PersonId,
+    /// In milliseconds since 1970 (UTC).
+    pub time_ms: u64,
+    pub ruling: Ruling,
+    pub signature: Signature,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Ruling {
+    Moderator {
+        person: PersonId,
+        yes: bool,
+    },
+    /// Whether newcomers can use an invitation. `key` is the public key of its seed.
+    Invitation {
+        key: PersonId,
+        is_open: bool,
+    },
+    Removed {
+        person: PersonId,
+        yes: bool,
+    },
+    /// The person cannot write until this time. 0 lets them write again, and [`FOR_GOOD`] has no end.
+    Muted {
+        person: PersonId,
+        until_ms: u64,
+    },
+    Topic(String),
+    /// Somebody belongs to a private group: a moderator names them, or they came in by an invitation.
+    Member {
+        person: PersonId,
+        box_key: BoxKey,
+        nick: String,
+        ticket: Option<Ticket>,
+    },
+}
+
+/// Proves that somebody has an invitation: its key has signed theirs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ticket {
+    pub invitation: PersonId,
+    pub signature: Signature,
+}
+
+/// What a setting sets. Of each author only the latest setting of a register is kept.
+///
+/// Each register depends on those before it alone: this order is the one in which settings are read and sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Register {
+    Moderator(PersonId),
+    Invitation(PersonId),
+    Removed(PersonId),
+    Muted(PersonId),
+    Topic,
+    Member(PersonId),
+}
+
+encoded! { struct Setting { author, time_ms, ruling, signature } }
+encoded! { struct Ticket { invitation, signature } }
+encoded! {
+    enum Ruling {
+        0 => Moderator { person, yes },
+        1 => Invitation { key, is_open },
+        2 => Removed { person, yes },
+        3 => Muted { person, until_ms },
+        4 => Topic(topic),
+        5 => Member { person, box_key, nick, ticket },
+    }
+}
+
+/// A mute without an end.
+pub const FOR_GOOD: u64 = u64::MAX;
+pub const TOPIC_BYTES_MAX: usize = 400;
+pub const NICK_BYTES_MAX: usize = 64;
+
+impl Setting {
+    pub(super) fn new(group: GroupId, author: &Identity, time_ms: u64, ruling: Ruling) -> Self {
+        let mut setting = Self { author: author.id(), time_ms, ruling, signature: [0; 64] };
+        setting.signature = author.sign(&setting.signed(group));
+        setting
+    }
+
+    /// Whether its author has signed it for this group. The same for the ticket, if there is one.
+    pub(super) fn is_genuine(&self, group: GroupId) -> bool {
+        let has_ticket = match &self.ruling {
+            Ruling::Member { person, ticket: Some(ticket), .. } => ticket.is_genuine(group, *person),
+            _ => true,
+        };
+        has_ticket && self.author.has_signed(&self.signed(group), &self.signature)
+    }
+
+    pub(super) fn hash(&self) -> [u8; 32] {
+        Sha256::digest(self.encoded()).into()
+    }
+
+    fn signed(&self, group: GroupId) -> Vec<u8> {
+        let mut bytes = b"ovid herd setting".to_vec();
+        group.put(&mut bytes);
+        self.author.put(&mut bytes);
+        self.time_ms.put(&mut bytes);
+        self.ruling.put(&mut bytes);
+        bytes
+    }
+}
+
+impl Ruling {
+    pub(super) fn register(&self) -> Register {
+        match *self {
+            Self::Moderator { person, .. } => Register::Moderator(person),
+            Self::Invitation { key, .. } => Register::Invitation(key),
+            Self::Removed { person, .. } => Register::Removed(person),
+            Self::Muted { person, .. } => Register::Muted(person),
+            Self::Topic(_) => Register::Topic,
+            Self::Member { person, .. } => Register::Member(person),
+        }
+    }
+
+    /// Whether its texts are short, and can be shown in one line.
+    pub(super) fn has_proper_text(&self) -> bool {
+        let is_proper = |text: &str, max| text.len() <= max && !text.chars().any(char::is_control);
+        match self {
+            Self::Topic(topic) => is_proper(topic, TOPIC_BYTES_MAX),
+            Self::Member { nick, .. } => is_proper(nick, NICK_BYTES_MAX),
+            _ => true,
+        }
+    }
+}
+
+impl Ticket {
+    /// The proof that `newcomer` has the invitation of this seed.
+    pub(super) fn new(group: GroupId, seed: GroupSecret, newcomer: PersonId) -> Self {
+        let invitation = Identity::of_seed(seed.0);
+        Self { invitation: invitation.id(), signature: invitation.sign(&Self::signed(group, newcomer)) }
+    }
+
+    fn is_genuine(&self, group: GroupId, newcomer: PersonId) -> bool {
+        self.invitation.has_signed(&Self::signed(group, newcomer), &self.signature)
+    }
+
+    fn signed(group: GroupId, newcomer: PersonId) -> Vec<u8> {
+        let mut bytes = b"ovid herd ticket".to_vec();
+        group.put(&mut bytes);
+        newcomer.put(&mut bytes);
+        bytes
+    }
+}
+
+impl Register {
+    /// How many registers of this kind are kept of one author: the ones set last.
+    pub(super) fn limit(self) -> usize {
+        match self {
+            Self::Moderator(_) => 100,
+            Self::Invitation(_) | Self::Removed(_) | Self::Muted(_) | Self::Member(_) => 1_000,
+            Self::Topic => 1,
+        }
+    }
+
+    /// Groups the registers for their limits.
+    pub(super) fn kind(self) -> u8 {
+        match self {
+            Self::Moderator(_) => 0,
+            Self::Invitation(_) => 1,
+            Self::Removed(_) => 2,
+            Self::Muted(_) => 3,
+            Self::Topic => 4,
+            Self::Member(_) => 5,
+        }
+    }
+}

@@ -1,0 +1,365 @@
+use proptest::prelude::*;
+
+use super::*;
+use crate::groups::group::{GroupSecret, Invitation};
+use crate::groups::person::Identity;
+
+const NOW: u64 = 1_000_000_000;
+
+/// Ann founds the groups.
+fn people() -> [Identity; 5] {
+    [1, 2, 3, 4, 5].map(|byte| Identity::of_seed([byte; 32]))
+}
+
+fn founded() -> Charter {
+    Charter::new(GroupRef::founded("mercury", people()[0].id()).expect("a name"))
+}
+
+/// A private group with its founder in it.
+fn private() -> Charter {
+    let [ann, ..] = people();
+    let mut charter =
+        Charter::new(GroupRef::private("mercury", ann.id(), GroupSecret([9; 32])).expect("a name"));
+    let setting = charter.introduce(&ann, NOW, "ann", None).expect("the founder");
+    assert!(charter.accept(setting, NOW).expect("genuine").is_news);
+    charter
+}
+
+impl Charter {
+    /// Somebody sets something at their own node.
+    fn rule(&mut self, me: &Identity, now_ms: u64, ruling: Ruling) -> Vec<Change> {
+        let settings = self.set(me, now_ms, ruling).expect("allowed");
+        settings.into_iter().flat_map(|setting| self.accept(setting, now_ms).expect("genuine").list).collect()
+    }
+
+    fn invite(&mut self, me: &Identity, seed: u8) -> Invitation {
+        let seed = GroupSecret([seed; 32]);
+        let key = Identity::of_seed(seed.0).id();
+        self.rule(me, NOW, Ruling::Invitation { key, is_open: true });
+        Invitation::new(&self.group, seed, Vec::new()).expect("a private group")
+    }
+
+    fn join(&mut self, me: &Identity, nick: &str, invitation: &Invitation) -> Changes {
+        let setting = self.introduce(me, NOW, nick, Some(invitation)).expect("an invitation");
+        self.accept(setting, NOW).expect("genuine")
+    }
+
+    fn nicks(&self) -> Vec<&str> {
+        let mut nicks: Vec<_> = self.members().values().map(|member| member.nick.as_str()).collect();
+        nicks.sort_unstable();
+        nicks
+    }
+
+    /// Two followers compare their settings.
+    fn exchange(&mut self, other: &mut Self) {
+        other.merge(self.all_settings().cloned().collect::<Vec<_>>(), NOW);
+        self.merge(other.all_settings().cloned().collect::<Vec<_>>(), NOW);
+        assert_eq!(self.fingerprint(), other.fingerprint());
+        assert_eq!((self.members(), self.epoch()), (other.members(), other.epoch()));
+    }
+}
+
+fn appoint(person: &Identity) -> Ruling {
+    Ruling::Moderator { person: person.id(), yes: true }
+}
+
+fn remove(person: &Identity) -> Ruling {
+    Ruling::Removed { person: person.id(), yes: true }
+}
+
+fn topic(text: &str) -> Ruling {
+    Ruling::Topic(text.to_owned())
+}
+
+#[test]
+fn nobody_moderates_an_open_group() {
+    let [ann, ben, ..] = people();
+    let mut charter = Charter::new("mercury".parse().expect("a name"));
+    let why = charter.set(&ann, NOW, remove(&ben)).expect_err("an open group").to_string();
+    assert_eq!(why, "nobody moderates an open group; found one of your own");
+    let setting = Setting::new(charter.id, &ann, NOW, topic("mine"));
+    assert_eq!(charter.accept(setting, NOW), Err(Refused::Unmoderated));
+    assert!(charter.may_write(ben.id(), NOW));
+}
+
+#[test]
+fn the_founder_names_moderators_and_they_do_the_rest() {
+    let [ann, ben, eve, ..] = people();
+    let mut charter = founded();
+    assert_eq!(charter.set(&ben, NOW, remove(&eve)), Err(RulingError::Moderator));
+    assert_eq!(charter.rule(&ann, NOW, appoint(&ben)), [Change::Moderator { person: ben.id(), yes: true }]);
+    assert_eq!((charter.role(ann.id()), charter.role(ben.id())), (Role::Founder, Role::Moderator));
+    assert_eq!(charter.set(&ben, NOW, appoint(&eve)), Err(RulingError::Founder));
+    assert_eq!(charter.set(&ben, NOW, remove(&ann)), Err(RulingError::AgainstFounder));
+    assert_eq!(charter.rule(&ben, NOW, topic("planets")), [Change::Topic("planets".to_owned())]);
+
+    charter.rule(&ben, NOW, Ruling::Muted { person: eve.id(), until_ms: NOW + 10 });
+    assert!(!charter.may_write(eve.id(), NOW) && charter.may_write(eve.id(), NOW + 10));
+    assert_eq!(charter.rule(&ben, NOW, remove(&eve)), [Change::Removed { person: eve.id(), yes: true }]);
+    assert!(charter.is_removed(eve.id()) && !charter.may_write(eve.id(), NOW + 10));
+}
+
+#[test]
+fn dismissing_a_moderator_undoes_what_he_has_set() {
+    let [ann, ben, eve, ..] = people();
+    let mut charter = founded();
+    charter.rule(&ann, NOW, topic("planets"));
+    charter.rule(&ann, NOW, appoint(&ben));
+    charter.rule(&ben, NOW, topic("ben is great"));
+    charter.rule(&ben, NOW, remove(&eve));
+    assert_eq!(charter.topic(), "ben is great");
+    charter.rule(&ann, NOW, Ruling::Moderator { person: ben.id(), yes: false });
+    assert!(charter.topic() == "planets" && !charter.is_removed(eve.id()));
+    // A wrong time helps nobody.
+    for time_ms in [1, NOW, NOW + AHEAD_MS_MAX] {
+        let setting = Setting::new(charter.id, &ben, time_ms, topic("I am back"));
+        assert!(!charter.accept(setting, NOW).expect("kept for a while").is_news);
+    }
+    assert_eq!(charter.topic(), "planets");
+}
+
+#[test]
+fn forged_settings_and_those_from_the_future_are_refused() {
+    let [ann, eve, ..] = people();
+    let mut charter = founded();
+    let ahead = Setting::new(charter.id, &ann, NOW + AHEAD_MS_MAX + 60_000, topic("later"));
+    let refused = charter.accept(ahead, NOW).expect_err("too early");
+    assert_eq!(refused.to_string(), "set at a time that is 6 minutes ahead");
+
+    let elsewhere = Setting::new(GroupId([1; 32]), &ann, NOW, topic("of another group"));
+    let by_eve = Setting { author: ann.id(), ..Setting::new(charter.id, &eve, NOW, topic("by ann")) };
+    let long = Setting::new(charter.id, &ann, NOW, topic(&"a".repeat(TOPIC_BYTES_MAX + 1)));
+    for setting in [elsewhere, by_eve, long] {
+        assert_eq!(charter.accept(setting, NOW), Err(Refused::Forged));
+    }
+    assert_eq!((charter.topic(), charter.settings().count()), ("", 0));
+}
+
+#[test]
+fn an_old_invitation_lets_nobody_in_after_a_removal() {
+    let [ann, ben, eve, dan, _] = people();
+    let mut charter = private();
+    let invitation = charter.invite(&ann, 50);
+    for (person, nick) in [(&ben, "ben"), (&eve, "eve")] {
+        let changes = charter.join(person, nick, &invitation);
+        assert_eq!(changes.list, [Change::Member { person: person.id(), yes: true }]);
+    }
+    let changes = charter.rule(&ann, NOW, remove(&eve));
+    assert_eq!(changes, [Change::Removed { person: eve.id(), yes: true }], "and nobody else is concerned");
+    assert_eq!(charter.nicks(), ["ann", "ben"]);
+
+    assert_eq!(charter.introduce(&eve, NOW, "eve", Some(&invitation)), Err(RulingError::Removed));
+    assert_eq!(charter.introduce(&dan, NOW, "eve again", Some(&invitation)), Err(RulingError::Closed));
+    // Eve's own program does not ask, and antedates.
+    let ticket = Some(Ticket::new(charter.id, invitation.seed, dan.id()));
+    let (person, box_key, nick) = (dan.id(), dan.box_key(), "dan".to_owned());
+    let setting = Setting::new(charter.id, &dan, 1, Ruling::Member { person, box_key, nick, ticket });
+    assert_eq!(charter.accept(setting, NOW), Ok(Changes::default()));
+    assert_eq!(charter.role(dan.id()), Role::Outsider);
+
+    let invitation = charter.invite(&ann, 51);
+    charter.join(&dan, "dan", &invitation);
+    assert_eq!(charter.nicks(), ["ann", "ben", "dan"]);
+}
+
+#[test]
+fn followers_agree_about_a_member_who_comes_again_by_a_closed_invitation() {
+    let [ann, ben, ..] = people();
+    let mut here = private();
+    let closed = here.invite(&ann, 1);
+    let key = Identity::of_seed(closed.seed.0).id();
+    here.rule(&ann, NOW, Ruling::Invitation { key, is_open: false });
+    let open = here.invite(&ann, 2);
+    here.join(&ben, "ben", &open);
+    // After he has left the group his node knows nothing of it. Only one follower gets what it sends.
+    let new = Charter::new(here.group.clone());
+    let again = new.introduce(&ben, NOW + 1, "ben", Some(&closed)).expect("it may be open");
+    let mut there = here.clone();
+    there.accept(again, NOW).expect("genuine");
+    assert_ne!(here.fingerprint(), there.fingerprint());
+    here.exchange(&mut there);
+}
+
+#[test]
+fn nobody_comes_in_with_the_ticket_of_another() {
+    let [ann, ben, eve, ..] = people();
+    let mut charter = private();
+    let invitation = charter.invite(&ann, 50);
+    let ticket = Some(Ticket::new(charter.id, invitation.seed, ben.id()));
+    let (person, box_key, nick) = (eve.id(), eve.box_key(), "ben".to_owned());
+    let setting = Setting::new(charter.id, &eve, NOW, Ruling::Member { person, box_key, nick, ticket });
+    assert_eq!(charter.accept(setting, NOW), Err(Refused::Forged));
+}
+
+#[test]
+fn members_stay_when_the_moderator_who_invited_them_is_dismissed() {
+    let [ann, ben, eve, dan, _] = people();
+    let mut charter = private();
+    let invitation = charter.invite(&ann, 50);
+    charter.join(&ben, "ben", &invitation);
+    charter.rule(&ann, NOW, appoint(&ben));
+    let invitation = charter.invite(&ben, 51);
+    charter.join(&eve, "eve", &invitation);
+    let (person, box_key, nick) = (dan.id(), dan.box_key(), "dan".to_owned());
+    charter.rule(&ben, NOW, Ruling::Member { person, box_key, nick, ticket: None });
+
+    let changes = charter.rule(&ann, NOW, Ruling::Moderator { person: ben.id(), yes: false });
+    assert_eq!(changes, [Change::Moderator { person: ben.id(), yes: false }]);
+    assert_eq!(charter.nicks(), ["ann", "ben", "dan", "eve"]);
+    // A member gives himself another name, and stays one.
+    let setting = charter.introduce(&ben, NOW + 1, "benedict", None).expect("a member");
+    charter.accept(setting, NOW + 1).expect("genuine");
+    assert_eq!(charter.nicks(), ["ann", "benedict", "dan", "eve"]);
+}
+
+#[test]
+fn two_moderators_remove_two_people_at_the_same_time() {
+    let [ann, ben, eve, dan, fay] = people();
+    let mut at_ann = private();
+    let invitation = at_ann.invite(&ann, 50);
+    for (person, nick) in [(&ben, "ben"), (&eve, "eve"), (&dan, "dan"), (&fay, "fay")] {
+        at_ann.join(person, nick, &invitation);
+    }
+    at_ann.rule(&ann, NOW, appoint(&ben));
+    let mut at_ben = at_ann.clone();
+    at_ann.rule(&ann, NOW, remove(&eve));
+    at_ben.rule(&ben, NOW, remove(&dan));
+    assert_ne!(at_ann.epoch(), at_ben.epoch());
+    at_ann.exchange(&mut at_ben);
+    assert_eq!(at_ann.nicks(), ["ann", "ben", "fay"]);
+}
+
+#[test]
+fn a_removed_person_who_is_named_again_is_back() {
+    let [ann, ben, ..] = people();
+    let mut charter = private();
+    let invitation = charter.invite(&ann, 50);
+    charter.join(&ben, "ben", &invitation);
+    charter.rule(&ann, NOW, remove(&ben));
+    let before = charter.epoch().clone();
+    let (person, box_key, nick) = (ben.id(), ben.box_key(), "ben".to_owned());
+    charter.rule(&ann, NOW, Ruling::Member { person, box_key, nick, ticket: None });
+    assert_eq!(charter.nicks(), ["ann", "ben"]);
+    charter.rule(&ann, NOW, remove(&ben));
+    assert_ne!(charter.epoch(), &before, "a key that was made before could be known to him");
+}
+
+#[test]
+fn settings_wait_for_the_one_that_gives_their_author_the_right() {
+    let [ann, ben, ..] = people();
+    let mut source = founded();
+    source.rule(&ann, NOW, appoint(&ben));
+    source.rule(&ben, NOW, topic("planets"));
+    let settings: Vec<_> = source.settings().cloned().collect();
+    let mut charter = founded();
+    for (setting, is_news) in settings.into_iter().rev().zip([false, true]) {
+        assert_eq!(charter.accept(setting, NOW).expect("genuine").is_news, is_news);
+    }
+    assert_eq!((charter.topic(), charter.fingerprint()), ("planets", source.fingerprint()));
+}
+
+#[test]
+fn whoever_floods_a_group_loses_only_their_own_settings() {
+    let [ann, ben, eve, ..] = people();
+    let mut charter = founded();
+    charter.rule(&ann, NOW, appoint(&ben));
+    charter.rule(&ann, NOW, topic("planets"));
+    let group = charter.id;
+    let removals = |author: &Identity, count: u64| -> Vec<_> {
+        let person = |number: u64| PersonId([number.to_be_bytes(); 4].concat().try_into().expect("32 bytes"));
+        let ruling = |number| Ruling::Removed { person: person(number), yes: true };
+        (0..count).map(|number| Setting::new(group, author, NOW - number, ruling(number))).collect()
+    };
+    let (by_ben, by_eve) = (removals(&ben, 1_100), removals(&eve, 150));
+    let mut other = founded();
+    other.merge(by_eve.iter().chain(by_ben.iter().rev()).cloned(), NOW);
+    charter.merge(by_ben.into_iter().chain(by_eve), NOW);
+    assert_eq!((charter.settings().count(), charter.settings.len()), (1_002, 1_002 + POOL_MAX));
+    assert_eq!(charter.topic(), "planets");
+    charter.exchange(&mut other);
+}
+
+#[test]
+fn what_is_still_in_effect_is_set_again_before_the_limit_drops_it() {
+    let [ann, ben, eve, ..] = people();
+    let mut charter = founded();
+    charter.rule(&ann, NOW, appoint(&eve));
+    let group = charter.id;
+    let limit = Register::Moderator(ben.id()).limit() as u64;
+    let dismissals = (1..limit).map(|number| {
+        let person = PersonId([u8::try_from(number).expect("a small limit"); 32]);
+        Setting::new(group, &ann, NOW + number, Ruling::Moderator { person, yes: false })
+    });
+    charter.merge(dismissals.collect::<Vec<_>>(), NOW);
+    let settings = charter.set(&ann, NOW + 1_000, appoint(&ben)).expect("room");
+    assert_eq!(settings.len(), 2, "the oldest one, and the new one");
+    charter.merge(settings, NOW + 1_000);
+    assert!([&ben, &eve].map(|person| charter.role(person.id())) == [Role::Moderator; 2]);
+    assert_eq!(charter.settings().count() as u64, limit);
+}
+
+/// Some ruling by some person, at some follower.
+fn step() -> impl Strategy<Value = (usize, usize, usize, u8, u64)> {
+    (0..3_usize, 0..5_usize, 0..5_usize, 0..10_u8, 0..4_u64)
+}
+
+fn ruling(person: &Identity, kind: u8) -> Ruling {
+    let id = person.id();
+    match kind {
+        0 | 1 => Ruling::Moderator { person: id, yes: kind == 0 },
+        2 | 3 => Ruling::Removed { person: id, yes: kind == 2 },
+        4 => Ruling::Muted { person: id, until_ms: FOR_GOOD },
+        5 => topic(&id.mark()),
+        6 | 7 => Ruling::Invitation { key: Identity::of_seed([50; 32]).id(), is_open: kind == 6 },
+        _ => Ruling::Member { person: id, box_key: person.box_key(), nick: id.mark(), ticket: None },
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(16))]
+
+    #[test]
+    fn followers_arrive_at_the_same_charter_in_any_order(
+        steps in prop::collection::vec(step(), 1..40),
+        order in prop::collection::vec((any::<prop::sample::Index>(), any::<bool>()), 100),
+    ) {
+        let people = people();
+        let mut followers = [private(), private(), private()];
+        let invitation = Invitation::new(&followers[0].group, GroupSecret([50; 32]), Vec::new()).expect("private");
+        let mut all: Vec<_> = followers[0].settings().cloned().collect();
+        for (at, author, person, kind, later) in steps {
+            let (charter, author, now) = (&mut followers[at], &people[author], NOW + later);
+            let settings = if kind == 9 {
+                charter.introduce(author, now, "new", Some(&invitation)).into_iter().collect()
+            } else {
+                charter.set(author, now, ruling(&people[person], kind)).unwrap_or_default()
+            };
+            charter.merge(settings.clone(), now);
+            all.extend(settings);
+        }
+        // One after the other, in any order, and some of them twice.
+        for (follower, charter) in followers.iter_mut().enumerate() {
+            let mut rest = all.clone();
+            for (index, twice) in order.iter().cycle().skip(follower * 7) {
+                if rest.is_empty() {
+                    break;
+                }
+                let setting = rest.swap_remove(index.index(rest.len()));
+                if *twice {
+                    rest.push(setting.clone());
+                }
+                charter.accept(setting, NOW).expect("genuine");
+            }
+        }
+        let [one, other, third] = &followers;
+        for charter in [other, third] {
+            prop_assert_eq!(one.fingerprint(), charter.fingerprint());
+            prop_assert_eq!((one.members(), one.epoch()), (charter.members(), charter.epoch()));
+            prop_assert_eq!(one.topic(), charter.topic());
+            for person in &people {
+                prop_assert_eq!(one.role(person.id()), charter.role(person.id()));
+                prop_assert_eq!(one.may_write(person.id(), NOW), charter.may_write(person.id(), NOW));
+            }
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! What the settings say together. It follows from them alone, so whoever has the same settings has the same view.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use sha2::{Digest, Sha256};
+
+use super::setting::{Register, Ruling};
+use super::{Change, Epoch, Member, Place, Stored};
+use crate::groups::person::PersonId;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct View {
+    pub founder: Option<PersonId>,
+    pub moderators: BTreeSet<PersonId>,
+    pub topic: Option<(Place, String)>,
+    pub members: BTreeMap<PersonId, Member>,
+    /// The members whom only an invitation lets in, which is named here.
+    pub newcomers: BTreeMap<PersonId, PersonId>,
+    pub epoch: Epoch,
+    pub opened: BTreeSet<PersonId>,
+    pub closed: BTreeSet<PersonId>,
+    removed: BTreeMap<PersonId, (Place, bool)>,
+    muted: BTreeMap<PersonId, (Place, u64)>,
+}
+
+/// What is known about somebody who may be a member.
+#[derive(Default)]
+struct Candidate<'s> {
+    /// What a moderator has said last.
+    named: Option<&'s Stored>,
+    /// What they have said themselves.
+    own: Option<&'s Stored>,
+}
+
+impl View {
+    pub(super) fn of(founder: Option<PersonId>, settings: &BTreeMap<(Register, PersonId), Stored>) -> Self {
+        let mut view = Self { founder, ..Self::default() };
+        let mut candidates = BTreeMap::<PersonId, Candidate<'_>>::new();
+        let mut narrowing = Sha256::new();
+        // In the order of the registers: each depends on those before it alone.
+        for ((register, author), stored) in settings {
+            let may_set = view.may_set(*author, *register);
+            if let Register::Member(person) = register {
+                let candidate = candidates.entry(*person).or_default();
+                if author == person {
+                    candidate.own = Some(stored);
+                }
+                if may_set && candidate.named.is_none_or(|named| named.place() < stored.place()) {
+                    candidate.named = Some(stored);
+                }
+            } else if may_set {
+                view.add(stored);
+                if stored.can_shut_out() {
+                    narrowing.update(stored.hash);
+                }
+            }
+        }
+        for (person, candidate) in candidates {
+            view.add_candidate(person, &candidate);
+        }
+        view.epoch = Epoch::new(narrowing.finalize().into(), view.removals());
+        view
+    }
+
+    pub(super) fn leads(&self, person: PersonId) -> bool {
+        self.founder == Some(person) || self.moderators.contains(&person)
+    }
+
+    /// Whether a setting of this register counts because of its author's role.
+    pub(super) fn may_set(&self, author: PersonId, register: Register) -> bool {
+        match register {
+            Register::Moderator(_) => self.founder == Some(author),
+            _ => self.leads(author),
+        }
+    }
+
+    pub(super) fn is_removed(&self, person: PersonId) -> bool {
+        !self.leads(person) && self.removed.get(&person).is_some_and(|(_, yes)| *yes)
+    }
+
+    /// Until when somebody cannot write.
+    pub(super) fn muted_until(&self, person: PersonId) -> u64 {
+        if self.leads(person) { 0 } else { self.muted.get(&person).map_or(0, |(_, until_ms)| *until_ms) }
+    }
+
+    /// Whether somebody could write at a time, as far as removals and mutes say.
+    pub(super) fn could_write(&self, person: PersonId, time_ms: u64) -> bool {
+        let was_removed =
+            self.removed.get(&person).is_some_and(|((since_ms, _), yes)| *yes && *since_ms <= time_ms);
+        let was_muted = self
+            .muted
+            .get(&person)
+            .is_some_and(|((since_ms, _), until_ms)| *since_ms <= time_ms && time_ms < *until_ms);
+        self.leads(person) || (!was_removed && !was_muted)
+    }
+
+    pub(super) fn open_invitations(&self) -> impl Iterator<Item = PersonId> {
+        self.opened.difference(&self.closed).copied()
+    }
+
+    /// What people would notice of the step from `before` to this view.
+    pub(super) fn changes_since(&self, before: &Self) -> Vec<Change> {
+        let mut changes = Vec::new();
+        let topic = |view: &Self| view.topic.as_ref().map(|(_, topic)| topic.clone()).unwrap_or_default();
+        if topic(self) != topic(before) {
+            changes.push(Change::Topic(topic(self)));
+        }
+        for &person in self.moderators.symmetric_difference(&before.moderators) {
+            changes.push(Change::Moderator { person, yes: self.moderators.contains(&person) });
+        }
+        let people =
+            |view: &Self| view.removed.keys().chain(view.muted.keys()).copied().collect::<BTreeSet<_>>();
+        for person in people(self).into_iter().chain(people(before)).collect::<BTreeSet<_>>() {
+            if self.is_removed(person) != before.is_removed(person) {
+                changes.push(Change::Removed { person, yes: self.is_removed(person) });
+            }
+            if self.muted_until(person) != before.muted_until(person) {
+                changes.push(Change::Muted { person, until_ms: self.muted_until(person) });
+            }
+        }
+        let is_same = |person: &PersonId| {
+            self.members.contains_key(person) == before.members.contains_key(person)
+                || self.is_removed(*person)
+        };
+        let members: BTreeSet<_> = self.members.keys().chain(before.members.keys()).collect();
+        for &person in members.into_iter().filter(|person| !is_same(person)) {
+            changes.push(Change::Member { person, yes: self.members.contains_key(&person) });
+        }
+        changes
+    }
+
+    fn add(&mut self, stored: &Stored) {
+        let place = stored.place();
+        match &stored.setting.ruling {
+            Ruling::Moderator { person, yes: true } => {
+                self.moderators.insert(*person);
+            }
+            Ruling::Invitation { key, is_open } => {
+                // Closing holds whatever the times are: nobody opens an invitation again by antedating.
+                if *is_open { &mut self.opened } else { &mut self.closed }.insert(*key);
+            }
+            Ruling::Removed { person, yes } => keep_latest(&mut self.removed, *person, place, *yes),
+            Ruling::Muted { person, until_ms } => keep_latest(&mut self.muted, *person, place, *until_ms),
+            Ruling::Topic(topic) if self.topic.as_ref().is_none_or(|(latest, _)| *latest < place) => {
+                self.topic = Some((place, topic.clone()));
+            }
+            Ruling::Moderator { .. } | Ruling::Topic(_) | Ruling::Member { .. } => {}
+        }
+    }
+
+    fn add_candidate(&mut self, person: PersonId, candidate: &Candidate<'_>) {
+        // Their own word about their key and nickname is worth more than a moderator's.
+        let Some(Stored { setting, .. }) = candidate.own.or(candidate.named) else { return };
+        let Ruling::Member { box_key, nick, ticket, .. } = &setting.ruling else { return };
+        if self.is_removed(person) {
+            return;
+        }
+        if candidate.named.is_none() {
+            let Some(invitation) = ticket.map(|ticket| ticket.invitation) else { return };
+            if !self.opened.contains(&invitation) || self.closed.contains(&invitation) {
+                return;
+            }
+            self.newcomers.insert(person, invitation);
+        }
+        self.members.insert(person, Member { box_key: *box_key, nick: nick.clone() });
+    }
+
+    /// Who was removed, the last one first.
+    fn removals(&self) -> Vec<PersonId> {
+        let mut removals: Vec<_> =
+            self.removed.iter().map(|(person, (place, _))| (*place, *person)).collect();
+        removals.retain(|(_, person)| self.is_removed(*person));
+        removals.sort_unstable_by(|one, other| other.cmp(one));
+        removals.into_iter().map(|(_, person)| person).collect()
+    }
+}
+
+fn keep_latest<T>(map: &mut BTreeMap<PersonId, (Place, T)>, person: PersonId, place: Place, value: T) {
+    if map.get(&person).is_none_or(|(latest, _)| *latest < place) {
+        map.insert(person, (place, value));
+    }
+}

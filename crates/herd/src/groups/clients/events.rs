@@ -1,0 +1,419 @@
+//! Events of the node, as events for clients.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use ovid_agent::Conn;
+use ovid_irc::{Event, Events, Kind, Said, Stamp, Tags};
+
+use super::invitations::with_short_invitations;
+use super::people::{Known, mask_of};
+use super::reading::Reading;
+use super::{Chat, Writer, stored_name};
+use crate::groups::charter::Change;
+use crate::groups::group::{Access, INVITATION_PREFIX};
+use crate::groups::message::{Content, GroupId, Kind as HerdKind, Message, Place};
+use crate::groups::node::NodeEvent;
+use crate::groups::person::PersonId;
+use crate::groups::presence;
+
+/// How many missed messages a client is sent at once.
+const MISSED_AT_ONCE: usize = 100;
+
+impl Chat<'_> {
+    /// Returns the client whose request is complete by this event.
+    pub(super) fn on_event(&mut self, event: &NodeEvent, events: &mut Events) -> Option<Conn> {
+        match event {
+            NodeEvent::Followed(id) => self.followed(*id, events),
+            NodeEvent::Unfollowed { group, label } => self.unfollowed(*group, label, events),
+            NodeEvent::Message { group, message, content, writer } => {
+                return self.message(*group, message, content, *writer, events);
+            }
+            NodeEvent::NotWritten { writer, why, .. } => {
+                let Writer { conn, .. } = self.state.writers.remove(writer)?;
+                events.reply(Event::Remark(format!(
+                    "Your message could not be stored, and was not sent: {why}"
+                )));
+                return Some(conn);
+            }
+            NodeEvent::People { group, change } => match change {
+                presence::Change::Came(person) => self.came(*group, *person, events),
+                presence::Change::Left(person) => self.left_group(*group, *person, events),
+                presence::Change::Changed(person) => {
+                    self.refresh(*person, self.away_of(*group, *person), events);
+                }
+            },
+            NodeEvent::Charter { group, change } => self.charter_changed(*group, change, events),
+            NodeEvent::Listed { list, names } => return self.listed(*list, names, events),
+            NodeEvent::ClockCorrected { ms } => {
+                let text =
+                    format!("The clock of this machine is wrong by {} seconds", ms.unsigned_abs() / 1000);
+                events.send(self.state.all(), Event::Remark(text));
+            }
+        }
+        None
+    }
+
+    fn followed(&mut self, id: GroupId, events: &mut Events) {
+        let Some(group) = self.node.group(id) else { return };
+        // Somebody may have written to this person for a while, so nothing there is old history.
+        let is_direct = matches!(group.follower().group().access(), Access::Direct { .. });
+        let since_ms = if is_direct { 0 } else { self.unix_ms() };
+        self.state.readings.insert(id, Reading::new(since_ms));
+        self.state.touched.insert(id);
+        for conn in self.state.all() {
+            self.show_group(conn, id, events);
+        }
+    }
+
+    /// Lets a client join the channel of a group.
+    pub(super) fn show_group(&mut self, conn: Conn, id: GroupId, events: &mut Events) {
+        let Some(channel) = self.channel_name(id) else { return };
+        let stamp = Stamp { id: None, time_ms: self.unix_ms() };
+        events.send([conn], Event::Joined { who: self.own(), channel, stamp });
+    }
+
+    fn unfollowed(&mut self, id: GroupId, label: &str, events: &mut Events) {
+        if !label.is_empty() {
+            let stamp = Stamp { id: None, time_ms: self.unix_ms() };
+            let channel = format!("#{label}").into();
+            events.send(self.state.viewers(id), Event::Parted { who: self.own(), channel, why: None, stamp });
+        }
+        for session in self.state.sessions.values_mut() {
+            session.hidden.remove(&id);
+            session.missed.retain(|(_, group)| *group != id);
+            session.listed.retain(|(_, group)| *group != id);
+            session.sent.remove(&id);
+        }
+        self.state.readings.remove(&id);
+        self.state.arriving.remove(&id);
+        self.node.stored.set(stored_name(id), None);
+        for person in self.state.present.remove(&id).unwrap_or_default() {
+            if !self.is_present_anywhere(person) {
+                self.state.people.remove(&person);
+            }
+        }
+    }
+}
+
+/// Messages.
+impl Chat<'_> {
+    fn message(
+        &mut self,
+        id: GroupId,
+        message: &Arc<Message>,
+        content: &Content,
+        writer: Option<u64>,
+        events: &mut Events,
+    ) -> Option<Conn> {
+        let (author, place) = (message.id.stream.author, message.place());
+        self.show_name(author, events);
+        if message.id.stream == self.node.me().stream() {
+            return self.own_message(id, message, content, writer, events);
+        }
+        let said = self.said(id, message, content)?;
+        self.state.touched.insert(id);
+        let reading = self.state.readings.get_mut(&id)?;
+        let is_shown = reading.add(self.now, place);
+        if !is_shown {
+            self.state.arriving.insert(id);
+        }
+        if let Some(group) =
+            self.node.group(id).filter(|group| reading.len() > group.follower().history().len())
+        {
+            let history = group.follower().history();
+            reading.retain(|place| history.get(place.id).is_some());
+        }
+        if is_shown {
+            self.show_new(id, place, &said, events);
+        }
+        None
+    }
+
+    /// A message that was written here is stored and sent. The client that has written it gets it as the answer.
+    fn own_message(
+        &mut self,
+        id: GroupId,
+        message: &Message,
+        content: &Content,
+        writer: Option<u64>,
+        events: &mut Events,
+    ) -> Option<Conn> {
+        self.show_answerable(id, events);
+        if let Some(reading) = self.state.readings.get_mut(&id) {
+            reading.saw(message.place());
+            self.state.touched.insert(id);
+        }
+        let writer = writer.and_then(|writer| self.state.writers.remove(&writer));
+        let conn = writer.as_ref().map(|writer| writer.conn);
+        let said = self.said(id, message, content).map(Event::Said);
+        let mut viewers = self.state.viewers(id);
+        if let Some(Writer { group: Some(_), answer, .. }) = writer {
+            viewers.retain(|viewer| Some(*viewer) != conn);
+            said.iter().cloned().chain(answer).for_each(|event| events.reply(event));
+        }
+        if let Some(said) = said {
+            events.send(viewers, said);
+        }
+        conn
+    }
+
+    /// Sends the clients what they still lack of a group, before something that may answer it.
+    fn show_answerable(&mut self, id: GroupId, events: &mut Events) {
+        let is_arriving = self.state.readings.get_mut(&id).is_some_and(Reading::end_arrival);
+        for conn in self.state.viewers(id) {
+            if is_arriving {
+                self.catch_up(conn, id);
+            }
+            // Who lacks more than that gets it in parts, as fast as the client reads.
+            let session = self.state.sessions.get(&conn);
+            if session.is_some_and(|session| session.missed.len() <= MISSED_AT_ONCE) {
+                self.send_missed(conn, events);
+            }
+        }
+    }
+
+    /// Sends a new message to the clients, or lets it wait behind older ones.
+    fn show_new(&mut self, id: GroupId, place: Place, said: &Arc<Said>, events: &mut Events) {
+        let mut at_once = Vec::new();
+        for conn in self.state.viewers(id) {
+            let Some(session) = self.state.sessions.get_mut(&conn) else { continue };
+            if session.missed.is_empty() {
+                session.expect(id, place);
+                at_once.push(conn);
+            } else {
+                session.missed.insert((place, id));
+            }
+        }
+        events.send(at_once, Event::Said(Arc::clone(said)));
+    }
+
+    /// A message as clients show it.
+    pub(super) fn said(&self, id: GroupId, message: &Message, content: &Content) -> Option<Arc<Said>> {
+        let (author, group) = (message.id.stream.author, self.node.group(id)?);
+        let to = match group.other(self.me()) {
+            None => self.channel_name(id)?,
+            Some(other) if author == self.me() => Arc::clone(&self.person(other).nick),
+            Some(_) => Arc::clone(&self.state.own.0),
+        };
+        let kind = match content.kind {
+            HerdKind::Text => Kind::Message,
+            HerdKind::Notice => Kind::Notice,
+            HerdKind::Action => Kind::Action,
+        };
+        // Between these characters clients expect commands of other clients, and carry them out.
+        let mut text = content.text.replace('\u{1}', "");
+        if group.other(self.me()).is_some() && text.contains(INVITATION_PREFIX) {
+            text = with_short_invitations(&text, &self.person(author).nick);
+        }
+        let stamp = Stamp { id: Some(message.id.to_string().into()), time_ms: message.time_ms };
+        Some(Arc::new(Said { from: self.person(author), to, kind, text, tags: Tags::new(), stamp }))
+    }
+
+    /// Sends a client some of the messages that it has missed.
+    pub(super) fn send_missed(&mut self, conn: Conn, events: &mut Events) {
+        for _ in 0..MISSED_AT_ONCE {
+            let Some(session) = self.state.sessions.get_mut(&conn) else { return };
+            let Some((place, id)) = session.missed.pop_first() else { return };
+            // Another client may have shown it meanwhile, and old ones are dropped.
+            let is_unseen = self.state.readings.get(&id).is_some_and(|reading| reading.is_unseen(place));
+            let group = self.node.group(id).filter(|_| is_unseen);
+            let message = group.and_then(|group| group.follower().history().get(place.id)).map(Arc::clone);
+            let Some(message) = message else { continue };
+            let content = group.and_then(|group| group.follower().read(&message));
+            let Some(said) = content.and_then(|content| self.said(id, &message, &content)) else { continue };
+            if let Some(session) = self.state.sessions.get_mut(&conn) {
+                session.expect(id, place);
+            }
+            events.send([conn], Event::Said(said));
+        }
+    }
+
+    /// A client will get what the person has not seen of a group, and what it was not sent yet.
+    pub(super) fn catch_up(&mut self, conn: Conn, id: GroupId) {
+        let reading = self.state.readings.get(&id).filter(|reading| reading.deadline().is_none());
+        if let (Some(reading), Some(session)) = (reading, self.state.sessions.get_mut(&conn)) {
+            let sent: BTreeSet<Place> = session.sent.get(&id).into_iter().flatten().copied().collect();
+            let missed = reading.unseen().filter(|place| !sent.contains(place));
+            session.missed.extend(missed.map(|place| (place, id)).filter(|it| !session.listed.contains(it)));
+        }
+    }
+
+    /// Old history that has become complete is shown.
+    pub(super) fn show_old_history(&mut self) {
+        for id in self.state.arriving.clone() {
+            let reading = self.state.readings.get_mut(&id);
+            if reading.is_none_or(|reading| reading.has_arrived(self.now)) {
+                self.state.arriving.remove(&id);
+                self.state.touched.insert(id);
+                for conn in self.state.viewers(id) {
+                    self.catch_up(conn, id);
+                }
+            }
+        }
+    }
+}
+
+/// Who is there.
+impl Chat<'_> {
+    fn is_present_anywhere(&self, person: PersonId) -> bool {
+        self.state.present.values().any(|people| people.contains(&person))
+    }
+
+    fn away_of(&self, group: GroupId, person: PersonId) -> Option<Arc<str>> {
+        let known = self.node.group(group)?.follower().people().get(person)?;
+        known.away.as_deref().map(Arc::from)
+    }
+
+    pub(super) fn came(&mut self, id: GroupId, person: PersonId, events: &mut Events) {
+        let is_removed =
+            self.node.group(id).is_none_or(|group| group.follower().charter().is_removed(person));
+        if person == self.me() || is_removed || !self.state.present.entry(id).or_default().insert(person) {
+            return;
+        }
+        let away = self.away_of(id, person);
+        if self.state.people.contains_key(&person) {
+            self.refresh(person, away, events);
+        } else {
+            self.state.people.insert(person, Known { nick: self.name_of(person), away });
+            events.send(self.state.all(), Event::Presence { who: self.person(person), online: true });
+        }
+        let Some(channel) = self.channel_name(id) else { return };
+        let (who, viewers) = (self.person(person), self.state.viewers(id));
+        let stamp = Stamp { id: None, time_ms: self.unix_ms() };
+        let joined = Event::Joined { who: Arc::clone(&who), channel: Arc::clone(&channel), stamp };
+        events.send(viewers.iter().copied(), joined);
+        if let Some(mode) = self.mode(id, person) {
+            let changes = vec![format!("+{mode}"), who.nick.to_string()];
+            events.send(viewers, Event::Modes { by: self.service(), target: channel, changes });
+        }
+    }
+
+    fn left_group(&mut self, id: GroupId, person: PersonId, events: &mut Events) {
+        let present = self.state.present.get_mut(&id);
+        if !present.is_some_and(|people| people.remove(&person)) {
+            return;
+        }
+        let who = self.person(person);
+        if !self.is_present_anywhere(person) {
+            self.state.people.remove(&person);
+            let all = self.state.all();
+            events.send(all.iter().copied(), Event::Quit { who: Arc::clone(&who), why: "Left".into() });
+            events.send(all, Event::Presence { who, online: false });
+        } else if let Some(channel) = self.channel_name(id) {
+            let stamp = Stamp { id: None, time_ms: self.unix_ms() };
+            events.send(self.state.viewers(id), Event::Parted { who, channel, why: None, stamp });
+        }
+    }
+
+    /// Shows changes of this node's person, whoever has made them.
+    pub(super) fn follow_own_changes(&mut self, events: &mut Events) {
+        let me = self.node.me();
+        if *self.state.own.0 == *me.nick && self.state.own.1 == me.away {
+            return;
+        }
+        let new = (Arc::from(&*me.nick), me.away.clone());
+        let (who, all) = (self.own(), self.state.all());
+        let (nick, away) = std::mem::replace(&mut self.state.own, new);
+        if nick != self.state.own.0 {
+            events.send(all.iter().copied(), Event::Nick { who, nick: Arc::clone(&self.state.own.0) });
+            // Somebody else may have been shown by this name.
+            let people: BTreeSet<PersonId> = self.state.people.keys().copied().collect();
+            for person in people {
+                self.show_name(person, events);
+            }
+        }
+        if away != self.state.own.1 {
+            events.send(all, Event::Away(self.own()));
+        }
+    }
+}
+
+/// Who may do what.
+impl Chat<'_> {
+    fn charter_changed(&mut self, id: GroupId, change: &Change, events: &mut Events) {
+        use crate::groups::charter::Ruling;
+        let Some(channel) = self.channel_name(id) else { return };
+        let viewers = self.state.viewers(id);
+        let mut modes = |by, changes: [String; 2]| {
+            let (target, changes) = (Arc::clone(&channel), changes.to_vec());
+            events.send(viewers.iter().copied(), Event::Modes { by, target, changes });
+        };
+        match change {
+            Change::Topic(text) => {
+                let by = self.setter_or_service(id, |ruling| matches!(ruling, Ruling::Topic(_)));
+                let (text, stamp) = (text.as_str().into(), Stamp { id: None, time_ms: self.unix_ms() });
+                events.send(viewers, Event::Topic { by, channel, text, stamp });
+            }
+            Change::Moderator { person, yes } => {
+                let is_it = |ruling: &Ruling| matches!(ruling, Ruling::Moderator { person: other, .. } if other == person);
+                if self.is_present(id, *person) {
+                    let sign = if *yes { "+o" } else { "-o" };
+                    modes(
+                        self.setter_or_service(id, is_it),
+                        [sign.to_owned(), self.person(*person).nick.to_string()],
+                    );
+                }
+            }
+            Change::Muted { person, until_ms } => {
+                let is_it = |ruling: &Ruling| matches!(ruling, Ruling::Muted { person: other, .. } if other == person);
+                let sign = if *until_ms > self.unix_ms() { "+q" } else { "-q" };
+                modes(self.setter_or_service(id, is_it), [sign.to_owned(), mask_of(*person)]);
+            }
+            Change::Removed { person, yes } => {
+                let is_it = |ruling: &Ruling| matches!(ruling, Ruling::Removed { person: other, .. } if other == person);
+                let (by, sign) = (self.setter_or_service(id, is_it), if *yes { "+b" } else { "-b" });
+                modes(Arc::clone(&by), [sign.to_owned(), mask_of(*person)]);
+                if *yes {
+                    self.removed(id, *person, by, events);
+                } else {
+                    self.readmitted(id, *person, events);
+                }
+            }
+            // They are seen when they come.
+            Change::Member { .. } => {}
+        }
+    }
+
+    pub(super) fn is_present(&self, id: GroupId, person: PersonId) -> bool {
+        person == self.me() || self.state.present.get(&id).is_some_and(|people| people.contains(&person))
+    }
+
+    fn removed(&mut self, id: GroupId, person: PersonId, by: Arc<ovid_irc::Person>, events: &mut Events) {
+        let Some(channel) = self.channel_name(id).filter(|_| self.is_present(id, person)) else { return };
+        let (nick, why) = (Arc::clone(&self.person(person).nick), "removed from the group".into());
+        events.send(self.state.viewers(id), Event::Kicked { by, nick, channel, why });
+        if person == self.me() {
+            for session in self.state.sessions.values_mut() {
+                session.hidden.insert(id);
+            }
+        } else if let Some(people) = self.state.present.get_mut(&id) {
+            people.remove(&person);
+            if !self.is_present_anywhere(person) {
+                self.state.people.remove(&person);
+            }
+        }
+    }
+
+    fn readmitted(&mut self, id: GroupId, person: PersonId, events: &mut Events) {
+        if person == self.me() {
+            for conn in self.state.all() {
+                self.unhide(conn, id, events);
+            }
+        } else {
+            let known = self.node.group(id).and_then(|group| group.follower().people().get(person));
+            if known.is_some_and(|known| known.is_online) {
+                self.came(id, person, events);
+            }
+        }
+    }
+
+    /// Shows a group again that a client did not show.
+    pub(super) fn unhide(&mut self, conn: Conn, id: GroupId, events: &mut Events) {
+        let session = self.state.sessions.get_mut(&conn);
+        if session.is_some_and(|session| session.hidden.remove(&id)) {
+            self.show_group(conn, id, events);
+            self.catch_up(conn, id);
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! Which messages of a group the person has seen in any client of this node.
+//!
+//! Messages do not always arrive in their order: somebody who was cut off has written meanwhile. So one place in the history does not say what was
+//! seen, and messages before it can be missing there.
+//!
+//! Who begins to follow a group gets its history from the others. Only the end of it counts as unseen.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use ovid_agent::codec::encoded;
+use ovid_agent::time::Time;
+
+use crate::groups::message::Place;
+
+#[derive(Debug)]
+pub(super) struct Reading {
+    unseen: BTreeSet<Place>,
+    /// The last message that was seen. Those before it were seen as well, unless they are in `unseen`.
+    last_seen: Option<Place>,
+    /// When the person has begun to follow the group. What was written earlier is its old history.
+    since_ms: u64,
+    /// Old history is arriving. It is complete at the first time, or at the second one at the latest.
+    arrival: Option<(Time, Time)>,
+    has_changed: bool,
+}
+
+/// What is stored of it.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Mark {
+    since_ms: u64,
+    last_seen: Option<Place>,
+    /// Messages up to the last seen one that were not.
+    missed: Vec<Place>,
+}
+
+impl Mark {
+    /// All that there is was written before the person has begun to read.
+    pub(super) fn new(since_ms: u64) -> Self {
+        Self { since_ms, last_seen: None, missed: Vec::new() }
+    }
+}
+
+encoded! { struct Mark { since_ms, last_seen, missed } }
+
+/// How many messages of the old history a newcomer sees.
+pub(super) const OLD_MAX: usize = 50;
+/// The old history is complete when none of it has come for this long.
+const PAUSE: Duration = Duration::from_secs(1);
+const ARRIVAL_MAX: Duration = Duration::from_secs(10);
+/// How many missed messages are stored by themselves. If there are more, some are shown again after a restart.
+const MISSED_MAX: usize = 200;
+
+impl Reading {
+    /// The reading of a group that the person follows from now on.
+    pub(super) fn new(since_ms: u64) -> Self {
+        Self { unseen: BTreeSet::new(), last_seen: None, since_ms, arrival: None, has_changed: true }
+    }
+
+    /// Continues after a restart. `messages` are those that others have written.
+    pub(super) fn restore(mark: &Mark, messages: impl Iterator<Item = Place>) -> Self {
+        let is_unseen = |place: &Place| Some(*place) > mark.last_seen || mark.missed.contains(place);
+        let mut reading = Self {
+            unseen: messages.filter(is_unseen).collect(),
+            last_seen: mark.last_seen,
+            since_ms: mark.since_ms,
+            arrival: None,
+            has_changed: false,
+        };
+        reading.skip_old();
+        reading
+    }
+
+    pub(super) fn unseen(&self) -> impl Iterator<Item = Place> {
+        self.unseen.iter().copied()
+    }
+
+    pub(super) fn is_unseen(&self, place: Place) -> bool {
+        self.unseen.contains(&place)
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.unseen.len()
+    }
+
+    pub(super) fn last_seen(&self) -> Option<Place> {
+        self.last_seen
+    }
+
+    /// Somebody else's message has arrived. False if it is shown later, together with others of the old history.
+    pub(super) fn add(&mut self, now: Time, place: Place) -> bool {
+        self.has_changed |= Some(place) < self.last_seen;
+        self.unseen.insert(place);
+        if place.time_ms < self.since_ms {
+            let latest = self.arrival.map_or(now + ARRIVAL_MAX, |(_, latest)| latest);
+            self.arrival = Some(((now + PAUSE).min(latest), latest));
+        }
+        self.arrival.is_none()
+    }
+
+    /// When the old history is complete.
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.arrival.map(|(at, _)| at)
+    }
+
+    /// Whether the old history has become complete.
+    pub(super) fn has_arrived(&mut self, now: Time) -> bool {
+        self.arrival.is_some_and(|(at, _)| at <= now) && self.end_arrival()
+    }
+
+    /// Shows the old history as far as it has arrived. False if none is arriving.
+    pub(super) fn end_arrival(&mut self) -> bool {
+        let was_arriving = self.arrival.take().is_some();
+        if was_arriving {
+            self.skip_old();
+        }
+        was_arriving
+    }
+
+    /// Counts all but the end of the old history as seen.
+    fn skip_old(&mut self) {
+        let since_ms = self.since_ms;
+        let old = self.unseen.iter().take_while(|place| place.time_ms < since_ms).count();
+        for _ in OLD_MAX..old {
+            if let Some(place) = self.unseen.pop_first() {
+                self.saw(place);
+            }
+        }
+    }
+
+    /// The person has seen this message, or written it.
+    pub(super) fn saw(&mut self, place: Place) {
+        let was_unseen = self.unseen.remove(&place);
+        self.has_changed |= was_unseen || Some(place) > self.last_seen;
+        self.last_seen = self.last_seen.max(Some(place));
+    }
+
+    /// Forgets messages that are not kept any longer.
+    pub(super) fn retain(&mut self, is_kept: impl Fn(Place) -> bool) {
+        self.unseen.retain(|place| is_kept(*place));
+    }
+
+    /// What has to be stored, if it has changed.
+    pub(super) fn take_mark(&mut self) -> Option<Mark> {
+        std::mem::take(&mut self.has_changed).then(|| self.mark())
+    }
+
+    fn mark(&self) -> Mark {
+        let before = self.unseen.iter().copied().take_while(|place| Some(*place) < self.last_seen);
+        let missed: Vec<Place> = before.take(MISSED_MAX).collect();
+        let last_seen = if missed.len() < MISSED_MAX { self.last_seen } else { missed.last().copied() };
+        Mark { since_ms: self.since_ms, last_seen, missed }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::groups::message::{MessageId, Stream};
+    use crate::groups::person::PersonId;
+
+    const NOW: Time = Time::ZERO;
+
+    fn place(time_ms: u64) -> Place {
+        let stream = Stream { author: PersonId([1; 32]), start: 1 };
+        Place { time_ms, id: MessageId { stream, number: time_ms } }
+    }
+
+    fn times(reading: &Reading) -> Vec<u64> {
+        reading.unseen().map(|place| place.time_ms).collect()
+    }
+
+    #[test]
+    fn a_message_that_comes_late_is_unseen_even_after_a_restart() {
+        let mut reading = Reading::new(0);
+        for time in [1, 2, 5, 6] {
+            assert!(reading.add(NOW, place(time)));
+        }
+        reading.saw(place(1));
+        reading.saw(place(5));
+        reading.add(NOW, place(3));
+        let mark = reading.take_mark().expect("it has changed");
+        assert_eq!(reading.take_mark(), None);
+        let again = Reading::restore(&mark, [1, 2, 3, 5, 6].map(place).into_iter());
+        assert_eq!((times(&reading), times(&again)), (vec![2, 3, 6], vec![2, 3, 6]));
+    }
+
+    #[test]
+    fn a_newcomer_sees_the_end_of_the_old_history_when_it_is_complete() {
+        let mut reading = Reading::new(1_000);
+        let seconds = |seconds| NOW + Duration::from_secs(seconds);
+        for time in 0..200 {
+            assert!(!reading.add(NOW, place(time)));
+        }
+        assert!(!reading.add(NOW, place(1_001)), "it comes after the old ones");
+        assert!(!reading.has_arrived(NOW) && reading.has_arrived(seconds(1)));
+        assert_eq!((reading.len(), times(&reading)[0]), (OLD_MAX + 1, 150));
+        assert!(reading.add(seconds(2), place(1_002)));
+        for second in 3..14 {
+            reading.add(seconds(second), place(300 + second));
+        }
+        assert!(reading.deadline() <= Some(seconds(13)), "it does not wait for ever");
+    }
+
+    #[test]
+    fn of_many_missed_messages_the_stored_mark_names_some_and_none_is_lost() {
+        let mut reading = Reading::new(0);
+        for time in 1..1_000 {
+            reading.add(NOW, place(time));
+        }
+        reading.saw(place(999));
+        let mark = reading.take_mark().expect("it has changed");
+        assert_eq!(mark.missed.len(), MISSED_MAX);
+        let again = Reading::restore(&mark, (1..1_000).map(place));
+        assert!(times(&reading).iter().all(|time| times(&again).contains(time)));
+    }
+}

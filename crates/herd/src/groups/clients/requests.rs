@@ -1,0 +1,404 @@
+//! What clients want done.
+
+use ovid_agent::Conn;
+use ovid_irc::wire::{beginning, matches_mask};
+use ovid_irc::{Entry, Event, Events, Kind, ModeChange, Progress, Request, WEB_CLIENTS_FROM};
+
+use super::answers::refuse;
+use super::people::{SERVICE, mask_of};
+use super::{Chat, Session, Writer};
+use crate::groups::charter::{FOR_GOOD, Ruling};
+use crate::groups::group::INVITATION_PREFIX;
+use crate::groups::message::{GroupId, Kind as HerdKind};
+use crate::groups::names;
+use crate::groups::node::CommandError;
+use crate::groups::person::PersonId;
+use crate::groups::presence::AWAY_BYTES_MAX;
+
+const NO_ACCOUNTS: &str = "This node belongs to one person, and has no accounts";
+
+impl Chat<'_> {
+    pub(super) fn carry_out(&mut self, client: Conn, request: Request, events: &mut Events) -> Progress {
+        let result = match request {
+            Request::Enter(entry) => {
+                self.enter(client, &entry, events);
+                Ok(())
+            }
+            Request::Say { to, kind, text, .. } => return self.say(client, &to, kind, &text, events),
+            Request::Channels { conditions } => return self.look_for_groups(client, conditions, events),
+            Request::Invite { nick, channel } => return self.invite(client, &nick, &channel, events),
+            Request::Join { channel, key } => self.join(client, &channel, key.as_deref(), events),
+            Request::Part { channel, .. } => self.part(client, &channel, events),
+            Request::Topic { channel, text } => self.rule(&channel, Ruling::Topic(text)),
+            Request::Modes { channel, changes } => {
+                for change in changes {
+                    self.change_mode(&channel, &change, events);
+                }
+                Ok(())
+            }
+            Request::Kick { channel, nick, .. } => match self.find_person(&nick) {
+                Some(person) => self.rule(&channel, Ruling::Removed { person, yes: true }),
+                None => Err((nick, CommandError::NobodyKnown)),
+            },
+            request => {
+                self.settle(client, request, events);
+                return Progress::Done;
+            }
+        };
+        if let Err((about, error)) = result {
+            refuse(&about, &error, events);
+        }
+        // What has changed comes as events of the node, and belongs to the answer.
+        self.state.waiting.push_back(client);
+        Progress::Later
+    }
+
+    /// Requests that are answered at once.
+    fn settle(&mut self, client: Conn, request: Request, events: &mut Events) {
+        match request {
+            Request::LogIn { .. } => events.reply(Event::NotLoggedIn(NO_ACCOUNTS.to_owned())),
+            Request::Register { .. } => {
+                let (about, text) = (vec!["*".to_owned()], NO_ACCOUNTS.to_owned());
+                events.reply(Event::Fail {
+                    command: "REGISTER",
+                    code: "TEMPORARILY_UNAVAILABLE",
+                    about,
+                    text,
+                });
+            }
+            Request::Nick(nick) => self.rename(&nick, events),
+            Request::Away(why) => {
+                let (code, text) = match why {
+                    Some(_) => (306, "You have been marked as being away"),
+                    None => (305, "You are no longer marked as being away"),
+                };
+                self.node.set_away(self.now, why.map(|why| beginning(&why, AWAY_BYTES_MAX).to_owned()));
+                events.numeric(code, &[], text);
+                self.follow_own_changes(events);
+            }
+            Request::History(wanted) => self.history(wanted, events),
+            Request::Targets { after_ms, before_ms, limit } => {
+                events.reply(Event::Targets(self.targets((after_ms, before_ms), limit)));
+            }
+            Request::Read { target, upto_ms } => self.read_until(&target, upto_ms),
+            Request::Arrived { ids } => self.confirmed(client, &ids),
+            _ => {}
+        }
+    }
+
+    fn enter(&mut self, client: Conn, entry: &Entry, events: &mut Events) {
+        let password = entry.password.as_ref().map(|password| &password.0);
+        if self.state.password.as_ref().is_some_and(|wanted| Some(&wanted.0) != password) {
+            return events.reply(Event::Rejected("This is not the password of this node".to_owned()));
+        }
+        if client < WEB_CLIENTS_FROM && !self.state.has_nick && !self.node.has_chosen_nick() {
+            let is_free = self.nick_error(&entry.nick).is_none();
+            // The default may be the name of the service.
+            let nick = if is_free { entry.nick.clone() } else { format!("{SERVICE}_") };
+            let _ = self.node.rename(self.now, &nick);
+            self.follow_own_changes(events);
+        }
+        let own = self.own();
+        let is_other = *own.nick != *entry.nick;
+        events.reply(Event::Entered(own));
+        if is_other {
+            let text =
+                format!("You are {} on this node. /nick changes it in all your clients", self.state.own.0);
+            events.reply(Event::Remark(text));
+        }
+        let mut session = Session { is_in: true, ..Session::default() };
+        let me = self.me();
+        let groups: Vec<GroupId> = self.node.groups().map(|(id, _)| id).collect();
+        for id in &groups {
+            if self.node.group(*id).is_some_and(|group| group.follower().charter().is_removed(me)) {
+                session.hidden.insert(*id);
+            }
+        }
+        if client >= WEB_CLIENTS_FROM {
+            for (id, reading) in &self.state.readings {
+                session.listed.extend(reading.unseen().map(|place| (place, *id)));
+            }
+        }
+        self.state.sessions.insert(client, session);
+        for id in groups {
+            if self.state.viewers(id).contains(&client) {
+                self.show_group(client, id, events);
+                // A page reads the history by itself.
+                if client < WEB_CLIENTS_FROM {
+                    self.catch_up(client, id);
+                }
+            }
+        }
+    }
+
+    /// Why the person cannot take a nickname, if so.
+    fn nick_error(&self, nick: &str) -> Option<(u16, &'static str)> {
+        let owner = self.node.find_person(nick);
+        if nick.eq_ignore_ascii_case(SERVICE) || owner.is_some_and(|owner| owner != self.me()) {
+            Some((433, "Nickname is already in use"))
+        } else if names::is_nick(nick) {
+            None
+        } else {
+            Some((432, "A nickname begins with a letter, and has letters, digits, - and _"))
+        }
+    }
+
+    fn rename(&mut self, nick: &str, events: &mut Events) {
+        if let Some((code, text)) = self.nick_error(nick) {
+            return events.numeric(code, &[nick], text);
+        }
+        match self.node.rename(self.now, nick) {
+            Ok(()) => self.follow_own_changes(events),
+            Err(error) => refuse(nick, &error, events),
+        }
+    }
+}
+
+/// Groups.
+impl Chat<'_> {
+    fn join(
+        &mut self,
+        client: Conn,
+        channel: &str,
+        key: Option<&str>,
+        events: &mut Events,
+    ) -> Result<(), (String, CommandError)> {
+        let name = channel.trim_start_matches('#');
+        let key = key.filter(|key| key.starts_with(INVITATION_PREFIX)).map(str::to_owned);
+        let invitation = key.or_else(|| self.find_invitation(name));
+        let id = self.node.follow(self.now, invitation.as_deref().unwrap_or(name));
+        let id = id.map_err(|error| (channel.to_owned(), error))?;
+        if self.node.group(id).is_some_and(|group| group.follower().charter().is_removed(self.me())) {
+            events.numeric(
+                474,
+                &[channel],
+                "You were removed from this group; a moderator can let you in again",
+            );
+        } else {
+            self.unhide(client, id, events);
+        }
+        Ok(())
+    }
+
+    fn part(
+        &mut self,
+        client: Conn,
+        channel: &str,
+        events: &mut Events,
+    ) -> Result<(), (String, CommandError)> {
+        let refused = |error| (channel.to_owned(), error);
+        let id = self.find_channel(channel).ok_or_else(|| refused(CommandError::NotFollowed))?;
+        let is_private = self.node.group(id).is_some_and(|group| group.follower().group().is_sealed());
+        if !is_private {
+            return self.node.unfollow(self.now, id).map_err(refused);
+        }
+        let is_new = self.state.sessions.get_mut(&client).is_some_and(|session| {
+            session.missed.retain(|(_, group)| *group != id);
+            session.sent.remove(&id);
+            session.hidden.insert(id)
+        });
+        if is_new && let Some(name) = self.channel_name(id) {
+            let stamp = ovid_irc::Stamp { id: None, time_ms: self.unix_ms() };
+            let text = format!(
+                "{name} is private, so it is only hidden: /join {name} shows it. To leave it for good: /msg herd leave {name}"
+            );
+            let why = Some("hidden".into());
+            events.reply(Event::Parted { who: self.own(), channel: name, why, stamp });
+            events.reply(Event::Remark(text));
+        }
+        Ok(())
+    }
+
+    /// Changes a setting of a group.
+    fn rule(&mut self, channel: &str, ruling: Ruling) -> Result<(), (String, CommandError)> {
+        let refused = |error| (channel.to_owned(), error);
+        let id = self.find_channel(channel).ok_or_else(|| refused(CommandError::NotFollowed))?;
+        self.node.rule(self.now, id, ruling).map_err(refused)
+    }
+
+    fn change_mode(&mut self, channel: &str, change: &ModeChange, events: &mut Events) {
+        let ModeChange { set, letter, value } = change;
+        let Some(value) = value else { return self.list_mode(channel, *letter, events) };
+        let Some(id) = self.find_channel(channel) else {
+            return refuse(channel, &CommandError::NotFollowed, events);
+        };
+        let person = match letter {
+            'o' => self.find_person(value),
+            _ => self.find_masked(id, value),
+        };
+        let Some(person) = person else {
+            return events.numeric(401, &[value], "Name one person who is known in this group");
+        };
+        let ruling = match letter {
+            'o' => Ruling::Moderator { person, yes: *set },
+            'b' => Ruling::Removed { person, yes: *set },
+            'q' => Ruling::Muted { person, until_ms: if *set { FOR_GOOD } else { 0 } },
+            _ => return events.numeric(482, &[channel], "A group keeps its founder, and these modes"),
+        };
+        if let Err((about, error)) = self.rule(channel, ruling) {
+            refuse(&about, &error, events);
+        }
+    }
+
+    /// The removed people of a group, or the muted ones.
+    fn list_mode(&self, channel: &str, letter: char, events: &mut Events) {
+        let id = self.find_channel(channel);
+        for (person, by, at_ms) in id.map(|id| self.restricted(id, letter)).unwrap_or_default() {
+            let (mask, by, at) = (mask_of(person), self.person(by).nick.clone(), (at_ms / 1000).to_string());
+            match letter {
+                'b' => events.numeric(367, &[channel, &mask, &by, &at], ""),
+                _ => events.numeric(728, &[channel, "q", &mask, &by, &at], ""),
+            }
+        }
+        match letter {
+            'b' => events.numeric(368, &[channel], "End of the list of removed people"),
+            'q' => events.numeric(729, &[channel, "q"], "End of the list of muted people"),
+            _ => events.numeric(482, &[channel], "This mode does not change"),
+        }
+    }
+
+    /// Who was removed or muted, by whom and when.
+    fn restricted(&self, id: GroupId, letter: char) -> Vec<(PersonId, PersonId, u64)> {
+        let (Some(group), now_ms) = (self.node.group(id), self.unix_ms()) else { return Vec::new() };
+        let charter = group.follower().charter();
+        let mut found = Vec::new();
+        for setting in charter.settings() {
+            let person = match setting.ruling {
+                Ruling::Removed { person, yes: true } if letter == 'b' && charter.is_removed(person) => {
+                    person
+                }
+                Ruling::Muted { person, until_ms }
+                    if letter == 'q' && until_ms > now_ms && !charter.may_write(person, now_ms) =>
+                {
+                    person
+                }
+                _ => continue,
+            };
+            if found.iter().all(|(other, _, _)| *other != person) {
+                found.push((person, setting.author, setting.time_ms));
+            }
+        }
+        found
+    }
+
+    /// The one person whom a nickname or a mask such as `*!*@k3f5w2m7` fits.
+    fn find_masked(&self, id: GroupId, mask: &str) -> Option<PersonId> {
+        if !mask.contains(['!', '@', '*']) {
+            return self.find_person(mask);
+        }
+        let restricted = ['b', 'q'].into_iter().flat_map(|letter| self.restricted(id, letter));
+        let present = self.state.present.get(&id).into_iter().flatten().copied();
+        let mut people: Vec<PersonId> = restricted.map(|(person, _, _)| person).chain(present).collect();
+        people.retain(|person| matches_mask(mask, &self.person(*person).source()));
+        people.sort_unstable();
+        people.dedup();
+        if let [person] = people[..] { Some(person) } else { None }
+    }
+}
+
+/// Messages.
+impl Chat<'_> {
+    fn say(&mut self, client: Conn, to: &str, kind: Kind, text: &str, events: &mut Events) -> Progress {
+        if kind == Kind::Tags {
+            return Progress::Done;
+        }
+        if to.eq_ignore_ascii_case(SERVICE) {
+            return self.command(client, text, events);
+        }
+        let Some((kind, text)) = content_of(kind, text) else {
+            events.numeric(404, &[to], "This network passes on no CTCP");
+            return Progress::Done;
+        };
+        let id = if to.starts_with('#') {
+            self.find_channel(to).ok_or(CommandError::NotFollowed)
+        } else {
+            self.conversation(to, events)
+        };
+        self.write(client, to, id, kind, text, None, events)
+    }
+
+    /// The conversation with a person. The client is told if they are away.
+    fn conversation(&mut self, nick: &str, events: &mut Events) -> Result<GroupId, CommandError> {
+        let person = self.find_person(nick).filter(|person| *person != self.me());
+        let person = person.ok_or(CommandError::NobodyKnown)?;
+        let id = self.node.follow_person(self.now, person)?;
+        let known = self.person(person);
+        let why = if known.is_online { known.away.as_deref() } else { Some("offline: messages wait") };
+        if let Some(why) = why {
+            events.numeric(301, &[&known.nick], why);
+        }
+        Ok(id)
+    }
+
+    #[expect(clippy::too_many_arguments, reason = "a message, its place and what follows it")]
+    fn write(
+        &mut self,
+        client: Conn,
+        to: &str,
+        id: Result<GroupId, CommandError>,
+        kind: HerdKind,
+        text: &str,
+        answer: Option<Event>,
+        events: &mut Events,
+    ) -> Progress {
+        self.state.next_writer += 1;
+        let writer = self.state.next_writer;
+        let written = id.and_then(|id| {
+            // The event can come before the node returns.
+            self.state.writers.insert(writer, Writer { conn: client, group: Some(id), answer });
+            self.node.write(self.now, id, kind, text, writer)
+        });
+        let Err(error) = written else { return Progress::Later };
+        self.state.writers.remove(&writer);
+        refuse(to, &error, events);
+        Progress::Done
+    }
+
+    /// Sends somebody a message that says how to join.
+    fn invite(&mut self, client: Conn, nick: &str, channel: &str, events: &mut Events) -> Progress {
+        let invitation = self.find_channel(channel).ok_or(CommandError::NotFollowed).and_then(|id| {
+            let is_private = self.node.group(id).is_some_and(|group| group.follower().group().is_sealed());
+            let name = self.channel_name(id).unwrap_or_default();
+            let word =
+                if is_private { self.node.invite(self.now, id)?.to_string() } else { name.to_string() };
+            Ok((name, word))
+        });
+        let (name, word) = match invitation {
+            Ok(invitation) => invitation,
+            Err(error) => {
+                refuse(channel, &error, events);
+                return Progress::Done;
+            }
+        };
+        let id = self.conversation(nick, events);
+        let text = format!("Come to {name}: /join {word}");
+        let about = vec![nick.to_owned(), name.to_string()];
+        let answer = Event::Numeric { code: 341, about, text: String::new() };
+        self.write(client, nick, id, HerdKind::Text, &text, Some(answer), events)
+    }
+
+    /// A message to the service.
+    fn command(&mut self, client: Conn, line: &str, events: &mut Events) -> Progress {
+        self.state.next_writer += 1;
+        let writer = self.state.next_writer;
+        self.state.writers.insert(writer, Writer { conn: client, group: None, answer: None });
+        let progress = self.console(client, line, writer, events);
+        if progress == Progress::Done {
+            self.state.writers.remove(&writer);
+        }
+        progress
+    }
+}
+
+/// What a client writes, unless it is a command for another client (CTCP).
+fn content_of(kind: Kind, text: &str) -> Option<(HerdKind, &str)> {
+    if let Some(command) = text.strip_prefix('\u{1}') {
+        return Some((HerdKind::Action, command.trim_end_matches('\u{1}').strip_prefix("ACTION ")?));
+    }
+    let kind = match kind {
+        Kind::Notice => HerdKind::Notice,
+        Kind::Action => HerdKind::Action,
+        Kind::Message | Kind::Tags => HerdKind::Text,
+    };
+    Some((kind, text))
+}

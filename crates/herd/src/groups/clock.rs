@@ -1,0 +1,160 @@
+//! The time of day, corrected if this machine's clock is wrong: neighbours say what theirs show.
+//!
+//! Messages carry the time at which they were written, and followers drop what is too old. So a node with a wrong clock would lose what it writes.
+//! It takes the median of its own clock and those of its neighbours. Of two, that is the earlier one, and both choose alike. Machines without a
+//! battery begin in 1970, so clocks from before this program existed do not count.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use ovid_agent::time::{Calendar, POSSIBLE_FROM_MS, Time};
+
+/// A point in time, by both clocks.
+#[derive(Clone, Copy, Debug)]
+pub struct Moment {
+    pub now: Time,
+    /// In milliseconds since 1970 (UTC), corrected.
+    pub unix_ms: u64,
+    /// What this machine's clock shows, for others.
+    pub own_ms: u64,
+}
+
+#[derive(Debug)]
+pub struct Clock {
+    calendar: Calendar,
+    /// What the clocks of others have shown when this node's time began.
+    others: BTreeMap<SocketAddr, i64>,
+    /// The same for the clock that counts, if it is not this machine's.
+    corrected: Option<i64>,
+    /// What this machine's clock had shown then, at the last comparison.
+    own: i64,
+}
+
+/// How many neighbours are asked at most.
+const OTHERS_MAX: usize = 31;
+/// Smaller differences do no harm, and are not corrected.
+const TOLERANCE_MS: u64 = 30_000;
+
+impl Clock {
+    pub fn new(calendar: Calendar) -> Self {
+        Self { calendar, others: BTreeMap::new(), corrected: None, own: 0 }
+    }
+
+    pub fn at(&self, now: Time) -> Moment {
+        let own_ms = self.calendar.unix_ms(now);
+        let corrected =
+            self.corrected.map(|began| u64::try_from(began.saturating_add(ms_of(now))).unwrap_or(0));
+        Moment { now, unix_ms: corrected.unwrap_or(own_ms), own_ms }
+    }
+
+    /// This machine's clock.
+    pub fn calendar(&self) -> Calendar {
+        self.calendar.clone()
+    }
+
+    /// Notes what the clock of another node shows. Returns the new correction in milliseconds if it has changed.
+    pub fn compare(&mut self, now: Time, with: SocketAddr, unix_ms: u64) -> Option<i64> {
+        if self.was_set() {
+            self.others.clear();
+            self.own = self.own_began();
+        }
+        if self.others.len() >= OTHERS_MAX && !self.others.contains_key(&with) {
+            self.others.pop_first();
+        }
+        let began = i64::try_from(unix_ms).unwrap_or(i64::MAX).saturating_sub(ms_of(now));
+        self.others.insert(with, began);
+        let own = self.own_began();
+        let mut clocks: Vec<i64> = self.others.values().copied().chain([own]).collect();
+        clocks.retain(|began| {
+            u64::try_from(began.saturating_add(ms_of(now))).is_ok_and(|shown| shown >= POSSIBLE_FROM_MS)
+        });
+        clocks.sort_unstable();
+        let median = clocks.get(clocks.len().saturating_sub(1) / 2).copied().unwrap_or(own);
+        let corrected = (median.abs_diff(own) > TOLERANCE_MS).then_some(median);
+        // Messages take some time, so the difference is never quite the same.
+        let has_changed = match (self.corrected, corrected) {
+            (Some(before), Some(after)) => before.abs_diff(after) > TOLERANCE_MS,
+            (before, after) => before.is_some() != after.is_some(),
+        };
+        has_changed.then(|| {
+            self.corrected = corrected;
+            self.correction_ms()
+        })
+    }
+
+    /// By how much this machine's clock is corrected, in milliseconds.
+    pub fn correction_ms(&self) -> i64 {
+        self.corrected.filter(|_| !self.was_set()).map_or(0, |began| began.saturating_sub(self.own_began()))
+    }
+
+    fn own_began(&self) -> i64 {
+        i64::try_from(self.calendar.unix_ms(Time::ZERO)).unwrap_or(i64::MAX)
+    }
+
+    /// Whether this machine's clock was set since the last comparison.
+    fn was_set(&self) -> bool {
+        self.own.abs_diff(self.own_began()) > TOLERANCE_MS
+    }
+}
+
+fn ms_of(now: Time) -> i64 {
+    i64::try_from(now.as_nanos() / 1_000_000).expect("a 64-bit number of nanoseconds")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOON: u64 = 1_800_000_000_000;
+    const HOUR: i64 = 3_600_000;
+
+    fn address(port: u16) -> SocketAddr {
+        ([127, 0, 0, 1], port).into()
+    }
+
+    #[test]
+    fn two_nodes_choose_the_same_time() {
+        let clocks = [NOON, NOON + 3_600_000].map(|unix_ms| Clock::new(Calendar::new(unix_ms)));
+        let [mut early, mut late] = clocks;
+        assert_eq!(early.compare(Time::ZERO, address(2), NOON + 3_600_000), None);
+        assert_eq!(late.compare(Time::ZERO, address(1), NOON), Some(-HOUR));
+        assert_eq!(early.at(Time::ZERO).unix_ms, late.at(Time::ZERO).unix_ms);
+        assert_eq!(late.compare(Time::ZERO, address(1), NOON + 20), None, "nearly the same");
+    }
+
+    #[test]
+    fn a_machine_that_begins_in_1970_takes_the_time_of_another() {
+        let mut clock = Clock::new(Calendar::new(5_000));
+        clock.compare(Time::ZERO, address(2), NOON);
+        assert_eq!(clock.at(Time::ZERO).unix_ms, NOON);
+        let mut other = Clock::new(Calendar::new(NOON));
+        assert_eq!(other.compare(Time::ZERO, address(1), 5_000), None);
+    }
+
+    #[test]
+    fn a_clock_that_is_set_right_is_not_corrected_any_more() {
+        let calendar = Calendar::new(NOON + 7_200_000);
+        let mut clock = Clock::new(calendar.clone());
+        for port in [2, 3] {
+            clock.compare(Time::ZERO, address(port), NOON);
+        }
+        assert_eq!((clock.at(Time::ZERO).unix_ms, clock.correction_ms()), (NOON, -2 * HOUR));
+        calendar.set(Time::ZERO, NOON);
+        assert_eq!(clock.at(Time::ZERO).unix_ms, NOON);
+        assert_eq!(clock.compare(Time::ZERO, address(2), NOON), Some(0));
+    }
+
+    #[test]
+    fn a_minority_of_wrong_clocks_changes_nothing() {
+        let mut clock = Clock::new(Calendar::new(NOON));
+        for (port, unix_ms) in [(2, NOON + 5), (3, NOON + 9), (1, NOON / 2), (4, u64::MAX)] {
+            assert_eq!(clock.compare(Time::ZERO, address(port), unix_ms), None);
+        }
+        assert_eq!(clock.at(Time::ZERO).unix_ms, NOON);
+        for port in 6..100 {
+            clock.compare(Time::ZERO, address(port), 0);
+        }
+        assert_eq!(clock.at(Time::ZERO).unix_ms, NOON, "nobody lives in 1970");
+        assert!(clock.others.len() <= OTHERS_MAX);
+    }
+}

@@ -1,0 +1,255 @@
+//! Commands as lines of text: for `ovid herd`, for terminals and for simulations.
+
+use ovid_agent::time::Time;
+use serde::{Deserialize, Serialize};
+
+use super::charter::{FOR_GOOD, Role, Ruling};
+use super::group::Access;
+use super::message::{GroupId, Kind};
+use super::node::{CommandError, Node};
+use crate::dht::Search;
+
+/// The answer to a command.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Answer {
+    /// It is done. The text is for people, and can be empty.
+    Done(String),
+    Error(String),
+    Groups(Vec<GroupLine>),
+    People(Vec<PersonLine>),
+    Messages(Vec<MessageLine>),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupLine {
+    pub name: String,
+    /// How many people are there, if this node follows the group.
+    pub people: Option<usize>,
+    pub messages: usize,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub topic: String,
+    pub is_private: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PersonLine {
+    pub name: String,
+    pub key: String,
+    pub role: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub away: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MessageLine {
+    pub id: String,
+    /// In milliseconds since 1970 (UTC).
+    pub time_ms: u64,
+    pub from: String,
+    /// Whether this says what its author does.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_action: bool,
+    pub text: String,
+}
+
+/// What follows from a command.
+#[derive(Debug)]
+pub enum Outcome {
+    Answer(Answer),
+    /// The answer comes when the message is stored.
+    Writing,
+    /// The answer comes when the list is complete.
+    Listing(Search),
+}
+
+/// How many messages `log` shows, unless there is a number.
+const LOG_DEFAULT: usize = 50;
+
+impl Node {
+    /// Carries out a line. `writer` is the number that comes back with the event of a message.
+    pub fn command(&mut self, now: Time, line: &str, writer: u64) -> Outcome {
+        let (verb, rest) = split(line);
+        let result = match verb {
+            "say" | "do" | "to" => self.command_to_write(now, verb, rest, writer).map(|()| Outcome::Writing),
+            "groups" => self.list_groups(now).map_or_else(
+                // Without other nodes there is nothing to look for.
+                |_| Ok(Outcome::Answer(Answer::Groups(self.group_lines()))),
+                |list| Ok(Outcome::Listing(list)),
+            ),
+            _ => self.command_at_once(now, verb, rest).map(Outcome::Answer),
+        };
+        result.unwrap_or_else(|error| Outcome::Answer(Answer::Error(error)))
+    }
+
+    fn command_to_write(&mut self, now: Time, verb: &str, rest: &str, writer: u64) -> Result<(), String> {
+        let (name, text) = split(rest);
+        let group = if verb == "to" {
+            let person = self.find_person(name).ok_or(CommandError::NobodyKnown).map_err(text_of)?;
+            self.follow_person(now, person).map_err(text_of)?
+        } else {
+            self.find_group(name).map_err(text_of)?
+        };
+        let kind = if verb == "do" { Kind::Action } else { Kind::Text };
+        self.write(now, group, kind, text, writer).map(drop).map_err(text_of)
+    }
+
+    fn command_at_once(&mut self, now: Time, verb: &str, rest: &str) -> Result<Answer, String> {
+        let (first, second) = split(rest);
+        let done = |text: String| Ok(Answer::Done(text));
+        match verb {
+            "follow" => {
+                let id = self.follow(now, rest).map_err(text_of)?;
+                done(format!("you follow {}", self.label(id)))
+            }
+            "leave" => {
+                let id = self.find_group(rest).map_err(text_of)?;
+                self.unfollow(now, id).map_err(text_of)?;
+                done(String::new())
+            }
+            "found" => {
+                let (name, is_private) = if first == "private" { (second, true) } else { (rest, false) };
+                let id = self.found(now, name, is_private).map_err(text_of)?;
+                done(format!("you have founded {}", self.label(id)))
+            }
+            "invite" => {
+                let id = self.find_group(rest).map_err(text_of)?;
+                done(self.invite(now, id).map_err(text_of)?.to_string())
+            }
+            "who" => {
+                let id = self.find_group(rest).map_err(text_of)?;
+                Ok(Answer::People(self.person_lines(id)))
+            }
+            "log" => {
+                let id = self.find_group(first).map_err(text_of)?;
+                let count = if second.is_empty() {
+                    LOG_DEFAULT
+                } else {
+                    second.parse().map_err(|_| format!("{second:?} is not a number of messages"))?
+                };
+                Ok(Answer::Messages(self.message_lines(id, count)))
+            }
+            "nick" if rest.is_empty() => done(self.me().nick.clone()),
+            "nick" => self.rename(now, rest).map(|()| Answer::Done(String::new())).map_err(text_of),
+            "ignore" | "unignore" => {
+                let person = self.find_person(rest).ok_or(CommandError::NobodyKnown).map_err(text_of)?;
+                self.ignore(person, verb == "ignore");
+                done(String::new())
+            }
+            "topic" | "mute" | "unmute" | "remove" | "readmit" | "moderator" | "dismiss" => {
+                let id = self.find_group(first).map_err(text_of)?;
+                self.command_to_rule(now, id, verb, second)?;
+                done(String::new())
+            }
+            "status" => {
+                let counters = self.counters().into_iter().map(|(name, value)| format!("{name}={value}"));
+                done(counters.collect::<Vec<_>>().join(" "))
+            }
+            "key" => done(self.me().identity.id().to_string()),
+            _ => Err(format!("{verb:?} is no command; there are {COMMANDS}")),
+        }
+    }
+
+    fn command_to_rule(&mut self, now: Time, id: GroupId, verb: &str, rest: &str) -> Result<(), String> {
+        let ruling = if verb == "topic" {
+            Ruling::Topic(rest.to_owned())
+        } else {
+            let (name, minutes) = split(rest);
+            let person = self.find_person(name).ok_or(CommandError::NobodyKnown).map_err(text_of)?;
+            match verb {
+                "mute" if minutes.is_empty() => Ruling::Muted { person, until_ms: FOR_GOOD },
+                "mute" => {
+                    let minutes: u64 =
+                        minutes.parse().map_err(|_| format!("{minutes:?} is not a number of minutes"))?;
+                    let until_ms = self.at(now).unix_ms.saturating_add(minutes.saturating_mul(60_000));
+                    Ruling::Muted { person, until_ms }
+                }
+                "unmute" => Ruling::Muted { person, until_ms: 0 },
+                "remove" | "readmit" => Ruling::Removed { person, yes: verb == "remove" },
+                _ => Ruling::Moderator { person, yes: verb == "moderator" },
+            }
+        };
+        self.rule(now, id, ruling).map_err(text_of)
+    }
+}
+
+/// What commands show.
+impl Node {
+    /// The name of a group for its person.
+    pub fn label(&self, id: GroupId) -> String {
+        let Some(group) = self.group(id) else { return String::new() };
+        match group.other(self.me().identity.id()) {
+            Some(other) => self.name_of(other),
+            None => group.label().to_string(),
+        }
+    }
+
+    pub fn group_lines(&self) -> Vec<GroupLine> {
+        let line = |(id, group): (GroupId, &super::node::Group)| GroupLine {
+            name: self.label(id),
+            people: Some(group.follower().people().online().count()),
+            messages: group.follower().history().len(),
+            topic: group.follower().charter().topic().to_owned(),
+            is_private: !matches!(group.follower().group().access(), Access::Open | Access::Founded),
+        };
+        let mut lines: Vec<GroupLine> = self.groups().map(line).collect();
+        lines.sort_by(|one, other| one.name.cmp(&other.name));
+        lines
+    }
+
+    pub fn person_lines(&self, id: GroupId) -> Vec<PersonLine> {
+        let Some(group) = self.group(id) else { return Vec::new() };
+        let people = group.follower().people().online();
+        let mut lines: Vec<PersonLine> = people
+            .map(|(person, known)| PersonLine {
+                name: self.name_of(person),
+                key: person.to_string(),
+                role: match group.role(person) {
+                    Role::Founder => "founder",
+                    Role::Moderator => "moderator",
+                    Role::Member => "member",
+                    Role::Outsider => "outsider",
+                }
+                .to_owned(),
+                away: known.away.clone(),
+            })
+            .collect();
+        lines.sort_by(|one, other| one.name.cmp(&other.name));
+        lines
+    }
+
+    pub fn message_lines(&self, id: GroupId, count: usize) -> Vec<MessageLine> {
+        use std::ops::Bound::Unbounded;
+        let Some(group) = self.group(id) else { return Vec::new() };
+        let shown = group
+            .messages(Unbounded, Unbounded)
+            .rev()
+            .filter(|(message, _)| !self.is_ignored(message.id.stream.author));
+        let mut lines: Vec<MessageLine> = shown
+            .take(count)
+            .map(|(message, content)| MessageLine {
+                id: message.id.to_string(),
+                time_ms: message.time_ms,
+                from: self.name_of(message.id.stream.author),
+                is_action: content.kind == Kind::Action,
+                text: content.text,
+            })
+            .collect();
+        lines.reverse();
+        lines
+    }
+}
+
+const COMMANDS: &str = "follow, leave, found, invite, groups, who, log, say, do, to, topic, mute, unmute, remove, readmit, \
+     moderator, dismiss, ignore, unignore, nick, status and key";
+
+/// The first word, and what follows the space after it.
+fn split(line: &str) -> (&str, &str) {
+    let line = line.trim_start();
+    line.split_once(' ').unwrap_or((line, ""))
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "for map_err")]
+fn text_of(error: CommandError) -> String {
+    error.to_string()
+}

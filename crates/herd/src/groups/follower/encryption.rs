@@ -1,0 +1,412 @@
+//! What a follower does with the keys of a private group. In a public one nothing is encrypted.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::ops::Bound::Unbounded;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use ovid_agent::codec::{Encoded, Reader};
+use ovid_agent::time::Time;
+
+use super::unread::{PATIENCE, Unread};
+use super::{Follower, FollowerEvent, Me};
+use crate::groups::charter::Charter;
+use crate::groups::clock::Moment;
+use crate::groups::group::GroupRef;
+use crate::groups::history::History;
+use crate::groups::keys::{Envelope, KeyId, Keyring, Opened, SealError};
+use crate::groups::message::{Content, Message};
+use crate::groups::packet::Packet;
+use crate::groups::person::{Identity, PersonId};
+use crate::groups::secrets::Secrets;
+
+#[derive(Debug)]
+pub(super) struct Encryption {
+    keys: Keyring,
+    /// For everything that followers send to each other.
+    envelope: Option<Envelope>,
+    secrets: Secrets,
+    unread: Unread,
+    /// The keys of the last request, and when it was sent.
+    requested: BTreeSet<KeyId>,
+    requested_at: Option<Time>,
+    /// The neighbours that were asked since the last pause. All have their turn before it: perhaps only one of them has the key.
+    asked: BTreeSet<SocketAddr>,
+    /// When keys are requested next, and the pause after all neighbours were asked.
+    request_at: Option<Time>,
+    request_pause: Duration,
+    clean_at: Time,
+}
+
+/// The pauses between requests. A key may be one that nobody has.
+const REQUEST_PAUSE_MIN: Duration = Duration::from_secs(3);
+const REQUEST_PAUSE_MAX: Duration = Duration::from_secs(600);
+/// How often keys are dropped that no message needs.
+const CLEAN_PERIOD: Duration = Duration::from_secs(3600);
+
+impl Encryption {
+    pub(super) fn new(group: &GroupRef, secrets: Secrets) -> Self {
+        Self {
+            keys: Keyring::new(group.clone()),
+            envelope: Envelope::of(group),
+            secrets,
+            unread: Unread::default(),
+            requested: BTreeSet::new(),
+            requested_at: None,
+            asked: BTreeSet::new(),
+            request_at: None,
+            request_pause: REQUEST_PAUSE_MIN,
+            clean_at: Time::ZERO,
+        }
+    }
+
+    pub(super) fn restore(&mut self, keys: Option<&Bytes>) {
+        if let Some(keys) = keys.and_then(|keys| Reader::new(keys).read_all().ok()) {
+            self.keys = keys;
+        }
+    }
+
+    pub(super) fn cover(&mut self, packet: Vec<u8>) -> Bytes {
+        match &self.envelope {
+            Some(envelope) => envelope.seal(&packet, self.secrets.fresh()),
+            None => packet.into(),
+        }
+    }
+
+    /// `None` if it is no packet, or not from somebody who was invited.
+    pub(super) fn read_packet(&self, bytes: &Bytes) -> Option<Packet> {
+        match &self.envelope {
+            Some(envelope) => Reader::copying(&envelope.open(bytes)?).read_all().ok(),
+            None => Reader::copying(bytes).read_all().ok(),
+        }
+    }
+
+    /// The bodies of the messages for a text. The last one has the text itself.
+    pub(super) fn seal(
+        &mut self,
+        me: &Identity,
+        charter: &Charter,
+        content: &Content,
+    ) -> Result<Vec<Bytes>, SealError> {
+        let Self { keys, secrets, .. } = self;
+        let sealed = keys.seal(me, charter, content, &mut || secrets.fresh())?;
+        Ok(sealed.keys.into_iter().chain([sealed.body]).collect())
+    }
+
+    pub(super) fn answer(&mut self, charter: &Charter, request: &[u8]) -> Vec<Bytes> {
+        let Self { keys, secrets, .. } = self;
+        keys.answer(charter, request, &mut || secrets.fresh())
+    }
+
+    /// Drops keys that no message needs.
+    pub(super) fn clean(&mut self, now: Time, charter: &Charter, history: &History) {
+        if self.envelope.is_some() && self.clean_at <= now {
+            self.clean_at = now + CLEAN_PERIOD;
+            self.keys.keep_used(charter, history.bodies());
+        }
+    }
+
+    /// Finds the messages that a start before this one could not show. Those of this person were shown at once.
+    pub(super) fn find_unread(&mut self, at: Moment, me: PersonId, history: &History) {
+        let waits_until = at.now + PATIENCE;
+        for message in history.range(Unbounded, Unbounded) {
+            // An older message may have been shown without the key. The others begin to wait anew.
+            let age = Duration::from_millis(at.unix_ms.saturating_sub(message.time_ms));
+            let is_behind = self.unread.is_behind(message, age < PATIENCE);
+            match self.keys.read(message.id.stream.author, &message.body) {
+                Opened::Missing(key) => self.unread.lock(Arc::clone(message), key, waits_until),
+                Opened::Content(content) if is_behind => {
+                    self.unread.hold(
+                        waits_until,
+                        message,
+                        Some(content).filter(|_| message.id.stream.author != me),
+                    );
+                }
+                _ if is_behind => _ = self.unread.hold(waits_until, message, None),
+                _ => {}
+            }
+        }
+        self.request_at = (!self.unread.is_unlocked()).then_some(at.now);
+    }
+
+    /// A message cannot be read without this key.
+    fn lacks_key(&mut self, now: Time, message: &Arc<Message>, key: KeyId) {
+        self.unread.lock(Arc::clone(message), key, now + PATIENCE);
+        // There can be keys that nobody gives to this person. They must not delay the others.
+        if self.request_at.is_none() || !self.requested.contains(&key) {
+            self.hurry(now);
+        }
+    }
+
+    /// Requests the missing keys soon, for example because there is another neighbour.
+    pub(super) fn hurry(&mut self, now: Time) {
+        if !self.unread.is_unlocked() {
+            let earliest = self.requested_at.map_or(now, |last| now.max(last + REQUEST_PAUSE_MIN));
+            self.request_pause = REQUEST_PAUSE_MIN;
+            self.request_at = Some(self.request_at.map_or(earliest, |due| due.min(earliest)));
+        }
+    }
+
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.request_at.into_iter().chain(self.unread.due_at()).min()
+    }
+}
+
+impl Follower {
+    /// The keys, to be stored.
+    pub fn keys(&self) -> Bytes {
+        self.encryption.keys.encoded().into()
+    }
+
+    /// The contents of a message, if people can read them.
+    pub fn read(&self, message: &Message) -> Option<Content> {
+        if self.encryption.unread.is_held(message.place()) {
+            return None;
+        }
+        self.encryption.keys.read(message.id.stream.author, &message.body).content()
+    }
+
+    /// Reads the messages that can be shown.
+    pub(super) fn settle(&mut self, at: Moment, me: &Me) {
+        let mut has_learned = false;
+        while let Some(message) = self.history.next_shown() {
+            let is_behind = self.encryption.unread.is_behind(&message, true);
+            let opened = self.encryption.keys.open(&me.identity, message.id.stream.author, &message.body);
+            has_learned |= matches!(opened, Opened::Learned(_));
+            let content = match opened {
+                Opened::Missing(key) => {
+                    self.encryption.lacks_key(at.now, &message, key);
+                    None
+                }
+                Opened::Content(content) if is_behind && !self.is_fresh(me, message.id) => {
+                    self.encryption.unread.hold(at.now + PATIENCE, &message, Some(content))
+                }
+                opened => {
+                    if is_behind {
+                        self.encryption.unread.hold(at.now + PATIENCE, &message, None);
+                    }
+                    opened.content()
+                }
+            };
+            self.events.push_back(FollowerEvent::Message(message, content));
+        }
+        if has_learned {
+            self.keys_learned(at.now, me);
+        }
+        if self.encryption.unread.due_at().is_some_and(|due| due <= at.now) {
+            self.show_ready(at.now);
+        }
+    }
+
+    pub(super) fn take_keys(&mut self, now: Time, me: &Me, keys: &[u8]) {
+        if !self.encryption.keys.take_answer(&me.identity, keys).is_empty() {
+            self.keys_learned(now, me);
+        }
+    }
+
+    /// Reads the messages again that have waited for a key.
+    fn keys_learned(&mut self, now: Time, me: &Me) {
+        self.events.push_back(FollowerEvent::Keys);
+        self.encryption.request_pause = REQUEST_PAUSE_MIN;
+        let Encryption { keys, unread, request_at, .. } = &mut self.encryption;
+        for (message, waits_until) in unread.take_locked() {
+            match keys.open(&me.identity, message.id.stream.author, &message.body) {
+                Opened::Content(content) => {
+                    let no_room = unread.hold(waits_until, &message, Some(content));
+                    let shown = no_room.map(|content| FollowerEvent::Message(message, Some(content)));
+                    self.events.extend(shown);
+                }
+                Opened::Missing(key) => unread.lock(message, key, waits_until),
+                Opened::Learned(_) | Opened::Damaged => _ = unread.hold(waits_until, &message, None),
+            }
+        }
+        if unread.is_unlocked() {
+            *request_at = None;
+        }
+        self.show_ready(now);
+    }
+
+    /// Shows the messages that need not wait for keys any longer.
+    fn show_ready(&mut self, now: Time) {
+        let ready = self.encryption.unread.take_ready(now).into_iter();
+        let kept = ready.filter(|(message, _)| self.history.get(message.id).is_some());
+        self.events.extend(kept.map(|(message, content)| FollowerEvent::Message(message, Some(content))));
+    }
+
+    /// Asks a neighbour for the keys that are missing.
+    pub(super) fn request_keys(&mut self, at: Moment, me: &Me) {
+        if self.encryption.request_at.is_none_or(|due| due > at.now) {
+            return;
+        }
+        let Encryption { keys, unread, secrets, requested, requested_at, asked, .. } = &mut self.encryption;
+        // Messages that were dropped need no keys.
+        unread.retain(|place| self.history.get(place.id).is_some());
+        let wanted = unread.missing_keys();
+        if wanted.is_empty() {
+            self.encryption.request_at = None;
+            return;
+        }
+        let list: Vec<KeyId> = wanted.iter().copied().collect();
+        let request = keys.request(&me.identity, &list, secrets.fresh());
+        (*requested, *requested_at) = (wanted, Some(at.now));
+        let neighbour = self.repair.any_neighbour_except(asked);
+        asked.extend(neighbour);
+        let mut pause = REQUEST_PAUSE_MIN;
+        if self.repair.any_neighbour_except(asked).is_none() {
+            asked.clear();
+            pause = self.encryption.request_pause;
+            self.encryption.request_pause = (pause * 2).min(REQUEST_PAUSE_MAX);
+        }
+        self.encryption.request_at = Some(at.now + pause);
+        if let (Some(request), Some(neighbour)) = (request, neighbour) {
+            self.send(neighbour, &Packet::KeyRequest(request));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ovid_agent::rng::Rng;
+
+    use super::*;
+    use crate::groups::follower::Transmission;
+    use crate::groups::group::GroupSecret;
+    use crate::groups::history::Limits;
+    use crate::groups::message::{Kind, MessageId};
+
+    /// A follower of a private group who lacks the key of this number.
+    fn lacks(follower: &mut Follower, me: &Me, now: Time, number: u8) -> Time {
+        let id = MessageId { stream: me.stream(), number: number.into() };
+        let message = Message::new(follower.id(), &me.identity, id, 1, Vec::new(), Bytes::new());
+        follower.history.accept(now, 1, message.clone()).expect("it is new");
+        follower.encryption.lacks_key(now, &Arc::new(message), KeyId([number; 16]));
+        follower.encryption.deadline().expect("a key is missing")
+    }
+
+    fn follower() -> (Follower, Me) {
+        let identity = Identity::of_seed([1; 32]);
+        let me = Me { identity, start: 1, nick: "ann".to_owned(), away: None, calls: Vec::new() };
+        let group = GroupRef::private("den", me.identity.id(), GroupSecret([7; 32])).expect("a name");
+        let (rng, secrets) = (Rng::new(1), Secrets::new([0; 32]));
+        (Follower::new(group, Limits::default(), rng, secrets, Time::ZERO), me)
+    }
+
+    fn say(follower: &mut Follower, at: Moment, me: &Me, text: &str) -> Vec<Message> {
+        follower.introduce(at, me, None).expect("this is the founder");
+        let content = Content { kind: Kind::Text, nick: "ann".to_owned(), text: text.to_owned() };
+        let messages = follower.write(at, me, &content).expect("the founder may write");
+        for message in &messages {
+            follower.publish(at, me, message.clone());
+        }
+        messages
+    }
+
+    /// The texts that the follower shows.
+    fn shown(follower: &mut Follower) -> Vec<String> {
+        let events = std::iter::from_fn(|| follower.next_event());
+        let text = |event| match event {
+            FollowerEvent::Message(_, content) => content.map(|content| content.text),
+            _ => None,
+        };
+        events.filter_map(text).collect()
+    }
+
+    #[test]
+    fn an_answer_that_its_author_has_seen_is_not_shown_again_after_a_restart() {
+        let at = Moment { now: Time::ZERO, unix_ms: 1_000, own_ms: 1_000 };
+        let (mut elsewhere, me) = follower();
+        let [key, question] = &say(&mut elsewhere, at, &me, "is it?")[..] else { panic!("a key and a text") };
+        let (mut here, mut me) = follower();
+        me.start = 2;
+        // So that both do not make the same key.
+        here.encryption.secrets.fresh();
+        here.history.accept(at.now, at.unix_ms, question.clone()).expect("it is new");
+        here.history.release();
+        here.settle(at, &me);
+        let mut messages = say(&mut here, at, &me, "yes");
+        assert_eq!(shown(&mut here), ["yes"], "the key of the question is missing");
+
+        let (mut again, _) = follower();
+        messages.push(question.clone());
+        again.restore(at, me.identity.id(), Some(&here.keys()), Vec::new(), messages);
+        again.history.accept(at.now, at.unix_ms, key.clone()).expect("it is new");
+        again.settle(at, &me);
+        assert_eq!(shown(&mut again), ["is it?"]);
+    }
+
+    #[test]
+    fn an_answer_waits_its_full_time_however_long_the_key_has_been_missing() {
+        let at = |seconds: u64| {
+            let unix_ms = 1_000 + seconds * 1_000;
+            Moment { now: Time::since_start(Duration::from_secs(seconds)), unix_ms, own_ms: unix_ms }
+        };
+        let (mut asker, ann) = follower();
+        let [key, question] = &say(&mut asker, at(0), &ann, "is it?")[..] else { panic!("a key and a text") };
+        let (mut answerer, mut me) = follower();
+        me.start = 2;
+        answerer.encryption.secrets.fresh();
+        answerer.restore(at(0), me.identity.id(), None, Vec::new(), vec![question.clone()]);
+        let answer = say(&mut answerer, at(100), &me, "yes");
+        me.start = 3;
+        for (restarts, key_at, wanted) in [
+            (false, 129, ["is it?", "yes"]),
+            (true, 129, ["is it?", "yes"]),
+            (false, 130, ["yes", "is it?"]),
+            (true, 140, ["yes", "is it?"]),
+        ] {
+            let (mut reader, _) = follower();
+            reader.restore(at(0), me.identity.id(), None, Vec::new(), vec![question.clone()]);
+            for message in &answer {
+                reader.publish(at(100), &me, message.clone());
+            }
+            if restarts {
+                let (keys, stored) = (reader.keys(), answer.iter().chain([question]).cloned().collect());
+                reader = follower().0;
+                // As somebody who has not written the answer.
+                reader.restore(at(110), Identity::of_seed([2; 32]).id(), Some(&keys), Vec::new(), stored);
+                reader.introduce(at(110), &me, None).expect("this is the founder");
+            }
+            reader.timeout(at(key_at), &me);
+            reader.publish(at(key_at), &me, key.clone());
+            assert_eq!(shown(&mut reader), wanted, "restarts: {restarts}, the key comes after {key_at} s");
+        }
+    }
+
+    #[test]
+    fn all_neighbours_are_asked_for_a_key_before_a_long_pause() {
+        let (mut follower, me) = follower();
+        let neighbours: BTreeSet<SocketAddr> = (1..=5).map(|host| ([10, 0, 0, host], 1).into()).collect();
+        for neighbour in &neighbours {
+            follower.repair.link_up(*neighbour);
+        }
+        let mut now = lacks(&mut follower, &me, Time::ZERO, 1);
+        for _ in 0..3 {
+            let mut asked = BTreeSet::new();
+            for _ in &neighbours {
+                follower.request_keys(Moment { now, unix_ms: 1, own_ms: 1 }, &me);
+                now = follower.encryption.deadline().expect("it is still missing");
+                while let Some(sent) = follower.next_transmission() {
+                    let Transmission::To(neighbour, _) = sent else { panic!("{sent:?}") };
+                    asked.insert(neighbour);
+                }
+            }
+            assert_eq!(asked, neighbours);
+        }
+        assert!(now < Time::since_start(REQUEST_PAUSE_MIN * 20));
+    }
+
+    #[test]
+    fn a_key_that_nobody_gives_does_not_delay_another_one() {
+        let (mut follower, me) = follower();
+        let mut now = lacks(&mut follower, &me, Time::ZERO, 1);
+        for _ in 0..9 {
+            follower.request_keys(Moment { now, unix_ms: 1, own_ms: 1 }, &me);
+            now = follower.encryption.deadline().expect("it is still missing");
+        }
+        let last = follower.encryption.requested_at.expect("it was requested");
+        assert!(now > last + REQUEST_PAUSE_MAX / 2);
+        assert_eq!(lacks(&mut follower, &me, last + REQUEST_PAUSE_MIN, 2), last + REQUEST_PAUSE_MIN);
+    }
+}

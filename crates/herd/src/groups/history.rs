@@ -1,0 +1,519 @@
+//! What a follower has of a group's messages, and the order in which it shows them.
+//!
+//! **The rules.**
+//! - A message is shown once, and after all that its author had seen. Until then it waits. A follower that has all that its neighbour has shows what
+//!   still waits ([`History::release`]): what is missing is gone. Without such a neighbour it does so after a while.
+//! - Followers keep the latest messages by number, bytes and age. Nobody's messages take more than half of the room. Since all of them know the
+//!   same order, followers with the same limits keep the same messages.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use ovid_agent::codec::encoded;
+use ovid_agent::hash::scramble;
+use ovid_agent::time::{POSSIBLE_FROM_MS, Time};
+use thiserror::Error;
+
+use super::message::{AFTER_MAX, GroupId, Message, MessageId, MessageName, Place, Stream};
+use super::person::PersonId;
+
+/// How much a follower keeps of a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    pub messages: usize,
+    pub bytes: usize,
+    pub age: Duration,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self { messages: 10_000, bytes: 8 << 20, age: Duration::from_secs(30 * 86_400) }
+    }
+}
+
+#[derive(Debug)]
+pub struct History {
+    group: GroupId,
+    limits: Limits,
+    held: BTreeMap<MessageId, Held>,
+    /// The messages that were shown, and all of them.
+    shown: BTreeSet<Place>,
+    all: BTreeSet<Place>,
+    bytes: usize,
+    authors: BTreeMap<PersonId, Author>,
+    /// What was dropped last. Nothing up to here is taken again.
+    horizon: Option<Place>,
+    /// Messages that were shown, and that no other one names.
+    heads: BTreeSet<Place>,
+    /// For each message that is missing, those that wait for it.
+    missing: BTreeMap<MessageId, Vec<MessageId>>,
+    waiting: usize,
+    /// Since when messages wait, the first one first. Some of them may have been shown meanwhile.
+    waits: VecDeque<(Time, MessageId)>,
+    /// A number that is equal for equal sets of messages.
+    fingerprint: u64,
+    to_show: VecDeque<Arc<Message>>,
+    to_drop: Vec<MessageId>,
+}
+
+#[derive(Debug)]
+struct Held {
+    message: Arc<Message>,
+    is_shown: bool,
+}
+
+/// What one person takes of the history.
+#[derive(Debug, Default)]
+struct Author {
+    messages: BTreeSet<Place>,
+    bytes: usize,
+    horizon: Option<Place>,
+}
+
+/// Why a message is not taken. Nothing has changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub enum Refused {
+    #[error("it is known")]
+    Known,
+    #[error("it is older than the history")]
+    Old,
+    #[error("its time is in the future")]
+    Ahead,
+    #[error("its author has not signed it")]
+    Forged,
+}
+
+/// Which messages a follower has, and which ones it has dropped.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Inventory {
+    /// In order. If a neighbour sends them in another one, it gets too many messages or too few.
+    pub runs: Vec<Run>,
+    /// Nothing up to here is wanted.
+    pub horizon: Option<Place>,
+    /// The same for the messages of single people.
+    pub horizons: BTreeMap<PersonId, Place>,
+}
+
+/// Messages of a stream that follow each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Run {
+    pub stream: Stream,
+    pub first: u64,
+    pub last: u64,
+}
+
+encoded! { struct Run { stream, first, last } }
+encoded! { struct Inventory { runs, horizon, horizons } }
+
+/// How far the time of a message may be ahead of this follower's.
+pub const AHEAD_MS_MAX: u64 = 5 * 60_000;
+/// How long a message waits for those before it.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// How many last messages are remembered. An author names only some of them.
+const HEADS_MAX: usize = 64;
+
+impl History {
+    pub fn new(group: GroupId, limits: Limits) -> Self {
+        Self {
+            group,
+            limits,
+            held: BTreeMap::new(),
+            shown: BTreeSet::new(),
+            all: BTreeSet::new(),
+            bytes: 0,
+            authors: BTreeMap::new(),
+            horizon: None,
+            heads: BTreeSet::new(),
+            missing: BTreeMap::new(),
+            waiting: 0,
+            waits: VecDeque::new(),
+            fingerprint: 0,
+            to_show: VecDeque::new(),
+            to_drop: Vec::new(),
+        }
+    }
+
+    /// Takes a message that has come from anywhere.
+    pub fn accept(&mut self, now: Time, unix_ms: u64, message: Message) -> Result<(), Refused> {
+        self.check(unix_ms, &message)?;
+        if !message.is_genuine(self.group) {
+            return Err(Refused::Forged);
+        }
+        let (id, author) = (message.id, message.id.stream.author);
+        self.insert(Arc::new(message));
+        if self.held.get(&id).is_some_and(|held| !held.is_shown) {
+            self.waits.push_back((now, id));
+        }
+        self.trim_author(author);
+        self.trim(unix_ms);
+        Ok(())
+    }
+
+    /// Whether a message would be taken. Its signature is not checked.
+    fn check(&self, unix_ms: u64, message: &Message) -> Result<(), Refused> {
+        let place = message.place();
+        if self.held.contains_key(&message.id) {
+            Err(Refused::Known)
+        } else if message.time_ms > unix_ms + AHEAD_MS_MAX {
+            Err(Refused::Ahead)
+        } else if message.time_ms < self.oldest_ms(unix_ms) || self.is_past(place) {
+            Err(Refused::Old)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Whether a place lies behind what was dropped.
+    fn is_past(&self, place: Place) -> bool {
+        let author = self.authors.get(&place.id.stream.author).and_then(|author| author.horizon);
+        Some(place) <= self.horizon || Some(place) <= author
+    }
+
+    fn oldest_ms(&self, unix_ms: u64) -> u64 {
+        unix_ms.saturating_sub(u64::try_from(self.limits.age.as_millis()).unwrap_or(u64::MAX))
+    }
+
+    fn insert(&mut self, message: Arc<Message>) {
+        let (id, place, size) = (message.id, message.place(), message.size());
+        self.fingerprint ^= fingerprint_of(id);
+        self.bytes += size;
+        self.all.insert(place);
+        let author = self.authors.entry(id.stream.author).or_default();
+        author.messages.insert(place);
+        author.bytes += size;
+        let missing: BTreeSet<MessageId> =
+            message.after.iter().filter(|before| self.is_missing(**before)).map(|before| before.id).collect();
+        self.held.insert(id, Held { message, is_shown: false });
+        if missing.is_empty() {
+            return self.show(id);
+        }
+        self.waiting += 1;
+        for before in missing {
+            self.missing.entry(before).or_default().push(id);
+        }
+    }
+
+    fn is_missing(&self, place: Place) -> bool {
+        match self.held.get(&place.id) {
+            Some(held) => !held.is_shown,
+            None => !self.is_past(place),
+        }
+    }
+
+    /// Shows a message, and all that have waited for it only.
+    fn show(&mut self, first: MessageId) {
+        let mut ready = VecDeque::from([first]);
+        while let Some(id) = ready.pop_front() {
+            let Some(held) = self.held.get_mut(&id).filter(|held| !held.is_shown) else { continue };
+            held.is_shown = true;
+            let message = Arc::clone(&held.message);
+            let place = message.place();
+            self.shown.insert(place);
+            for before in &message.after {
+                self.heads.remove(before);
+            }
+            self.heads.insert(place);
+            if self.heads.len() > HEADS_MAX {
+                self.heads.pop_first();
+            }
+            self.to_show.push_back(message);
+            ready.extend(self.take_ready(id));
+        }
+    }
+
+    /// The messages that have waited for this one, and wait for no other.
+    fn take_ready(&mut self, id: MessageId) -> Vec<MessageId> {
+        let mut ready = self.missing.remove(&id).unwrap_or_default();
+        ready.retain(|waiting| {
+            self.held.get(waiting).is_some_and(|held| {
+                !held.is_shown && !held.message.after.iter().any(|before| self.is_missing(*before))
+            })
+        });
+        self.waiting -= ready.len();
+        ready
+    }
+
+    /// Shows all that waits, in its order: what is missing before it is gone.
+    pub fn release(&mut self) {
+        let waiting: Vec<Place> = self.all.difference(&self.shown).copied().collect();
+        self.missing.clear();
+        self.waiting = 0;
+        for place in waiting {
+            self.show(place.id);
+        }
+    }
+
+    /// Shows those waiting messages that are in an inventory.
+    pub fn release_all_in(&mut self, inventory: &Inventory) {
+        let waiting = self.all.difference(&self.shown).map(|place| place.id);
+        for id in waiting.filter(|id| inventory.has(*id)).collect::<Vec<_>>() {
+            self.show_waiting(id);
+        }
+    }
+
+    /// Shows a message even if something before it is missing.
+    fn show_waiting(&mut self, id: MessageId) {
+        if let Some(held) = self.held.get(&id).filter(|held| !held.is_shown) {
+            let message = Arc::clone(&held.message);
+            self.forget_waiting(&message);
+            self.show(id);
+        }
+    }
+
+    /// Drops what is behind the limits.
+    pub fn trim(&mut self, unix_ms: u64) {
+        let oldest_ms = self.oldest_ms(unix_ms);
+        while let Some(place) = self.all.first().copied() {
+            let is_over = self.all.len() > self.limits.messages || self.bytes > self.limits.bytes;
+            if !is_over && place.time_ms >= oldest_ms {
+                break;
+            }
+            self.horizon = self.horizon.max(Some(place));
+            self.drop_message(place);
+        }
+    }
+
+    /// Drops what one person has written behind half of the limits. This comes first, or else the order in which messages arrive would decide
+    /// which of them stay.
+    fn trim_author(&mut self, id: PersonId) {
+        let Limits { messages, bytes, .. } = self.limits;
+        let too_many =
+            |author: &Author| author.messages.len() > messages.div_ceil(2) || author.bytes > bytes / 2;
+        while let Some(author) = self.authors.get_mut(&id).filter(|author| too_many(author)) {
+            let Some(place) = author.messages.first().copied() else { break };
+            author.horizon = author.horizon.max(Some(place));
+            self.drop_message(place);
+        }
+    }
+
+    /// Drops all that one person has written.
+    pub fn drop_author(&mut self, id: PersonId) {
+        while let Some(place) = self.authors.get(&id).and_then(|author| author.messages.first().copied()) {
+            self.drop_message(place);
+        }
+    }
+
+    /// Takes back what one person has written at an impossible time or after `latest_ms`, in order. Others have refused it.
+    pub fn take_back(&mut self, id: PersonId, latest_ms: u64) -> Vec<Arc<Message>> {
+        let is_wrong = |place: &&Place| !(POSSIBLE_FROM_MS..=latest_ms).contains(&place.time_ms);
+        let author = self.authors.get(&id).into_iter();
+        let wrong: Vec<Place> =
+            author.flat_map(|author| &author.messages).filter(is_wrong).copied().collect();
+        let messages = wrong.iter().filter_map(|place| self.get(place.id).map(Arc::clone)).collect();
+        for place in wrong {
+            self.drop_message(place);
+        }
+        messages
+    }
+
+    /// A message does not wait any more.
+    fn forget_waiting(&mut self, message: &Message) {
+        self.waiting -= 1;
+        for before in &message.after {
+            if let Some(waiting) = self.missing.get_mut(&before.id) {
+                waiting.retain(|id| *id != message.id);
+                if waiting.is_empty() {
+                    self.missing.remove(&before.id);
+                }
+            }
+        }
+    }
+
+    fn drop_message(&mut self, place: Place) {
+        self.all.remove(&place);
+        self.shown.remove(&place);
+        self.heads.remove(&place);
+        let Some(held) = self.held.remove(&place.id) else { return };
+        self.fingerprint ^= fingerprint_of(place.id);
+        self.bytes -= held.message.size();
+        if !held.is_shown {
+            self.forget_waiting(&held.message);
+        }
+        let horizon = self.horizon;
+        if let Some(author) = self.authors.get_mut(&place.id.stream.author) {
+            author.messages.remove(&place);
+            author.bytes -= held.message.size();
+            if author.messages.is_empty() && author.horizon <= horizon {
+                self.authors.remove(&place.id.stream.author);
+            }
+        }
+        self.to_drop.push(place.id);
+        // It was old when it came.
+        self.to_show.retain(|message| message.id != place.id);
+        // What has waited for it need not do so any more.
+        for waiting in self.take_ready(place.id) {
+            self.show(waiting);
+        }
+    }
+}
+
+/// Time, and what has happened.
+impl History {
+    /// Shows what has waited for too long, and drops what is too old.
+    pub fn timeout(&mut self, now: Time, unix_ms: u64) {
+        while let Some((_, id)) = self.waits.front().copied().filter(|(since, _)| *since + PATIENCE <= now) {
+            self.waits.pop_front();
+            self.show_waiting(id);
+        }
+        self.trim(unix_ms);
+    }
+
+    /// When [`History::timeout`] is to be called. What is too old can stay for a while.
+    pub fn deadline(&self) -> Option<Time> {
+        self.waits.front().filter(|_| self.waiting > 0).map(|(since, _)| *since + PATIENCE)
+    }
+
+    /// The next message to show.
+    pub fn next_shown(&mut self) -> Option<Arc<Message>> {
+        self.to_show.pop_front()
+    }
+
+    /// The messages that were dropped since the last call.
+    pub fn take_dropped(&mut self) -> Vec<MessageId> {
+        std::mem::take(&mut self.to_drop)
+    }
+
+    /// Takes messages that were stored before a restart. They are not shown again. They can be from the future: this machine's clock may not be
+    /// right yet.
+    pub fn restore(&mut self, unix_ms: u64, messages: Vec<Message>) {
+        for message in messages {
+            match self.check(unix_ms, &message) {
+                Ok(()) | Err(Refused::Ahead) => {
+                    let author = message.id.stream.author;
+                    self.insert(Arc::new(message));
+                    self.trim_author(author);
+                }
+                // Only what is much too old is removed from the disk now, in case that this machine's clock is wrong.
+                Err(Refused::Old) if message.time_ms < self.oldest_ms(self.oldest_ms(unix_ms)) => {
+                    self.to_drop.push(message.id);
+                }
+                Err(_) => {}
+            }
+        }
+        self.release();
+        self.to_show.clear();
+        self.trim(unix_ms);
+    }
+}
+
+/// Questions.
+impl History {
+    /// The last messages, which the next one names, and the time that it has at least. Others would refuse it if it named one from the future.
+    pub fn heads(&self, unix_ms: u64) -> (Vec<Place>, u64) {
+        let is_possible = |head: &&Place| head.time_ms <= unix_ms + AHEAD_MS_MAX;
+        let heads: Vec<Place> =
+            self.heads.iter().rev().filter(is_possible).take(AFTER_MAX).copied().collect();
+        let next_ms = heads.iter().map(|head| head.time_ms + 1).max().unwrap_or(0);
+        (heads, next_ms)
+    }
+
+    pub fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// How many messages wait for others.
+    pub fn waiting(&self) -> usize {
+        self.waiting
+    }
+
+    pub fn fingerprint(&self) -> u64 {
+        self.fingerprint
+    }
+
+    pub fn get(&self, id: MessageId) -> Option<&Arc<Message>> {
+        self.held.get(&id).map(|held| &held.message)
+    }
+
+    /// All messages, in no particular order.
+    pub fn messages(&self) -> impl Iterator<Item = &Arc<Message>> {
+        self.held.values().map(|held| &held.message)
+    }
+
+    /// The bodies of all messages.
+    pub fn bodies(&self) -> impl Iterator<Item = &Bytes> {
+        self.messages().map(|message| &message.body)
+    }
+
+    /// The message with this name.
+    pub fn find(&self, name: &MessageName) -> Option<&Arc<Message>> {
+        let authors = self.authors.keys().filter(|author| author.mark() == name.mark);
+        let mut ids = authors.map(|author| MessageId {
+            stream: Stream { author: *author, start: name.start },
+            number: name.number,
+        });
+        ids.find_map(|id| self.get(id))
+    }
+
+    /// The messages that were shown, between two places, in order.
+    pub fn range(
+        &self,
+        from: Bound<Place>,
+        to: Bound<Place>,
+    ) -> impl DoubleEndedIterator<Item = &Arc<Message>> {
+        // A range that begins behind its end is empty.
+        let is_empty = match (from, to) {
+            (Bound::Included(from), Bound::Included(to)) => from > to,
+            (Bound::Included(from) | Bound::Excluded(from), Bound::Included(to) | Bound::Excluded(to)) => {
+                from >= to
+            }
+            _ => false,
+        };
+        let range = (!is_empty).then(|| self.shown.range((from, to)));
+        range.into_iter().flatten().map(|place| &self.held[&place.id].message)
+    }
+
+    fn runs(&self) -> Vec<Run> {
+        let mut runs: Vec<Run> = Vec::new();
+        for id in self.held.keys() {
+            match runs.last_mut() {
+                Some(run) if run.stream == id.stream && run.last + 1 == id.number => run.last = id.number,
+                _ => runs.push(Run { stream: id.stream, first: id.number, last: id.number }),
+            }
+        }
+        runs
+    }
+
+    /// Which messages there are, and up to where they were dropped.
+    pub fn inventory(&self) -> Inventory {
+        let horizons = self.authors.iter().filter_map(|(id, author)| Some((*id, author.horizon?)));
+        Inventory { runs: self.runs(), horizon: self.horizon, horizons: horizons.collect() }
+    }
+
+    /// The messages that somebody with this inventory lacks and would take, the oldest first.
+    pub fn beyond(&self, other: &Inventory) -> Vec<&Arc<Message>> {
+        let is_past = |place: &Place| {
+            let author = other.horizons.get(&place.id.stream.author).copied();
+            Some(*place) <= other.horizon || Some(*place) <= author
+        };
+        let lacking = self.all.iter().filter(|place| !is_past(place) && !other.has(place.id));
+        lacking.map(|place| &self.held[&place.id].message).collect()
+    }
+}
+
+impl Inventory {
+    fn has(&self, id: MessageId) -> bool {
+        let behind = self.runs.partition_point(|run| (run.stream, run.first) <= (id.stream, id.number));
+        behind > 0 && self.runs[behind - 1].stream == id.stream && self.runs[behind - 1].last >= id.number
+    }
+}
+
+fn fingerprint_of(id: MessageId) -> u64 {
+    let mut words =
+        id.stream.author.0.chunks_exact(8).map(|word| u64::from_be_bytes(word.try_into().expect("8 bytes")));
+    let author = words.by_ref().fold(0, |hash, word| scramble(hash ^ word));
+    scramble(scramble(author ^ id.stream.start).rotate_left(7) ^ id.number)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,126 @@
+//! Sealing bytes with a secret that several machines use.
+//!
+//! **Nonces.** ChaCha20-Poly1305 must never use a nonce twice with one key, and machines that share a key cannot count together. So each text is
+//! sealed with a key of its own, which follows from the secret and 24 bytes before the text. Those bytes are a keyed hash of fresh random bytes and
+//! the text. Even a machine that gets its random bytes again, as after a snapshot, repeats them only for the same text.
+
+use std::fmt;
+
+use bytes::Bytes;
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use ring::hmac;
+
+use crate::groups::group::GroupRef;
+
+const SALT_BYTES: usize = 24;
+/// How much longer a text gets by sealing it.
+pub(super) const OVERHEAD: usize = SALT_BYTES + 16;
+
+/// For what travels between the followers of a private or direct group beside its messages: settings, who is there, requests. Whoever was ever
+/// invited can read it.
+#[derive(Clone)]
+pub struct Envelope(Secret);
+
+impl fmt::Debug for Envelope {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Envelope")
+    }
+}
+
+/// 32 bytes, from which others follow.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Secret(pub [u8; 32]);
+
+impl Envelope {
+    /// `None` if the group is open to everybody.
+    pub fn of(group: &GroupRef) -> Option<Self> {
+        group.secret().map(|secret| Self(Secret(secret.0).derive(b"envelope", &[])))
+    }
+
+    pub fn seal(&self, content: &[u8], fresh: [u8; 32]) -> Bytes {
+        self.0.seal(b"", content, fresh).into()
+    }
+
+    /// `None` if it was not sealed for this group.
+    pub fn open(&self, sealed: &[u8]) -> Option<Bytes> {
+        self.0.open(b"", sealed).map(Bytes::from)
+    }
+}
+
+impl Secret {
+    /// A secret for another purpose. From it nobody can compute this one. All parts but the last have the same length for one purpose.
+    pub(super) fn derive(&self, purpose: &[u8], parts: &[&[u8]]) -> Self {
+        let mut context = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, &self.0));
+        context.update(b"ovid herd ");
+        context.update(purpose);
+        context.update(b"\0");
+        for part in parts {
+            context.update(part);
+        }
+        Self(context.sign().as_ref().try_into().expect("32 bytes"))
+    }
+
+    /// Encrypts `text`. Only with the same `context` can it be opened.
+    pub(super) fn seal(&self, context: &[u8], text: &[u8], fresh: [u8; 32]) -> Vec<u8> {
+        let hash = self.derive(b"salt", &[&fresh, text]);
+        let mut sealed = hash.0[..SALT_BYTES].to_vec();
+        sealed.extend(self.derive(b"text", &[&sealed]).seal_once(context, text));
+        sealed
+    }
+
+    pub(super) fn open(&self, context: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
+        let (salt, sealed) = sealed.split_at_checked(SALT_BYTES)?;
+        self.derive(b"text", &[salt]).open_once(context, sealed)
+    }
+
+    /// For a secret that seals nothing else.
+    pub(super) fn seal_once(&self, context: &[u8], text: &[u8]) -> Vec<u8> {
+        let mut sealed = text.to_vec();
+        let nonce = Nonce::assume_unique_for_key([0; NONCE_LEN]);
+        let result = self.cipher().seal_in_place_append_tag(nonce, Aad::from(context), &mut sealed);
+        result.expect("a text is much shorter than 256 GiB");
+        sealed
+    }
+
+    pub(super) fn open_once(&self, context: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
+        let mut text = sealed.to_vec();
+        let nonce = Nonce::assume_unique_for_key([0; NONCE_LEN]);
+        let len = self.cipher().open_in_place(nonce, Aad::from(context), &mut text).ok()?.len();
+        text.truncate(len);
+        Some(text)
+    }
+
+    fn cipher(&self) -> LessSafeKey {
+        LessSafeKey::new(
+            UnboundKey::new(&CHACHA20_POLY1305, &self.0).expect("the cipher's keys have 32 bytes"),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_was_sealed_is_opened_with_the_same_secret_and_context_only() {
+        let secret = Secret([1; 32]);
+        let sealed = secret.seal(b"ann", b"hello", [7; 32]);
+        assert_eq!(sealed.len(), b"hello".len() + OVERHEAD);
+        assert_eq!(secret.open(b"ann", &sealed).as_deref(), Some(b"hello".as_slice()));
+        assert_eq!(secret.open(b"ben", &sealed), None);
+        assert_eq!(Secret([2; 32]).open(b"ann", &sealed), None);
+        for place in 0..sealed.len() {
+            let mut damaged = sealed.clone();
+            damaged[place] ^= 1;
+            assert_eq!(secret.open(b"ann", &damaged), None);
+            assert_eq!(secret.open(b"ann", &sealed[..place]), None);
+        }
+    }
+
+    #[test]
+    fn repeated_random_bytes_do_not_repeat_a_key_for_another_text() {
+        let secret = Secret([1; 32]);
+        let [one, other] = [b"hello", b"hallo"].map(|text| secret.seal(b"", text, [7; 32]));
+        assert_ne!(one[..SALT_BYTES], other[..SALT_BYTES]);
+    }
+}

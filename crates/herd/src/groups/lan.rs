@@ -1,0 +1,97 @@
+//! Nodes on one local network find each other by multicast: each says where it is when it starts, and now and then.
+
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::time::Duration;
+
+use bytes::Bytes;
+use ovid_agent::codec::{Encoded, Reader, encoded};
+use ovid_agent::rng::Rng;
+use ovid_agent::time::Time;
+
+/// The group to which nodes send. It is one that stays within a site (RFC 2365, section 6.1).
+pub const GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(239, 255, 78, 69), 7869);
+
+#[derive(Debug)]
+pub struct Lan {
+    own: SocketAddr,
+    rng: Rng,
+    next_at: Time,
+    /// How many announcements there were.
+    said: u32,
+}
+
+struct Announcement {
+    magic: [u8; 8],
+    address: SocketAddr,
+    /// Whether the sender is new, and wants to know who is there.
+    is_new: bool,
+}
+
+encoded! { struct Announcement { magic, address, is_new } }
+
+const MAGIC: [u8; 8] = *b"ovidherd";
+const PERIOD: Duration = Duration::from_secs(30);
+/// The first announcements are closer together, since datagrams get lost.
+const EARLY: u32 = 3;
+
+impl Lan {
+    /// `own`: the address by which other nodes reach this one.
+    pub fn new(own: SocketAddr, rng: Rng, now: Time) -> Self {
+        Self { own, rng, next_at: now, said: 0 }
+    }
+
+    pub fn deadline(&self) -> Time {
+        self.next_at
+    }
+
+    /// What has to be sent to the group now.
+    pub fn timeout(&mut self, now: Time) -> Option<Bytes> {
+        if self.next_at > now {
+            return None;
+        }
+        let is_new = self.said < EARLY;
+        self.said += 1;
+        let pause = if is_new { Duration::from_secs(1) } else { PERIOD };
+        self.next_at = now + self.rng.duration(pause * 3 / 4, pause * 5 / 4);
+        Some(Announcement { magic: MAGIC, address: self.own, is_new }.encoded().into())
+    }
+
+    /// The node that has sent this. It may have a port only on its own machine, and then it is of no use to others.
+    pub fn received(&mut self, now: Time, from: SocketAddr, bytes: &[u8]) -> Option<SocketAddr> {
+        let announcement: Announcement = Reader::copying(bytes).read_all().ok()?;
+        let address = announcement.address;
+        if announcement.magic != MAGIC || address == self.own || address.ip() != from.ip() {
+            return None;
+        }
+        if announcement.is_new {
+            // All others answer as well, so not all at once.
+            self.next_at =
+                self.next_at.min(now + self.rng.duration(Duration::ZERO, Duration::from_millis(500)));
+        }
+        Some(address)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_node_learns_of_the_others_soon() {
+        let [one, other] = [1, 2].map(|last| SocketAddr::from(([192, 168, 1, last], 7878)));
+        let minute = Time::ZERO + Duration::from_secs(60);
+        let mut old = Lan::new(one, Rng::new(1), Time::ZERO);
+        for second in 0..60 {
+            old.timeout(Time::ZERO + Duration::from_secs(second));
+        }
+        let mut new = Lan::new(other, Rng::new(2), minute);
+        let hello = new.timeout(minute).expect("the first one comes at once");
+        assert_eq!(old.received(minute, other, &hello), Some(other));
+        assert!(old.deadline() <= minute + Duration::from_millis(500));
+        let answer = old.timeout(old.deadline()).expect("it is due");
+        assert_eq!(new.received(minute, one, &answer), Some(one));
+        assert_eq!(new.received(minute, other, &hello), None, "its own");
+        assert_eq!(new.received(minute, other, &answer), None, "from somebody else");
+        assert_eq!(new.received(minute, one, b"hello"), None);
+    }
+}

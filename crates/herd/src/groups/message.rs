@@ -1,0 +1,241 @@
+//! The messages of a group: signed by their author, in an order that all followers agree on.
+//!
+//! **Numbers.** A node numbers the messages that it writes to a group, and begins a new [`Stream`] at each start. So one key can be used on
+//! several machines, a crash loses no number, and a short list of numbers says which messages a follower has.
+//!
+//! **Order.** A message names the last ones that its author had seen, and its time is later than theirs. So the order by time never puts an
+//! answer before what it answers, even if a clock is wrong.
+
+use std::fmt;
+use std::str::FromStr;
+
+use bytes::Bytes;
+use ovid_agent::WireError;
+use ovid_agent::codec::{Encoded, Reader, encoded};
+
+use super::person::{Identity, PersonId, Signature, letters_of};
+
+/// What identifies a group.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct GroupId(pub [u8; 32]);
+
+/// The messages that one node has written to a group since its start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Stream {
+    pub author: PersonId,
+    /// Tells the starts of the author's nodes apart.
+    pub start: u64,
+}
+
+/// A message of a group, by its number in its stream. The first one is 1.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct MessageId {
+    pub stream: Stream,
+    pub number: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Message {
+    pub id: MessageId,
+    /// In milliseconds since 1970 (UTC), and later than all messages in `after`.
+    pub time_ms: u64,
+    /// The last messages that the author had seen. Earlier ones follow from them.
+    pub after: Vec<Place>,
+    /// A [`Content`], encrypted in private groups.
+    pub body: Bytes,
+    pub signature: Signature,
+}
+
+/// What people read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Content {
+    pub kind: Kind,
+    /// The author's nickname at that time.
+    pub nick: String,
+    pub text: String,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    #[default]
+    Text,
+    /// A message to which programs do not answer.
+    Notice,
+    /// What the author does: "ann waves".
+    Action,
+}
+
+encoded! { struct GroupId(id) }
+encoded! { struct Stream { author, start } }
+encoded! { struct MessageId { stream, number } }
+encoded! { struct Place { time_ms, id } }
+encoded! { struct Message { id, time_ms, after, body, signature } }
+encoded! { struct Content { kind, nick, text } }
+encoded! { enum Kind { 0 => Text, 1 => Notice, 2 => Action } }
+
+/// How many messages one can name as the last ones seen. If there are more, the latest are named.
+pub const AFTER_MAX: usize = 8;
+/// The longest text, in bytes.
+pub const TEXT_BYTES_MAX: usize = 16 * 1024;
+/// The longest body: a text with its nickname, encrypted.
+pub const BODY_BYTES_MAX: usize = TEXT_BYTES_MAX + 512;
+
+impl Message {
+    /// A message that `author` signs.
+    pub fn new(
+        group: GroupId,
+        author: &Identity,
+        id: MessageId,
+        time_ms: u64,
+        after: Vec<Place>,
+        body: Bytes,
+    ) -> Self {
+        let mut message = Self { id, time_ms, after, body, signature: [0; 64] };
+        message.signature = author.sign(&message.signed(group));
+        message
+    }
+
+    /// Whether it has a possible form, and its author has signed it for this group.
+    pub fn is_genuine(&self, group: GroupId) -> bool {
+        self.id.number > 0
+            && self.after.len() <= AFTER_MAX
+            && self.after.iter().all(|before| before.time_ms < self.time_ms)
+            && self.body.len() <= BODY_BYTES_MAX
+            && self.id.stream.author.has_signed(&self.signed(group), &self.signature)
+    }
+
+    /// The place in the order of the group.
+    pub fn place(&self) -> Place {
+        Place { time_ms: self.time_ms, id: self.id }
+    }
+
+    /// About how much memory it takes.
+    pub fn size(&self) -> usize {
+        256 + self.body.len() + self.after.len() * size_of::<Place>()
+    }
+
+    fn signed(&self, group: GroupId) -> Vec<u8> {
+        let mut bytes = b"ovid herd message".to_vec();
+        group.put(&mut bytes);
+        self.id.put(&mut bytes);
+        self.time_ms.put(&mut bytes);
+        self.after.put(&mut bytes);
+        bytes.extend_from_slice(&self.body);
+        bytes
+    }
+}
+
+/// The place of a message in its group's order: by time, and then by author and number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Place {
+    pub time_ms: u64,
+    pub id: MessageId,
+}
+
+impl Content {
+    pub fn to_bytes(&self) -> Bytes {
+        self.encoded().into()
+    }
+
+    pub fn read(bytes: &[u8]) -> Result<Self, WireError> {
+        Reader::copying(bytes).read_all()
+    }
+}
+
+impl fmt::Display for MessageId {
+    /// As people and programs name a message: part of the author's key, the start and the number.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Stream { author, start } = self.stream;
+        write!(f, "{}-{start:x}-{}", author.mark(), self.number)
+    }
+}
+
+impl fmt::Debug for MessageId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+/// The parts of a message's name. The author's key is not complete.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MessageName {
+    pub mark: String,
+    pub start: u64,
+    pub number: u64,
+}
+
+impl FromStr for MessageName {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        let mut parts = text.split('-');
+        let mut part = || parts.next().ok_or(());
+        let (mark, start, number) = (part()?.to_owned(), part()?, part()?);
+        let start = u64::from_str_radix(start, 16).map_err(drop)?;
+        let name = Self { mark, start, number: number.parse().map_err(drop)? };
+        if parts.next().is_none() { Ok(name) } else { Err(()) }
+    }
+}
+
+impl fmt::Debug for GroupId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&letters_of(&self.0[..5]))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn message(text: &str) -> (GroupId, Message) {
+        let (ann, group) = (Identity::of_seed([1; 32]), GroupId([9; 32]));
+        let id = MessageId { stream: Stream { author: ann.id(), start: 77 }, number: 3 };
+        let content = Content { kind: Kind::Text, nick: "ann".to_owned(), text: text.to_owned() };
+        let before = Place { time_ms: 999, id: MessageId { number: 2, ..id } };
+        (group, Message::new(group, &ann, id, 1_000, vec![before], content.to_bytes()))
+    }
+
+    #[test]
+    fn nobody_can_change_a_message_or_move_it_to_another_group() {
+        let (group, message) = message("hello");
+        assert!(message.is_genuine(group));
+        assert!(!message.is_genuine(GroupId([8; 32])));
+        let changes: [fn(&mut Message); 4] = [
+            |message| message.body = b"hallo".as_slice().into(),
+            |message| message.time_ms += 1,
+            |message| message.after.clear(),
+            |message| message.id.number += 1,
+        ];
+        for change in changes {
+            let mut forged = message.clone();
+            change(&mut forged);
+            assert!(!forged.is_genuine(group));
+        }
+    }
+
+    #[test]
+    fn a_message_has_a_name() {
+        let (_, message) = message("hello");
+        let name: MessageName = message.id.to_string().parse().expect("a name");
+        assert_eq!((name.start, name.number, name.mark), (77, 3, message.id.stream.author.mark()));
+        assert_eq!("ann-7".parse::<MessageName>(), Err(()));
+    }
+
+    proptest! {
+        #[test]
+        fn messages_survive_a_round_trip(text: String) {
+            let (_, message) = message(&text);
+            let bytes = message.encoded();
+            let back: Message = Reader::copying(&bytes).read_all().expect("valid");
+            prop_assert_eq!(Content::read(&back.body).expect("valid").text, text);
+            prop_assert_eq!(back, message);
+        }
+
+        #[test]
+        fn any_bytes_are_read_without_a_panic(bytes: Vec<u8>) {
+            let _ = Reader::copying(&bytes).read_all::<Message>();
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! The nicknames under which a node shows people. Anyone can choose any nickname, so the first person with one keeps it here. Others are shown with
+//! a part of their key behind it, as `ann^k3f5w2m7`.
+
+use std::collections::BTreeMap;
+
+use super::person::PersonId;
+use super::presence::NICK_BYTES_MAX;
+
+#[derive(Debug, Default)]
+pub struct Names {
+    /// Who has a nickname, in lower case.
+    owners: BTreeMap<String, PersonId>,
+    /// How many nicknames each person has.
+    owned: BTreeMap<PersonId, u32>,
+    /// What somebody has called themselves last, and when.
+    nicks: BTreeMap<PersonId, (u64, String)>,
+    /// Nicknames that have a new owner, to be stored.
+    new: Vec<(String, PersonId)>,
+}
+
+/// Before the part of a key.
+const MARK: char = '^';
+/// Shown in place of nicknames that are none.
+const SOMEBODY: &str = "somebody";
+const OWNERS_MAX: usize = 100_000;
+/// Nobody can take all nicknames.
+const OWNED_MAX: u32 = 8;
+
+/// Whether somebody can choose this nickname: it can be typed in any client of IRC.
+pub fn is_nick(text: &str) -> bool {
+    let is_letter = |byte: u8| byte.is_ascii_alphabetic() || b"[]\\`_{|}".contains(&byte);
+    text.len() <= NICK_BYTES_MAX
+        && text.bytes().next().is_some_and(is_letter)
+        && text.bytes().all(|byte| is_letter(byte) || byte.is_ascii_digit() || byte == b'-')
+}
+
+impl Names {
+    /// Notes what somebody has called themselves at a time. Old messages can arrive late.
+    pub fn note(&mut self, person: PersonId, nick: &str, time_ms: u64) {
+        let nick = if is_nick(nick) { nick } else { SOMEBODY };
+        let folded = nick.to_ascii_lowercase();
+        let is_free = || self.owners.len() < OWNERS_MAX && !self.owners.contains_key(&folded);
+        let owned = self.owned.get(&person).copied().unwrap_or(0);
+        if nick != SOMEBODY && owned < OWNED_MAX && is_free() {
+            self.owned.insert(person, owned + 1);
+            self.owners.insert(folded.clone(), person);
+            self.new.push((folded, person));
+        }
+        if self.nicks.len() >= OWNERS_MAX && !self.nicks.contains_key(&person) {
+            self.nicks.pop_first();
+        }
+        if self.nicks.get(&person).is_none_or(|(latest, _)| *latest <= time_ms) {
+            self.nicks.insert(person, (time_ms, nick.to_owned()));
+        }
+    }
+
+    /// Takes a nickname that was stored before a restart.
+    pub fn restore(&mut self, folded: String, person: PersonId) {
+        *self.owned.entry(person).or_default() += 1;
+        self.owners.insert(folded, person);
+    }
+
+    pub fn take_new(&mut self) -> Vec<(String, PersonId)> {
+        std::mem::take(&mut self.new)
+    }
+
+    /// How a person is shown.
+    pub fn shown(&self, person: PersonId) -> String {
+        let nick = self.nicks.get(&person).map_or(SOMEBODY, |(_, nick)| nick);
+        if self.owners.get(&nick.to_ascii_lowercase()) == Some(&person) {
+            nick.to_owned()
+        } else {
+            format!("{nick}{MARK}{}", person.mark())
+        }
+    }
+
+    /// The person who is shown like this, or who has this key.
+    pub fn find(&self, text: &str) -> Option<PersonId> {
+        if let Ok(person) = text.parse() {
+            return Some(person);
+        }
+        let folded = text.to_ascii_lowercase();
+        let Some((_, mark)) = folded.split_once(MARK) else {
+            // Who has changed the nickname meanwhile is found by the new one only.
+            let owner = self.owners.get(&folded).copied()?;
+            return (self.shown(owner).to_ascii_lowercase() == folded).then_some(owner);
+        };
+        self.nicks.keys().copied().find(|person| person.mark() == mark)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::groups::person::Identity;
+
+    #[test]
+    fn a_nickname_in_use_is_never_taken_over() {
+        let [ann, eve] = [1, 2].map(|seed| Identity::of_seed([seed; 32]).id());
+        let mut names = Names::default();
+        names.note(ann, "Ann", 1);
+        names.note(eve, "ann", 2);
+        assert_eq!(names.shown(ann), "Ann");
+        assert_eq!(names.shown(eve), format!("ann^{}", eve.mark()));
+        assert_eq!((names.find("ANN"), names.find(&names.shown(eve))), (Some(ann), Some(eve)));
+        assert_eq!(names.find(&eve.to_string()), Some(eve));
+        names.note(ann, "anna", 3);
+        assert_eq!((names.shown(ann), names.find("ann")), ("anna".to_owned(), None));
+        names.note(eve, "ann", 4);
+        assert!(names.shown(eve).contains('^'), "it was another person's");
+        names.note(ann, "Ann", 2);
+        assert_eq!(names.shown(ann), "anna", "an old message has arrived late");
+        assert_eq!(names.take_new(), [("ann".to_owned(), ann), ("anna".to_owned(), ann)]);
+    }
+
+    #[test]
+    fn nobody_chooses_a_name_that_looks_like_another_one() {
+        let eve = Identity::of_seed([2; 32]).id();
+        let mut names = Names::default();
+        for wrong in ["ann^k3f5w2m7", "", "a b", "ann\n", "äpfel", "7up", &"a".repeat(99)] {
+            assert!(!is_nick(wrong));
+            names.note(eve, wrong, 5);
+            assert_eq!(names.shown(eve), format!("somebody^{}", eve.mark()));
+        }
+        assert!(is_nick("ann_7") && is_nick("[x]"));
+    }
+}

@@ -1,0 +1,177 @@
+//! How a node finds others: those on the local network by multicast, and followers of a group by the hash table.
+//!
+//! Each follower publishes its address under the group's key. A node that follows a group asks the table at once, and again now and then: its own
+//! overlay may have lost the others.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use ovid_agent::codec::{Encoded, Reader};
+use ovid_agent::grid::BoxAddress;
+use ovid_agent::time::Time;
+use ovid_agent::{Carries, NetworkRequest};
+
+use super::{CommandError, Group, LAN, Node, NodeEvent, TABLE, table_key, table_settings};
+use crate::dht::id::Id;
+use crate::dht::{Dht, DhtEvent, DhtInput, Found, Search};
+use crate::groups::lan::{GROUP, Lan};
+use crate::groups::message::GroupId;
+
+/// The pause between two searches for the followers of a group, at first, and the greatest ones without and with a neighbour.
+pub(super) const PAUSE_FIRST: Duration = Duration::from_secs(1);
+const PAUSE_ALONE: Duration = Duration::from_secs(30);
+const PAUSE_LINKED: Duration = Duration::from_secs(300);
+/// All groups together make so many searches a second at most.
+const SEARCHES_A_SECOND: u32 = 4;
+/// How long the address of a node that has died is found.
+const LIFETIME: Duration = Duration::from_secs(900);
+/// How many of the followers that a search has found are asked.
+const ASKED_MAX: usize = 3;
+
+impl Node {
+    /// Opens the ports for the hash table and for multicast.
+    pub(super) fn start_finding(&mut self, now: Time, key: Option<&Bytes>) {
+        let key = table_key(key, self.secrets.fresh(), self.settings.puzzle_bits);
+        self.stored.set("table-key".to_owned(), Some(Bytes::copy_from_slice(&key.seed())));
+        let settings = table_settings(&self.settings, self.clock.calendar());
+        self.dht = Some(Dht::new(settings, key, self.rng.fork(), now));
+        self.requests.push_back(NetworkRequest::Listen {
+            port: TABLE,
+            at: self.settings.at,
+            carries: Carries::Datagrams,
+        });
+        if self.settings.lan {
+            let at = SocketAddr::from(([0, 0, 0, 0], GROUP.port()));
+            let carries = Carries::Multicast { group: (*GROUP.ip()).into(), interface: 0, ttl: 1 };
+            self.requests.push_back(NetworkRequest::Listen { port: LAN, at, carries });
+            self.lan = Some(Lan::new(self.address(), self.rng.fork(), now));
+        }
+    }
+
+    /// Makes this node's address known to those who look for followers of a group.
+    pub(super) fn publish_group(&mut self, now: Time, id: GroupId) {
+        let address = self.address().encoded();
+        let (Some(dht), Some(group)) = (&mut self.dht, self.groups.get(&id)) else { return };
+        // The table holds fewer values than a node can have groups only if its limits change.
+        let _ = dht.publish(now, key_of(id), 0, address.into(), LIFETIME);
+        let group = group.follower.group();
+        if !group.is_sealed() {
+            let _ = dht.list_group(now, group.name());
+        }
+    }
+
+    pub(super) fn withdraw_group(&mut self, now: Time, id: GroupId, group: &Group) {
+        let Some(dht) = &mut self.dht else { return };
+        dht.withdraw(now, key_of(id), 0);
+        dht.unlist_group(now, group.follower.group().name());
+        let own: Vec<Search> =
+            self.searches.iter().filter(|(_, of)| **of == id).map(|(search, _)| *search).collect();
+        for search in own {
+            self.searches.remove(&search);
+            dht.stop(now, search);
+        }
+    }
+
+    /// Looks for the names of all groups. They come as an event.
+    pub fn list_groups(&mut self, now: Time) -> Result<Search, CommandError> {
+        let list = self.dht.as_mut().and_then(|dht| dht.groups(now).ok()).ok_or(CommandError::Busy)?;
+        self.lists.insert(list, BTreeSet::new());
+        self.settle_table(now);
+        Ok(list)
+    }
+
+    /// Looks for other followers of a group.
+    pub(super) fn find_followers(&mut self, now: Time, id: GroupId) {
+        let groups = u32::try_from(self.groups.len()).unwrap_or(u32::MAX);
+        let Some(group) = self.groups.get_mut(&id) else { return };
+        let is_linked = self.members.get(group.member).is_some_and(|member| !member.peers().is_empty());
+        let pause_max = if is_linked { PAUSE_LINKED } else { PAUSE_ALONE };
+        group.find_pause =
+            (group.find_pause * 2).min(pause_max.max(Duration::from_secs(1) * groups / SEARCHES_A_SECOND));
+        group.find_at = now + self.rng.duration(group.find_pause * 3 / 4, group.find_pause * 5 / 4);
+        if let Some(search) = self.dht.as_mut().and_then(|dht| dht.find(now, key_of(id)).ok()) {
+            self.searches.insert(search, id);
+        }
+    }
+
+    pub(super) fn table_datagram(&mut self, now: Time, from: SocketAddr, bytes: &[u8]) {
+        if let Some(dht) = &mut self.dht {
+            dht.handle(now, DhtInput::Datagram { from, bytes });
+        }
+    }
+
+    pub(super) fn lan_datagram(&mut self, now: Time, from: SocketAddr, bytes: &[u8]) {
+        let found = self.lan.as_mut().and_then(|lan| lan.received(now, from, bytes));
+        if let (Some(found), Some(dht)) = (found, &mut self.dht) {
+            dht.add_contact(now, found);
+        }
+    }
+
+    /// Sends what the table wants to send, and handles what it has found.
+    pub(super) fn settle_table(&mut self, now: Time) {
+        while let Some(event) = self.dht.as_mut().and_then(Dht::next_event) {
+            match event {
+                DhtEvent::Joined => self.table_joined(now),
+                DhtEvent::Found { search, values } => self.followers_found(now, search, &values),
+                DhtEvent::Groups { search, names } => {
+                    if let Some(list) = self.lists.get_mut(&search) {
+                        list.extend(names);
+                    }
+                }
+                DhtEvent::Done { search } => {
+                    self.searches.remove(&search);
+                    if let Some(list) = self.lists.remove(&search) {
+                        let own: BTreeSet<String> = self.groups.keys().map(|id| self.label(*id)).collect();
+                        let names = list.difference(&own).cloned().collect();
+                        self.events.push_back(NodeEvent::Listed { list: search, names });
+                    }
+                }
+                DhtEvent::Alone | DhtEvent::SeenAt { .. } | DhtEvent::Published { .. } => {}
+            }
+        }
+        while let Some(sent) = self.dht.as_mut().and_then(Dht::next_transmission) {
+            self.requests.push_back(NetworkRequest::Datagram { port: TABLE, to: sent.to, bytes: sent.bytes });
+        }
+    }
+
+    /// There are other nodes now: each group looks for its followers soon.
+    fn table_joined(&mut self, now: Time) {
+        let ids: Vec<GroupId> = self.groups.keys().copied().collect();
+        for (place, id) in (0_u32..).zip(ids) {
+            if let Some(group) = self.groups.get_mut(&id) {
+                group.find_pause = PAUSE_FIRST;
+                group.find_at = now + Duration::from_secs(1) * place / SEARCHES_A_SECOND;
+            }
+            self.plan(id);
+        }
+    }
+
+    fn followers_found(&mut self, now: Time, search: Search, values: &[Found]) {
+        let Some(id) = self.searches.get(&search).copied() else { return };
+        let addresses = values.iter().filter_map(|found| Reader::copying(&found.value).read_all().ok());
+        self.join_followers(now, id, addresses.collect());
+    }
+
+    /// Joins the overlay of a group through some of these nodes.
+    pub fn join_followers(&mut self, now: Time, id: GroupId, mut others: Vec<SocketAddr>) {
+        let Some(group) = self.groups.get(&id) else { return };
+        let own = self.address();
+        others.retain(|address| *address != own);
+        self.rng.shuffle(&mut others);
+        self.members.act(group.member, |member| {
+            // One is enough to find a part of the overlay that was lost.
+            let asked = if member.peers().is_empty() { ASKED_MAX } else { 1 };
+            let new = others.into_iter().filter(|other| !member.peers().contains(other));
+            for other in new.take(asked).collect::<Vec<_>>() {
+                member.join(now, BoxAddress::new(other));
+            }
+        });
+    }
+}
+
+/// Where the table has the followers of a group.
+fn key_of(group: GroupId) -> Id {
+    Id::of("herd followers", &group.0)
+}

@@ -1,0 +1,98 @@
+//! The groups of a node, as clients see them.
+
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ovid_agent::time::Time;
+use ovid_overlay::MemberId;
+
+use super::{CommandError, Node};
+use crate::groups::charter::Role;
+use crate::groups::follower::Follower;
+use crate::groups::group::{Access, GroupRef};
+use crate::groups::message::{Content, GroupId, Message, Place};
+use crate::groups::person::PersonId;
+
+/// A group that this node follows.
+#[derive(Debug)]
+pub struct Group {
+    pub(super) follower: Follower,
+    /// The name by which the person knows the group. No other group of this node has it.
+    pub(super) label: Arc<str>,
+    pub(super) member: MemberId,
+    /// When its place in the order of deadlines is.
+    pub(super) due_at: Time,
+    /// When other followers are looked for again, and the pause after that.
+    pub(super) find_at: Time,
+    pub(super) find_pause: Duration,
+    /// When somebody has come or written last, in milliseconds since 1970.
+    pub(super) active_ms: u64,
+}
+
+impl Group {
+    pub fn follower(&self) -> &Follower {
+        &self.follower
+    }
+
+    /// The name by which the person knows the group; empty for a conversation of two.
+    pub fn label(&self) -> &Arc<str> {
+        &self.label
+    }
+
+    /// The other person in a conversation of two.
+    pub fn other(&self, me: PersonId) -> Option<PersonId> {
+        match self.follower.group().access() {
+            Access::Direct { people: (one, other), .. } => Some(if *one == me { *other } else { *one }),
+            _ => None,
+        }
+    }
+
+    pub fn role(&self, person: PersonId) -> Role {
+        self.follower.charter().role(person)
+    }
+
+    /// The messages between two places that have something to read, in order.
+    pub fn messages(
+        &self,
+        from: Bound<Place>,
+        to: Bound<Place>,
+    ) -> impl DoubleEndedIterator<Item = (&Arc<Message>, Content)> {
+        let range = self.follower.history().range(from, to);
+        range.filter_map(|message| Some((message, self.follower.read(message)?)))
+    }
+}
+
+impl Node {
+    pub fn groups(&self) -> impl Iterator<Item = (GroupId, &Group)> {
+        self.groups.iter().map(|(id, group)| (*id, group))
+    }
+
+    pub fn group(&self, id: GroupId) -> Option<&Group> {
+        self.groups.get(&id)
+    }
+
+    /// The followed group with this label, or the conversation with the person of this name.
+    pub fn find_group(&self, label: &str) -> Result<GroupId, CommandError> {
+        let name = label.strip_prefix('#').unwrap_or(label);
+        if let Some(id) = self.labels.get(name) {
+            return Ok(*id);
+        }
+        let person = self.find_person(name).filter(|_| name == label);
+        if let Some(id) = person.and_then(|person| self.find_direct(person)) {
+            return Ok(id);
+        }
+        // A name can be typed in several ways.
+        let group: GroupRef = name.parse().map_err(|error| match person {
+            Some(_) => CommandError::NotFollowed,
+            None => CommandError::Name(error),
+        })?;
+        self.labels.get(group.name()).copied().ok_or(CommandError::NotFollowed)
+    }
+
+    /// The conversation with a person, if there is one.
+    pub fn find_direct(&self, person: PersonId) -> Option<GroupId> {
+        let me = self.me.identity.id();
+        self.groups.iter().find(|(_, group)| group.other(me) == Some(person)).map(|(id, _)| *id)
+    }
+}

@@ -1,0 +1,267 @@
+//! Inputs of the node, and what follows from them.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use ovid_agent::codec::Encoded;
+use ovid_agent::time::Time;
+use ovid_agent::{NetworkEvent, NetworkRequest};
+use ovid_overlay::{MemberEvent, Reason};
+
+use super::finding::PAUSE_FIRST;
+use super::following::{keys_name, message_name};
+use super::{LAN, Node, NodeEvent, TABLE};
+use crate::dht::{Dht, DhtInput};
+use crate::groups::follower::{FollowerEvent, Transmission};
+use crate::groups::lan::{GROUP, Lan};
+use crate::groups::message::GroupId;
+use crate::groups::person::PersonId;
+use crate::groups::presence::Change;
+
+impl Node {
+    pub fn start(&mut self, now: Time) {
+        let former = self.stored.start();
+        // The last part is chosen by chance: two starts differ even if the clock was set back in between.
+        self.me.start = self.at(now).unix_ms.max(1) << 16 | self.rng.below(1 << 16);
+        if let Some(nick) = former.get("nick").and_then(|nick| std::str::from_utf8(nick).ok()) {
+            nick.clone_into(&mut self.me.nick);
+            self.has_chosen_nick = true;
+        }
+        let unix_ms = self.at(now).unix_ms;
+        self.names.note(self.me.identity.id(), &self.me.nick, unix_ms);
+        self.start_finding(now, former.get("table-key"));
+        self.restore(now, &former);
+        self.for_clients = former;
+        self.for_clients.retain(|name, _| name.starts_with("seen/"));
+        self.settle(now);
+    }
+
+    /// Handles an event of the network. Returns it if it does not concern this node.
+    pub fn on_event<'e>(&mut self, now: Time, event: NetworkEvent<'e>) -> Option<NetworkEvent<'e>> {
+        match event {
+            NetworkEvent::Datagram { port: TABLE, from, bytes } => self.table_datagram(now, from, bytes),
+            NetworkEvent::Datagram { port: LAN, from, bytes } => self.lan_datagram(now, from, bytes),
+            NetworkEvent::NotListening { port: port @ (TABLE | LAN), why } => {
+                log::error!(
+                    "herd: cannot listen port={} why=\"{why}\"",
+                    if port == TABLE { "table" } else { "lan" }
+                );
+            }
+            NetworkEvent::Listening { port: TABLE | LAN, .. } => {}
+            event => {
+                if let Some(event) = self.members.on_event(now, event) {
+                    return Some(event);
+                }
+            }
+        }
+        self.settle(now);
+        None
+    }
+
+    pub fn timeout(&mut self, now: Time) {
+        if let Some(dht) = self.dht.as_mut().filter(|dht| dht.deadline() <= now) {
+            dht.handle(now, DhtInput::Timeout);
+        }
+        if let Some(bytes) = self.lan.as_mut().and_then(|lan| lan.timeout(now)) {
+            self.requests.push_back(NetworkRequest::Datagram { port: LAN, to: GROUP.into(), bytes });
+        }
+        self.members.timeout(now);
+        if self.redate_at.take_if(|due| *due <= now).is_some() {
+            self.redate(now, true);
+        }
+        if self.call_at <= now {
+            self.call_at = now + CALL_PERIOD;
+            self.ask_table_for_time(now);
+            self.call_others(now);
+        }
+        while let Some((_, id)) = self.due.first().copied().filter(|(due, _)| *due <= now) {
+            if self.groups.get(&id).is_some_and(|group| group.find_at <= now) {
+                self.find_followers(now, id);
+            }
+            let at = self.at(now);
+            if let Some(group) = self.groups.get_mut(&id) {
+                group.follower.timeout(at, &self.me);
+            }
+            self.settle_group(now, id);
+            if self.due.first().is_some_and(|first| first.1 == id && first.0 <= now) {
+                // Whatever is still due has its turn at the next input.
+                break;
+            }
+        }
+        self.settle(now);
+    }
+
+    pub fn deadline(&self) -> Option<Time> {
+        let group = self.due.first().map(|(due, _)| *due);
+        let table = self.dht.as_ref().map(Dht::deadline);
+        let lan = self.lan.as_ref().map(Lan::deadline);
+        [group, table, lan, self.members.deadline(), Some(self.call_at), self.redate_at, self.store_at]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    /// Tells the others that this node ends.
+    pub fn stop(&mut self, now: Time) {
+        let ids: Vec<GroupId> = self.groups.keys().copied().collect();
+        for id in ids {
+            let at = self.at(now);
+            if let Some(group) = self.groups.get_mut(&id) {
+                group.follower.leave(at, &self.me);
+            }
+            self.settle_group(now, id);
+        }
+    }
+
+    /// Passes events of the table and of the overlays on.
+    pub(super) fn settle(&mut self, now: Time) {
+        self.settle_table(now);
+        while let Some((member, event)) = self.members.next_event() {
+            let Some(id) = self.by_member.get(&member).copied() else { continue };
+            let at = self.at(now);
+            let Some(group) = self.groups.get_mut(&id) else { continue };
+            match event {
+                MemberEvent::LinkUp(peer) => group.follower.link_up(at, &self.me, peer),
+                MemberEvent::LinkDown(peer, why) => {
+                    group.follower.link_down(peer);
+                    // Who was replaced finds another neighbour without the table. A search would replace somebody else, and so on for ever.
+                    if why != Reason::Demoted.to_string() || !group.follower.has_neighbours() {
+                        group.find_at = group.find_at.min(now + PAUSE_FIRST);
+                        group.find_pause = PAUSE_FIRST;
+                    }
+                }
+                MemberEvent::Message { from, bytes } => group.follower.received(at, &self.me, from, &bytes),
+                MemberEvent::Broadcast { bytes, .. } => {
+                    group.follower.received_by_all(at, &self.me, &bytes);
+                }
+                MemberEvent::NotStarted(why) => {
+                    log::error!("herd: cannot listen at={} why=\"{why}\"", self.settings.at);
+                }
+                MemberEvent::Started(_) | MemberEvent::Missed(_) => {}
+            }
+            self.settle_group(now, id);
+        }
+        for (nick, person) in self.names.take_new() {
+            self.stored.set(format!("nick-of/{nick}"), Some(person.encoded().into()));
+        }
+    }
+
+    /// Sends what a group has to send, and stores and shows what is new there.
+    pub(super) fn settle_group(&mut self, now: Time, id: GroupId) {
+        let Some(group) = self.groups.get_mut(&id) else { return };
+        while let Some(sent) = group.follower.next_transmission() {
+            self.members.act(group.member, |member| match sent {
+                // What is lost is repaired later.
+                Transmission::ToAll(bytes) => drop(member.broadcast(now, bytes)),
+                Transmission::To(peer, bytes) => drop(member.send(peer, &bytes)),
+            });
+        }
+        for dropped in group.follower.take_dropped() {
+            self.stored.set(message_name(id, dropped), None);
+        }
+        while let Some(event) = self.groups.get_mut(&id).and_then(|group| group.follower.next_event()) {
+            self.group_event(now, id, event);
+        }
+        self.plan(id);
+    }
+
+    fn group_event(&mut self, now: Time, id: GroupId, event: FollowerEvent) {
+        match event {
+            FollowerEvent::Message(message, content) => {
+                let writer = self.writers.remove(&(id, message.id));
+                // What is written here is stored before it is sent.
+                if writer.is_none() || !self.has_log {
+                    self.stored.set(message_name(id, message.id), Some(message.encoded().into()));
+                }
+                let Some(content) = content.filter(|_| !self.redated.remove(&(id, message.id))) else {
+                    return;
+                };
+                let author = message.id.stream.author;
+                self.names.note(author, &content.nick, message.time_ms);
+                if let Some(group) = self.groups.get_mut(&id) {
+                    group.active_ms = group.active_ms.max(message.time_ms);
+                }
+                if !self.is_ignored(author) {
+                    self.events.push_back(NodeEvent::Message { group: id, message, content, writer });
+                }
+            }
+            FollowerEvent::People(change) => {
+                let (Change::Came(person) | Change::Left(person) | Change::Changed(person)) = change;
+                let unix_ms = self.at(now).unix_ms;
+                let known = self.groups.get(&id).and_then(|group| group.follower.people().get(person));
+                if let Some(known) = known {
+                    self.names.note(person, &known.nick, unix_ms);
+                }
+                self.events.push_back(NodeEvent::People { group: id, change });
+            }
+            FollowerEvent::Keys => {
+                let keys = self.groups.get(&id).map(|group| group.follower.keys());
+                self.stored.set(keys_name(id), keys);
+            }
+            FollowerEvent::Charter(changes) => {
+                self.store_settings(id);
+                let changes = changes.into_iter().map(|change| NodeEvent::Charter { group: id, change });
+                self.events.extend(changes);
+            }
+            FollowerEvent::Calls(person, calls) => self.called(now, id, person, &calls),
+            FollowerEvent::Clock(from, unix_ms) => {
+                self.ask_table_for_time(now);
+                self.compare_clocks(now, from, unix_ms);
+            }
+        }
+    }
+
+    /// The table knows the clocks of more nodes. With those of its neighbours alone each node would choose another time.
+    fn ask_table_for_time(&mut self, now: Time) {
+        if let Some(unix_ms) = self.dht.as_ref().map(|dht| dht.unix_ms(now)) {
+            self.compare_clocks(now, SocketAddr::from(([0, 0, 0, 0], 0)), unix_ms);
+        }
+    }
+
+    fn compare_clocks(&mut self, now: Time, from: SocketAddr, unix_ms: u64) {
+        if let Some(ms) = self.clock.compare(now, from, unix_ms) {
+            log::warn!("herd: this machine's clock is wrong: corrected by {} s", ms / 1000);
+            self.events.push_back(NodeEvent::ClockCorrected { ms });
+            self.redate(now, false);
+            // The first neighbour may be the one whose clock is wrong.
+            self.redate_at = Some(now + CLOCKS_PERIOD);
+            self.announce(now);
+        }
+    }
+
+    /// Somebody wants to talk with some people alone. If this one is among them, the node follows the conversation.
+    fn called(&mut self, now: Time, id: GroupId, person: PersonId, calls: &[u64]) {
+        if self.is_ignored(person) || self.find_direct(person).is_some() {
+            return;
+        }
+        let known = self.groups.get(&id).and_then(|group| group.follower.people().get(person));
+        let Some(call) = known.and_then(|known| self.call_of(known.box_key)) else { return };
+        if !calls.contains(&call) {
+            return;
+        }
+        let directs = self.groups.values().filter(|group| group.label.is_empty()).count();
+        if directs < CALLERS_MAX {
+            let _ = self.follow_person(now, person);
+        } else {
+            log::warn!("herd: too many conversations: leave some, so that others can write to you");
+        }
+    }
+
+    /// Notes when a group has something to do next.
+    pub(super) fn plan(&mut self, id: GroupId) {
+        let Some(group) = self.groups.get_mut(&id) else { return };
+        let due_at = group.follower.deadline().min(group.find_at);
+        if due_at != group.due_at {
+            self.due.remove(&(group.due_at, id));
+            group.due_at = due_at;
+            self.due.insert((due_at, id));
+        }
+    }
+}
+
+/// How long a node compares its clock before it relies on the result.
+const CLOCKS_PERIOD: Duration = Duration::from_secs(15);
+/// How often it is found out who has not come to a conversation yet.
+const CALL_PERIOD: Duration = Duration::from_secs(20);
+/// How many conversations others can open with this person.
+const CALLERS_MAX: usize = 500;

@@ -1,0 +1,232 @@
+//! Writing to a group: a message is stored first, and sent then.
+
+use std::time::Duration;
+
+use ovid_agent::Refusal;
+use ovid_agent::codec::Encoded;
+use ovid_agent::time::Time;
+use ovid_log::values::Change;
+use sha2::{Digest, Sha256};
+
+use super::following::message_name;
+use super::{CommandError, Group, Node, NodeEvent};
+use crate::groups::charter::{Ruling, RulingError};
+use crate::groups::group::{GroupSecret, Invitation};
+use crate::groups::message::{Content, GroupId, Kind, Message, MessageId};
+use crate::groups::person::{BoxKey, Identity, PersonId};
+use crate::groups::presence::CALLS_MAX;
+
+impl Node {
+    /// Writes a message. It comes back as an event with `writer` when it is stored and sent.
+    pub fn write(
+        &mut self,
+        now: Time,
+        id: GroupId,
+        kind: Kind,
+        text: &str,
+        writer: u64,
+    ) -> Result<MessageId, CommandError> {
+        let at = self.at(now);
+        let group = self.groups.get_mut(&id).ok_or(CommandError::NotFollowed)?;
+        if self.unsent.len() >= UNSENT_MAX {
+            return Err(CommandError::Busy);
+        }
+        let content = Content { kind, nick: self.me.nick.clone(), text: text.to_owned() };
+        let messages = group.follower.write(at, &self.me, &content)?;
+        let written = messages.last().expect("the text itself").id;
+        self.writers.insert((id, written), writer);
+        self.send(now, id, messages);
+        if !self.has_log {
+            self.call_others(now);
+        }
+        Ok(written)
+    }
+
+    /// Sends messages to a group when they are stored.
+    fn send(&mut self, now: Time, id: GroupId, messages: Vec<Message>) {
+        let at = self.at(now);
+        for message in messages {
+            if self.has_log {
+                self.stored.set(message_name(id, message.id), Some(message.encoded().into()));
+                self.next_token += 1;
+                self.unsent.insert(self.next_token, (id, message));
+            } else if let Some(group) = self.groups.get_mut(&id) {
+                group.follower.publish(at, &self.me, message);
+            }
+        }
+        self.settle_group(now, id);
+    }
+
+    /// The clock was wrong: what was written meanwhile gets the right time.
+    pub(super) fn redate(&mut self, now: Time, is_sure: bool) {
+        let ids: Vec<GroupId> = self.groups.keys().copied().collect();
+        for id in ids {
+            let at = self.at(now);
+            let Some(group) = self.groups.get_mut(&id) else { continue };
+            let messages = group.follower.clock_corrected(at, &self.me, is_sure);
+            self.redated.extend(messages.iter().map(|message| (id, message.id)));
+            self.send(now, id, messages);
+        }
+    }
+
+    /// The record with all that has changed, for the log.
+    pub fn take_record(&mut self, now: Time) -> Option<Vec<u8>> {
+        if !self.has_log {
+            self.stored.forget();
+            return None;
+        }
+        if self.store_at.is_some_and(|at| at > now) {
+            return None;
+        }
+        self.store_at = None;
+        let token = if self.next_token > self.last_token { self.next_token } else { 0 };
+        self.last_token = self.next_token;
+        self.stored.take_record(token)
+    }
+
+    /// A record is stored. The messages up to its token can be sent.
+    pub fn committed(&mut self, now: Time, record: &[u8]) {
+        let Some(token) = self.stored.apply(record) else { return };
+        let later = self.unsent.split_off(&(token + 1));
+        let written = std::mem::replace(&mut self.unsent, later);
+        let is_mine = !written.is_empty();
+        for (_, (id, message)) in written {
+            let at = self.at(now);
+            if let Some(group) = self.groups.get_mut(&id) {
+                group.follower.publish(at, &self.me, message);
+                self.settle_group(now, id);
+            } else {
+                self.stored.set(message_name(id, message.id), None);
+                self.not_written((id, message.id), "you have left the group");
+            }
+        }
+        if is_mine {
+            // Perhaps it is the first message to somebody.
+            self.call_others(now);
+        }
+    }
+
+    /// A record could not be stored. If the log has too much to do, it is tried again, and otherwise its messages are not sent.
+    pub fn not_committed(&mut self, now: Time, record: &[u8], why: &Refusal) {
+        if *why == Refusal::Busy {
+            self.stored.put_back(record);
+            self.last_token = 0;
+            self.store_at = Some(now + STORE_AGAIN);
+            return;
+        }
+        let why = &why.to_string();
+        log::error!("herd: not stored why=\"{why}\"");
+        let Some(token) = Change::token_of(record) else { return };
+        let later = self.unsent.split_off(&(token + 1));
+        for (_, (group, message)) in std::mem::replace(&mut self.unsent, later) {
+            self.not_written((group, message.id), why);
+        }
+    }
+
+    fn not_written(&mut self, message: (GroupId, MessageId), why: &str) {
+        if let Some(group) = self.groups.get_mut(&message.0) {
+            group.follower.not_written(message.1);
+        }
+        if let Some(writer) = self.writers.remove(&message) {
+            self.events.push_back(NodeEvent::NotWritten { group: message.0, writer, why: why.to_owned() });
+        }
+    }
+
+    /// Changes a setting of a group, as somebody who may do so.
+    pub fn rule(&mut self, now: Time, id: GroupId, ruling: Ruling) -> Result<(), CommandError> {
+        let at = self.at(now);
+        let group = self.groups.get_mut(&id).ok_or(CommandError::NotFollowed)?;
+        group.follower.rule(at, &self.me, ruling)?;
+        self.settle_group(now, id);
+        Ok(())
+    }
+
+    /// A line that lets others into a private group.
+    pub fn invite(&mut self, now: Time, id: GroupId) -> Result<Invitation, CommandError> {
+        let group = self.groups.get(&id).ok_or(CommandError::NotFollowed)?;
+        let group = group.follower.group().clone();
+        let seed = GroupSecret(self.secrets.fresh());
+        let key = Identity::of_seed(seed.0).id();
+        self.rule(now, id, Ruling::Invitation { key, is_open: true })?;
+        let nodes = vec![self.address()];
+        Invitation::new(&group, seed, nodes).ok_or(CommandError::Ruling(RulingError::Public))
+    }
+
+    /// Says in a private group who this person is.
+    pub(super) fn introduce(
+        &mut self,
+        now: Time,
+        id: GroupId,
+        invitation: Option<&Invitation>,
+    ) -> Result<(), CommandError> {
+        let at = self.at(now);
+        let group = self.groups.get_mut(&id).ok_or(CommandError::NotFollowed)?;
+        group.follower.introduce(at, &self.me, invitation)?;
+        self.settle_group(now, id);
+        Ok(())
+    }
+
+    /// Announces the person anew in all groups.
+    pub(super) fn announce(&mut self, now: Time) {
+        let ids: Vec<GroupId> = self.groups.keys().copied().collect();
+        for id in ids {
+            self.announce_in(now, id);
+        }
+    }
+
+    pub(super) fn announce_in(&mut self, now: Time, id: GroupId) {
+        let at = self.at(now);
+        if let Some(group) = self.groups.get_mut(&id) {
+            group.follower.announce(at, &self.me);
+        }
+        self.settle_group(now, id);
+    }
+
+    /// Calls the people who do not follow the conversation with this one yet, in all groups.
+    pub(super) fn call_others(&mut self, now: Time) {
+        let me = self.me.identity.id();
+        let waiting = self.groups.values().filter_map(|group| {
+            let other = group.other(me)?;
+            let is_there = group.follower.people().get(other).is_some_and(|person| person.is_online);
+            (!is_there && !group.follower.history().is_empty()).then_some((group.active_ms, other))
+        });
+        let mut waiting: Vec<(u64, PersonId)> = waiting.collect();
+        waiting.sort_unstable_by(|one, other| other.cmp(one));
+        waiting.truncate(CALLS_MAX);
+        let box_key = |person: PersonId| {
+            self.groups
+                .values()
+                .find_map(|group| group.follower.people().get(person))
+                .map(|known| known.box_key)
+        };
+        let called: Vec<PersonId> = waiting.iter().map(|(_, person)| *person).collect();
+        let calls = waiting.into_iter().filter_map(|(_, person)| self.call_of(box_key(person)?));
+        let mut calls: Vec<u64> = calls.collect();
+        calls.sort_unstable();
+        if calls == self.me.calls {
+            return;
+        }
+        let is_new = calls.iter().any(|call| !self.me.calls.contains(call));
+        self.me.calls = calls;
+        // Groups in which none of them is known have nothing to learn.
+        let knows =
+            |group: &Group| called.iter().any(|person| group.follower.people().get(*person).is_some());
+        let ids: Vec<GroupId> =
+            self.groups.iter().filter(|(_, group)| is_new && knows(group)).map(|(id, _)| *id).collect();
+        for id in ids {
+            self.announce_in(now, id);
+        }
+    }
+
+    /// The number by which somebody notices that this person wants to talk with them.
+    pub(super) fn call_of(&self, other: BoxKey) -> Option<u64> {
+        let mut hash = Sha256::new_with_prefix(b"ovid herd call");
+        hash.update(self.me.identity.common_secret(other)?);
+        Some(u64::from_be_bytes(*hash.finalize().first_chunk().expect("32 bytes")))
+    }
+}
+
+/// How long a log that has too much to do gets no further record.
+const STORE_AGAIN: Duration = Duration::from_millis(100);
+/// How many messages can wait for the disk.
+const UNSENT_MAX: usize = 1000;

@@ -1,0 +1,119 @@
+//! The control port of the original Herd (2012), and its managers: their clients use this node like one of theirs.
+
+use std::net::SocketAddr;
+
+use ovid_agent::rng::Rng;
+use ovid_agent::time::Time;
+use ovid_agent::{Mistake, NetworkEvent, NoMessage, Outbox, PortId, Setup};
+
+use super::group::GroupRef;
+use super::message::{GroupId, Kind};
+use super::node::Node;
+use crate::original::control::{self, Control};
+use crate::original::registration::Registration;
+
+const PORT: PortId = PortId(18);
+
+/// What the node does for clients and managers of the original.
+#[derive(Debug, Default)]
+pub(super) struct Original {
+    at: Option<SocketAddr>,
+    managers: Vec<SocketAddr>,
+    running: Option<(Control, Registration)>,
+}
+
+/// The node as these clients see it, during one input.
+struct Groups<'n> {
+    node: &'n mut Node,
+    now: Time,
+}
+
+impl Original {
+    pub(super) fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
+        let (at, managers) = (setup.attr("control")?, setup.attr_or("managers", Vec::new())?);
+        Ok(Self { at, managers, running: None })
+    }
+
+    pub(super) fn start(&mut self, now: Time, node: &Node, rng: Rng) {
+        if let Some(at) = self.at {
+            let own = node.address().to_string();
+            let registration = Registration::new(now, self.managers.clone(), own, rng);
+            self.running = Some((Control::new(PORT, at), registration));
+        }
+    }
+
+    /// Returns whether the event concerned these clients or managers.
+    pub(super) fn network(&mut self, now: Time, node: &mut Node, event: &NetworkEvent<'_>) -> bool {
+        let Some((control, registration)) = &mut self.running else { return false };
+        let mut groups = Groups { node, now };
+        control.network(now, event, &mut groups, registration.seeds())
+            || registration.network(now, event, &mut groups)
+    }
+
+    pub(super) fn timeout(&mut self, now: Time, node: &mut Node) {
+        if let Some((control, registration)) = &mut self.running {
+            control.timeout(now);
+            registration.timeout(now, &mut Groups { node, now });
+        }
+    }
+
+    pub(super) fn deadline(&self) -> Option<Time> {
+        let (control, registration) = self.running.as_ref()?;
+        control.deadline().into_iter().chain(registration.deadline()).min()
+    }
+
+    pub(super) fn relay(&mut self, out: &mut Outbox<NoMessage>) {
+        let Some((control, registration)) = &mut self.running else { return };
+        while let Some(request) = control.next_request().or_else(|| registration.next_request()) {
+            out.outside(request);
+        }
+    }
+}
+
+impl Groups<'_> {
+    /// The followed group of this name. These clients see public groups only: anybody can ask the managers for them.
+    fn find(&self, name: &str) -> Option<GroupId> {
+        let id = name.parse::<GroupRef>().ok()?.id();
+        self.node.group(id).map(|_| id)
+    }
+}
+
+impl control::Node for Groups<'_> {
+    fn follow(&mut self, group: &str) -> bool {
+        group.parse::<GroupRef>().is_ok() && self.node.follow(self.now, group).is_ok()
+    }
+
+    fn unfollow(&mut self, group: &str) -> bool {
+        self.find(group).is_some_and(|id| self.node.unfollow(self.now, id).is_ok())
+    }
+
+    fn groups(&self) -> Vec<String> {
+        let groups = self.node.groups().map(|(_, group)| group.follower().group());
+        groups.filter(|group| !group.is_sealed()).map(|group| group.name().to_owned()).collect()
+    }
+
+    fn latest(&self, group: &str) -> Option<String> {
+        use std::ops::Bound::Unbounded;
+        let group = self.node.group(self.find(group)?)?;
+        group.messages(Unbounded, Unbounded).next_back().map(|(_, content)| content.text)
+    }
+
+    fn say(&mut self, group: &str, text: &str) -> bool {
+        let id = self.find(group);
+        id.is_some_and(|id| self.node.write(self.now, id, Kind::Text, text, NOBODY).is_ok())
+    }
+
+    fn seeds(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn found(&mut self, group: &str, addresses: &[String]) {
+        if let Some(id) = self.find(group) {
+            let others = addresses.iter().filter_map(|address| address.parse().ok());
+            self.node.join_followers(self.now, id, others.collect());
+        }
+    }
+}
+
+/// No client waits for the answer to a message of this number.
+const NOBODY: u64 = 0;

@@ -1,0 +1,191 @@
+//! People. A name belongs to a key, which its owner keeps in a file: whoever has the key is this person, on any machine.
+
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use data_encoding::{Encoding, Specification};
+use ovid_agent::codec::encoded;
+use ring::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
+use sha2::{Digest, Sha256};
+use thiserror::Error;
+use x25519_dalek::{PublicKey, StaticSecret};
+
+/// A person: the public key by which their signatures are checked (Ed25519).
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PersonId(pub [u8; 32]);
+
+/// The public key by which others encrypt something for one person (X25519).
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct BoxKey(pub [u8; 32]);
+
+pub type Signature = [u8; 64];
+
+/// The secret key of a person.
+#[derive(Clone)]
+pub struct Identity {
+    seed: [u8; 32],
+    id: PersonId,
+    pair: Arc<Ed25519KeyPair>,
+    box_secret: StaticSecret,
+}
+
+encoded! { struct PersonId(key) }
+encoded! { struct BoxKey(key) }
+
+/// Why a text is no key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[error("a key has {KEY_LETTERS} letters and digits")]
+pub struct KeyError;
+
+/// 32 bytes as letters and digits.
+const KEY_LETTERS: usize = 52;
+/// How much of a key is shown behind a nickname that several people have: 40 bits.
+const MARK_LETTERS: usize = 8;
+
+impl PersonId {
+    /// The part of the key that tells people of the same nickname apart.
+    pub fn mark(self) -> String {
+        let mut text = self.to_string();
+        text.truncate(MARK_LETTERS);
+        text
+    }
+
+    pub fn has_signed(self, message: &[u8], signature: &Signature) -> bool {
+        UnparsedPublicKey::new(&ED25519, self.0).verify(message, signature).is_ok()
+    }
+}
+
+impl fmt::Display for PersonId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&letters_of(&self.0))
+    }
+}
+
+impl fmt::Debug for PersonId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.mark())
+    }
+}
+
+impl fmt::Debug for BoxKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&letters_of(&self.0[..5]))
+    }
+}
+
+impl FromStr for PersonId {
+    type Err = KeyError;
+
+    fn from_str(text: &str) -> Result<Self, KeyError> {
+        bytes_of(text).map(Self).ok_or(KeyError)
+    }
+}
+
+impl Identity {
+    /// The identity that was made from these 32 secret bytes.
+    pub fn of_seed(seed: [u8; 32]) -> Self {
+        let pair = Ed25519KeyPair::from_seed_unchecked(&seed).expect("any 32 bytes are a seed");
+        let id = PersonId(pair.public_key().as_ref().try_into().expect("32 bytes"));
+        let mut hash = Sha256::new_with_prefix(b"ovid herd: the key for what is encrypted");
+        hash.update(seed);
+        Self {
+            seed,
+            id,
+            pair: Arc::new(pair),
+            box_secret: StaticSecret::from(<[u8; 32]>::from(hash.finalize())),
+        }
+    }
+
+    /// The secret bytes, to be kept in a file.
+    pub fn seed(&self) -> [u8; 32] {
+        self.seed
+    }
+
+    pub fn id(&self) -> PersonId {
+        self.id
+    }
+
+    pub fn box_key(&self) -> BoxKey {
+        BoxKey(PublicKey::from(&self.box_secret).to_bytes())
+    }
+
+    pub fn sign(&self, message: &[u8]) -> Signature {
+        self.pair.sign(message).as_ref().try_into().expect("64 bytes")
+    }
+
+    /// The secret that this person and the owner of `other` have in common: both compute the same one, and nobody else can.
+    /// `None` if `other` is no proper key.
+    pub fn common_secret(&self, other: BoxKey) -> Option<[u8; 32]> {
+        let shared = self.box_secret.diffie_hellman(&PublicKey::from(other.0));
+        shared.was_contributory().then(|| shared.to_bytes())
+    }
+}
+
+impl fmt::Debug for Identity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Identity").field("id", &self.id).finish_non_exhaustive()
+    }
+}
+
+/// Bytes as lower-case letters and digits, as in the names of keys.
+pub(super) fn letters_of(bytes: &[u8]) -> String {
+    letters().encode(bytes)
+}
+
+/// 32 bytes from their letters; upper case counts as lower case.
+pub(super) fn bytes_of(text: &str) -> Option<[u8; 32]> {
+    letters().decode(text.to_ascii_lowercase().as_bytes()).ok()?.try_into().ok()
+}
+
+/// The secret bytes of an [`Identity`] as letters, for a file.
+pub fn seed_letters(seed: [u8; 32]) -> String {
+    letters_of(&seed)
+}
+
+/// The secret bytes from their letters.
+pub fn read_seed(letters: &str) -> Option<[u8; 32]> {
+    bytes_of(letters)
+}
+
+/// RFC 4648, base 32, in lower case and without padding.
+pub(super) fn letters() -> Encoding {
+    let mut specification = Specification::new();
+    specification.symbols.push_str("abcdefghijklmnopqrstuvwxyz234567");
+    specification.encoding().expect("32 different symbols")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_person_is_whoever_has_the_key() {
+        let [ann, ben] = [1, 2].map(|byte| Identity::of_seed([byte; 32]));
+        assert_eq!(Identity::of_seed(ann.seed()).id(), ann.id());
+        let signature = ann.sign(b"hello");
+        assert!(ann.id().has_signed(b"hello", &signature));
+        assert!(!ann.id().has_signed(b"hallo", &signature) && !ben.id().has_signed(b"hello", &signature));
+    }
+
+    #[test]
+    fn two_people_have_a_secret_that_no_third_one_has() {
+        let [ann, ben, eve] = [1, 2, 3].map(|byte| Identity::of_seed([byte; 32]));
+        let common = ann.common_secret(ben.box_key());
+        assert!(common.is_some());
+        assert_eq!(common, ben.common_secret(ann.box_key()));
+        assert_ne!(common, eve.common_secret(ben.box_key()));
+        assert_eq!(ann.common_secret(BoxKey([0; 32])), None, "a key that gives everybody the same secret");
+    }
+
+    #[test]
+    fn keys_are_read_as_they_are_written() {
+        let ann = Identity::of_seed([1; 32]).id();
+        let text = ann.to_string();
+        assert_eq!((text.len(), text.parse(), text.to_uppercase().parse()), (KEY_LETTERS, Ok(ann), Ok(ann)));
+        assert!(text.starts_with(&ann.mark()));
+        for wrong in ["", "ann", &text[1..], &format!("{text}a"), &text.replace(&text[..1], "é")] {
+            assert_eq!(wrong.parse::<PersonId>(), Err(KeyError));
+        }
+    }
+}

@@ -1,0 +1,248 @@
+//! Who is there. Each node says so for its person, signed, and again before it is forgotten. The more people there are, the less often.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ovid_agent::codec::{Encoded, encoded};
+
+use super::message::{GroupId, Stream};
+use super::person::{BoxKey, Identity, PersonId, Signature};
+
+/// What a node says of its person.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Presence {
+    /// The person, and which of their nodes this is.
+    pub from: Stream,
+    pub nick: String,
+    pub box_key: BoxKey,
+    /// Why the person is away, if so.
+    pub away: Option<String>,
+    /// For people with whom this one wants to talk alone: a number that only the two can compute.
+    pub calls: Vec<u64>,
+    pub time_ms: u64,
+    /// For how long it holds, in milliseconds; 0 if the person leaves.
+    pub lasts_ms: u64,
+    pub signature: Signature,
+}
+
+encoded! { struct Presence { from, nick, box_key, away, calls, time_ms, lasts_ms, signature } }
+
+/// The people in one group.
+#[derive(Debug, Default)]
+pub struct People {
+    people: BTreeMap<PersonId, Person>,
+    /// Presences that were not taken, since there are too many people.
+    pub not_listed: u64,
+}
+
+/// Somebody who is there, or was a short while ago.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Person {
+    pub nick: String,
+    pub box_key: BoxKey,
+    pub away: Option<String>,
+    /// What their nodes have said last, by the start of each.
+    nodes: BTreeMap<u64, Presence>,
+    pub is_online: bool,
+}
+
+/// What has changed about a person.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    Came(PersonId),
+    Left(PersonId),
+    /// Another nickname, or away, or back.
+    Changed(PersonId),
+}
+
+pub const NICK_BYTES_MAX: usize = 32;
+/// How many people somebody can call at a time.
+pub const CALLS_MAX: usize = 16;
+pub const AWAY_BYTES_MAX: usize = 256;
+const PEOPLE_MAX: usize = 10_000;
+const NODES_MAX: usize = 16;
+/// How often a node says that its person is there, while there are few.
+const PERIOD: Duration = Duration::from_secs(20);
+/// How many people speak up in a second at most.
+const A_SECOND: usize = 5;
+/// How far ahead the clock of a node may be.
+const AHEAD_MS_MAX: u64 = 5 * 60_000;
+const LASTS_MS_MAX: u64 = 3 * 3_600_000;
+
+impl Presence {
+    pub fn new(group: GroupId, me: &Identity, what: Self) -> Self {
+        let signature = me.sign(&what.signed(group));
+        Self { signature, ..what }
+    }
+
+    /// Whether it has a possible form, and its author has signed it for this group.
+    pub fn is_genuine(&self, group: GroupId) -> bool {
+        self.nick.len() <= NICK_BYTES_MAX
+            && self.away.as_ref().is_none_or(|away| away.len() <= AWAY_BYTES_MAX)
+            && self.calls.len() <= CALLS_MAX
+            && self.lasts_ms <= LASTS_MS_MAX
+            && self.from.author.has_signed(&self.signed(group), &self.signature)
+    }
+
+    fn signed(&self, group: GroupId) -> Vec<u8> {
+        let mut bytes = b"ovid herd presence".to_vec();
+        group.put(&mut bytes);
+        Self { signature: [0; 64], ..self.clone() }.put(&mut bytes);
+        bytes
+    }
+
+    fn ends_ms(&self) -> u64 {
+        self.time_ms + self.lasts_ms
+    }
+}
+
+impl People {
+    /// Whether this would change anything. Its signature is not checked.
+    pub fn is_new(&self, unix_ms: u64, presence: &Presence) -> bool {
+        let known = self.people.get(&presence.from.author);
+        let last = known.and_then(|person| person.nodes.get(&presence.from.start));
+        presence.time_ms <= unix_ms + AHEAD_MS_MAX
+            && last.map_or(presence.lasts_ms > 0 && presence.ends_ms() > unix_ms, |last| {
+                last.time_ms < presence.time_ms
+            })
+    }
+
+    /// Takes what somebody has said, if it [is new](Self::is_new) and genuine.
+    pub fn accept(&mut self, unix_ms: u64, presence: Presence) -> Option<Change> {
+        let id = presence.from.author;
+        if self.people.len() >= PEOPLE_MAX && !self.people.contains_key(&id) {
+            self.not_listed += 1;
+            return None;
+        }
+        let Presence { nick, box_key, away, .. } = presence.clone();
+        let person = self.people.entry(id).or_insert_with(|| Person {
+            nick: nick.clone(),
+            box_key,
+            away: away.clone(),
+            nodes: BTreeMap::new(),
+            is_online: false,
+        });
+        let is_last = person.nodes.values().all(|other| other.time_ms <= presence.time_ms);
+        person.nodes.insert(presence.from.start, presence);
+        if person.nodes.len() > NODES_MAX {
+            let oldest = person.nodes.values().min_by_key(|node| node.time_ms).map(|node| node.from.start);
+            oldest.and_then(|oldest| person.nodes.remove(&oldest));
+        }
+        let was_online = person.is_online;
+        person.is_online = person.is_there(unix_ms);
+        let is_other = is_last && (&person.nick, &person.away) != (&nick, &away);
+        if is_last {
+            (person.nick, person.box_key, person.away) = (nick, box_key, away);
+        }
+        match (was_online, person.is_online) {
+            (false, true) => Some(Change::Came(id)),
+            (true, false) => Some(Change::Left(id)),
+            _ => (is_other && was_online).then_some(Change::Changed(id)),
+        }
+    }
+
+    /// Notices who has not been heard of for too long.
+    pub fn expire(&mut self, unix_ms: u64) -> Vec<Change> {
+        let mut left = Vec::new();
+        for (id, person) in &mut self.people {
+            if person.is_online && !person.is_there(unix_ms) {
+                person.is_online = false;
+                left.push(Change::Left(*id));
+            }
+        }
+        // They are remembered until nobody can repeat what they have said.
+        self.people.retain(|_, person| {
+            person.nodes.retain(|_, node| node.time_ms + LASTS_MS_MAX > unix_ms);
+            !person.nodes.is_empty()
+        });
+        left
+    }
+
+    /// Those who are there.
+    pub fn online(&self) -> impl Iterator<Item = (PersonId, &Person)> {
+        self.people.iter().filter(|(_, person)| person.is_online).map(|(id, person)| (*id, person))
+    }
+
+    pub fn get(&self, id: PersonId) -> Option<&Person> {
+        self.people.get(&id)
+    }
+
+    /// What a newcomer has to know: the last thing that the nodes of those who are there have said.
+    pub fn for_newcomer(&self, unix_ms: u64) -> Vec<Presence> {
+        let nodes = self.online().flat_map(|(_, person)| person.nodes.values());
+        nodes.filter(|node| node.ends_ms() > unix_ms).take(NEWCOMER_MAX).cloned().collect()
+    }
+
+    /// How often a node speaks up.
+    pub fn period(&self) -> Duration {
+        PERIOD.max(Duration::from_secs((self.people.len() / A_SECOND) as u64))
+    }
+}
+
+/// How many people a newcomer is told of at once. The others speak up in time.
+const NEWCOMER_MAX: usize = 500;
+
+impl Person {
+    /// What the node of this person that has begun then has said last.
+    pub fn said_by(&self, start: u64) -> Option<&Presence> {
+        self.nodes.get(&start)
+    }
+
+    fn is_there(&self, unix_ms: u64) -> bool {
+        self.nodes.values().any(|node| node.lasts_ms > 0 && node.ends_ms() > unix_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GROUP: GroupId = GroupId([1; 32]);
+    const NOON: u64 = 1_700_000_000_000;
+
+    fn says(who: u8, start: u64, nick: &str, time_ms: u64, lasts_ms: u64) -> Presence {
+        let me = Identity::of_seed([who; 32]);
+        let from = Stream { author: me.id(), start };
+        let what = Presence {
+            from,
+            nick: nick.to_owned(),
+            box_key: me.box_key(),
+            away: None,
+            calls: Vec::new(),
+            time_ms,
+            lasts_ms,
+            signature: [0; 64],
+        };
+        Presence::new(GROUP, &me, what)
+    }
+
+    #[test]
+    fn a_person_is_there_as_long_as_one_of_their_nodes_says_so() {
+        let mut people = People::default();
+        let id = Identity::of_seed([1; 32]).id();
+        let mut accept = |presence: Presence| {
+            let is_new = people.is_new(NOON, &presence) && presence.is_genuine(GROUP);
+            is_new.then(|| people.accept(NOON, presence)).flatten()
+        };
+        assert_eq!(accept(says(1, 1, "ann", NOON, 9_000)), Some(Change::Came(id)));
+        assert_eq!(accept(says(1, 2, "ann", NOON + 1, 50_000)), None);
+        assert_eq!(accept(says(1, 1, "ann", NOON + 2, 0)), None, "the other node is there");
+        assert_eq!(accept(says(1, 1, "ann", NOON, 9_000)), None, "repeated by somebody");
+        assert_eq!(accept(says(1, 2, "anna", NOON + 3, 50_000)), Some(Change::Changed(id)));
+        assert_eq!(people.expire(NOON + 40_000), []);
+        assert_eq!(people.expire(NOON + 60_000), [Change::Left(id)]);
+        assert_eq!(people.get(id).map(|person| (&*person.nick, person.is_online)), Some(("anna", false)));
+        people.expire(NOON + 2 * LASTS_MS_MAX);
+        assert!(people.people.is_empty());
+    }
+
+    #[test]
+    fn nobody_speaks_for_others_or_from_the_past() {
+        let people = People::default();
+        let forged = Presence { nick: "eve".to_owned(), ..says(1, 1, "ann", NOON, 9_000) };
+        assert!(!forged.is_genuine(GROUP) && !says(1, 1, "ann", NOON, 9_000).is_genuine(GroupId([2; 32])));
+        assert!(!people.is_new(NOON, &says(1, 1, "ann", NOON - 10_000, 9_000)));
+        assert!(!people.is_new(NOON, &says(1, 1, "ann", NOON + AHEAD_MS_MAX + 1, 9_000)));
+        assert!(!says(1, 1, &"a".repeat(NICK_BYTES_MAX + 1), NOON, 9_000).is_genuine(GROUP));
+    }
+}

@@ -1,0 +1,110 @@
+//! What a node keeps over a restart: values with names, in the log of its agent.
+//!
+//! All changes of one input are one record. The log's rows are the values themselves, and the agent has its state besides. So a value is in memory
+//! only until the log has taken it.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use ovid_agent::Row;
+use ovid_log::values::{self, Change};
+
+#[derive(Debug)]
+pub struct Stored {
+    /// What was there before this start, until the node takes it.
+    former: BTreeMap<String, Bytes>,
+    /// What has changed since the rows were taken; `None` if nobody takes rows.
+    changed: Option<BTreeMap<String, Option<Bytes>>>,
+    /// Changes for the next record.
+    new: Vec<(String, Option<Bytes>)>,
+    has_started: bool,
+}
+
+impl Stored {
+    pub fn new(log_keeps_rows: bool) -> Self {
+        let changed = log_keeps_rows.then(BTreeMap::new);
+        Self { former: BTreeMap::new(), changed, new: Vec::new(), has_started: false }
+    }
+
+    /// Sets a value, or removes it.
+    pub fn set(&mut self, name: String, value: Option<Bytes>) {
+        self.new.push((name, value));
+    }
+
+    /// Forgets changes that nobody stores.
+    pub fn forget(&mut self) {
+        self.new.clear();
+    }
+
+    /// The record with all changes since the last one, if there are any. The node has nothing to do when token 0 is stored.
+    pub fn take_record(&mut self, token: u64) -> Option<Vec<u8>> {
+        if self.new.is_empty() && token == 0 {
+            return None;
+        }
+        Some(Change { token, values: std::mem::take(&mut self.new) }.to_record())
+    }
+
+    /// Takes a record that is stored. Returns its token.
+    pub fn apply(&mut self, record: &[u8]) -> Option<u64> {
+        let Change { token, values } = Change::read(record)?;
+        for (name, value) in values {
+            if !self.has_started {
+                values::set(&mut self.former, &name, value.clone());
+            }
+            if let Some(changed) = &mut self.changed {
+                changed.insert(name, value);
+            }
+        }
+        Some(token)
+    }
+
+    /// Takes back the changes of a record that could not be stored now. Later ones of the same values hold.
+    pub fn put_back(&mut self, record: &[u8]) {
+        if let Some(change) = Change::read(record) {
+            self.new.splice(0..0, change.values);
+        }
+    }
+
+    /// Takes a part of a snapshot.
+    pub fn restore(&mut self, rows: &[Row], is_first: bool) {
+        values::restore(&mut self.former, rows, is_first);
+    }
+
+    pub fn take_rows(&mut self) -> Vec<Row> {
+        let changed = self.changed.as_mut().map(std::mem::take).unwrap_or_default();
+        changed.into_iter().map(|(name, value)| Row { key: name.into(), value }).collect()
+    }
+
+    /// What was stored before this start.
+    pub fn start(&mut self) -> BTreeMap<String, Bytes> {
+        self.has_started = true;
+        std::mem::take(&mut self.former)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_start_finds_what_the_one_before_has_stored() {
+        let mut first = Stored::new(true);
+        first.start();
+        assert_eq!(first.take_record(0), None);
+        for (name, value) in [("a", Some("1")), ("b", Some("2")), ("a", None)] {
+            first.set(name.to_owned(), value.map(Bytes::from));
+        }
+        let record = first.take_record(7).expect("there are changes");
+        assert_eq!((first.apply(&record), Change::token_of(&record)), (Some(7), Some(7)));
+        assert_eq!(first.apply(b"something else"), None);
+        let rows = first.take_rows();
+        assert!(first.take_rows().is_empty());
+        first.set("c".to_owned(), Some("3".into()));
+        let later = first.take_record(0).expect("there are changes");
+        let mut again = Stored::new(true);
+        again.restore(&rows, true);
+        again.apply(&later);
+        let expected = [("b", "2"), ("c", "3")].map(|(name, value)| (name.to_owned(), Bytes::from(value)));
+        assert_eq!(again.start(), expected.into());
+    }
+}

@@ -1,0 +1,303 @@
+//! Whole nodes in a simulated world.
+
+use std::time::Duration;
+
+use ovid_agent::time::Calendar;
+use ovid_agent::{Attrs, Configure as _, Peer, Session, Setup};
+use ovid_sim::{Carrier, Settings, World};
+use serde_json::json;
+
+use super::Herd;
+use super::console::Answer;
+
+const NOON: u64 = 1_800_000_000_000;
+
+struct Nodes {
+    world: World<Herd>,
+    /// What their machines show at the beginning.
+    clocks: Vec<u64>,
+}
+
+impl Nodes {
+    /// Nodes that know the first one, or find each other by multicast.
+    fn new(count: u32, is_lan: bool) -> Self {
+        Self::with_clocks(vec![NOON; count as usize], is_lan)
+    }
+
+    fn with_clocks(clocks: Vec<u64>, is_lan: bool) -> Self {
+        let mut nodes = Self { world: World::new(Settings::new(5, Carrier::Stream)), clocks };
+        for number in (0..).take(nodes.clocks.len()) {
+            let agent = nodes.make(Peer(number), is_lan);
+            nodes.world.add(agent);
+            nodes.world.give_log(Peer(number));
+        }
+        nodes.run(5);
+        nodes
+    }
+
+    fn make(&self, peer: Peer, is_lan: bool) -> Herd {
+        let at = |peer| format!("{}:7870", self.world.address(peer));
+        let join = if is_lan { json!([]) } else { json!([at(Peer(0))]) };
+        let identity = super::person::seed_letters([u8::try_from(peer.0 + 1).expect("few"); 32]);
+        let attrs = json!({ "identity": identity, "at": at(peer), "join": join, "lan": is_lan, "nick": format!("n{peer}"), "puzzle_bits": 0 });
+        let attrs: Attrs = serde_json::from_value(attrs).expect("an object");
+        let (id, seed) = (peer.to_string(), self.world.seed_for(peer));
+        let calendar = Calendar::new(self.clocks[peer.index()]);
+        let mut setup = Setup::new(&id, &attrs, &[], seed).with_calendar(calendar);
+        Herd::configure(&mut setup).expect("nothing is missing")
+    }
+
+    fn run(&mut self, seconds: u64) {
+        let end = self.world.now() + Duration::from_secs(seconds);
+        self.world.run_until(end);
+    }
+
+    /// The answer to a command.
+    fn ask(&mut self, peer: u32, line: &str) -> Answer {
+        self.world.command(Peer(peer), Session(0), line);
+        for _ in 0..100 {
+            let replies = &self.world.happened().answers;
+            if let Some(reply) = replies.last() {
+                let answer = serde_json::from_str(&reply.line).expect("JSON");
+                self.world.forget_happened();
+                return answer;
+            }
+            let next = self.world.now() + Duration::from_millis(100);
+            self.world.run_until(next);
+        }
+        panic!("no answer to {line:?}");
+    }
+
+    fn done(&mut self, peer: u32, line: &str) -> String {
+        match self.ask(peer, line) {
+            Answer::Done(text) => text,
+            other => panic!("{line:?}: {other:?}"),
+        }
+    }
+
+    fn log(&mut self, peer: u32, group: &str) -> Vec<String> {
+        match self.ask(peer, &format!("log {group}")) {
+            Answer::Messages(lines) => {
+                lines.iter().map(|line| format!("{} {}", line.from, line.text)).collect()
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
+fn nodes_that_follow_a_group_find_each_other() {
+    for is_lan in [false, true] {
+        let mut nodes = Nodes::new(6, is_lan);
+        for node in 1..4 {
+            nodes.done(node, "follow mercury");
+        }
+        nodes.run(10);
+        nodes.done(1, "say mercury hello");
+        nodes.run(2);
+        for node in 1..4 {
+            assert_eq!(nodes.log(node, "mercury"), ["n1 hello"]);
+        }
+        nodes.done(5, "follow mercury");
+        nodes.run(5);
+        assert_eq!(nodes.log(5, "mercury"), ["n1 hello"], "who comes late gets what was said");
+        let Answer::People(people) = nodes.ask(5, "who mercury") else { panic!("no people") };
+        let names: Vec<&str> = people.iter().map(|person| &*person.name).collect();
+        assert_eq!(names, ["n1", "n2", "n3", "n5"]);
+        assert!(matches!(nodes.ask(0, "log mercury"), Answer::Error(_)), "it does not follow the group");
+        let Answer::Groups(groups) = nodes.ask(0, "groups") else { panic!("no groups") };
+        assert_eq!(groups.iter().map(|group| &*group.name).collect::<Vec<_>>(), ["mercury"]);
+    }
+}
+
+#[test]
+fn a_group_in_which_nothing_happens_is_quiet() {
+    let mut nodes = Nodes::new(10, false);
+    for node in 0..10 {
+        nodes.done(node, "follow mercury");
+    }
+    nodes.run(60);
+    let before = nodes.world.figures().events;
+    nodes.run(60);
+    let a_second = (nodes.world.figures().events - before) / 60 / 10;
+    assert!(a_second < 30, "each node handles {a_second} events a second");
+}
+
+#[test]
+fn who_comes_back_to_a_group_goes_on_there() {
+    let mut nodes = Nodes::new(3, false);
+    for node in [1, 2] {
+        nodes.done(node, "follow mercury");
+    }
+    nodes.run(10);
+    nodes.done(1, "say mercury one");
+    nodes.run(2);
+    nodes.done(1, "leave mercury");
+    nodes.done(1, "follow mercury");
+    nodes.run(10);
+    nodes.done(1, "say mercury two");
+    nodes.run(2);
+    for node in [1, 2] {
+        assert_eq!(nodes.log(node, "mercury"), ["n1 one", "n1 two"], "node {node}");
+    }
+    nodes.world.crash(Peer(2));
+    nodes.world.crash(Peer(1));
+    let again = nodes.make(Peer(1), false);
+    nodes.world.restart(Peer(1), again);
+    assert_eq!(nodes.log(1, "mercury"), ["n1 one", "n1 two"], "all is on the disk");
+}
+
+#[test]
+fn everybody_who_writes_gets_an_answer() {
+    let mut nodes = Nodes::new(1, false);
+    for group in ["mercury", "venus", "mars"] {
+        nodes.done(0, &format!("follow {group}"));
+    }
+    for (session, line) in (1..).zip(["say mercury one", "say venus one", "say mars one", "leave mars"]) {
+        nodes.world.command(Peer(0), Session(session), line);
+    }
+    nodes.run(1);
+    let answers = nodes.world.happened().answers.iter();
+    let mut answers: Vec<(u64, bool)> =
+        answers.map(|answer| (answer.to.session.0, answer.line.contains("done"))).collect();
+    answers.sort_unstable();
+    assert_eq!(answers, [(1, true), (2, true), (3, false), (4, true)]);
+}
+
+#[test]
+fn what_was_written_with_a_wrong_clock_reaches_everybody() {
+    for wrong in [5_000, NOON + 3_600_000, NOON + 400 * 86_400_000] {
+        let mut nodes = Nodes::with_clocks(vec![NOON, NOON, NOON, wrong], false);
+        let answer = nodes.done(3, "found court");
+        let court = answer.rsplit(' ').next().expect("the name is the last word").to_owned();
+        nodes.done(3, &format!("say {court} hello"));
+        nodes.done(3, &format!("topic {court} flowers"));
+        for node in 0..3 {
+            nodes.done(node, &format!("follow {court}"));
+        }
+        nodes.run(60);
+        for node in 0..4 {
+            assert_eq!(nodes.log(node, &court), ["n3 hello"], "node {node}, {wrong}");
+            let Answer::Groups(groups) = nodes.ask(node, "groups") else { panic!("no groups") };
+            assert_eq!(groups[0].topic, "flowers", "node {node}, {wrong}");
+        }
+    }
+}
+
+#[test]
+fn only_invited_people_read_a_private_group() {
+    let mut nodes = Nodes::new(4, false);
+    nodes.done(1, "found private garden");
+    nodes.done(1, "say garden hello");
+    let invitation = nodes.done(1, "invite garden");
+    assert_eq!(nodes.done(2, &format!("follow {invitation}")), "you follow garden");
+    nodes.run(10);
+    assert_eq!(nodes.log(2, "garden"), ["n1 hello"], "newcomers read what was said");
+    nodes.done(2, "say garden thanks");
+    nodes.done(3, &format!("follow {invitation}"));
+    nodes.run(10);
+    assert_eq!(nodes.log(3, "garden"), ["n1 hello", "n2 thanks"]);
+    nodes.done(1, "remove garden n3");
+    nodes.run(2);
+    nodes.done(2, "say garden he has left");
+    nodes.run(10);
+    assert_eq!(nodes.log(1, "garden"), ["n1 hello", "n2 thanks", "n2 he has left"]);
+    assert_eq!(nodes.log(3, "garden"), ["n1 hello", "n2 thanks"], "removed people cannot read on");
+    assert!(matches!(nodes.ask(3, "say garden let me in"), Answer::Error(_)));
+    let Answer::Groups(groups) = nodes.ask(0, "groups") else { panic!("no groups") };
+    assert_eq!(groups, [], "private groups are not listed");
+}
+
+#[test]
+fn somebody_who_was_invited_while_alone_is_a_member_after_a_restart() {
+    let mut nodes = Nodes::new(3, false);
+    nodes.done(1, "found private garden");
+    let invitation = nodes.done(1, "invite garden");
+    nodes.run(1);
+    nodes.world.crash(Peer(1));
+    nodes.done(2, &format!("follow {invitation}"));
+    nodes.run(1);
+    nodes.world.crash(Peer(2));
+    for peer in [Peer(1), Peer(2)] {
+        let again = nodes.make(peer, false);
+        nodes.world.restart(peer, again);
+    }
+    nodes.run(60);
+    nodes.done(2, "say garden hello");
+    nodes.run(5);
+    assert_eq!(nodes.log(1, "garden"), ["n2 hello"]);
+}
+
+#[test]
+fn two_people_talk_alone() {
+    let mut nodes = Nodes::new(3, false);
+    for node in 0..3 {
+        nodes.done(node, "follow mercury");
+    }
+    nodes.run(10);
+    nodes.done(1, "to n2 hello, you alone");
+    nodes.run(10);
+    let Answer::Groups(groups) = nodes.ask(2, "groups") else { panic!("no groups") };
+    let names: Vec<(&str, usize)> = groups.iter().map(|group| (&*group.name, group.messages)).collect();
+    assert_eq!(names, [("mercury", 0), ("n1", 1)]);
+    assert_eq!(nodes.log(2, "n1"), ["n1 hello, you alone"]);
+    nodes.done(2, "to n1 hello");
+    nodes.run(1);
+    assert_eq!(nodes.log(1, "n2"), ["n1 hello, you alone", "n2 hello"]);
+    assert!(matches!(nodes.ask(0, "log n1"), Answer::Error(_)));
+}
+
+#[test]
+fn a_founder_moderates() {
+    let mut nodes = Nodes::new(3, false);
+    let name = nodes.done(0, "found mercury").rsplit(' ').next().expect("a name").to_owned();
+    for node in 1..3 {
+        nodes.done(node, &format!("follow {name}"));
+    }
+    nodes.run(10);
+    nodes.done(2, &format!("say {name} buy my things"));
+    nodes.run(1);
+    assert!(matches!(nodes.ask(1, &format!("mute {name} n2")), Answer::Error(_)), "he is no moderator");
+    nodes.done(0, &format!("moderator {name} n1"));
+    nodes.run(1);
+    nodes.done(1, &format!("mute {name} n2 10"));
+    nodes.run(1);
+    assert!(matches!(nodes.ask(2, &format!("say {name} again")), Answer::Error(_)));
+    nodes.done(0, &format!("remove {name} n2"));
+    nodes.run(1);
+    assert_eq!(nodes.log(1, &name), Vec::<String>::new());
+}
+
+#[test]
+fn a_node_remembers_its_groups_and_loses_nothing_in_a_crash() {
+    let mut nodes = Nodes::new(2, false);
+    nodes.done(1, "follow mercury");
+    nodes.done(1, "nick anna");
+    nodes.done(1, "found private garden");
+    nodes.done(1, "say mercury hello");
+    nodes.done(1, "say garden only for me");
+    nodes.world.crash(Peer(1));
+    let again = nodes.make(Peer(1), false);
+    nodes.world.restart(Peer(1), again);
+    nodes.run(5);
+    assert_eq!(nodes.log(1, "mercury"), ["anna hello"]);
+    assert_eq!(nodes.log(1, "garden"), ["anna only for me"]);
+    nodes.done(0, "follow mercury");
+    nodes.run(5);
+    assert_eq!(nodes.log(0, "mercury"), ["anna hello"]);
+}
+
+#[test]
+fn who_stays_goes_on_when_another_one_leaves() {
+    let mut nodes = Nodes::new(3, false);
+    for node in 1..3 {
+        nodes.done(node, "follow mercury");
+    }
+    nodes.run(10);
+    nodes.done(1, "say mercury hello");
+    nodes.run(1);
+    assert_eq!(nodes.log(2, "mercury"), ["n1 hello"]);
+    nodes.done(1, "leave mercury");
+    nodes.done(2, "say mercury alone");
+    assert_eq!(nodes.log(2, "mercury"), ["n1 hello", "n2 alone"]);
+}

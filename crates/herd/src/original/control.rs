@@ -1,0 +1,157 @@
+//! The control port of a node: clients follow groups through it, and read and write their messages.
+//!
+//! | request | answer |
+//! |---|---|
+//! | `{"add_group": GROUP}`, `{"remove_group": GROUP}` | `true` or `false` under the same key |
+//! | `{"get_local_data": GROUP}` | the newest message; `null` if there is none or the node does not follow the group |
+//! | `{"update_local_data": "GROUP<===>TEXT"}` | `true`; the connection ends if the node does not follow the group |
+//! | `{"get_seeds": ANYTHING}` | the addresses of other followers |
+//! | another object | `{"null": null}` |
+
+use std::net::SocketAddr;
+
+use ovid_agent::time::Time;
+use ovid_agent::{NetworkEvent, NetworkRequest, PortId};
+use serde_json::{Map, Value, json};
+
+use super::clients::{ClientEvent, Clients};
+use super::json;
+
+/// What the original's clients and managers need of a node.
+pub trait Node {
+    /// Returns whether the node follows the group now.
+    fn follow(&mut self, group: &str) -> bool;
+
+    /// Returns whether the node has followed the group until now.
+    fn unfollow(&mut self, group: &str) -> bool;
+
+    /// The groups that the node follows.
+    fn groups(&self) -> Vec<String>;
+
+    /// The newest message of a group that the node follows.
+    fn latest(&self, group: &str) -> Option<String>;
+
+    /// Sends a message to a group that the node follows. Returns whether it was accepted.
+    fn say(&mut self, group: &str, text: &str) -> bool;
+
+    /// The addresses of other followers of the node's groups, as far as it has found them by itself.
+    fn seeds(&self) -> Vec<String>;
+
+    /// Managers have named these followers of a group, perhaps the node itself among them.
+    fn found(&mut self, group: &str, addresses: &[String]);
+}
+
+/// The control port.
+#[derive(Debug)]
+pub struct Control {
+    clients: Clients,
+}
+
+impl Control {
+    pub const PORT: u16 = 8888;
+
+    /// `port` is a number that the agent uses for nothing else.
+    pub fn new(port: PortId, at: SocketAddr) -> Self {
+        Self { clients: Clients::new(port, at, b"\n\n") }
+    }
+
+    /// Returns whether the event is about this port. `seeds` are those that managers have named.
+    pub fn network(
+        &mut self,
+        now: Time,
+        event: &NetworkEvent<'_>,
+        node: &mut impl Node,
+        seeds: &[String],
+    ) -> bool {
+        match self.clients.network(now, event) {
+            ClientEvent::Foreign => return false,
+            ClientEvent::Nothing | ClientEvent::Gone(_) => {}
+            ClientEvent::Asked(conn, request) => {
+                match Command::read(&request).and_then(|command| command.carry_out(node, seeds)) {
+                    Some(answer) => self.clients.answer(now, conn, json::written(&answer, "\n\n")),
+                    None => self.clients.end(conn),
+                }
+            }
+        }
+        true
+    }
+
+    pub fn timeout(&mut self, now: Time) {
+        self.clients.timeout(now);
+    }
+
+    pub fn deadline(&self) -> Option<Time> {
+        self.clients.deadline()
+    }
+
+    pub fn next_request(&mut self) -> Option<NetworkRequest> {
+        self.clients.next_request()
+    }
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Command {
+    Follow(String),
+    /// Without a group if the client has named something else than a text, which no node follows.
+    Unfollow(Option<String>),
+    Latest(Option<String>),
+    Say {
+        group: String,
+        text: String,
+    },
+    Seeds,
+    Unknown,
+}
+
+const SEPARATOR: &str = "<===>";
+
+impl Command {
+    /// `None` if the original would fail, and end the connection.
+    fn read(request: &[u8]) -> Option<Self> {
+        let fields: Map<String, Value> = serde_json::from_slice(request).ok()?;
+        let text = |value: &Value| value.as_str().map(str::to_owned);
+        // The original looks for the keys in this order.
+        Some(if let Some(group) = fields.get("add_group") {
+            Self::Follow(text(group)?)
+        } else if let Some(group) = fields.get("remove_group") {
+            Self::Unfollow(text(group))
+        } else if let Some(group) = fields.get("get_local_data") {
+            Self::Latest(text(group))
+        } else if let Some(message) = fields.get("update_local_data") {
+            let (group, text) = message.as_str()?.split_once(SEPARATOR)?;
+            if text.contains(SEPARATOR) {
+                return None;
+            }
+            Self::Say { group: group.to_owned(), text: text.to_owned() }
+        } else if fields.contains_key("get_seeds") {
+            Self::Seeds
+        } else {
+            Self::Unknown
+        })
+    }
+
+    /// The answer. Without one the connection ends.
+    fn carry_out(self, node: &mut impl Node, seeds: &[String]) -> Option<Value> {
+        Some(match self {
+            Self::Follow(group) => json!({ "add_group": node.follow(&group) }),
+            Self::Unfollow(group) => {
+                json!({ "remove_group": group.is_some_and(|group| node.unfollow(&group)) })
+            }
+            Self::Latest(group) => {
+                json!({ "get_local_data": group.and_then(|group| node.latest(&group)) })
+            }
+            Self::Say { group, text } => {
+                if !node.groups().contains(&group) {
+                    return None;
+                }
+                json!({ "update_local_data": node.say(&group, &text) })
+            }
+            Self::Seeds => {
+                let mut all = seeds.to_vec();
+                all.extend(node.seeds().into_iter().filter(|seed| !seeds.contains(seed)));
+                json!({ "get_seeds": all })
+            }
+            Self::Unknown => json!({ "null": null }),
+        })
+    }
+}

@@ -1,0 +1,235 @@
+//! A manager: knows which nodes follow a group.
+//!
+//! | request | answer |
+//! |---|---|
+//! | `{"command": "ping", "data": {"ip": ADDRESS, "groups": [GROUP, ..]}}` | the connection ends without a byte |
+//! | `{"command": "groups"}` | `{"command": "groups", "data": {"groups": [GROUP, ..]}}`, in the order of their first pings; `null` for none |
+//! | `{"command": "init", "data": {"groups": [GROUP, ..]}}` | `{"command": "init", "data": {"groups": [{GROUP: [ADDRESS, ..]}, ..]}}`, without unknown groups |
+//! | `{"command": "managers"}` | `{"command": "managers", "data": {"managers": [ADDRESS, ..]}}`: the table's ports, its own first |
+//!
+//! **State.** The manager publishes what clients name to it ([`followers`]), and searches the table for what they ask ([`question`]). The table belongs to
+//! the agent, which may use it for other things.
+//!
+//! **Invariant.** When the connection of a `ping` ends, other managers know the follower, unless none is reached in time. So a manager that dies loses
+//! nothing.
+
+mod followers;
+mod question;
+mod request;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use log::debug;
+use ovid_agent::time::{Calendar, Time};
+use ovid_agent::{Conn, NetworkEvent, NetworkRequest, PortId};
+use serde_json::Value;
+
+use self::followers::Named;
+use self::question::{FirstPings, Question};
+use self::request::Request;
+use super::clients::{ClientEvent, Clients};
+use super::json;
+use crate::dht::id::Id;
+use crate::dht::{Dht, DhtEvent};
+
+/// The manager's port, beside a table that its agent has.
+#[derive(Debug)]
+pub struct Manager {
+    clients: Clients,
+    /// The address of the table's port.
+    table_at: SocketAddr,
+    calendar: Calendar,
+    named: Named,
+    pings: BTreeMap<Conn, Ping>,
+    questions: BTreeMap<Conn, Question>,
+    first_pings: FirstPings,
+    /// Until then questions wait for the table to reach others.
+    begins_at: Option<Time>,
+}
+
+/// A client that has named a follower.
+#[derive(Debug)]
+struct Ping {
+    /// The values that nobody else has yet.
+    places: BTreeSet<(Id, u8)>,
+    groups: Vec<String>,
+    due: Time,
+}
+
+/// How long a client waits at most until others know the follower that it has named.
+const PING_TIME: Duration = Duration::from_secs(3);
+/// How long questions wait after the start.
+const BEGINNING: Duration = Duration::from_secs(4);
+
+impl Manager {
+    pub const PORT: u16 = 8338;
+    /// The usual port of the table.
+    pub const TABLE_PORT: u16 = 8339;
+
+    /// `port` is a number that the agent uses for nothing else. `has_contacts` says whether the table joins others.
+    pub fn new(
+        now: Time,
+        (port, at): (PortId, SocketAddr),
+        table_at: SocketAddr,
+        has_contacts: bool,
+        calendar: Calendar,
+    ) -> Self {
+        Self {
+            clients: Clients::new(port, at, b"\n"),
+            table_at,
+            calendar,
+            named: Named::default(),
+            pings: BTreeMap::new(),
+            questions: BTreeMap::new(),
+            first_pings: FirstPings::new(),
+            begins_at: has_contacts.then_some(now + BEGINNING),
+        }
+    }
+
+    /// Returns whether the event is about this port.
+    pub fn network(&mut self, now: Time, event: &NetworkEvent<'_>, table: &mut Dht) -> bool {
+        match self.clients.network(now, event) {
+            ClientEvent::Foreign => return false,
+            ClientEvent::Nothing => {}
+            ClientEvent::Gone(conn) => {
+                self.pings.remove(&conn);
+                if let Some(question) = self.questions.remove(&conn) {
+                    question.stop(now, table);
+                }
+            }
+            ClientEvent::Asked(conn, line) => match Request::read(&line) {
+                Some(request) => self.requested(now, conn, request, table),
+                None => self.clients.end(conn),
+            },
+        }
+        true
+    }
+
+    fn requested(&mut self, now: Time, conn: Conn, request: Request, table: &mut Dht) {
+        match request {
+            Request::Ping { address, groups } => self.ping(now, conn, &address, groups, table),
+            Request::Groups => self.ask(now, conn, None, table),
+            Request::Init { groups } => self.ask(now, conn, Some(groups), table),
+            Request::Managers => {
+                let managers = self.managers(table);
+                self.answer(now, conn, &request::managers(&managers));
+            }
+        }
+    }
+
+    fn ping(&mut self, now: Time, conn: Conn, address: &str, groups: Vec<String>, table: &mut Dht) {
+        let (at, mut places) = ((now, self.calendar.unix_ms(now)), BTreeSet::new());
+        for group in &groups {
+            match self.named.add(at, group, address, table) {
+                Ok(place) => places.extend(place),
+                Err(why) => debug!("herd: {address:?} is not added to {group:?}: {why}"),
+            }
+        }
+        self.pings.insert(conn, Ping { places, groups, due: now + PING_TIME });
+        self.end_pings(now, table);
+    }
+
+    /// Ends the connections of pings whose followers others know.
+    fn end_pings(&mut self, now: Time, table: &Dht) {
+        let is_alone = table.contacts() == 0 && self.begins_at.is_none();
+        let clients = &mut self.clients;
+        self.pings.retain(|conn, ping| {
+            let is_known = ping.places.is_empty() && ping.groups.iter().all(|group| table.is_listed(group));
+            let waits = !is_known && !is_alone && now < ping.due;
+            if !waits {
+                clients.end(*conn);
+            }
+            waits
+        });
+    }
+
+    fn ask(&mut self, now: Time, conn: Conn, groups: Option<Vec<String>>, table: &mut Dht) {
+        let mut question = Question::new(self.begins_at.unwrap_or(now), groups);
+        if self.begins_at.is_none() {
+            question.start(now, table, &self.named, &self.first_pings);
+        }
+        self.questions.insert(conn, question);
+        self.answer_done(now, table);
+    }
+
+    /// Answers the questions for which all is found, or whose time has passed.
+    fn answer_done(&mut self, now: Time, table: &mut Dht) {
+        let is_done = |question: &Question| question.is_done() || question.due <= now;
+        let done = self.questions.iter().filter(|(_, question)| is_done(question));
+        for conn in done.map(|(conn, _)| *conn).collect::<Vec<_>>() {
+            let Some(question) = self.questions.remove(&conn) else { continue };
+            question.stop(now, table);
+            let answer = question.answer(&self.named, &mut self.first_pings);
+            self.answer(now, conn, &answer);
+        }
+    }
+
+    fn answer(&mut self, now: Time, conn: Conn, answer: &Value) {
+        self.clients.answer(now, conn, json::written(answer, ""));
+        self.clients.end(conn);
+    }
+
+    /// The addresses of managers that are online. They have their tables at the same port; other nodes of the table are no managers.
+    fn managers(&self, table: &Dht) -> Vec<String> {
+        let mut others: Vec<SocketAddr> =
+            table.addresses().filter(|address| address.port() == self.table_at.port()).collect();
+        others.sort_unstable();
+        let own = Some(self.table_at).filter(|own| !own.ip().is_unspecified());
+        own.into_iter().chain(others).map(|address| address.to_string()).collect()
+    }
+
+    /// Returns whether the event is the result of a search of this manager.
+    pub fn table_event(&mut self, now: Time, event: &DhtEvent, table: &mut Dht) -> bool {
+        match event {
+            DhtEvent::Published { key, slot, .. } => {
+                for ping in self.pings.values_mut() {
+                    ping.places.remove(&(*key, *slot));
+                }
+                self.end_pings(now, table);
+            }
+            DhtEvent::Joined => self.begin(now, table),
+            DhtEvent::SeenAt { address } if self.table_at.ip().is_unspecified() => {
+                self.table_at.set_ip(address.ip());
+            }
+            _ => {}
+        }
+        let known = &self.first_pings;
+        let is_own =
+            self.questions.values_mut().any(|question| question.table_event(now, event, table, known));
+        if is_own {
+            self.answer_done(now, table);
+        }
+        is_own
+    }
+
+    /// The table has reached others, or has had enough time to do so.
+    fn begin(&mut self, now: Time, table: &mut Dht) {
+        self.begins_at = None;
+        for question in self.questions.values_mut() {
+            question.start(now, table, &self.named, &self.first_pings);
+        }
+    }
+
+    pub fn timeout(&mut self, now: Time, table: &mut Dht) {
+        self.clients.timeout(now);
+        self.named.expire(now, table);
+        if self.begins_at.is_some_and(|at| at <= now) {
+            self.begin(now, table);
+        }
+        self.end_pings(now, table);
+        self.answer_done(now, table);
+    }
+
+    pub fn deadline(&self) -> Option<Time> {
+        let pings = self.pings.values().map(|ping| ping.due);
+        let questions = self.questions.values().map(|question| question.due);
+        let others = [self.clients.deadline(), self.named.deadline(), self.begins_at];
+        pings.chain(questions).chain(others.into_iter().flatten()).min()
+    }
+
+    pub fn next_request(&mut self) -> Option<NetworkRequest> {
+        self.clients.next_request()
+    }
+}

@@ -1,0 +1,180 @@
+//! How a node names itself to managers: as the original's nodes do.
+//!
+//! Every [`PERIOD`] it sends a manager its address with its groups (`ping`), and then asks one for the followers of these groups (`init`). Both are
+//! chosen at random, so a dead manager costs one round at most. Each request has a connection of its own.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use log::debug;
+use ovid_agent::rng::Rng;
+use ovid_agent::time::Time;
+use ovid_agent::{Conn, Framing, NetworkEvent, NetworkRequest, Opening, Stream};
+use serde_json::{Value, json};
+
+use super::control::Node;
+use super::json;
+
+/// The managers that a node was told of.
+#[derive(Debug)]
+pub struct Registration {
+    managers: Vec<SocketAddr>,
+    /// The node's address, as it is named to others.
+    own: String,
+    rng: Rng,
+    round_at: Time,
+    request: Option<Request>,
+    /// The other followers that the last answer has named.
+    seeds: Vec<String>,
+    requests: VecDeque<NetworkRequest>,
+}
+
+#[derive(Debug)]
+struct Request {
+    kind: Kind,
+    conn: Option<Conn>,
+    answer: Vec<u8>,
+    /// When the node hangs up.
+    due: Option<Time>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Ping,
+    Init,
+}
+
+/// How often a node names itself.
+pub const PERIOD: Duration = Duration::from_secs(5);
+/// The token of connections to managers. The agent uses it for no others.
+pub const TOKEN: u64 = u64::from_be_bytes(*b"herd2012");
+const REQUEST_TIME: Duration = Duration::from_secs(10);
+const ANSWER_BYTES_MAX: usize = 1 << 20;
+const SEEDS_MAX: usize = 1_024;
+
+impl Registration {
+    /// `own` is the address at which the node's followers reach it, such as `127.0.0.2:14922`.
+    pub fn new(now: Time, managers: Vec<SocketAddr>, own: String, rng: Rng) -> Self {
+        let (round_at, requests) = (now + PERIOD, VecDeque::new());
+        Self { managers, own, rng, round_at, request: None, seeds: Vec::new(), requests }
+    }
+
+    /// The addresses that managers have named, without the node's own.
+    pub fn seeds(&self) -> &[String] {
+        &self.seeds
+    }
+
+    /// Returns whether the event is about a connection to a manager.
+    pub fn network(&mut self, now: Time, event: &NetworkEvent<'_>, node: &mut impl Node) -> bool {
+        match *event {
+            NetworkEvent::Opened { conn, by: Opening::Dialled(TOKEN), .. } => self.opened(now, conn, node),
+            NetworkEvent::Unreachable { token: TOKEN, why } => {
+                debug!("herd: a manager cannot be reached: {why}");
+                self.ended(node);
+            }
+            NetworkEvent::Bytes { conn, bytes } if self.is_open(conn) => self.received(conn, bytes),
+            NetworkEvent::Drained { conn } if self.is_open(conn) => {}
+            NetworkEvent::Closed { conn, .. } if self.is_open(conn) => self.ended(node),
+            _ => return false,
+        }
+        true
+    }
+
+    fn is_open(&self, conn: Conn) -> bool {
+        self.request.as_ref().is_some_and(|request| request.conn == Some(conn))
+    }
+
+    pub fn timeout(&mut self, now: Time, node: &mut impl Node) {
+        if let Some(request) = &mut self.request
+            && let Some(conn) = request.conn.filter(|_| request.due.is_some_and(|due| due <= now))
+        {
+            request.due = None;
+            self.requests.push_back(NetworkRequest::HangUp { conn });
+        }
+        if self.request.is_none() && self.round_at <= now {
+            self.round_at = now + PERIOD;
+            if !node.groups().is_empty() {
+                self.connect(Kind::Ping);
+            }
+        }
+    }
+
+    pub fn deadline(&self) -> Option<Time> {
+        if self.managers.is_empty() {
+            return None;
+        }
+        self.request.as_ref().map_or(Some(self.round_at), |request| request.due)
+    }
+
+    pub fn next_request(&mut self) -> Option<NetworkRequest> {
+        self.requests.pop_front()
+    }
+
+    fn connect(&mut self, kind: Kind) {
+        let Some(&to) = self.rng.pick(&self.managers) else { return };
+        let stream = Stream { framing: Framing::Raw, tls: false };
+        self.requests.push_back(NetworkRequest::Connect { token: TOKEN, to, stream });
+        self.request = Some(Request { kind, conn: None, answer: Vec::new(), due: None });
+    }
+
+    fn opened(&mut self, now: Time, conn: Conn, node: &impl Node) {
+        let Some(request) = &mut self.request else { return };
+        (request.conn, request.due) = (Some(conn), Some(now + REQUEST_TIME));
+        let groups = node.groups();
+        let message = match request.kind {
+            Kind::Ping => json!({ "command": "ping", "data": { "ip": self.own, "groups": groups } }),
+            Kind::Init => json!({ "command": "init", "data": { "groups": groups } }),
+        };
+        let bytes = json::written(&message, "\n").into();
+        self.requests.push_back(NetworkRequest::Frames { conn, bytes });
+    }
+
+    fn received(&mut self, conn: Conn, bytes: &[u8]) {
+        let Some(request) = &mut self.request else { return };
+        request.answer.extend_from_slice(bytes);
+        // An answer ends with its connection. Other managers than the original may end it with a newline.
+        if request.answer.len() > ANSWER_BYTES_MAX || bytes.contains(&b'\n') {
+            self.requests.push_back(NetworkRequest::HangUp { conn });
+        }
+    }
+
+    /// A request has ended, with an answer or without.
+    fn ended(&mut self, node: &mut impl Node) {
+        let Some(request) = self.request.take() else { return };
+        match request.kind {
+            Kind::Ping => self.connect(Kind::Init),
+            Kind::Init => self.learn(&request.answer, node),
+        }
+    }
+
+    fn learn(&mut self, answer: &[u8], node: &mut impl Node) {
+        let mut seeds = Vec::new();
+        for (group, addresses) in followers_of(answer) {
+            node.found(&group, &addresses);
+            for address in addresses {
+                if seeds.len() < SEEDS_MAX && address != self.own && !seeds.contains(&address) {
+                    seeds.push(address);
+                }
+            }
+        }
+        // As in the original, an answer without others changes nothing: perhaps that manager has just started.
+        if !seeds.is_empty() {
+            self.seeds = seeds;
+        }
+    }
+}
+
+/// The groups in an answer to `init`, with their followers. What is not right is left out.
+fn followers_of(answer: &[u8]) -> Vec<(String, Vec<String>)> {
+    let Ok(answer) = serde_json::from_slice::<Value>(answer) else { return Vec::new() };
+    let groups = answer["data"]["groups"].as_array().into_iter().flatten();
+    let text = |value: &Value| value.as_str().map(str::to_owned);
+    let addresses = |value: &Value| match value {
+        Value::Array(addresses) => addresses.iter().filter_map(text).collect(),
+        // The original accepts a single address, too.
+        other => text(other).into_iter().collect(),
+    };
+    let entries = groups.filter_map(Value::as_object).flatten();
+    entries.map(|(group, value)| (group.clone(), addresses(value))).collect()
+}

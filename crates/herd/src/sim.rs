@@ -1,0 +1,315 @@
+//! The scenario `herd`: nodes whose people follow and leave groups, write to them and to each other, found groups and moderate them.
+//!
+//! Rules:
+//! - *once*: a node shows each message once in each of its lives, and after a restart none that it had stored.
+//! - *order*: no message is shown before one that its author had seen, and all followers have the same order.
+//! - *kept*: within 60 s of simulated time after all faults have ended, all followers of a group have each message that one of them has. Among these
+//!   are all whose author got an answer, unless the author's disk was lost or the author has left the group.
+//! - *called*: whoever gets a private message follows the conversation, if the two have a group in common.
+//! - *for whom*: nobody is shown a private message of others, or has its text on the disk.
+//! - *members*: nobody reads a text of a private group who never was a member, or who was removed when it was written, as far as its author knew. All
+//!   others who are members in the end can read it. No text of a private group is on a disk.
+//! - *agree*: all followers of a group have the same settings, and know who is there and under which nickname.
+//!
+//! Some messages are exempt: those of people who may not write to the group in the end. Who has got them before that keeps them. Those of somebody
+//! who was removed are gone, even if the person comes back.
+
+mod checkers;
+mod journal;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use data_encoding::BASE32_NOPAD;
+use ovid_agent::rng::{Probability, Rng};
+use ovid_agent::time::Calendar;
+use ovid_agent::{Agent, Attrs, Configure as _, Peer, Session, Setup};
+use ovid_sim::course::{Service, run_service};
+use ovid_sim::world::address_of;
+use ovid_sim::{
+    Carrier, Checker, CommandOutcome, Delay, FailureModel, Fault, Outcome, Plan, Scenario, Settings, World,
+};
+use ovid_trace::Event;
+use serde_json::json;
+
+use self::checkers::{Agree, Called, ForWhom, Kept, Members, Once, Order};
+use self::journal::{Entry, Journal, Secret, add};
+use crate::groups::Herd;
+use crate::groups::console::Answer;
+use crate::groups::group::{Access, GroupRef, INVITATION_PREFIX};
+use crate::groups::person::{Identity, PersonId};
+
+const PORT: u16 = 7870;
+/// The time of day at the beginning, in milliseconds since 1970.
+const NOON: u64 = 1_800_000_000_000;
+const HOUR_MS: u64 = 3_600_000;
+/// The largest clock drift, in millionths.
+const DRIFT_PPM_MAX: u64 = 1_000;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct HerdScenario;
+
+impl Scenario for HerdScenario {
+    fn name(&self) -> &'static str {
+        "herd"
+    }
+
+    fn about(&self) -> &'static str {
+        "nodes that carry groups without a server, and people who write to groups and to each other"
+    }
+
+    fn default_plan(&self) -> Plan {
+        let carrier = Carrier::Stream;
+        let (faults, failure_model) = (self.faults(carrier), FailureModel::Rst);
+        Plan { servers: 6, seed: 1, faults, steps: 300, carrier, failure_model, wire: false }
+    }
+
+    fn carriers(&self) -> &'static [Carrier] {
+        &[Carrier::Stream]
+    }
+
+    fn faults(&self, carrier: Carrier) -> BTreeSet<Fault> {
+        let others = [Fault::Loss, Fault::Duplicate, Fault::Reorder, Fault::Damage, Fault::Drift];
+        carrier.faults().into_iter().chain(others).collect()
+    }
+
+    fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
+        run_service(&mut People::new(plan, watched), plan, trace)
+    }
+}
+
+/// An agent that has a node: the node itself, or one with a bug.
+trait HasHerd: Agent {
+    fn herd(&self) -> &Herd;
+}
+
+impl HasHerd for Herd {
+    fn herd(&self) -> &Herd {
+        self
+    }
+}
+
+/// The people, each with a node.
+struct People<A> {
+    journal: Journal,
+    /// The secret keys, and who they make their owners.
+    seeds: Vec<[u8; 32]>,
+    ids: Vec<PersonId>,
+    /// What the machine of each person shows at the beginning, in milliseconds since 1970.
+    clocks: Vec<u64>,
+    drifts: Vec<i32>,
+    /// Whether disks are lost.
+    loses_disks: bool,
+    /// The groups that everybody can follow. Some of them are founded, each by one person.
+    groups: Vec<String>,
+    /// Invitations to private groups, also those that are closed meanwhile.
+    invitations: Vec<String>,
+    host: Host<A>,
+}
+
+/// Makes the agent with a node. What the node shows goes into the journal.
+type Host<A> = fn(Herd, Peer, &Journal) -> A;
+
+fn watched(mut herd: Herd, peer: Peer, journal: &Journal) -> Herd {
+    let journal = Arc::clone(journal);
+    herd.watch(move |event| add(&journal, Entry::Event(peer, event.clone())));
+    herd
+}
+
+impl<A> People<A> {
+    fn new(plan: &Plan, host: Host<A>) -> Self {
+        let mut rng = Rng::new(plan.seed ^ CLOCKS);
+        let seeds: Vec<[u8; 32]> = (0..plan.servers).map(seed_of).collect();
+        let ids: Vec<PersonId> = seeds.iter().map(|seed| Identity::of_seed(*seed).id()).collect();
+        let has_drift = plan.faults.contains(&Fault::Drift);
+        let drifts = (0..plan.servers).map(|_| {
+            let drift = i32::try_from(rng.below(2 * DRIFT_PPM_MAX + 1)).expect("small") - 1_000;
+            if has_drift { drift } else { 0 }
+        });
+        let drifts = drifts.collect();
+        let mut clocks: Vec<u64> = (0..plan.servers).map(|_| NOON + rng.below(2_000)).collect();
+        // One of several clocks is wrong in half of the runs.
+        let wrong = [5_000, NOON - HOUR_MS, NOON + HOUR_MS, NOON + 20_000][rng.index(4)];
+        let place = rng.index(clocks.len());
+        if rng.chance(Probability::percent(50)) && has_drift && clocks.len() > 2 {
+            clocks[place] = wrong;
+        }
+        let founded = ids.iter().take(2).map(|founder| GroupRef::founded("court", *founder));
+        let founded = founded.map(|group| group.expect("a proper name").name().to_owned());
+        let groups = ["mercury", "venus"].into_iter().map(str::to_owned).chain(founded).collect();
+        let loses_disks = plan.faults.contains(&Fault::Damage);
+        let (journal, invitations) = (Arc::default(), Vec::new());
+        Self { journal, seeds, ids, clocks, drifts, loses_disks, groups, invitations, host }
+    }
+}
+
+/// The name of all private groups.
+const DEN: &str = "den";
+
+/// An arbitrary number that seeds are unlikely to be close to.
+const CLOCKS: u64 = 0x6865_7264_636C_6F63;
+
+fn seed_of(person: u32) -> [u8; 32] {
+    [u8::try_from(person).unwrap_or(u8::MAX).wrapping_add(1); 32]
+}
+
+impl<A: HasHerd + 'static> Service for People<A> {
+    type Agent = A;
+
+    fn make(&mut self, peer: Peer, seed: u64) -> A {
+        let at = |peer: Peer| SocketAddr::new(address_of(peer), PORT);
+        let attrs = json!({
+            "identity": BASE32_NOPAD.encode(&self.seeds[peer.index()]),
+            "nick": format!("n{peer}"),
+            "at": at(peer),
+            "join": [at(Peer(0)).to_string(), at(Peer(1)).to_string()],
+            "puzzle_bits": 0,
+        });
+        let attrs: Attrs = serde_json::from_value(attrs).expect("an object");
+        let id = peer.to_string();
+        let calendar = Calendar::new(self.clocks[peer.index()]);
+        let mut setup = Setup::new(&id, &attrs, &[], seed).with_calendar(calendar);
+        let herd = Herd::configure(&mut setup).expect("nothing is missing");
+        add(&self.journal, Entry::Start(peer));
+        (self.host)(herd, peer, &self.journal)
+    }
+
+    fn build(&mut self, world: &mut World<A>, plan: &Plan) {
+        for peer in (0..plan.servers).map(Peer) {
+            let agent = self.make(peer, world.seed_for(peer));
+            world.add(agent);
+            world.drift(peer, self.drifts[peer.index()]);
+            world.give_log(peer);
+        }
+    }
+
+    fn act(&mut self, world: &mut World<A>, step: u64, rng: &mut Rng) {
+        let peer = Peer(u32::try_from(rng.index(self.ids.len())).expect("few"));
+        let loses_disk = rng.chance(Probability::percent(1));
+        let Some(agent) = world.agent(peer) else { return };
+        if loses_disk && self.loses_disks {
+            return self.replace_disk(world, peer);
+        }
+        let groups = agent.herd().node().groups().map(|(_, group)| group.label().to_string());
+        let followed: Vec<String> = groups.filter(|label| !label.is_empty()).collect();
+        let line = if rng.chance(Probability::percent(20)) {
+            self.private_command(peer, &followed, step, rng)
+        } else {
+            self.command(peer, &followed, step, rng)
+        };
+        let secret = self.secret(agent.herd(), &line);
+        let outcome = world.command(peer, Session(step), &line);
+        if let Some(mut secret) = secret {
+            secret.removed.take_if(|_| outcome == CommandOutcome::Later);
+            add(&self.journal, Entry::Secret(secret));
+        }
+        for answer in &world.happened().answers {
+            match serde_json::from_str(&answer.line) {
+                Ok(Answer::Done(text)) if text.starts_with(INVITATION_PREFIX) => self.invitations.push(text),
+                _ => {}
+            }
+        }
+    }
+
+    fn checkers(&mut self) -> Vec<Box<dyn Checker<A>>> {
+        let journal = || Arc::clone(&self.journal);
+        vec![
+            Box::new(Once::new(journal())),
+            Box::new(Order::new(journal())),
+            Box::new(Kept::new(journal())),
+            Box::new(ForWhom::new(journal(), self.ids.clone())),
+            Box::new(Members::new(journal(), self.ids.clone())),
+            Box::new(Called),
+            Box::new(Agree),
+        ]
+    }
+
+    fn pace(&self) -> Delay {
+        Delay::uniform_ms(0, 300)
+    }
+
+    /// Who has crashed is counted as present for up to a minute, and is called anew only after that.
+    fn patience(&self) -> Duration {
+        Duration::from_secs(120)
+    }
+
+    fn settings(&self, plan: &Plan) -> Settings {
+        Settings { syncing: Delay::uniform_ms(0, 20), ..Settings::of(plan) }
+    }
+}
+
+impl<A: HasHerd + 'static> People<A> {
+    /// Replaces a disk by an empty one. The person still has the key.
+    fn replace_disk(&mut self, world: &mut World<A>, peer: Peer) {
+        world.crash(peer);
+        world.log_mut(peer).clear();
+        add(&self.journal, Entry::DiskLost(peer));
+        let agent = self.make(peer, world.seed_for(peer));
+        world.restart(peer, agent);
+    }
+
+    /// What somebody who follows these groups does next.
+    fn command(&self, peer: Peer, followed: &[String], step: u64, rng: &mut Rng) -> String {
+        let (kind, other) = (rng.below(100), rng.index(self.ids.len()));
+        let (key, any) = (self.ids[other], rng.pick(&self.groups).expect("there are some"));
+        let Some(group) = rng.pick(followed) else { return format!("follow {any}") };
+        let court = followed.iter().find(|group| group.contains('.')).unwrap_or(group);
+        match kind {
+            0..45 if group.starts_with(DEN) => format!("say {group} {}", ForWhom::group_text(step)),
+            0..45 => format!("say {group} m{step}"),
+            45..65 => format!("to {key} {}", ForWhom::text(peer, other, step)),
+            65..75 => format!("follow {any}"),
+            75..80 => format!("leave {group}"),
+            80..84 => format!("nick n{peer}-{}", step % 4),
+            84..87 => format!("topic {court} t{step}"),
+            87..90 => format!("mute {court} {key}"),
+            90..92 => format!("unmute {court} {key}"),
+            92..94 => format!("remove {court} {key}"),
+            94..97 => format!("readmit {court} {key}"),
+            97..99 => format!("moderator {court} {key}"),
+            _ => format!("dismiss {court} {key}"),
+        }
+    }
+
+    /// What somebody does in a private group, or to get into one.
+    fn private_command(&self, peer: Peer, followed: &[String], step: u64, rng: &mut Rng) -> String {
+        let (kind, key) = (rng.below(100), self.ids[rng.index(self.ids.len())]);
+        let dens: Vec<&String> = followed.iter().filter(|label| label.starts_with(DEN)).collect();
+        let latest = &self.invitations[self.invitations.len().saturating_sub(3)..];
+        match (rng.pick(&dens), rng.pick(latest)) {
+            (None, _) if peer.0 < 2 => format!("found private {DEN}"),
+            (None, None) => self.command(peer, followed, step, rng),
+            (None, Some(invitation)) => format!("follow {invitation}"),
+            (Some(_), Some(invitation)) if kind < 10 => format!("follow {invitation}"),
+            (Some(den), _) => match kind {
+                0..50 => format!("say {den} {}", ForWhom::group_text(step)),
+                50..75 => format!("invite {den}"),
+                75..87 => format!("remove {den} {key}"),
+                87..95 => format!("readmit {den} {key}"),
+                _ => format!("moderator {den} {key}"),
+            },
+        }
+    }
+
+    /// What a command to write says, if it is for a private group.
+    fn secret(&self, herd: &Herd, line: &str) -> Option<Secret> {
+        let (label, text) = line.strip_prefix("say ")?.split_once(' ')?;
+        let group = herd.node().find_group(label).ok()?;
+        let charter = herd.node().group(group)?.follower().charter();
+        let Access::Private { founder, .. } = *charter.group().access() else { return None };
+        let author = herd.node().me().identity.id();
+        let members = charter.members().keys().copied().filter(|member| *member != author);
+        let removed = self.ids.iter().copied().filter(|person| charter.is_removed(*person));
+        Some(Secret {
+            text: text.to_owned(),
+            group,
+            author,
+            members: members.chain([founder]).collect(),
+            removed: Some(removed.collect()),
+        })
+    }
+}

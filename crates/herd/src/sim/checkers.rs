@@ -1,0 +1,259 @@
+//! Checkers of what nodes show to their people. What nodes have in the end is checked by [`followers`].
+
+mod followers;
+mod members;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::Unbounded;
+use std::time::Duration;
+
+use ovid_agent::time::Time;
+use ovid_agent::{Index, Peer};
+use ovid_sim::{Checker, World};
+
+pub(super) use self::followers::{Agree, Called, Kept};
+use self::followers::{Followers, followers};
+pub(super) use self::members::Members;
+use super::HasHerd;
+use super::journal::{Entry, Journal, Reader};
+use crate::groups::charter::Change;
+use crate::groups::message::{Content, GroupId, Message, MessageId};
+use crate::groups::node::NodeEvent;
+use crate::groups::person::PersonId;
+
+/// The rule *once*.
+pub(super) struct Once {
+    journal: Reader,
+    nodes: BTreeMap<Peer, Shown>,
+}
+
+/// What a node has shown and not forgotten.
+#[derive(Default)]
+struct Shown {
+    /// With the last record of the log at that time.
+    messages: BTreeMap<(GroupId, MessageId), Index>,
+    /// The last record of this life that is stored.
+    stored: Index,
+}
+
+impl Once {
+    pub(super) fn new(journal: Journal) -> Self {
+        Self { journal: Reader::new(journal), nodes: BTreeMap::new() }
+    }
+}
+
+impl<A: HasHerd> Checker<A> for Once {
+    fn name(&self) -> &'static str {
+        "once"
+    }
+
+    fn check(&mut self, world: &World<A>) -> Result<(), String> {
+        for entry in self.journal.new_entries() {
+            let (Entry::Start(peer) | Entry::DiskLost(peer) | Entry::Event(peer, _)) = entry else {
+                continue;
+            };
+            let node = self.nodes.entry(peer).or_default();
+            match entry {
+                Entry::Start(_) => {
+                    let stored = std::mem::take(&mut node.stored);
+                    node.messages.retain(|_, record| *record <= stored);
+                    node.messages.values_mut().for_each(|record| *record = Index(0));
+                }
+                Entry::DiskLost(_) => node.messages.clear(),
+                Entry::Event(_, NodeEvent::Message { group, message, content, .. }) => {
+                    if node.messages.insert((group, message.id), world.last_record(peer)).is_some() {
+                        let Content { text, .. } = content;
+                        return Err(format!("node {peer} shows message {}, {text:?}, again", message.id));
+                    }
+                }
+                Entry::Event(_, NodeEvent::Unfollowed { group, .. }) => {
+                    node.messages.retain(|(of, _), _| *of != group);
+                }
+                Entry::Event(_, event) => {
+                    if let Some((group, person)) = removal(&event) {
+                        node.messages.retain(|(of, id), _| *of != group || id.stream.author != person);
+                    }
+                }
+                Entry::Secret(_) => {}
+            }
+        }
+        for &(peer, index) in &world.happened().committed {
+            let node = self.nodes.entry(peer).or_default();
+            node.stored = node.stored.max(index);
+        }
+        Ok(())
+    }
+}
+
+/// Whose messages a node forgets with this event.
+fn removal(event: &NodeEvent) -> Option<(GroupId, PersonId)> {
+    match event {
+        NodeEvent::Charter { group, change: Change::Removed { person, yes: true } } => {
+            Some((*group, *person))
+        }
+        _ => None,
+    }
+}
+
+/// The rule *order*.
+pub(super) struct Order {
+    journal: Reader,
+    /// When each message was shown first.
+    born: BTreeMap<(GroupId, MessageId), Time>,
+    /// For each node the messages that it must not show any more, with one that was shown instead.
+    passed: BTreeMap<Peer, BTreeMap<(GroupId, MessageId), MessageId>>,
+    /// People who could not write at some time. Not everybody has their messages then.
+    restricted: BTreeSet<(GroupId, PersonId)>,
+}
+
+/// After so long a node shows a message even if an earlier one is missing.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+impl Order {
+    pub(super) fn new(journal: Journal) -> Self {
+        let (born, passed) = (BTreeMap::new(), BTreeMap::new());
+        Self { journal: Reader::new(journal), born, passed, restricted: BTreeSet::new() }
+    }
+
+    fn shown(&mut self, now: Time, peer: Peer, group: GroupId, message: &Message) -> Result<(), String> {
+        let passed = self.passed.entry(peer).or_default();
+        let is_restricted = self.restricted.contains(&(group, message.id.stream.author));
+        if let Some(later) = passed.remove(&(group, message.id)).filter(|_| !is_restricted) {
+            return Err(format!("node {peer} shows message {} after {later}, which follows it", message.id));
+        }
+        let born = *self.born.entry((group, message.id)).or_insert(now);
+        // The first one to show it is the author, who perhaps still lacks the key of a message before it.
+        if (born + Duration::from_nanos(1)..born + PATIENCE).contains(&now) {
+            passed.extend(message.after.iter().map(|before| ((group, before.id), message.id)));
+        }
+        Ok(())
+    }
+}
+
+impl<A: HasHerd> Checker<A> for Order {
+    fn name(&self) -> &'static str {
+        "order"
+    }
+
+    fn check(&mut self, world: &World<A>) -> Result<(), String> {
+        for entry in self.journal.new_entries() {
+            match entry {
+                Entry::Start(peer) | Entry::DiskLost(peer) => drop(self.passed.remove(&peer)),
+                Entry::Event(peer, NodeEvent::Message { group, message, .. }) => {
+                    self.shown(world.now(), peer, group, &message)?;
+                }
+                Entry::Event(peer, NodeEvent::Unfollowed { group, .. }) => {
+                    self.passed.entry(peer).or_default().retain(|(of, _), _| *of != group);
+                }
+                Entry::Event(
+                    _,
+                    NodeEvent::Charter {
+                        group,
+                        change: Change::Removed { person, .. } | Change::Muted { person, .. },
+                    },
+                ) => drop(self.restricted.insert((group, person))),
+                Entry::Event(..) | Entry::Secret(_) => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn settled(&mut self, world: &World<A>) -> Result<(), String> {
+        followers(world).values().try_for_each(same_order)
+    }
+}
+
+/// Fails if a follower has messages in another order than the first one, or an answer before what it answers.
+fn same_order(followers: &Followers<'_>) -> Result<(), String> {
+    let mut first: Option<BTreeMap<MessageId, usize>> = None;
+    for (peer, group) in followers {
+        let log: Vec<_> = group.follower().history().range(Unbounded, Unbounded).collect();
+        let places: BTreeMap<MessageId, usize> =
+            log.iter().zip(0..).map(|(message, place)| (message.id, place)).collect();
+        for (message, place) in log.iter().zip(0..) {
+            let is_later = |before: &MessageId| places.get(before).is_some_and(|before| *before > place);
+            if let Some(before) = message.after.iter().map(|before| before.id).find(is_later) {
+                return Err(format!("node {peer} has message {} before {before}", message.id));
+            }
+        }
+        let first = first.get_or_insert_with(|| places.clone());
+        let common: Vec<(usize, MessageId)> =
+            log.iter().filter_map(|message| Some((*first.get(&message.id)?, message.id))).collect();
+        if let Some(pair) = common.windows(2).find(|pair| pair[0].0 > pair[1].0) {
+            return Err(format!("node {peer} has {} before {}, and another has not", pair[0].1, pair[1].1));
+        }
+    }
+    Ok(())
+}
+
+/// The rule *for whom*. The texts of private messages say who may read them.
+pub(super) struct ForWhom {
+    journal: Reader,
+    ids: Vec<PersonId>,
+    /// How much of each disk was searched.
+    searched: BTreeMap<Peer, usize>,
+}
+
+const PRIVATE: &str = "private-";
+/// How texts for private groups begin. On disks these are as secret as private messages.
+const GROUP_SECRET: &str = "private-group-";
+
+impl ForWhom {
+    pub(super) fn new(journal: Journal, ids: Vec<PersonId>) -> Self {
+        Self { journal: Reader::new(journal), ids, searched: BTreeMap::new() }
+    }
+
+    /// The text of a private message.
+    pub(super) fn text(from: Peer, to: usize, step: u64) -> String {
+        format!("{PRIVATE}{from}-{to}-{step}")
+    }
+
+    /// A text for a private group.
+    pub(super) fn group_text(step: u64) -> String {
+        format!("{GROUP_SECRET}s{step}")
+    }
+
+    /// Whether this is a private message between others.
+    fn is_strange(peer: Peer, text: &str) -> bool {
+        let Some(people) = text.strip_prefix(PRIVATE) else { return false };
+        people.split('-').take(2).all(|person| person != peer.to_string())
+    }
+}
+
+impl<A: HasHerd> Checker<A> for ForWhom {
+    fn name(&self) -> &'static str {
+        "for whom"
+    }
+
+    fn check(&mut self, _: &World<A>) -> Result<(), String> {
+        for entry in self.journal.new_entries() {
+            if let Entry::Event(peer, NodeEvent::Message { message, content, .. }) = entry
+                && Self::is_strange(peer, &content.text)
+                && !content.text.starts_with(GROUP_SECRET)
+            {
+                let author = message.id.stream.author;
+                let author = self.ids.iter().position(|id| *id == author);
+                return Err(format!("node {peer} shows {:?} of person {author:?}", content.text));
+            }
+        }
+        Ok(())
+    }
+
+    fn settled(&mut self, world: &World<A>) -> Result<(), String> {
+        for peer in world.peers() {
+            let log = world.log(peer);
+            let searched = self.searched.entry(peer).or_default();
+            let new = log.get(searched.saturating_sub(PRIVATE.len())..).unwrap_or(log);
+            *searched = log.len();
+            for (place, _) in
+                new.windows(PRIVATE.len()).enumerate().filter(|(_, part)| *part == PRIVATE.as_bytes())
+            {
+                let text = String::from_utf8_lossy(&new[place..new.len().min(place + 32)]).into_owned();
+                if Self::is_strange(peer, &text) {
+                    return Err(format!("the disk of node {peer} has {text:?}"));
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,214 @@
+//! Checkers of what the followers of a group have in the end.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::Unbounded;
+use std::time::Duration;
+
+use ovid_agent::Peer;
+use ovid_agent::time::Time;
+use ovid_sim::{Checker, World};
+
+use super::removal;
+use crate::groups::console::Answer;
+use crate::groups::group::Access;
+use crate::groups::message::{GroupId, MessageId};
+use crate::groups::node::{Group, Node, NodeEvent};
+use crate::groups::person::PersonId;
+use crate::sim::HasHerd;
+use crate::sim::journal::{Entry, Journal, Reader};
+
+/// The nodes that follow a group.
+pub(super) type Followers<'w> = Vec<(Peer, &'w Group)>;
+
+/// All groups with the nodes that follow them.
+pub(super) fn followers<A: HasHerd>(world: &World<A>) -> BTreeMap<GroupId, Followers<'_>> {
+    let mut groups: BTreeMap<GroupId, Followers<'_>> = BTreeMap::new();
+    for peer in world.peers() {
+        let node = world.agent(peer).map(|agent| agent.herd().node());
+        for (id, group) in node.into_iter().flat_map(Node::groups) {
+            groups.entry(id).or_default().push((peer, group));
+        }
+    }
+    groups
+}
+
+/// The rule *kept*.
+pub(in crate::sim) struct Kept {
+    journal: Reader,
+    /// The texts of messages for which the author has got an answer. A message gets another number if the clock was wrong.
+    answered: BTreeMap<(Peer, GroupId), BTreeSet<String>>,
+    healed_at: Option<Time>,
+    /// When nodes have begun to follow groups. Some are called to a conversation after all faults have ended.
+    followed_at: BTreeMap<(Peer, GroupId), Time>,
+    /// What was wrong at the end of the time limit.
+    late: Option<String>,
+}
+
+/// The time limit after the last fault.
+const LIMIT: Duration = Duration::from_secs(60);
+
+impl Kept {
+    pub(in crate::sim) fn new(journal: Journal) -> Self {
+        let (answered, followed_at) = (BTreeMap::new(), BTreeMap::new());
+        Self { journal: Reader::new(journal), answered, healed_at: None, followed_at, late: None }
+    }
+
+    /// Looks for a follower who lacks a message.
+    fn find<A: HasHerd>(&self, world: &World<A>) -> Result<(), (Peer, GroupId, String)> {
+        for (id, followers) in followers(world) {
+            let all: BTreeMap<MessageId, Peer> =
+                followers.iter().flat_map(|(peer, group)| shown(group).map(|id| (id, *peer))).collect();
+            for (peer, group) in &followers {
+                let (node, label) = (world.agent(*peer).expect("it has groups").herd().node(), group.label());
+                let unix_ms = node.at(world.now()).unix_ms;
+                let may_write = |author: PersonId| group.follower().charter().may_write(author, unix_ms);
+                let has: BTreeSet<MessageId> = shown(group).collect();
+                let mut missing =
+                    all.iter().filter(|(id, _)| may_write(id.stream.author) && !has.contains(id));
+                if let Some((missing, by)) = missing.next() {
+                    let what = format!("node {peer} does not show {missing} of {label:?}, as node {by} does");
+                    return Err((*peer, id, what));
+                }
+                let answered = self.answered.get(&(*peer, id));
+                let Some(answered) = answered.filter(|_| may_write(node.me().identity.id())) else {
+                    continue;
+                };
+                let texts = group.messages(Unbounded, Unbounded).map(|(_, content)| content.text);
+                let texts: BTreeSet<String> = texts.collect();
+                if let Some(lost) = answered.difference(&texts).next() {
+                    let what = format!("node {peer} does not show its own {lost:?} of {label:?}");
+                    return Err((*peer, id, what));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn shown(group: &Group) -> impl Iterator<Item = MessageId> {
+    group.follower().history().range(Unbounded, Unbounded).map(|message| message.id)
+}
+
+impl<A: HasHerd> Checker<A> for Kept {
+    fn name(&self) -> &'static str {
+        "kept"
+    }
+
+    fn check(&mut self, world: &World<A>) -> Result<(), String> {
+        // Messages of several groups can have the same name. An answer comes at once after the message.
+        let mut written = Vec::new();
+        for entry in self.journal.new_entries() {
+            match entry {
+                Entry::Event(peer, NodeEvent::Message { group, message, content, writer: Some(_) }) => {
+                    written.push((peer, group, message.id, content.text));
+                }
+                Entry::Event(peer, NodeEvent::Followed(group)) => {
+                    self.followed_at.insert((peer, group), world.now());
+                }
+                Entry::Event(peer, NodeEvent::Unfollowed { group, .. }) => {
+                    self.answered.remove(&(peer, group));
+                }
+                Entry::DiskLost(lost) => self.answered.retain(|(peer, _), _| *peer != lost),
+                Entry::Event(_, event) => {
+                    // All followers drop what the person has written, and it does not come back with them.
+                    let Some((group, person)) = removal(&event) else { continue };
+                    let is_theirs = |peer: Peer| {
+                        let node = world.agent(peer).map(|agent| agent.herd().node());
+                        node.is_some_and(|node| node.me().identity.id() == person)
+                    };
+                    self.answered.retain(|(peer, of), _| *of != group || !is_theirs(*peer));
+                }
+                Entry::Start(_) | Entry::Secret(_) => {}
+            }
+        }
+        for answer in &world.happened().answers {
+            let Ok(Answer::Done(name)) = serde_json::from_str(&answer.line) else { continue };
+            let is_this = |(peer, _, id, _): &(Peer, GroupId, MessageId, String)| {
+                *peer == answer.from && id.to_string() == name
+            };
+            if let Some(place) = written.iter().position(is_this) {
+                let (peer, group, _, text) = written.remove(place);
+                self.answered.entry((peer, group)).or_default().insert(text);
+            }
+        }
+        Ok(())
+    }
+
+    fn settled(&mut self, world: &World<A>) -> Result<(), String> {
+        if let Some(late) = &self.late {
+            return Err(late.clone());
+        }
+        let healed_at = *self.healed_at.get_or_insert(world.now());
+        self.find(world).map_err(|(peer, group, what)| {
+            let followed_at = self.followed_at.get(&(peer, group)).copied().unwrap_or_default();
+            if healed_at.max(followed_at) + LIMIT < world.now() {
+                self.late = Some(what.clone());
+            }
+            what
+        })
+    }
+}
+
+/// The rule *called*.
+pub(in crate::sim) struct Called;
+
+impl<A: HasHerd> Checker<A> for Called {
+    fn name(&self) -> &'static str {
+        "called"
+    }
+
+    fn settled(&mut self, world: &World<A>) -> Result<(), String> {
+        let groups = followers(world);
+        let have_common = |one: Peer, other: Peer| {
+            groups.values().any(|followers| {
+                let is_direct = matches!(followers[0].1.follower().group().access(), Access::Direct { .. });
+                !is_direct && [one, other].iter().all(|peer| followers.iter().any(|(of, _)| of == peer))
+            })
+        };
+        for followers in groups.values() {
+            let [(peer, group)] = followers[..] else { continue };
+            let me = |peer: Peer| world.agent(peer).map(|agent| agent.herd().node().me().identity.id());
+            let Some(other) = me(peer).and_then(|me| group.other(me)) else { continue };
+            let Some(other) = world.peers().find(|peer| me(*peer) == Some(other)) else { continue };
+            if other != peer && !group.follower().history().is_empty() && have_common(peer, other) {
+                return Err(format!("node {other} does not follow its conversation with node {peer}"));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The rule *agree*.
+pub(in crate::sim) struct Agree;
+
+impl<A: HasHerd> Checker<A> for Agree {
+    fn name(&self) -> &'static str {
+        "agree"
+    }
+
+    fn settled(&mut self, world: &World<A>) -> Result<(), String> {
+        for followers in followers(world).values() {
+            let people = followers.iter().filter_map(|(peer, _)| {
+                let me = world.agent(*peer)?.herd().node().me();
+                Some((me.identity.id(), me.nick.clone()))
+            });
+            let people: BTreeMap<PersonId, String> = people.collect();
+            let settings = followers[0].1.follower().charter().fingerprint();
+            for (peer, group) in followers {
+                let (follower, label) = (group.follower(), group.label());
+                if follower.charter().fingerprint() != settings {
+                    let first = followers[0].0;
+                    return Err(format!("nodes {first} and {peer} have different settings of {label:?}"));
+                }
+                let online = follower.people().online();
+                let known: BTreeMap<PersonId, String> =
+                    online.map(|(id, person)| (id, person.nick.clone())).collect();
+                if known != people {
+                    let what = format!("{:?} in {label:?} instead of {:?}", known.values(), people.values());
+                    return Err(format!("node {peer} knows {what}"));
+                }
+            }
+        }
+        Ok(())
+    }
+}

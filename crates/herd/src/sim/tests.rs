@@ -1,0 +1,242 @@
+//! Runs of correct nodes, and of nodes with one bug each, which prove that the checkers can fail.
+
+use ovid_agent::time::Time;
+use ovid_agent::{Commands, Input, NetworkEvent, NoMessage, Outbox, Request, Taken};
+
+use super::*;
+use crate::groups::node::NodeEvent;
+
+#[test]
+fn correct_nodes_keep_all_rules_under_all_faults() {
+    // With 895 the only node that has a key loses its disk, and others write until the key is back.
+    for seed in [1, 2, 895] {
+        let plan = Plan { seed, ..HerdScenario.default_plan() };
+        assert_eq!(HerdScenario.run(&plan, None).violation, None, "{plan:?}");
+    }
+}
+
+/// The duty that a node fails to do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum FailsTo {
+    /// It forgets all at a restart.
+    Store,
+    /// It shows the later one of two messages first.
+    KeepTheOrder,
+    /// After half a minute it takes nothing that others send over connections.
+    Listen,
+    /// It sends private messages to a group.
+    KeepSecrets,
+    /// It sends texts of private groups to a group that everybody can follow.
+    KeepToMembers,
+    /// It sends texts of private groups to the people who were removed from them.
+    ShutOut,
+    /// It ignores who wants to talk with its person alone.
+    FollowCalls,
+    /// It does nothing by itself after half a minute. Only every other node has this bug.
+    StayAwake,
+}
+
+struct Broken {
+    herd: Herd,
+    fails_to: FailsTo,
+    peer: Peer,
+    has_started: bool,
+    is_asleep: bool,
+}
+
+impl HasHerd for Broken {
+    fn herd(&self) -> &Herd {
+        &self.herd
+    }
+}
+
+impl Broken {
+    fn new(herd: Herd, peer: Peer, journal: &Journal, fails_to: FailsTo) -> Self {
+        let mut herd = watched(herd, peer, journal);
+        if fails_to == FailsTo::KeepTheOrder {
+            let (journal, mut first) = (Arc::clone(journal), None);
+            herd.watch(move |event| {
+                let event = Entry::Event(peer, event.clone());
+                let is_message = matches!(event, Entry::Event(_, NodeEvent::Message { .. }));
+                if is_message && first.is_none() {
+                    first = Some(event);
+                } else {
+                    add(&journal, event);
+                    first.take().into_iter().for_each(|event| add(&journal, event));
+                }
+            });
+        }
+        Self { herd, fails_to, peer, has_started: false, is_asleep: false }
+    }
+
+    fn removed_from(&self, label: &str) -> Vec<PersonId> {
+        let node = self.herd.node();
+        let group = node.find_group(label).ok().and_then(|id| node.group(id));
+        let people = (0..6).map(|person| Identity::of_seed(seed_of(person)).id());
+        people.filter(|id| group.is_some_and(|group| group.follower().charter().is_removed(*id))).collect()
+    }
+
+    /// Gives the node another command.
+    fn command(&mut self, now: Time, line: &str, request: Request, out: &mut Outbox<NoMessage>) {
+        let (line, taken) = (format!("{line}\n"), Taken::default());
+        let commands = Commands::new(line.as_bytes(), true, request, &taken);
+        self.herd.handle(now, Input::Commands { commands }, out);
+    }
+}
+
+impl Agent for Broken {
+    type Msg = NoMessage;
+
+    fn handle(&mut self, now: Time, input: Input<'_, NoMessage>, out: &mut Outbox<NoMessage>) {
+        let is_late = now > Time::since_start(Duration::from_secs(30));
+        match (self.fails_to, input) {
+            (FailsTo::Store, Input::Committed { .. }) if !self.has_started => {}
+            (FailsTo::Listen, Input::Outside(NetworkEvent::Bytes { .. })) if is_late => {}
+            (FailsTo::StayAwake, Input::Timeout) if is_late && self.peer.0 % 2 == 1 => self.is_asleep = true,
+            (FailsTo::KeepSecrets, Input::Commands { mut commands }) => {
+                let line = String::from_utf8_lossy(commands.take().expect("one line")).into_owned();
+                let text = line.strip_prefix("to ").and_then(|rest| rest.split_once(' '));
+                let line = text.map_or(line.clone(), |(_, text)| format!("say mercury {text}"));
+                self.command(now, &line, commands.will_answer(), out);
+            }
+            (FailsTo::KeepToMembers, Input::Commands { mut commands }) => {
+                let line = String::from_utf8_lossy(commands.take().expect("one line")).into_owned();
+                let line = line.replace("say den ", "say mercury ");
+                self.command(now, &line, commands.will_answer(), out);
+            }
+            (FailsTo::ShutOut, Input::Commands { mut commands }) => {
+                let line = String::from_utf8_lossy(commands.take().expect("one line")).into_owned();
+                let text = line.strip_prefix("say den ").unwrap_or_default();
+                for (number, person) in (0..).zip(self.removed_from("den")).filter(|_| !text.is_empty()) {
+                    let request = Request { session: Session(u64::MAX - 1), number };
+                    self.command(now, &format!("to {person} {text}"), request, out);
+                }
+                self.command(now, &line, commands.will_answer(), out);
+            }
+            (FailsTo::FollowCalls, Input::Start) => {
+                self.herd.handle(now, Input::Start, out);
+                for person in 0..6 {
+                    let key = Identity::of_seed(seed_of(person)).id();
+                    let request = Request { session: Session(u64::MAX), number: u64::from(person) };
+                    self.command(now, &format!("ignore {key}"), request, out);
+                }
+            }
+            (_, input) => {
+                self.has_started |= matches!(input, Input::Start);
+                self.herd.handle(now, input, out);
+            }
+        }
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        self.herd.deadline().filter(|_| !self.is_asleep)
+    }
+}
+
+/// The checkers that notice the bug in some runs. Only the runs that are asked for take place.
+fn caught(host: Host<Broken>, faults: &[Fault]) -> impl Iterator<Item = &'static str> {
+    let violations = (1..=4).filter_map(move |seed| {
+        let faults = faults.iter().copied().collect();
+        let plan = Plan { seed, faults, steps: 200, ..HerdScenario.default_plan() };
+        run_service(&mut People::new(&plan, host), &plan, None).violation
+    });
+    violations.map(|violation| violation.checker)
+}
+
+#[test]
+fn a_node_that_forgets_what_it_has_stored_is_caught() {
+    let mut caught =
+        caught(|herd, peer, journal| Broken::new(herd, peer, journal, FailsTo::Store), &[Fault::Crash]);
+    assert!(caught.any(|checker| ["once", "kept"].contains(&checker)));
+}
+
+#[test]
+fn a_node_that_shows_messages_out_of_order_is_caught() {
+    let mut caught =
+        caught(|herd, peer, journal| Broken::new(herd, peer, journal, FailsTo::KeepTheOrder), &[]);
+    assert_eq!(caught.next(), Some("order"));
+}
+
+#[test]
+fn a_node_that_does_not_listen_is_caught() {
+    let mut caught = caught(|herd, peer, journal| Broken::new(herd, peer, journal, FailsTo::Listen), &[]);
+    assert_eq!(caught.next(), Some("kept"));
+}
+
+#[test]
+fn a_node_that_tells_secrets_is_caught() {
+    let mut caught =
+        caught(|herd, peer, journal| Broken::new(herd, peer, journal, FailsTo::KeepSecrets), &[]);
+    assert_eq!(caught.next(), Some("for whom"));
+}
+
+#[test]
+fn a_node_that_tells_others_what_members_write_is_caught() {
+    for fails_to in [FailsTo::KeepToMembers, FailsTo::ShutOut] {
+        let host: Host<Broken> = match fails_to {
+            FailsTo::ShutOut => |herd, peer, journal| Broken::new(herd, peer, journal, FailsTo::ShutOut),
+            _ => |herd, peer, journal| Broken::new(herd, peer, journal, FailsTo::KeepToMembers),
+        };
+        assert_eq!(caught(host, &[]).next(), Some("members"), "{fails_to:?}");
+    }
+}
+
+/// The answer to a command, some time after it.
+fn done(world: &mut World<Herd>, peer: u32, line: &str) -> String {
+    world.command(Peer(peer), Session(0), line);
+    let end = world.now() + Duration::from_secs(10);
+    world.run_until(end);
+    let answer = world.happened().answers.last().map(|answer| serde_json::from_str(&answer.line));
+    let Some(Ok(Answer::Done(text))) = answer else { panic!("{line:?} fails") };
+    world.forget_happened();
+    text
+}
+
+/// Ben is removed from a private group, and comes back. With wrong notes of who was removed when, the checker complains about correct nodes.
+#[test]
+fn the_checker_of_private_groups_notices_who_reads_too_much_or_too_little() {
+    let plan = Plan { servers: 2, faults: BTreeSet::new(), ..HerdScenario.default_plan() };
+    let mut people = People::new(&plan, watched);
+    let mut world = World::new(people.settings(&plan));
+    people.build(&mut world, &plan);
+    let (ann, ben) = (people.ids[0], people.ids[1]);
+    done(&mut world, 0, "found private den");
+    let invitation = done(&mut world, 0, "invite den");
+    done(&mut world, 1, &format!("follow {invitation}"));
+    for line in ["say den before".to_owned(), format!("remove den {ben}"), "say den meanwhile".to_owned()] {
+        done(&mut world, 0, &line);
+    }
+    done(&mut world, 0, &format!("readmit den {ben}"));
+    let invitation = done(&mut world, 0, "invite den");
+    done(&mut world, 1, &format!("follow {invitation}"));
+
+    let group =
+        world.agent(Peer(0)).and_then(|herd| herd.node().find_group("den").ok()).expect("it is there");
+    let check = |removed: [&[PersonId]; 2]| {
+        let journal = Journal::default();
+        for (text, removed) in ["before", "meanwhile"].into_iter().zip(removed) {
+            let (text, removed) = (text.to_owned(), Some(removed.iter().copied().collect()));
+            let members = BTreeSet::from([ben]);
+            add(&journal, Entry::Secret(Secret { text, group, author: ann, members, removed }));
+        }
+        let mut checker = Members::new(journal, people.ids.clone());
+        checker.check(&world).and_then(|()| checker.settled(&world)).err().unwrap_or_default()
+    };
+    assert_eq!(check([&[], &[ben]]), "");
+    let too_little = check([&[], &[]]);
+    assert!(too_little.starts_with("node 1 cannot read") && too_little.contains("meanwhile"), "{too_little}");
+    assert!(check([&[ben], &[ben]]).ends_with("written after its removal"));
+}
+
+#[test]
+fn a_node_that_ignores_calls_is_caught() {
+    let mut caught =
+        caught(|herd, peer, journal| Broken::new(herd, peer, journal, FailsTo::FollowCalls), &[]);
+    assert_eq!(caught.next(), Some("called"));
+}
+
+#[test]
+fn nodes_that_do_not_say_that_they_are_there_are_caught() {
+    let mut caught = caught(|herd, peer, journal| Broken::new(herd, peer, journal, FailsTo::StayAwake), &[]);
+    assert!(caught.any(|checker| checker == "agree"));
+}

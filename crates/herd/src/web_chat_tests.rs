@@ -1,0 +1,109 @@
+//! The interface in front of a service that answers commands, takes invitations, and has to look for its channels.
+
+use std::time::Duration;
+
+use ovid_agent::time::Calendar;
+use ovid_agent::{Attrs, Configure as _, HttpRequest, Peer, Setup};
+use ovid_sim::{Carrier, Settings, World};
+use serde_json::{Value, json};
+
+use crate::groups::Herd;
+
+const PORT: u16 = 8080;
+
+/// Two nodes, and a session on each.
+struct Lab {
+    world: World<Herd>,
+    tokens: Vec<String>,
+}
+
+impl Lab {
+    fn new() -> Self {
+        let mut world = World::new(Settings::new(5, Carrier::Stream));
+        for (peer, nick) in [(Peer(0), "ann"), (Peer(1), "bob")] {
+            let at = |peer, port| format!("{}:{port}", world.address(peer));
+            let attrs = json!({
+                "at": at(peer, 7870), "join": [at(Peer(0), 7870)], "puzzle_bits": 0, "nick": nick, "password": "x", "http": at(peer, PORT),
+            });
+            let attrs: Attrs = serde_json::from_value(attrs).expect("an object");
+            let seed = world.seed_for(peer);
+            let mut setup =
+                Setup::new(nick, &attrs, &[], seed).with_calendar(Calendar::new(1_800_000_000_000));
+            let node = Herd::configure(&mut setup).expect("nothing is missing");
+            world.add(node);
+            world.give_log(peer);
+        }
+        let mut lab = Self { world, tokens: vec![String::new(); 2] };
+        lab.run(3);
+        for node in 0..2 {
+            let (status, session) = lab.ask(node, "POST", "/v1/session", &json!({ "server_password": "x" }));
+            assert_eq!(status, 201, "{session}");
+            session["token"].as_str().expect("a token").clone_into(&mut lab.tokens[node]);
+        }
+        lab
+    }
+
+    fn run(&mut self, seconds: u64) {
+        self.world.run_until(self.world.now() + Duration::from_secs(seconds));
+    }
+
+    fn ask(&mut self, node: usize, method: &str, target: &str, body: &Value) -> (u16, Value) {
+        let token = format!("Bearer {}", self.tokens[node]);
+        let request = HttpRequest::new(method, target).with_header("authorization", token);
+        let request = if body.is_null() { request } else { request.with_json(body) };
+        let peer = Peer(u32::try_from(node).expect("few"));
+        let response = self.world.fetch(peer, PORT, request).expect("an answer");
+        (response.status, response.read().unwrap_or_default())
+    }
+
+    /// The names of the channels that are listed, and whether the session is in them.
+    fn channels(&mut self, node: usize) -> Vec<(String, bool)> {
+        let (status, channels) = self.ask(node, "GET", "/v1/channels", &Value::Null);
+        assert_eq!(status, 200, "{channels}");
+        let channels = channels.as_array().expect("a list").iter();
+        channels
+            .map(|it| (it["name"].as_str().expect("a name").to_owned(), it["joined"] == json!(true)))
+            .collect()
+    }
+
+    /// Ann founds a private group, and gets an invitation to it.
+    fn invitation(&mut self) -> String {
+        self.ask(0, "POST", "/v1/people/herd/messages", &json!({ "text": "found private tea" }));
+        let request = HttpRequest::new("POST", "/v1/command").with_body("invite tea".to_owned());
+        let response = self.world.fetch(Peer(0), PORT, request).expect("an answer");
+        let text = String::from_utf8(response.body.to_vec()).expect("text");
+        let start = text.find("herd-invite-").expect("an invitation");
+        text[start..].chars().take_while(|letter| letter.is_alphanumeric() || *letter == '-').collect()
+    }
+}
+
+#[test]
+fn a_command_for_the_service_is_carried_out_once() {
+    let mut lab = Lab::new();
+    let command = json!({ "text": "found private tea", "id": "a1" });
+    for _ in 0..2 {
+        assert_eq!(lab.ask(0, "POST", "/v1/people/herd/messages", &command), (204, Value::Null));
+    }
+    assert_eq!(lab.channels(0).len(), 1, "one group is founded");
+}
+
+#[test]
+fn the_answer_to_an_invitation_is_the_channel_that_was_joined() {
+    let mut lab = Lab::new();
+    let path = format!("/v1/channels/{}", lab.invitation());
+    // An open group has the same name.
+    assert_eq!(lab.ask(1, "PUT", "/v1/channels/tea", &Value::Null).1["name"], "#tea");
+    let (status, channel) = lab.ask(1, "PUT", &path, &Value::Null);
+    let name = channel["name"].as_str().unwrap_or_default().to_owned();
+    assert!(status == 200 && name.starts_with("#tea") && name != "#tea", "{channel}");
+    assert!(lab.channels(1).contains(&(name, true)));
+    assert_eq!(lab.ask(1, "PUT", &path, &Value::Null).0, 409, "joined already");
+}
+
+#[test]
+fn channels_are_looked_for_before_they_are_listed() {
+    let mut lab = Lab::new();
+    assert_eq!(lab.ask(0, "PUT", "/v1/channels/mercury", &Value::Null).0, 200);
+    lab.run(10);
+    assert_eq!(lab.channels(1), [("#mercury".to_owned(), false)]);
+}

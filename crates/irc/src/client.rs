@@ -1,0 +1,311 @@
+//! One client: what it has said about itself, what it waits for, and the lines on their way to it.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use ovid_agent::time::Time;
+use ovid_agent::wire::LineCutter;
+use ovid_agent::{Conn, Secret};
+
+use super::caps::{Cap, Caps};
+use super::service::{Event, Kind, Request, Rules, Said, Stamp};
+use super::web::WebSocket;
+use crate::wire::{LINE_BYTES_MAX, Reply, TAGS_BYTES_MAX, time_of};
+
+#[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "these facts do not depend on each other")]
+pub(super) struct Client {
+    pub(super) conn: Conn,
+    pub(super) peer: SocketAddr,
+    pub(super) cutter: LineCutter,
+    pub(super) stage: Stage,
+    pub(super) caps: Caps,
+    /// Whether it negotiates capabilities, and enters only afterwards.
+    pub(super) negotiates: bool,
+    pub(super) nick: Option<Arc<str>>,
+    pub(super) account: Option<Arc<str>>,
+    pub(super) sasl: Sasl,
+    /// Lines that wait for an earlier request, and their bytes.
+    pub(super) lines: VecDeque<Vec<u8>>,
+    pub(super) lines_bytes: usize,
+    /// What is left to do of the current command.
+    pub(super) requests: VecDeque<Request>,
+    /// Whether a request is under way.
+    pub(super) waits: bool,
+    /// Whether the current command must not be answered by errors: it is a `NOTICE`.
+    pub(super) is_quiet: bool,
+    response: Option<Response>,
+    /// Whether what is sent now belongs to the response.
+    pub(super) answers: bool,
+    batches: u64,
+    /// Nicknames that it watches, by their folded form.
+    pub(super) watched: BTreeMap<String, String>,
+    /// The last message of each conversation that has not been confirmed, and those that the open `PING` asks about.
+    unconfirmed: BTreeMap<Arc<str>, Arc<str>>,
+    pub(super) asked: Option<(String, Vec<Arc<str>>)>,
+    pings: u64,
+    pub(super) opened_at: Time,
+    pub(super) heard_at: Time,
+    /// Since when it has not answered the question whether it is alive.
+    pub(super) pinged_at: Option<Time>,
+    pub(super) out: Vec<u8>,
+    /// Bytes sent since the last time that all had left.
+    pub(super) sent_bytes: usize,
+    /// Why its connection is closed, if so.
+    pub(super) closing: Option<String>,
+    /// Lines travel in messages of a WebSocket.
+    pub(super) web: Option<WebSocket>,
+}
+
+/// How far a client is.
+#[derive(Debug)]
+pub(super) enum Stage {
+    /// It has not said yet who it is.
+    New {
+        wanted: Option<String>,
+        user: Option<(String, String)>,
+        password: Option<Secret>,
+    },
+    Entered,
+}
+
+/// A log-in by `AUTHENTICATE`.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) enum Sasl {
+    #[default]
+    Idle,
+    /// The parts that have arrived.
+    Reading(String),
+    Checking,
+}
+
+/// The answer to a command with a label.
+#[derive(Debug)]
+struct Response {
+    label: String,
+    lines: Vec<Reply>,
+}
+
+impl Client {
+    pub(super) fn new(conn: Conn, peer: SocketAddr, now: Time) -> Self {
+        Self {
+            conn,
+            peer,
+            cutter: LineCutter::strict(LINE_BYTES_MAX + TAGS_BYTES_MAX + 1),
+            stage: Stage::New { wanted: None, user: None, password: None },
+            caps: Caps::default(),
+            negotiates: false,
+            nick: None,
+            account: None,
+            sasl: Sasl::Idle,
+            lines: VecDeque::new(),
+            lines_bytes: 0,
+            requests: VecDeque::new(),
+            waits: false,
+            is_quiet: false,
+            response: None,
+            answers: false,
+            batches: 0,
+            watched: BTreeMap::new(),
+            unconfirmed: BTreeMap::new(),
+            asked: None,
+            pings: 0,
+            opened_at: now,
+            heard_at: now,
+            pinged_at: None,
+            out: Vec::new(),
+            sent_bytes: 0,
+            closing: None,
+            web: None,
+        }
+    }
+
+    pub(super) fn entered(&self) -> bool {
+        matches!(self.stage, Stage::Entered)
+    }
+
+    /// Whether this is the nickname of the client's own user.
+    pub(super) fn is(&self, nick: &str) -> bool {
+        self.nick.as_deref() == Some(nick)
+    }
+
+    /// Sends a line, or keeps it for the response to a command with a label.
+    pub(super) fn send(&mut self, reply: Reply) {
+        match &mut self.response {
+            Some(response) if self.answers => response.lines.push(reply),
+            _ => self.write(&reply),
+        }
+    }
+
+    /// Sends a line at once.
+    pub(super) fn write(&mut self, reply: &Reply) {
+        if self.closing.is_some() {
+            return;
+        }
+        match &mut self.web {
+            Some(web) => web.put_line(reply, &mut self.out),
+            None => reply.write(&mut self.out),
+        }
+    }
+
+    /// A line from the server to this client.
+    pub(super) fn server_reply(&self, rules: &Rules, command: &str) -> Reply {
+        Reply::new(&rules.server, command).param(self.nick.as_deref().unwrap_or("*"))
+    }
+
+    pub(super) fn numeric(&mut self, rules: &Rules, code: u16, about: &[&str], text: &str) {
+        let mut reply = self.server_reply(rules, &format!("{code:03}"));
+        for word in about {
+            reply = reply.param(word);
+        }
+        self.send(reply.text(text));
+    }
+
+    pub(super) fn needs_more(&mut self, rules: &Rules, command: &str) {
+        self.numeric(rules, 461, &[command], "Not enough parameters");
+    }
+
+    /// A standard reply: an error without a number.
+    pub(super) fn fail(&mut self, rules: &Rules, command: &str, code: &str, about: &[&str], text: &str) {
+        let mut reply = Reply::new(&rules.server, "FAIL").param(command).param(code);
+        for word in about {
+            reply = reply.param(word);
+        }
+        self.send(reply.text(text));
+    }
+
+    /// A command begins. Its answers get the label, if the client understands that.
+    pub(super) fn begin_response(&mut self, label: Option<&str>) {
+        self.answers = true;
+        self.is_quiet = false;
+        let understands = self.caps.has(Cap::LabeledResponse) && self.caps.has(Cap::Batch);
+        let label = label.filter(|label| understands && !label.is_empty());
+        self.response = label.map(|label| Response { label: label.to_owned(), lines: Vec::new() });
+    }
+
+    /// A command is done.
+    pub(super) fn end_response(&mut self, rules: &Rules) {
+        self.answers = false;
+        let Some(Response { label, mut lines }) = self.response.take() else { return };
+        if lines.len() == 1 {
+            lines[0].put_tag("label", &label);
+            return self.write(&lines[0]);
+        }
+        if lines.is_empty() {
+            let mut ack = Reply::new(&rules.server, "ACK");
+            ack.put_tag("label", &label);
+            return self.write(&ack);
+        }
+        let batch = self.batch();
+        let mut begin =
+            Reply::new(&rules.server, "BATCH").param(&format!("+{batch}")).param("labeled-response");
+        begin.put_tag("label", &label);
+        self.write(&begin);
+        for mut line in lines {
+            if !line.has_tag("batch") {
+                line.put_tag("batch", &batch);
+            }
+            self.write(&line);
+        }
+        self.write(&Reply::new(&rules.server, "BATCH").param(&format!("-{batch}")));
+    }
+
+    /// A new name for a batch.
+    pub(super) fn batch(&mut self) -> String {
+        self.batches += 1;
+        format!("b{}", self.batches)
+    }
+
+    /// Adds the tags that say when something has happened and who has done it.
+    pub(super) fn stamp(&self, reply: &mut Reply, stamp: &Stamp, account: Option<&str>) {
+        if let Some(account) = account.filter(|_| self.caps.has(Cap::AccountTag)) {
+            reply.put_tag("account", account);
+        }
+        if let Some(id) = stamp.id.as_deref().filter(|_| self.caps.has(Cap::MessageTags)) {
+            reply.put_tag("msgid", id);
+        }
+        if self.caps.has(Cap::ServerTime) {
+            reply.put_tag("time", &time_of(stamp.time_ms));
+        }
+    }
+
+    /// The lines of a message. There are several if it is long or has line breaks.
+    pub(super) fn message(&self, said: &Said) -> Vec<Reply> {
+        let Said { from, to, kind, text, tags, stamp } = said;
+        let has_tags = self.caps.has(Cap::MessageTags);
+        let command = match kind {
+            Kind::Message | Kind::Action => "PRIVMSG",
+            Kind::Notice => "NOTICE",
+            Kind::Tags if has_tags => "TAGMSG",
+            Kind::Tags => return Vec::new(),
+        };
+        let head = Reply::new(&from.source(), command).param(to);
+        let frame = if *kind == Kind::Action { "\u{1}ACTION \u{1}".len() } else { 0 };
+        let room = head.room().saturating_sub(" :".len() + frame);
+        let mut lines: Vec<Reply> = match kind {
+            Kind::Tags => vec![head],
+            _ => crate::wire::pieces(text, room)
+                .into_iter()
+                .map(|piece| match kind {
+                    Kind::Action => head.clone().text(&format!("\u{1}ACTION {piece}\u{1}")),
+                    _ => head.clone().text(piece),
+                })
+                .collect(),
+        };
+        for (number, line) in lines.iter_mut().enumerate() {
+            if has_tags {
+                for (key, value) in tags {
+                    line.put_tag(key, value);
+                }
+                if from.is_bot {
+                    line.put_tag("bot", "");
+                }
+            }
+            // An id names one message, so only its first line has it.
+            let id = stamp.id.clone().filter(|_| number == 0);
+            self.stamp(line, &Stamp { id, ..*stamp }, from.account.as_deref());
+        }
+        lines
+    }
+
+    /// Notes that a message is on its way, to ask later whether it has arrived.
+    pub(super) fn expects(&mut self, said: &Said) {
+        if let Some(id) = &said.stamp.id {
+            let other = if self.is(&said.to) { &said.from.nick } else { &said.to };
+            self.unconfirmed.insert(Arc::clone(other), Arc::clone(id));
+        }
+    }
+
+    /// Asks whether the messages that were sent have arrived, unless such a question is open.
+    pub(super) fn ask_for_arrivals(&mut self, rules: &Rules) {
+        if self.asked.is_none() && !self.unconfirmed.is_empty() && self.entered() {
+            let ids = std::mem::take(&mut self.unconfirmed).into_values().collect();
+            self.pings += 1;
+            let token = format!("arrived-{}", self.pings);
+            self.write(&Reply::new(&rules.server, "PING").text(&token));
+            self.asked = Some((token, ids));
+        }
+    }
+
+    /// Whether an event about a user can be shown, apart from its receivers.
+    pub(super) fn understands(&self, event: &Event) -> bool {
+        match event {
+            Event::Away(_) => self.caps.has(Cap::AwayNotify),
+            Event::Account(_) => self.caps.has(Cap::AccountNotify),
+            Event::Realname(_) => self.caps.has(Cap::Setname),
+            Event::Redacted { .. } => self.caps.has(Cap::MessageRedaction),
+            Event::Read { .. } => self.caps.has(Cap::ReadMarker),
+            _ => true,
+        }
+    }
+
+    /// Says goodbye and closes the connection.
+    pub(super) fn close(&mut self, why: &str) {
+        self.answers = false;
+        self.write(&Reply::new("", "ERROR").text(why));
+        self.closing.get_or_insert_with(|| why.to_owned());
+        self.lines.clear();
+        self.requests.clear();
+    }
+}

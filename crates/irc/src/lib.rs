@@ -1,0 +1,421 @@
+//! An interface for clients of IRC: RFC 1459 and 2812, and what clients of today expect of IRCv3.
+//!
+//! **What it does.** Bytes of clients go in, bytes for clients come out. In between, commands become [`Request`]s to a
+//! [`Service`], which has the users, channels and messages, and the service's [`Event`]s become lines. The interface
+//! knows nothing else about the service. [`IrcServer`] is one that keeps everything in memory; the chat is another.
+//!
+//! **Invariants.**
+//! - A client's commands take effect, and are answered, in the order in which it has sent them. So the answer to a
+//!   `PING` says that all before it is done.
+//! - Text that users write, and their names, stay where they were put: nothing in them can begin another line, or another
+//!   parameter ([`Reply`](self::wire::Reply)).
+//! - What a client can make the server store has a limit. Behind it the client gets an error, or its connection ends.
+//!
+//! **Sources.** RFC 2812, modern.ircdocs.horse, ircv3.net. Where they differ, the suite `progval/irctest` decides.
+
+mod caps;
+mod client;
+mod commands;
+mod events;
+mod history;
+mod limits;
+mod negotiation;
+mod network;
+mod people;
+mod queries;
+mod registration;
+mod server;
+mod service;
+#[cfg(test)]
+mod tests;
+mod web;
+pub mod web_chat;
+pub mod wire;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use ovid_agent::time::Time;
+use ovid_agent::wire::Cut;
+use ovid_agent::{Conn, DRAINED_BYTES};
+
+pub use self::caps::Cap;
+use self::client::Client;
+pub(crate) use self::commands::is_channel;
+use self::queries::Counts;
+pub use self::registration::is_nick;
+pub use self::server::IrcServer;
+pub use self::service::{
+    Accounts, Admission, Channel, Entry, Event, Events, HistoryRequest, Kind, Member, ModeChange, Moment,
+    Part, Person, Place, Progress, Request, Rules, Said, Service, Stamp, Tags, Topic, WEB_CLIENTS_FROM,
+};
+pub(crate) use self::service::{Passed, Receivers};
+use self::web::{WebSocket, WebSocketEvent};
+use self::wire::{Line, LineError, fold};
+
+/// The clients of one server.
+#[derive(Debug, Default)]
+pub struct Irc {
+    clients: BTreeMap<Conn, Client>,
+    /// Clients to which something may have to be sent.
+    touched: BTreeSet<Conn>,
+    /// The number of users, and the most at a time so far.
+    users: usize,
+    most: usize,
+    check_at: Option<Time>,
+    /// What concerns clients that use a page or HTTP.
+    passed: Vec<Passed>,
+}
+
+/// Bytes for a client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Output {
+    pub conn: Conn,
+    pub bytes: Bytes,
+    /// Whether the connection is closed afterwards.
+    pub hang_up: bool,
+}
+
+impl Irc {
+    /// A client has connected.
+    pub fn opened(&mut self, at: Moment, conn: Conn, peer: SocketAddr) {
+        self.clients.insert(conn, Client::new(conn, peer, at.now));
+        self.check_at.get_or_insert(at.now + CHECK_INTERVAL);
+    }
+
+    /// A client has sent bytes.
+    pub fn received(&mut self, at: Moment, conn: Conn, mut bytes: &[u8], service: &mut dyn Service) {
+        let Some(client) = self.clients.get_mut(&conn) else { return };
+        client.heard_at = at.now;
+        client.pinged_at = None;
+        self.touched.insert(conn);
+        if let Some(web) = client.web.as_mut().filter(|web| web.is_open()) {
+            for event in web.read(bytes, &mut client.out) {
+                match event {
+                    WebSocketEvent::Line(line) => client.hold(line),
+                    WebSocketEvent::Closed => client.close("The connection is closed"),
+                }
+            }
+            return self.advance(at, conn, service);
+        }
+        let any_page = service.rules().any_page;
+        let mut cutter = std::mem::replace(&mut client.cutter, ovid_agent::wire::LineCutter::strict(0));
+        while let Some(cut) = cutter.cut(&mut bytes) {
+            match cut {
+                Cut::Lines(lines) => {
+                    for line in lines.split_inclusive(|byte| *byte == b'\n') {
+                        let line = line.strip_suffix(b"\n").unwrap_or(line);
+                        client.take_line(line.strip_suffix(b"\r").unwrap_or(line), any_page);
+                    }
+                }
+                // It is answered in its turn.
+                Cut::TooLong => client.hold(vec![b'x'; wire::LINE_BYTES_MAX + 1]),
+            }
+        }
+        client.cutter = cutter;
+        self.advance(at, conn, service);
+    }
+
+    /// Everything that was sent to a client has left. Its next commands have their turn.
+    pub fn drained(&mut self, at: Moment, conn: Conn, service: &mut dyn Service) {
+        if let Some(client) = self.clients.get_mut(&conn) {
+            client.sent_bytes = 0;
+        }
+        self.advance(at, conn, service);
+    }
+
+    /// Whether so much is on its way to a client that the host will say when it has left.
+    pub fn is_draining(&self, conn: Conn) -> bool {
+        self.clients.get(&conn).is_some_and(|client| client.sent_bytes + client.out.len() >= DRAINED_BYTES)
+    }
+
+    /// A connection is closed.
+    pub fn closed(&mut self, at: Moment, conn: Conn, service: &mut dyn Service) {
+        if let Some(client) = self.clients.get_mut(&conn) {
+            client.closing.get_or_insert_with(|| "The connection was closed".to_owned());
+            self.remove(at, conn, service);
+        }
+    }
+
+    /// Closes a connection, after saying why.
+    pub fn hang_up(&mut self, conn: Conn, why: &str) {
+        if conn >= WEB_CLIENTS_FROM {
+            return self.passed.push(Passed::HangUp(conn, why.to_owned()));
+        }
+        if let Some(client) = self.clients.get_mut(&conn) {
+            client.close(why);
+            self.touched.insert(conn);
+        }
+    }
+
+    /// Forgets a client that is closing, and notifies the service.
+    fn remove(&mut self, at: Moment, conn: Conn, service: &mut dyn Service) {
+        let Some(client) = self.clients.remove(&conn) else { return };
+        self.users -= usize::from(client.entered());
+        let why = client.closing.as_deref().unwrap_or_default();
+        let mut events = Events::default();
+        service.left(at, conn, why, &mut events);
+        self.deliver(at, events, service);
+    }
+
+    /// Notifies clients of events that no request has led to.
+    pub fn deliver(&mut self, at: Moment, events: Events, service: &mut dyn Service) {
+        self.show(at, None, events, service);
+    }
+
+    /// Completes the request of a client that was to be done later.
+    pub fn finish(&mut self, at: Moment, conn: Conn, events: Events, service: &mut dyn Service) {
+        if conn >= WEB_CLIENTS_FROM {
+            return self.passed.push(Passed::Finished(conn, events));
+        }
+        self.show(at, Some(conn), events, service);
+        if let Some(client) = self.clients.get_mut(&conn) {
+            client.waits = false;
+        }
+        self.advance(at, conn, service);
+    }
+
+    /// Takes what concerns clients that use a page or HTTP.
+    pub(crate) fn take_passed(&mut self) -> Vec<Passed> {
+        std::mem::take(&mut self.passed)
+    }
+
+    /// Whether a request of a client is under way.
+    pub fn waits(&self, conn: Conn) -> bool {
+        self.clients.get(&conn).is_some_and(|client| client.waits)
+    }
+
+    /// Whether this is a client that is still served.
+    pub fn serves(&self, conn: Conn) -> bool {
+        self.clients.get(&conn).is_some_and(|client| client.closing.is_none())
+    }
+
+    pub fn len(&self) -> usize {
+        self.clients.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.clients.is_empty()
+    }
+
+    pub fn deadline(&self) -> Option<Time> {
+        self.check_at
+    }
+
+    /// Asks silent clients whether they are alive, and closes the connections of those that do not answer.
+    pub fn timeout(&mut self, at: Moment, rules: &Rules) {
+        if self.check_at.is_none_or(|check_at| at.now < check_at) {
+            return;
+        }
+        let mut gone = Vec::new();
+        for (conn, client) in &mut self.clients {
+            let silent = at.now.since(client.pinged_at.unwrap_or(client.heard_at));
+            if !client.entered() && at.now.since(client.opened_at) >= ENTER_PATIENCE && !client.waits {
+                gone.push((*conn, "You have not registered in time"));
+            } else if client.pinged_at.is_some() && silent >= PING_PATIENCE {
+                gone.push((*conn, "Ping timeout"));
+            } else if client.pinged_at.is_none() && client.entered() && silent >= SILENCE {
+                client.pinged_at = Some(at.now);
+                client.write(&wire::Reply::new("", "PING").text(&rules.server));
+                self.touched.insert(*conn);
+            }
+        }
+        for (conn, why) in gone {
+            self.hang_up(conn, why);
+        }
+        self.check_at = (!self.clients.is_empty()).then_some(at.now + CHECK_INTERVAL);
+    }
+
+    /// Takes the bytes that have to be sent.
+    pub fn take_output(&mut self, at: Moment, service: &mut dyn Service) -> Vec<Output> {
+        let mut outputs = Vec::new();
+        // Removing a client sends events to others.
+        while let Some(conn) = self.touched.pop_first() {
+            let Some(client) = self.clients.get_mut(&conn) else { continue };
+            if service.rules().confirms {
+                client.ask_for_arrivals(service.rules());
+            }
+            if client.sent_bytes + client.out.len() > OUT_BYTES_MAX {
+                client.close("You do not read what you are sent");
+            }
+            let (bytes, hang_up) = (std::mem::take(&mut client.out), client.closing.is_some());
+            client.sent_bytes += bytes.len();
+            if !bytes.is_empty() || hang_up {
+                outputs.push(Output { conn, bytes: bytes.into(), hang_up });
+            }
+            if hang_up {
+                self.remove(at, conn, service);
+            }
+        }
+        outputs
+    }
+
+    /// Handles what a client has sent, until a request has to be done later.
+    fn advance(&mut self, at: Moment, conn: Conn, service: &mut dyn Service) {
+        self.touched.insert(conn);
+        loop {
+            let Some(client) = self.clients.get_mut(&conn).filter(|client| client.closing.is_none()) else {
+                return;
+            };
+            if client.waits {
+                return;
+            }
+            if let Some(request) = client.requests.pop_front() {
+                let mut events = Events::default();
+                client.waits = service.request(at, conn, request, &mut events) == Progress::Later;
+                self.show(at, Some(conn), events, service);
+                continue;
+            }
+            client.end_response(service.rules());
+            client.try_to_enter(service.rules());
+            if !client.requests.is_empty() {
+                client.begin_response(None);
+                continue;
+            }
+            // The next commands wait until the client has taken the answers to those before.
+            if client.sent_bytes + client.out.len() >= DRAINED_BYTES {
+                return;
+            }
+            let Some(line) = client.lines.pop_front() else { return };
+            client.lines_bytes -= line.len() + LINE_BYTES_BESIDE;
+            self.line(at, conn, &line, service);
+        }
+    }
+
+    fn line(&mut self, at: Moment, conn: Conn, line: &[u8], service: &mut dyn Service) {
+        let line = match Line::parse(line) {
+            Ok(line) => line,
+            Err(LineError::Empty) => return,
+            Err(error) => {
+                let (Some(client), rules) = (self.clients.get_mut(&conn), service.rules()) else { return };
+                client.begin_response(None);
+                return match error {
+                    LineError::NotUtf8 => client.fail(rules, "*", "INVALID_UTF8", &[], &error.to_string()),
+                    _ => client.numeric(rules, 417, &[], &error.to_string()),
+                };
+            }
+        };
+        let unknown = self.clients.len() - self.users;
+        let Some(client) = self.clients.get_mut(&conn) else { return };
+        client.begin_response(line.tag("label"));
+        match line.command.as_str() {
+            "QUIT" => {
+                let why = line.params.first().copied().unwrap_or_default();
+                let why = if why.is_empty() { "Quit".to_owned() } else { format!("Quit: {why}") };
+                client.close(&why);
+            }
+            "LUSERS" if client.entered() => {
+                let channels = service.channels(conn).len();
+                let counts = Counts { unknown, users: self.users, most: self.most, channels };
+                client.count_users(service.rules(), counts);
+            }
+            "PONG"
+                if client.asked.as_ref().is_some_and(|(token, _)| line.params.contains(&token.as_str())) =>
+            {
+                if let Some((_, ids)) = client.asked.take() {
+                    client.requests.push_back(Request::Arrived { ids });
+                }
+            }
+            _ => client.command(at, &line, service),
+        }
+    }
+
+    /// Shows events to their receivers. `asker` is the client whose request has led to them.
+    fn show(&mut self, at: Moment, asker: Option<Conn>, events: Events, service: &mut dyn Service) {
+        let mut passed = Events::default();
+        for (receivers, event) in events.0 {
+            let receivers = match receivers {
+                Receivers::Some(receivers) => receivers,
+                Receivers::Asker => {
+                    let Some(client) = asker.and_then(|conn| self.clients.get_mut(&conn)) else { continue };
+                    client.event(at, &event, true, service);
+                    self.touched.insert(client.conn);
+                    if let Event::Entered(_) = event {
+                        self.users += 1;
+                        self.most = self.most.max(self.users);
+                    }
+                    continue;
+                }
+            };
+            let on_pages = receivers.iter().copied().filter(|conn| *conn >= WEB_CLIENTS_FROM);
+            let on_pages: Vec<Conn> = on_pages.collect();
+            if !on_pages.is_empty() {
+                passed.send(on_pages, event.clone());
+            }
+            for conn in &receivers {
+                let Some(client) = self.clients.get_mut(conn) else { continue };
+                // Messages of others do not belong to the answer, even if they are the client's own.
+                let belongs = Some(*conn) == asker && !matches!(event, Event::Said(_));
+                let answers = std::mem::replace(&mut client.answers, belongs);
+                client.event(at, &event, false, service);
+                client.answers = answers;
+                self.touched.insert(*conn);
+            }
+            self.show_to_watchers(at, &receivers, &event, service);
+        }
+        if !passed.is_empty() {
+            self.passed.push(Passed::Events(passed));
+        }
+    }
+
+    /// Clients that watch a nickname also get these changes of its user (extended-monitor).
+    fn show_to_watchers(&mut self, at: Moment, shown: &[Conn], event: &Event, service: &dyn Service) {
+        if service.rules().without.contains(&Cap::ExtendedMonitor) {
+            return;
+        }
+        let (Event::Away(who) | Event::Account(who) | Event::Realname(who)) = event else { return };
+        let nick = fold(&who.nick);
+        for (conn, client) in &mut self.clients {
+            let watches = !client.watched.is_empty() && client.watched.contains_key(&nick);
+            if watches && client.caps.has(Cap::ExtendedMonitor) && !shown.contains(conn) {
+                client.event(at, event, false, service);
+                self.touched.insert(*conn);
+            }
+        }
+    }
+}
+
+impl Client {
+    /// Takes a line that is complete. A browser begins with the lines of an HTTP request.
+    fn take_line(&mut self, line: &[u8], any_page: bool) {
+        if self.web.is_none() && self.is_silent() && self.lines.is_empty() && line.starts_with(b"GET /") {
+            self.web = Some(WebSocket::new(self.peer.ip().to_canonical().is_loopback()));
+            return;
+        }
+        let Some(web) = &mut self.web else {
+            if !line.is_empty() {
+                self.hold(line.to_vec());
+            }
+            return;
+        };
+        if !web.is_open() && !web.header(line, any_page, &mut self.out) {
+            self.web = None;
+            self.closing = Some("No WebSocket".to_owned());
+        }
+    }
+
+    /// Keeps a line until its turn comes.
+    fn hold(&mut self, line: Vec<u8>) {
+        self.lines_bytes += line.len() + LINE_BYTES_BESIDE;
+        if self.lines_bytes > LINES_BYTES_MAX {
+            self.close("You send too much at once");
+        } else if self.closing.is_none() {
+            self.lines.push_back(line);
+        }
+    }
+}
+
+/// The most bytes of lines that wait for an earlier request.
+const LINES_BYTES_MAX: usize = 1024 * 1024;
+/// What a waiting line takes besides its text.
+const LINE_BYTES_BESIDE: usize = 64;
+/// The most bytes that may be on their way to a client.
+const OUT_BYTES_MAX: usize = 8 * 1024 * 1024;
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a client may be silent before it is asked whether it is alive, and how long it has to answer.
+const SILENCE: Duration = Duration::from_secs(120);
+const PING_PATIENCE: Duration = Duration::from_secs(60);
+/// How long a client may take to say who it is.
+const ENTER_PATIENCE: Duration = Duration::from_secs(60);

@@ -1,0 +1,308 @@
+//! Clients in browsers: lines in messages of a WebSocket (RFC 6455, IRCv3 websocket).
+//!
+//! A browser connects to the same port as other clients, and begins with a request of HTTP. After the answer each message
+//! is one line, without its end.
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use ovid_agent::HttpAccess;
+use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+
+use crate::wire::{LINE_BYTES_MAX, Reply, TAGS_BYTES_MAX};
+
+#[derive(Debug, Default)]
+pub(super) struct WebSocket {
+    /// The headers that have arrived, until the answer is sent.
+    headers: Option<Headers>,
+    /// Whether the browser runs on this machine, and has connected to a loopback address.
+    on_loopback: bool,
+    /// Whether messages are binary.
+    binary: bool,
+    /// The beginning of an unfinished frame.
+    read: Vec<u8>,
+    /// The message whose frames arrive.
+    message: Vec<u8>,
+}
+
+#[derive(Debug, Default)]
+struct Headers {
+    count: usize,
+    key: String,
+    version: String,
+    host: String,
+    origin: Option<String>,
+    protocols: Vec<String>,
+}
+
+/// What has arrived.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum WebSocketEvent {
+    Line(Vec<u8>),
+    /// The client has closed the connection, or sends something else than a WebSocket.
+    Closed,
+}
+
+impl WebSocket {
+    /// A client that begins with a request of HTTP.
+    pub(super) fn new(on_loopback: bool) -> Self {
+        Self { headers: Some(Headers::default()), on_loopback, ..Self::default() }
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.headers.is_none()
+    }
+
+    /// Takes the next line of the request. Behind the last one it answers. False if the connection cannot be used:
+    /// it is no WebSocket or, unless `any_page` is set, belongs to a page of another site.
+    pub(super) fn header(&mut self, line: &[u8], any_page: bool, out: &mut Vec<u8>) -> bool {
+        let Some(headers) = &mut self.headers else { return false };
+        if !line.is_empty() {
+            headers.count += 1;
+            headers.add(&String::from_utf8_lossy(line));
+            return headers.count <= HEADERS_MAX;
+        }
+        if headers.key.is_empty()
+            || headers.version != "13"
+            || !(any_page || headers.is_own_page(self.on_loopback))
+        {
+            out.extend_from_slice(
+                b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\nConnection: close\r\n\r\n",
+            );
+            return false;
+        }
+        let accept = digest(&SHA1_FOR_LEGACY_USE_ONLY, format!("{}{GUID}", headers.key).as_bytes());
+        let protocol = headers.protocols.iter().find(|name| [TEXT, BINARY].contains(&name.as_str()));
+        let accept = BASE64_STANDARD.encode(accept);
+        let mut answer = format!(
+            "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: {accept}\r\n"
+        );
+        if let Some(protocol) = protocol {
+            answer += "Sec-WebSocket-Protocol: ";
+            answer += protocol;
+            answer += "\r\n";
+        }
+        self.binary = protocol.is_some_and(|name| name == BINARY);
+        answer.push_str("\r\n");
+        out.extend_from_slice(answer.as_bytes());
+        self.headers = None;
+        true
+    }
+
+    /// Takes bytes of an open connection. Answers to questions of the browser go into `out`.
+    pub(super) fn read(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Vec<WebSocketEvent> {
+        self.read.extend_from_slice(bytes);
+        let (mut all, mut at) = (Vec::new(), 0);
+        loop {
+            match frame(&self.read[at..]) {
+                Ok(Some((first, payload, length))) => {
+                    at += length;
+                    match self.take_frame(first, &payload, out) {
+                        Some(WebSocketEvent::Closed) => {
+                            all.push(WebSocketEvent::Closed);
+                            break;
+                        }
+                        line => all.extend(line),
+                    }
+                }
+                Ok(None) => break,
+                Err(()) => {
+                    all.push(WebSocketEvent::Closed);
+                    break;
+                }
+            }
+        }
+        self.read.drain(..at);
+        all
+    }
+
+    fn take_frame(&mut self, first: u8, payload: &[u8], out: &mut Vec<u8>) -> Option<WebSocketEvent> {
+        match first & 0x0F {
+            0..=2 => {
+                self.message.extend_from_slice(payload);
+                if self.message.len() > MESSAGE_BYTES_MAX {
+                    return Some(WebSocketEvent::Closed);
+                }
+                if first & LAST != 0 {
+                    let mut line = std::mem::take(&mut self.message);
+                    while line.last().is_some_and(|byte| matches!(byte, b'\r' | b'\n')) {
+                        line.pop();
+                    }
+                    return Some(WebSocketEvent::Line(line));
+                }
+            }
+            PING => put_frame(PONG, payload, out),
+            PONG => {}
+            _ => return Some(WebSocketEvent::Closed),
+        }
+        None
+    }
+
+    /// Appends a line as one message.
+    pub(super) fn put_line(&self, reply: &Reply, out: &mut Vec<u8>) {
+        let mut line = Vec::new();
+        reply.write(&mut line);
+        line.truncate(line.len() - 2);
+        put_frame(if self.binary { 2 } else { 1 }, &line, out);
+    }
+}
+
+impl Headers {
+    fn add(&mut self, line: &str) {
+        let Some((name, value)) = line.split_once(':') else { return };
+        let value = value.trim();
+        match name.to_ascii_lowercase().as_str() {
+            "sec-websocket-key" => value.clone_into(&mut self.key),
+            "sec-websocket-version" => value.clone_into(&mut self.version),
+            "sec-websocket-protocol" => {
+                self.protocols.extend(value.split(',').map(|name| name.trim().to_owned()));
+            }
+            "host" => value.clone_into(&mut self.host),
+            "origin" => self.origin = Some(value.to_owned()),
+            _ => {}
+        }
+    }
+
+    /// Whether the page comes from this server's own address. Programs that are no browsers name no page.
+    ///
+    /// Another site could let its own name lead to this machine. So a name does not do on a loopback address, as for HTTP.
+    fn is_own_page(&self, on_loopback: bool) -> bool {
+        let host =
+            |address: &str| address.rsplit_once(':').map_or(address, |(host, _)| host).to_ascii_lowercase();
+        let Some(origin) = &self.origin else { return true };
+        let is_same = origin.split_once("://").is_some_and(|(_, address)| host(address) == host(&self.host));
+        is_same && (!on_loopback || HttpAccess::default().names_this_machine(&self.host))
+    }
+}
+
+type Frame = (u8, Vec<u8>, usize);
+
+/// The first frame: its first byte, its contents and its length. `None` if it is not complete, an error if it is too long
+/// or not masked, as those of clients are.
+fn frame(bytes: &[u8]) -> Result<Option<Frame>, ()> {
+    let &[head, second, ..] = bytes else { return Ok(None) };
+    if second & 0x80 == 0 {
+        return Err(());
+    }
+    let (length, start) = match second & 0x7F {
+        126 => match bytes.get(2..4) {
+            Some(&[high, low]) => (usize::from(u16::from_be_bytes([high, low])), 4),
+            _ => return Ok(None),
+        },
+        127 => return Err(()),
+        short => (usize::from(short), 2),
+    };
+    if length > MESSAGE_BYTES_MAX {
+        return Err(());
+    }
+    let Some(rest) = bytes.get(start..start + 4 + length) else { return Ok(None) };
+    let (mask, payload) = rest.split_at(4);
+    let payload = payload.iter().zip(mask.iter().cycle()).map(|(byte, mask)| byte ^ mask).collect();
+    Ok(Some((head, payload, start + 4 + length)))
+}
+
+fn put_frame(kind: u8, payload: &[u8], out: &mut Vec<u8>) {
+    out.push(LAST | kind);
+    match u16::try_from(payload.len()) {
+        Ok(length) if length < 126 => out.push(length.to_be_bytes()[1]),
+        Ok(length) => {
+            out.push(126);
+            out.extend_from_slice(&length.to_be_bytes());
+        }
+        Err(_) => {
+            out.push(127);
+            out.extend_from_slice(&(payload.len() as u64).to_be_bytes());
+        }
+    }
+    out.extend_from_slice(payload);
+}
+
+const TEXT: &str = "text.ircv3.net";
+const BINARY: &str = "binary.ircv3.net";
+/// RFC 6455, section 1.3.
+const GUID: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
+const LAST: u8 = 0x80;
+const PING: u8 = 9;
+const PONG: u8 = 10;
+const HEADERS_MAX: usize = 100;
+/// A longer message is no line. One that is a little too long is answered by an error.
+const MESSAGE_BYTES_MAX: usize = 2 * (LINE_BYTES_MAX + TAGS_BYTES_MAX);
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn opened(headers: &[&str]) -> Option<(WebSocket, String)> {
+        opened_at("Host: a.b:6667", false, headers)
+    }
+
+    fn opened_at(host: &str, on_loopback: bool, headers: &[&str]) -> Option<(WebSocket, String)> {
+        let (mut web, mut out) = (WebSocket::new(on_loopback), Vec::new());
+        let all = [host, "Sec-WebSocket-Version: 13", "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ=="];
+        let mut lines = all.iter().chain(headers).chain(&[""]);
+        let is_open = lines.all(|line| web.header(line.as_bytes(), false, &mut out));
+        is_open.then(|| (web, String::from_utf8(out).expect("text")))
+    }
+
+    #[test]
+    fn the_key_is_answered_as_the_rfc_says() {
+        let (web, answer) =
+            opened(&["Sec-WebSocket-Protocol: x, binary.ircv3.net, text.ircv3.net"]).expect("open");
+        assert!(answer.contains("Sec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n"), "{answer}");
+        assert!(
+            answer.contains("Sec-WebSocket-Protocol: binary.ircv3.net\r\n") && web.binary && web.is_open()
+        );
+    }
+
+    #[test]
+    fn pages_of_other_sites_are_refused() {
+        assert!(opened(&["Origin: https://a.b"]).is_some());
+        assert!(opened(&["Origin: https://evil.example"]).is_none());
+        assert!(opened(&["Origin: null"]).is_none());
+    }
+
+    #[test]
+    fn a_name_that_leads_to_this_machine_is_no_page_of_its_own() {
+        let opens = |host: &str, origin: &str| {
+            opened_at(&format!("Host: {host}"), true, &[&format!("Origin: {origin}")]).is_some()
+        };
+        assert!(!opens("site.example:6667", "http://site.example"));
+        for host in ["localhost:6667", "127.0.0.1:6667", "[::1]:6667"] {
+            assert!(opens(host, &format!("http://{host}")), "{host}");
+        }
+        assert!(opened_at("Host: site.example:6667", true, &[]).is_some(), "no browser");
+    }
+
+    proptest! {
+        #[test]
+        fn lines_are_the_same_however_the_stream_is_read(
+            lines in proptest::collection::vec("[a-z]{0,300}", 0..6), reads in proptest::collection::vec(1usize..90, 1..9),
+        ) {
+            let mut stream = Vec::new();
+            for line in &lines {
+                let mut frame = Vec::new();
+                put_frame(1, line.as_bytes(), &mut frame);
+                frame[1] |= 0x80;
+                // A mask of zeros changes nothing.
+                let start = frame.len() - line.len();
+                frame.splice(start..start, [0; 4]);
+                stream.extend(frame);
+            }
+            let (mut web, mut heard, mut rest, mut out) = (WebSocket::default(), Vec::new(), &stream[..], Vec::new());
+            for length in reads.iter().cycle() {
+                let (read, after) = rest.split_at((*length).min(rest.len()));
+                heard.extend(web.read(read, &mut out));
+                rest = after;
+                if rest.is_empty() { break }
+            }
+            let expected: Vec<WebSocketEvent> = lines.into_iter().map(|line| WebSocketEvent::Line(line.into_bytes())).collect();
+            prop_assert_eq!(heard, expected);
+        }
+
+        #[test]
+        fn any_bytes_are_read_without_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
+            WebSocket::default().read(&bytes, &mut Vec::new());
+        }
+    }
+}

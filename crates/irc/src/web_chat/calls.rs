@@ -1,0 +1,226 @@
+//! A request of a client on its way through the service: what the service has to do, and how the answer is made of the results.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use ovid_agent::{Conn, Exchange, HttpResponse};
+
+use super::search::{self, Search};
+use super::session;
+use super::views::{ChannelView, ConversationView, MemberView, MessageView, PersonView};
+use crate::{Event, Moment, Request, Service};
+
+#[derive(Debug)]
+pub(super) struct Job {
+    pub(super) exchange: Exchange,
+    /// What is left to do.
+    pub(super) requests: VecDeque<Request>,
+    /// What the service has answered.
+    pub(super) replies: Vec<Event>,
+    pub(super) answer: Answer,
+}
+
+/// What the client gets once everything is done.
+#[derive(Debug)]
+pub(super) enum Answer {
+    /// A new session, with its token and the cookie that has it.
+    Session {
+        token: String,
+        cookie: String,
+    },
+    /// The session as it is now.
+    Own,
+    Channel(String),
+    /// The channel that was joined by this name, which can be an invitation to another one.
+    Joined(String),
+    /// All channels, once the service has looked for them.
+    Channels,
+    Conversations,
+    Messages {
+        with_person: bool,
+    },
+    /// The message, and the id under which the client may post it again.
+    Posted(Option<String>),
+    Search(Box<Search>),
+    /// What the index of the service has found.
+    Found,
+    Nothing,
+}
+
+/// What comes next.
+#[derive(Debug)]
+pub(super) enum Step {
+    Request(Request),
+    Respond(HttpResponse),
+}
+
+impl Job {
+    pub(super) fn new(exchange: Exchange, requests: impl Into<VecDeque<Request>>, answer: Answer) -> Self {
+        Self { exchange, requests: requests.into(), replies: Vec::new(), answer }
+    }
+
+    /// Goes on after the replies to the last request. `nick` is the client's own nickname.
+    pub(super) fn step(&mut self, at: Moment, client: Conn, nick: &str, service: &dyn Service) -> Step {
+        let error = self.replies.iter().find_map(error);
+        match (&mut self.answer, error) {
+            // A conversation that cannot be read does not end the search in the others.
+            (Answer::Search(search), error) if error.is_none() || search.is_in_all() => {
+                return search.step(at, std::mem::take(&mut self.replies));
+            }
+            // Nobody has written yet.
+            (Answer::Messages { with_person: true }, Some(HttpResponse { status: 404, .. })) | (_, None) => {}
+            (_, Some(error)) => return Step::Respond(error),
+        }
+        match self.requests.pop_front() {
+            Some(request) => Step::Request(request),
+            None => Step::Respond(self.respond(client, nick, service)),
+        }
+    }
+
+    fn respond(&mut self, client: Conn, nick: &str, service: &dyn Service) -> HttpResponse {
+        match &self.answer {
+            Answer::Session { token, cookie } => {
+                let own = own(client, nick, service);
+                let begin = session::event_id(client, 0);
+                let session = serde_json::json!({ "token": token, "own": own, "events": begin });
+                HttpResponse::json(&session).with_status(201).with_header("set-cookie", cookie)
+            }
+            Answer::Own => HttpResponse::json(&own(client, nick, service)),
+            Answer::Channel(name) => channel(client, name, service),
+            Answer::Joined(name) => self.joined(client, nick, name, service),
+            Answer::Channels => channels(client, service),
+            Answer::Conversations => HttpResponse::json(&conversations(client, &self.replies, service)),
+            Answer::Messages { .. } => {
+                let items = self.replies.iter().find_map(|event| match event {
+                    Event::History { items, .. } => Some(items),
+                    _ => None,
+                });
+                HttpResponse::json(&serde_json::json!({ "messages": messages(items.into_iter().flatten()) }))
+            }
+            Answer::Found => search::found(&self.replies),
+            Answer::Posted(_) => match messages(&self.replies).into_iter().next() {
+                Some(message) => HttpResponse::json(&message).with_status(201),
+                None => self.without_message(),
+            },
+            Answer::Nothing | Answer::Search(_) => HttpResponse::empty(204),
+        }
+    }
+
+    /// The answer about the channel that the client has joined by a name or an invitation.
+    fn joined(&self, client: Conn, nick: &str, asked: &str, service: &dyn Service) -> HttpResponse {
+        let joined = self.replies.iter().rev().find_map(|event| match event {
+            Event::Joined { who, channel, .. } if *who.nick == *nick => Some(&**channel),
+            _ => None,
+        });
+        if joined.is_none() && service.channel(client, asked).is_none() {
+            return HttpResponse::error(409, "you are in this channel already; it has another name");
+        }
+        channel(client, joined.unwrap_or(asked), service)
+    }
+
+    /// The answer to a message that the service has not posted: it was for the service itself, or is lost.
+    fn without_message(&self) -> HttpResponse {
+        let why = self.replies.iter().find_map(|event| match event {
+            Event::Remark(why) => Some(why),
+            _ => None,
+        });
+        why.map_or_else(|| HttpResponse::empty(204), |why| HttpResponse::error(503, why))
+    }
+}
+
+/// The messages among some events.
+pub(super) fn messages<'a>(events: impl IntoIterator<Item = &'a Event>) -> Vec<MessageView> {
+    let said = events.into_iter().filter_map(|event| match event {
+        Event::Said(said) => MessageView::of(said),
+        _ => None,
+    });
+    said.collect()
+}
+
+/// The client's own user.
+pub(super) fn own(client: Conn, nick: &str, service: &dyn Service) -> Option<PersonView> {
+    service.find(client, nick).map(|person| PersonView::of(&person))
+}
+
+/// The channels that are listed for the client.
+pub(super) fn channels(client: Conn, service: &dyn Service) -> HttpResponse {
+    let channels = service.channels(client);
+    let channels: Vec<_> = channels.iter().take(LIST_MAX).map(ChannelView::of).collect();
+    HttpResponse::json(&channels)
+}
+
+/// The answer about one channel.
+pub(super) fn channel(client: Conn, name: &str, service: &dyn Service) -> HttpResponse {
+    let Some(channel) = service.channel(client, name) else {
+        return HttpResponse::error(404, "there is no such channel");
+    };
+    let members = service.members(client, name).iter().map(MemberView::of).collect();
+    HttpResponse::json(&ChannelView { members: Some(members), ..ChannelView::of(&channel) })
+}
+
+/// The conversations of a client, the one with the newest message first.
+fn conversations(client: Conn, replies: &[Event], service: &dyn Service) -> Vec<ConversationView> {
+    let targets = replies.iter().find_map(|event| match event {
+        Event::Targets(targets) => Some(targets),
+        _ => None,
+    });
+    let mut last: BTreeMap<String, Option<u64>> =
+        targets.into_iter().flatten().map(|(name, at)| (name.to_string(), Some(*at))).collect();
+    let mut channels = BTreeMap::new();
+    for channel in service.channels(client).into_iter().filter(|channel| channel.joined) {
+        last.entry(channel.name.to_string()).or_default();
+        channels.insert(channel.name.to_string(), ChannelView::of(&channel));
+    }
+    // Channels that the client has left are not among its conversations.
+    last.retain(|name, _| !name.starts_with('#') || channels.contains_key(name));
+    let mut all: Vec<_> = last.into_iter().collect();
+    all.sort_by(|(one, one_ms), (other, other_ms)| other_ms.cmp(one_ms).then(one.cmp(other)));
+    all.truncate(CONVERSATIONS_MAX);
+    let view = |(name, last_ms): (String, Option<u64>)| {
+        let channel = channels.remove(&name);
+        let is_online = || service.find(client, &name).is_some_and(|person| person.is_online);
+        ConversationView {
+            last_ms,
+            unread: service.unread(client, &name),
+            online: channel.is_none().then(is_online),
+            channel,
+            name,
+        }
+    };
+    all.into_iter().map(view).collect()
+}
+
+/// The response to an error of the service. `None` if the event is none.
+pub(super) fn error(event: &Event) -> Option<HttpResponse> {
+    let (status, text) = match event {
+        Event::NotLoggedIn(why) | Event::Rejected(why) | Event::Closing(why) => (403, why),
+        // The numbers of IRC: RFC 2812, section 5.2.
+        Event::Numeric { code, text, .. } if *code >= 400 => {
+            let status = match code {
+                401 | 403 | 406 | 441 => 404,
+                433 | 436 | 443 => 409,
+                405 => 429,
+                437 => 503,
+                417 => 413,
+                431 | 432 | 461 | 472 | 476 => 400,
+                _ => 403,
+            };
+            (status, text)
+        }
+        Event::Fail { code, text, .. } => {
+            let status = match *code {
+                "INVALID_TARGET" | "UNKNOWN_MSGID" => 404,
+                "ACCOUNT_EXISTS" => 409,
+                "REDACT_FORBIDDEN" => 403,
+                "TEMPORARILY_UNAVAILABLE" | "MESSAGE_ERROR" => 503,
+                _ => 400,
+            };
+            (status, text)
+        }
+        _ => return None,
+    };
+    Some(HttpResponse::error(status, text))
+}
+
+const CONVERSATIONS_MAX: usize = 1000;
+/// The most channels or people in one answer.
+pub(super) const LIST_MAX: usize = 2000;

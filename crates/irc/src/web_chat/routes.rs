@@ -1,0 +1,366 @@
+//! Paths and bodies of requests, as requests to the service.
+
+use std::collections::VecDeque;
+use std::net::IpAddr;
+
+use bytes::Bytes;
+use ovid_agent::{Conn, HttpRequest, HttpResponse, Secret};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use utoipa::ToSchema;
+
+use super::calls::{self, Answer, LIST_MAX};
+use super::search::Search;
+use super::views::PersonView;
+use crate::{
+    Accounts, Admission, Entry, HistoryRequest, Kind, Moment, Part, Place, Request, Service, Tags,
+    is_channel, is_nick,
+};
+
+/// What a request leads to.
+#[derive(Debug)]
+pub(super) enum Plan {
+    Now(HttpResponse),
+    Do(VecDeque<Request>, Answer),
+    /// A message that may have been posted already under this id of the client.
+    Post(Request, Option<String>),
+    Listen,
+    /// The session ends.
+    End,
+}
+
+/// How somebody enters. What is needed depends on the service: `/v1/service` says it.
+#[derive(Default, Deserialize, ToSchema)]
+pub(super) struct NewSession {
+    pub(super) nick: Option<String>,
+    /// The account, if it is not the nickname.
+    pub(super) account: Option<String>,
+    /// The password of the account.
+    pub(super) password: Option<String>,
+    /// Whether the account is new.
+    #[serde(default)]
+    pub(super) register: bool,
+    /// The password of the server, if it has one.
+    pub(super) server_password: Option<String>,
+}
+
+/// A new message.
+#[derive(Debug, Deserialize, ToSchema)]
+pub(super) struct NewMessage {
+    /// It may have several lines.
+    pub(super) text: String,
+    /// `message`, unless it is a `notice` or an `action`.
+    #[serde(default)]
+    pub(super) kind: NewKind,
+    /// Chosen by the client, at most 64 bytes. A message is posted once, however often it is sent with the same id in one session.
+    pub(super) id: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum NewKind {
+    #[default]
+    Message,
+    Notice,
+    Action,
+}
+
+/// The last message that was read.
+#[derive(Debug, Deserialize, ToSchema)]
+pub(super) struct ReadMark {
+    pub(super) id: Option<String>,
+    pub(super) time_ms: u64,
+}
+
+#[derive(Debug, Default, Deserialize, ToSchema)]
+pub(super) struct JoinOptions {
+    /// The channel's password, if it has one.
+    pub(super) key: Option<String>,
+}
+
+#[derive(Debug, Deserialize, ToSchema)]
+pub(super) struct NewTopic {
+    /// Without a text the channel has no topic.
+    pub(super) text: String,
+}
+
+/// What changes about yourself.
+#[derive(Debug, Deserialize, ToSchema)]
+pub(super) struct OwnChanges {
+    pub(super) nick: Option<String>,
+    /// Why you are away; empty if you are back.
+    pub(super) away: Option<String>,
+}
+
+impl NewSession {
+    /// What the service has to do. The client comes from `peer`.
+    pub(super) fn requests(
+        self,
+        peer: IpAddr,
+        service: &dyn Service,
+    ) -> Result<VecDeque<Request>, HttpResponse> {
+        let Self { nick, account, password, register, server_password } = self;
+        let Admission { nick: given, accounts, password: is_closed } = service.admission();
+        let name = |name: Option<String>| name.filter(|name| !name.trim().is_empty());
+        let (nick, account) = (name(nick), name(account));
+        let nick = given.map(|nick| nick.to_string()).or(nick).or_else(|| account.clone());
+        let nick = nick.ok_or_else(|| HttpResponse::error(400, "a nickname is missing: nick"))?;
+        let secret = |password: String| Secret(Bytes::from(password));
+        let mut requests = VecDeque::new();
+        match password.filter(|password| !password.is_empty()) {
+            _ if accounts == Accounts::None => {}
+            Some(password) if password.len() > PASSWORD_BYTES_MAX => {
+                return Err(HttpResponse::error(413, "the password is too long"));
+            }
+            Some(password) => {
+                let (account, password) = (account.unwrap_or_else(|| nick.clone()), secret(password));
+                requests.push_back(if register {
+                    Request::Register { account: Some(account), nick: None, email: None, password }
+                } else {
+                    Request::LogIn { account, password }
+                });
+            }
+            None if register || accounts == Accounts::Required => {
+                return Err(HttpResponse::error(400, "a password is missing: password"));
+            }
+            None => {}
+        }
+        // Otherwise the nickname is that of the account.
+        if accounts != Accounts::Required {
+            valid_nick(&nick, service)?;
+        }
+        requests.push_back(Request::Enter(Box::new(Entry {
+            realname: nick.clone(),
+            nick,
+            username: "web".to_owned(),
+            host: peer.to_canonical().to_string(),
+            password: server_password.filter(|_| is_closed).map(secret),
+        })));
+        Ok(requests)
+    }
+}
+
+const PASSWORD_BYTES_MAX: usize = 1024;
+const MESSAGES_MAX: usize = 100;
+const MESSAGES_DEFAULT: usize = 50;
+/// The longest topic or reason.
+const WORDS_BYTES_MAX: usize = 390;
+const ID_BYTES_MAX: usize = 64;
+const NAME_BYTES_MAX: usize = 256;
+
+/// Decides what a request of a client leads to. An error is the response.
+pub(super) fn plan(
+    at: Moment,
+    client: Conn,
+    request: &HttpRequest,
+    service: &dyn Service,
+) -> Result<Plan, HttpResponse> {
+    let parts: Vec<String> = request.segments().iter().skip(1).map(|part| part.replace("%2F", "/")).collect();
+    let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
+    let method = request.method.as_str();
+    let one = |request, answer| Ok(Plan::Do([request].into(), answer));
+    match (method, &*parts) {
+        ("GET", ["conversations"]) => {
+            let all = Request::Targets { after_ms: 0, before_ms: u64::MAX, limit: usize::MAX };
+            one(all, Answer::Conversations)
+        }
+        ("GET", ["channels"]) if service.looks_for_channels() => {
+            one(Request::Channels { conditions: Vec::new() }, Answer::Channels)
+        }
+        ("GET", ["channels"]) => Ok(Plan::Now(calls::channels(client, service))),
+        ("GET", ["people"]) => {
+            let people = service.people(client);
+            let people: Vec<_> = people.iter().take(LIST_MAX).map(|person| PersonView::of(person)).collect();
+            Ok(Plan::Now(HttpResponse::json(&people)))
+        }
+        ("GET", ["people", name]) => Ok(Plan::Now(HttpResponse::found(calls::own(client, name, service)))),
+        ("GET", ["search"]) => search(at, request, service),
+        ("GET", ["events"]) => Ok(Plan::Listen),
+        ("DELETE", ["session"]) => Ok(Plan::End),
+        ("PATCH", ["session"]) => change_own(request, service),
+        (_, ["channels", name]) => channel(client, &channel_name(name, service)?, request, service),
+        ("PUT", ["channels", name, "topic"]) => {
+            let NewTopic { text } = request.json()?;
+            let channel = channel_name(name, service)?;
+            one(Request::Topic { channel: channel.clone(), text: words(&text)? }, Answer::Channel(channel))
+        }
+        ("PUT" | "DELETE", ["channels", name, "members", member]) => {
+            let (channel, nick) = (channel_name(name, service)?, (*member).to_owned());
+            let why = request.param("why").map(|why| words(&why)).transpose()?;
+            let request = if method == "PUT" {
+                Request::Invite { nick, channel }
+            } else {
+                Request::Kick { channel, nick, why }
+            };
+            one(request, Answer::Nothing)
+        }
+        (_, [kind @ ("channels" | "people"), name, rest @ ..]) => {
+            let target = if *kind == "channels" { channel_name(name, service)? } else { person(name)? };
+            conversation(target, rest, request, service)
+        }
+        _ if is_path(&parts) => {
+            Err(HttpResponse::error(405, format!("{method} is not possible here; see /v1/openapi.json")))
+        }
+        _ => Err(HttpResponse::error(404, "there is no such path; see /v1/openapi.json")),
+    }
+}
+
+fn is_path(parts: &[&str]) -> bool {
+    matches!(parts, ["conversations" | "channels" | "people" | "search" | "events" | "session"])
+}
+
+fn channel(
+    client: Conn,
+    name: &str,
+    request: &HttpRequest,
+    service: &dyn Service,
+) -> Result<Plan, HttpResponse> {
+    match request.method.as_str() {
+        "GET" => Ok(Plan::Now(calls::channel(client, name, service))),
+        "PUT" => {
+            let JoinOptions { key } = body(request)?;
+            let join = Request::Join { channel: name.to_owned(), key };
+            Ok(Plan::Do([join].into(), Answer::Joined(name.to_owned())))
+        }
+        "DELETE" => {
+            let why =
+                request.param("why").filter(|why| !why.is_empty()).map(|why| words(&why)).transpose()?;
+            Ok(Plan::Do([Request::Part { channel: name.to_owned(), why }].into(), Answer::Nothing))
+        }
+        _ => Err(HttpResponse::error(405, "a channel can be read, joined (PUT) and left (DELETE)")),
+    }
+}
+
+/// What belongs to a channel or to a person in the same way.
+fn conversation(
+    target: String,
+    rest: &[&str],
+    request: &HttpRequest,
+    service: &dyn Service,
+) -> Result<Plan, HttpResponse> {
+    match (request.method.as_str(), rest) {
+        ("GET", ["messages"]) => {
+            let place = |name| request.param(name).filter(|id| !id.is_empty()).map(Place::Id);
+            let part = match (place("before"), place("after"), place("around")) {
+                (None, None, None) => Part::Latest(None),
+                (Some(place), None, None) => Part::Before(place),
+                (None, Some(place), None) => Part::After(place),
+                (None, None, Some(place)) => Part::Around(place),
+                _ => return Err(HttpResponse::error(400, "expected one of before, after and around")),
+            };
+            let (limit, with_person) = (limit(request, MESSAGES_DEFAULT)?, !target.starts_with('#'));
+            let wanted = HistoryRequest { target, part, limit, events: false };
+            Ok(Plan::Do([Request::History(wanted)].into(), Answer::Messages { with_person }))
+        }
+        ("POST", ["messages"]) => post(target, request, service),
+        ("DELETE", ["messages", id]) => {
+            if service.rules().without.contains(&crate::Cap::MessageRedaction) {
+                return Err(HttpResponse::error(403, "messages cannot be removed here"));
+            }
+            let redact = Request::Redact { target, id: (*id).to_owned(), why: None };
+            Ok(Plan::Do([redact].into(), Answer::Nothing))
+        }
+        ("PUT", ["read"]) => {
+            let ReadMark { id, time_ms } = request.json()?;
+            let arrived = id.map(|id| Request::Arrived { ids: vec![id.into()] });
+            let read = Request::Read { target, upto_ms: time_ms };
+            Ok(Plan::Do(arrived.into_iter().chain([read]).collect(), Answer::Nothing))
+        }
+        (_, ["messages" | "read"]) => {
+            Err(HttpResponse::error(405, "this method is not possible here; see /v1/openapi.json"))
+        }
+        _ => Err(HttpResponse::error(404, "there is no such path; see /v1/openapi.json")),
+    }
+}
+
+fn post(to: String, request: &HttpRequest, service: &dyn Service) -> Result<Plan, HttpResponse> {
+    let NewMessage { text, kind, id } = request.json()?;
+    // A text must not be taken for a command between clients (CTCP).
+    let text = text.replace("\r\n", "\n").replace(['\u{1}', '\0', '\r'], " ");
+    let text = text.trim_end();
+    if text.trim().is_empty() {
+        return Err(HttpResponse::error(400, "the message has no text"));
+    }
+    let bytes_max = service.text_bytes_max();
+    if text.len() > bytes_max {
+        return Err(HttpResponse::error(413, format!("a message has at most {bytes_max} bytes")));
+    }
+    if id.as_ref().is_some_and(|id| id.is_empty() || id.len() > ID_BYTES_MAX) {
+        return Err(HttpResponse::error(400, format!("an id has 1 to {ID_BYTES_MAX} bytes")));
+    }
+    let kind = match kind {
+        NewKind::Message => Kind::Message,
+        NewKind::Notice => Kind::Notice,
+        NewKind::Action => Kind::Action,
+    };
+    Ok(Plan::Post(Request::Say { to, kind, text: text.to_owned(), tags: Tags::new() }, id))
+}
+
+fn search(at: Moment, request: &HttpRequest, service: &dyn Service) -> Result<Plan, HttpResponse> {
+    let text = request.param("q").unwrap_or_default();
+    let only = request.param("in").filter(|name| !name.is_empty());
+    let search = Search::new(at.now, &text, only, limit(request, MESSAGES_DEFAULT)?);
+    let search = search.ok_or_else(|| HttpResponse::error(400, "expected words to search for, as q"))?;
+    if service.has_index() {
+        return Ok(Plan::Do([search.into_request()].into(), Answer::Found));
+    }
+    Ok(Plan::Do(VecDeque::new(), Answer::Search(Box::new(search))))
+}
+
+fn change_own(request: &HttpRequest, service: &dyn Service) -> Result<Plan, HttpResponse> {
+    let OwnChanges { nick, away } = request.json()?;
+    let nick = nick.map(|nick| valid_nick(&nick, service).map(|()| Request::Nick(nick))).transpose()?;
+    let away = away.map(|why| words(&why)).transpose()?;
+    let away = away.map(|why| Request::Away(Some(why).filter(|why| !why.is_empty())));
+    Ok(Plan::Do(nick.into_iter().chain(away).collect(), Answer::Own))
+}
+
+/// Fails if this cannot be a nickname.
+pub(super) fn valid_nick(nick: &str, service: &dyn Service) -> Result<(), HttpResponse> {
+    let bytes_max = service.rules().nick_bytes_max;
+    if is_nick(nick) && nick.len() <= bytes_max {
+        return Ok(());
+    }
+    let why = format!(
+        "a nickname has 1 to {bytes_max} letters without accents, digits and signs such as - and _, and begins with no digit"
+    );
+    Err(HttpResponse::error(400, why))
+}
+
+/// The name of a channel. In paths its `#` can be left out.
+fn channel_name(name: &str, service: &dyn Service) -> Result<String, HttpResponse> {
+    let name = if name.starts_with('#') { name.to_owned() } else { format!("#{name}") };
+    if is_channel(&name) && name.len() <= service.rules().channel_bytes_max {
+        return Ok(name);
+    }
+    Err(HttpResponse::error(
+        400,
+        "this cannot be the name of a channel: it is too long, or has spaces or commas",
+    ))
+}
+
+fn person(name: &str) -> Result<String, HttpResponse> {
+    let is_name = !name.is_empty() && name.len() <= NAME_BYTES_MAX && !name.starts_with(['#', '@', '+']);
+    if is_name { Ok(name.to_owned()) } else { Err(HttpResponse::error(400, "this cannot be a nickname")) }
+}
+
+/// A topic or a reason: one line.
+fn words(text: &str) -> Result<String, HttpResponse> {
+    if text.len() > WORDS_BYTES_MAX {
+        return Err(HttpResponse::error(413, format!("the text has more than {WORDS_BYTES_MAX} bytes")));
+    }
+    Ok(text.replace(|letter: char| letter.is_control(), " "))
+}
+
+fn limit(request: &HttpRequest, default: usize) -> Result<usize, HttpResponse> {
+    let Some(limit) = request.param("limit") else { return Ok(default) };
+    match limit.parse::<usize>() {
+        Ok(limit @ 1..) => Ok(limit.min(MESSAGES_MAX)),
+        _ => Err(HttpResponse::error(400, "the limit has to be a number above 0")),
+    }
+}
+
+/// Reads a body that may be missing.
+pub(super) fn body<T: DeserializeOwned + Default>(request: &HttpRequest) -> Result<T, HttpResponse> {
+    if request.body.is_empty() { Ok(T::default()) } else { request.json() }
+}

@@ -1,0 +1,121 @@
+//! Searching messages: the client's conversations are read backwards, each a part at a time, until enough is found or the search has
+//! taken its share.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use ovid_agent::HttpResponse;
+use ovid_agent::time::Time;
+
+use super::calls::{Step, messages};
+use super::views::MessageView;
+use crate::{Event, HistoryRequest, Moment, Part, Place, Request};
+
+#[derive(Debug)]
+pub(super) struct Search {
+    /// In lower case. A message has to have all of them, in its text or in the name of its sender.
+    words: Vec<String>,
+    limit: usize,
+    is_in_all: bool,
+    /// Conversations, and the message before which they are to be read on.
+    ahead: VecDeque<(String, Option<String>)>,
+    reading: Option<String>,
+    found: Vec<MessageView>,
+    reads: usize,
+    until: Time,
+}
+
+/// How many messages are read at a time, and how often.
+const PART: usize = 100;
+const READS_MAX: usize = 200;
+const TIME_MAX: Duration = Duration::from_secs(5);
+const WORDS_MAX: usize = 10;
+
+/// The response to [`Request::Search`].
+pub(super) fn found(replies: &[Event]) -> HttpResponse {
+    let found = replies.iter().find_map(|event| match event {
+        Event::Found { items, is_complete } => Some((messages(items), *is_complete)),
+        _ => None,
+    });
+    let (messages, is_complete) = found.unwrap_or_default();
+    HttpResponse::json(&serde_json::json!({ "messages": messages, "complete": is_complete }))
+}
+
+impl Search {
+    /// A search in one conversation or, without one, in all. `None` if there are no words.
+    pub(super) fn new(now: Time, text: &str, only: Option<String>, limit: usize) -> Option<Self> {
+        let words: Vec<String> =
+            text.to_lowercase().split_whitespace().take(WORDS_MAX).map(str::to_owned).collect();
+        (!words.is_empty()).then(|| Self {
+            words,
+            limit,
+            is_in_all: only.is_none(),
+            ahead: only.into_iter().map(|name| (name, None)).collect(),
+            reading: None,
+            found: Vec::new(),
+            reads: 0,
+            until: now + TIME_MAX,
+        })
+    }
+
+    /// The same search for a service that has an index.
+    pub(super) fn into_request(mut self) -> Request {
+        let only = self.ahead.pop_front().map(|(name, _)| name);
+        Request::Search { words: self.words.join(" "), only, limit: self.limit }
+    }
+
+    pub(super) fn is_in_all(&self) -> bool {
+        self.is_in_all
+    }
+
+    /// Takes the replies to the last request.
+    pub(super) fn step(&mut self, at: Moment, replies: Vec<Event>) -> Step {
+        for event in replies {
+            match event {
+                Event::Targets(mut targets) => {
+                    targets.sort_by_key(|(_, at)| std::cmp::Reverse(*at));
+                    self.ahead = targets.into_iter().map(|(name, _)| (name.to_string(), None)).collect();
+                }
+                Event::History { items, .. } => self.look_through(&items),
+                _ => {}
+            }
+        }
+        if self.reads == 0 && self.ahead.is_empty() {
+            self.reads += 1;
+            let all = Request::Targets { after_ms: 0, before_ms: u64::MAX, limit: usize::MAX };
+            return Step::Request(all);
+        }
+        let has_time = self.reads < READS_MAX && at.now < self.until;
+        let has_enough = self.found.len() >= self.limit;
+        match self.ahead.pop_front() {
+            // Each conversation has its turn, since its messages may be newer than those that were found.
+            Some((target, before)) if has_time && !(has_enough && before.is_some()) => {
+                self.reads += 1;
+                self.reading = Some(target.clone());
+                let part = before.map_or(Part::Latest(None), |id| Part::Before(Place::Id(id)));
+                Step::Request(Request::History(HistoryRequest { target, part, limit: PART, events: false }))
+            }
+            rest => {
+                self.found.sort_by_key(|message| std::cmp::Reverse(message.time_ms));
+                self.found.truncate(self.limit);
+                let answer = serde_json::json!({ "messages": self.found, "complete": rest.is_none() });
+                Step::Respond(HttpResponse::json(&answer))
+            }
+        }
+    }
+
+    fn look_through(&mut self, items: &[Event]) {
+        let all = messages(items);
+        // All conversations have their turn before one is read on.
+        if let (Some(target), true) = (self.reading.take(), items.len() >= PART)
+            && let Some(first) = all.iter().find_map(|message| message.id.clone())
+        {
+            self.ahead.push_back((target, Some(first)));
+        }
+        let has_words = |message: &MessageView| {
+            let text = format!("{}\n{}", message.from, message.text).to_lowercase();
+            self.words.iter().all(|word| text.contains(word.as_str()))
+        };
+        self.found.extend(all.into_iter().filter(has_words));
+    }
+}

@@ -1,0 +1,377 @@
+//! Tests of the interface, with the network in memory behind it and clients of IRC beside it.
+
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use ovid_agent::time::Time;
+use ovid_agent::{
+    Agent, Attrs, Configure, Conn, Done, Exchange, HttpRequest, HttpResponse, Input, NetworkEvent,
+    NetworkRequest, Opening, Outbox, Output, PortId, Setup, Work,
+};
+use serde_json::{Value, json};
+
+use super::STREAMS_MAX;
+use crate::IrcServer;
+
+/// A server, and what its clients got.
+struct Lab {
+    server: IrcServer,
+    now: Time,
+    exchanges: u64,
+    responses: BTreeMap<Exchange, HttpResponse>,
+    /// What has come on streams since it was looked at.
+    streams: BTreeMap<Exchange, String>,
+    ended: Vec<Exchange>,
+    lines: BTreeMap<Conn, String>,
+    works: Vec<(u64, Work)>,
+}
+
+impl Lab {
+    fn new(attrs: &str) -> Self {
+        let attrs: Attrs = serde_json::from_str(attrs).expect("an object");
+        let mut setup = Setup::new("irc", &attrs, &[], 7).begun_at_unix_ms(1_700_000_000_000);
+        Self {
+            server: IrcServer::configure(&mut setup).expect("right"),
+            now: Time::since_start(Duration::from_secs(1)),
+            exchanges: 0,
+            responses: BTreeMap::new(),
+            streams: BTreeMap::new(),
+            ended: Vec::new(),
+            lines: BTreeMap::new(),
+            works: Vec::new(),
+        }
+    }
+
+    fn input(&mut self, input: Input<'_, ovid_agent::NoMessage>) {
+        let mut out = Outbox::default();
+        self.server.handle(self.now, input, &mut out);
+        for output in out.drain() {
+            match output {
+                Output::Outside(NetworkRequest::Frames { conn, bytes }) => {
+                    let text = String::from_utf8(bytes.to_vec()).expect("text");
+                    self.lines.entry(conn).or_default().push_str(&text);
+                }
+                Output::Outside(NetworkRequest::Respond { to, response }) => {
+                    assert!(self.responses.insert(to, response).is_none(), "one response a request");
+                }
+                Output::Outside(NetworkRequest::HttpBody { to, bytes, last }) => {
+                    assert!(self.responses[&to].open && !self.ended.contains(&to), "an open response");
+                    self.streams.entry(to).or_default().push_str(str::from_utf8(&bytes).expect("text"));
+                    if last {
+                        self.ended.push(to);
+                    }
+                }
+                Output::Compute { token, work } => self.works.push((token, work)),
+                other => panic!("not expected of this server: {other:?}"),
+            }
+        }
+    }
+
+    fn send(&mut self, request: &HttpRequest) -> Exchange {
+        self.exchanges += 1;
+        let exchange = Exchange(self.exchanges);
+        self.input(Input::Outside(NetworkEvent::HttpRequest { port: PortId(2), exchange, request }));
+        exchange
+    }
+
+    /// Sends a request, and returns the status and the body of the response.
+    fn ask(&mut self, token: &str, method: &str, target: &str, body: &Value) -> (u16, Value) {
+        let request =
+            HttpRequest::new(method, target).with_header("authorization", format!("Bearer {token}"));
+        let request = if body.is_null() { request } else { request.with_json(body) };
+        let exchange = self.send(&request);
+        let response = &self.responses[&exchange];
+        (response.status, response.read().unwrap_or_default())
+    }
+
+    fn get(&mut self, token: &str, target: &str) -> Value {
+        let (status, body) = self.ask(token, "GET", target, &Value::Null);
+        assert_eq!(status, 200, "{target}: {body}");
+        body
+    }
+
+    fn enter(&mut self, nick: &str) -> String {
+        let (status, body) = self.ask("", "POST", "/v1/session", &json!({ "nick": nick }));
+        assert_eq!((status, &body["own"]["nick"]), (201, &json!(nick)), "{body}");
+        body["token"].as_str().expect("a token").to_owned()
+    }
+
+    fn post(&mut self, token: &str, place: &str, text: &str) -> Value {
+        let (status, body) =
+            self.ask(token, "POST", &format!("/v1/{place}/messages"), &json!({ "text": text }));
+        assert_eq!(status, 201, "{body}");
+        body
+    }
+
+    /// Opens a stream of events, behind one of them.
+    fn listen(&mut self, token: &str, after: &str) -> Exchange {
+        let request = HttpRequest::new("GET", "/v1/events")
+            .with_header("authorization", format!("Bearer {token}"))
+            .with_header("last-event-id", after);
+        let exchange = self.send(&request);
+        let body = self.responses[&exchange].body.to_vec();
+        self.streams.insert(exchange, String::from_utf8(body).expect("text"));
+        exchange
+    }
+
+    /// The events that have come on a stream: ids, types and data.
+    fn events(&mut self, stream: Exchange) -> Vec<(String, String, Value)> {
+        let text = self.streams.insert(stream, String::new()).unwrap_or_default();
+        let part = |event: &str, name: &str| {
+            event.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().to_owned()
+        };
+        let events = text.split_terminator("\n\n").map(|event| {
+            let data = serde_json::from_str(&part(event, "data: ")).expect("JSON");
+            (part(event, "id: "), part(event, "event: "), data)
+        });
+        events.collect()
+    }
+
+    fn irc(&mut self, conn: Conn, lines: &str) -> Vec<String> {
+        let bytes = lines.replace('\n', "\r\n") + "\r\n";
+        self.input(Input::Outside(NetworkEvent::Bytes { conn, bytes: bytes.as_bytes() }));
+        self.lines.remove(&conn).unwrap_or_default().split_terminator("\r\n").map(str::to_owned).collect()
+    }
+
+    fn irc_user(&mut self, nick: &str) -> Conn {
+        let (conn, peer) = (Conn(self.exchanges + 100), SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 50_000));
+        self.input(Input::Outside(NetworkEvent::Opened { conn, by: Opening::Accepted(PortId(1)), peer }));
+        self.irc(conn, &format!("NICK {nick}\nUSER {nick} 0 * :{nick}\nJOIN #tea"));
+        conn
+    }
+
+    fn compute(&mut self, matches: bool) {
+        for (token, work) in std::mem::take(&mut self.works) {
+            let done = match work {
+                Work::HashPassword { .. } => Done::Hash("hash".to_owned()),
+                _ => Done::Matches(matches),
+            };
+            self.input(Input::Computed { token, done });
+        }
+    }
+
+    fn wait(&mut self, seconds: u64) {
+        let until = self.now + Duration::from_secs(seconds);
+        while let Some(at) = self.server.deadline().filter(|at| *at <= until) {
+            self.now = at;
+            self.input(Input::Timeout);
+        }
+        self.now = until;
+    }
+}
+
+fn texts(answer: &Value) -> Vec<&str> {
+    let messages = answer["messages"].as_array().expect("messages");
+    messages.iter().filter_map(|message| message["text"].as_str()).collect()
+}
+
+#[test]
+fn a_page_and_a_client_of_irc_are_in_one_channel() {
+    let mut lab = Lab::new("{}");
+    let ann = lab.enter("ann");
+    let bob = lab.irc_user("bob");
+    let (status, channel) = lab.ask(&ann, "PUT", "/v1/channels/tea", &Value::Null);
+    assert_eq!((status, &channel["name"], &channel["size"]), (200, &json!("#tea"), &json!(2)));
+    let stream = lab.listen(&ann, "");
+    assert_eq!(lab.events(stream)[0].1, "hello");
+
+    assert_eq!(lab.irc(bob, "")[0], ":ann!web@0.0.0.0 JOIN #tea");
+    lab.irc(bob, "PRIVMSG #tea :hello\nPRIVMSG #tea :\u{1}ACTION waves\u{1}");
+    let events = lab.events(stream);
+    let said: Vec<_> =
+        events.iter().map(|(_, name, data)| (name.as_str(), &data["kind"], &data["text"])).collect();
+    assert_eq!(
+        said,
+        [("message", &json!("message"), &json!("hello")), ("message", &json!("action"), &json!("waves"))]
+    );
+
+    lab.post(&ann, "channels/%23tea", "one\ntwo");
+    lab.post(&ann, "people/bob", "psst");
+    let lines = lab.irc(bob, "PING x");
+    let from = ":ann!web@0.0.0.0 PRIVMSG";
+    let expected = [format!("{from} #tea :one"), format!("{from} #tea :two"), format!("{from} bob :psst")];
+    assert_eq!(lines[lines.len() - 4..lines.len() - 1], expected, "{lines:?}");
+    assert_eq!(lab.events(stream).len(), 2, "other pages of the session show them, too");
+
+    lab.ask(&ann, "DELETE", "/v1/session", &Value::Null);
+    assert!(lab.irc(bob, "PING x")[0].starts_with(":ann!web@0.0.0.0 QUIT"));
+    assert_eq!((lab.events(stream)[0].1.as_str(), lab.ended.as_slice()), ("ended", [stream].as_slice()));
+    assert_eq!(lab.ask(&ann, "GET", "/v1/channels", &Value::Null).0, 401);
+}
+
+#[test]
+fn messages_are_read_in_parts_and_found_by_their_words() {
+    let mut lab = Lab::new("{}");
+    let (ann, bob) = (lab.enter("ann"), lab.enter("bob"));
+    for token in [&ann, &bob] {
+        lab.ask(token, "PUT", "/v1/channels/tea", &Value::Null);
+    }
+    for number in 1..=9 {
+        lab.wait(1);
+        lab.post(&ann, "channels/tea", &format!("number {number}"));
+    }
+    lab.wait(1);
+    lab.post(&bob, "people/ann", "Number ten");
+    let last = lab.get(&bob, "/v1/channels/tea/messages?limit=3");
+    assert_eq!(texts(&last), ["number 7", "number 8", "number 9"]);
+    let id = last["messages"][0]["id"].as_str().expect("an id").to_owned();
+    for (query, expected) in [
+        (format!("before={id}&limit=2"), vec!["number 5", "number 6"]),
+        (format!("after={id}"), vec!["number 8", "number 9"]),
+        (format!("around={id}&limit=3"), vec!["number 6", "number 7", "number 8"]),
+    ] {
+        assert_eq!(texts(&lab.get(&bob, &format!("/v1/channels/tea/messages?{query}"))), expected);
+    }
+
+    let found = lab.get(&bob, "/v1/search?q=NUMBER+ann&limit=2");
+    assert_eq!((texts(&found), &found["complete"]), (vec!["number 9", "number 8"], &json!(true)));
+    assert_eq!(texts(&lab.get(&ann, "/v1/search?q=number&in=bob")), ["Number ten"]);
+    let carl = lab.enter("carl");
+    assert_eq!(texts(&lab.get(&carl, "/v1/people/ann/messages")), [""; 0]);
+    assert_eq!(lab.ask(&carl, "GET", "/v1/search?q=number&in=%23tea", &Value::Null).0, 404);
+    assert_eq!(texts(&lab.get(&carl, "/v1/search?q=number")), [""; 0], "only what one may read");
+    assert_eq!(lab.ask(&carl, "GET", "/v1/channels/tea/messages", &Value::Null).0, 404);
+
+    let all = lab.get(&bob, "/v1/conversations");
+    let names: Vec<_> =
+        all.as_array().expect("a list").iter().map(|it| (&it["name"], &it["unread"])).collect();
+    assert_eq!(names, [(&json!("ann"), &json!(0)), (&json!("#tea"), &json!(9))]);
+    let mark = json!({ "id": id, "time_ms": last["messages"][0]["time_ms"] });
+    assert_eq!(lab.ask(&bob, "PUT", "/v1/channels/tea/read", &mark).0, 204);
+    assert_eq!(lab.get(&bob, "/v1/conversations")[1]["unread"], 2);
+}
+
+#[test]
+fn a_message_that_is_sent_again_is_posted_once() {
+    let mut lab = Lab::new("{}");
+    let ann = lab.enter("ann");
+    lab.ask(&ann, "PUT", "/v1/channels/tea", &Value::Null);
+    let message = json!({ "text": "hello", "id": "a1" });
+    let (first, posted) = lab.ask(&ann, "POST", "/v1/channels/tea/messages", &message);
+    let (second, again) = lab.ask(&ann, "POST", "/v1/channels/tea/messages", &message);
+    assert_eq!((first, second, &posted), (201, 200, &again));
+    assert_eq!(texts(&lab.get(&ann, "/v1/channels/tea/messages")), ["hello"]);
+}
+
+#[test]
+fn a_stream_that_reconnects_gets_what_it_has_missed() {
+    let mut lab = Lab::new("{}");
+    let (ann, bob) = (lab.enter("ann"), lab.enter("bob"));
+    let stream = lab.listen(&ann, "");
+    lab.post(&bob, "people/ann", "one");
+    let last = lab.events(stream).pop().expect("a message").0;
+    lab.input(Input::Outside(NetworkEvent::HttpClosed { exchange: stream }));
+    lab.post(&bob, "people/ann", "two");
+    assert_eq!(lab.events(stream), [], "nothing is sent to who has gone");
+    let stream = lab.listen(&ann, &last);
+    let events = lab.events(stream);
+    assert_eq!((events[0].2["anew"].as_bool(), &events[1].2["text"]), (Some(false), &json!("two")));
+    let other = lab.listen(&bob, &last);
+    assert_eq!(lab.events(other)[0].2["anew"], true, "the id belongs to another session");
+    lab.wait(20);
+    assert!(lab.events(stream).iter().all(|(_, name, _)| name == "beat"));
+}
+
+#[test]
+fn who_has_an_account_logs_in_and_the_session_begins_afterwards() {
+    let mut lab = Lab::new("{}");
+    for (register, matches, status) in [(true, true, 201), (false, false, 403), (false, true, 201)] {
+        let body = json!({ "nick": "ann", "password": "sesame", "register": register });
+        let exchange = lab.send(&HttpRequest::new("POST", "/v1/session").with_json(&body));
+        assert!(!lab.responses.contains_key(&exchange), "the password is being checked");
+        lab.compute(matches);
+        let response = lab.responses[&exchange].clone();
+        assert_eq!(response.status, status);
+        if status == 201 {
+            assert_eq!(response.read::<Value>().expect("JSON")["own"]["account"], "ann");
+            // The cookie does as well as the token, which is how pages do it.
+            let cookie = response.header("set-cookie").and_then(|cookie| cookie.split(';').next());
+            let request =
+                HttpRequest::new("DELETE", "/v1/session").with_header("cookie", cookie.expect("one"));
+            let exchange = lab.send(&request);
+            assert_eq!(lab.responses[&exchange].status, 204);
+        }
+    }
+    assert!(lab.server.about().is_some());
+    let closed = &mut Lab::new(r#"{"password": "letmein"}"#);
+    assert_eq!(closed.get("", "/v1/service")["password"], true);
+    assert_eq!(closed.ask("", "POST", "/v1/session", &json!({ "nick": "ann" })).0, 403);
+    let right = json!({ "nick": "ann", "server_password": "letmein" });
+    assert_eq!(closed.ask("", "POST", "/v1/session", &right).0, 201);
+}
+
+#[test]
+fn errors_are_json_with_their_status() {
+    let mut lab = Lab::new("{}");
+    let (ann, _) = (lab.enter("ann"), lab.irc_user("bob"));
+    let none = Value::Null;
+    for (method, target, body, status) in [
+        ("POST", "/v1/session", json!({ "nick": "BOB" }), 409),
+        ("POST", "/v1/session", json!({ "nick": "4 you" }), 400),
+        ("POST", "/v1/session", json!([]), 400),
+        ("GET", "/v1/channels/none", none.clone(), 404),
+        ("GET", "/v1/people/zoe", none.clone(), 404),
+        ("PUT", "/v1/channels/a%20b", none.clone(), 400),
+        ("DELETE", "/v1/channels/tea", none.clone(), 403),
+        ("POST", "/v1/channels/tea/messages", json!({ "text": "not a member" }), 403),
+        ("POST", "/v1/people/zoe/messages", json!({ "text": "?" }), 404),
+        ("POST", "/v1/people/bob/messages", json!({ "text": " \n" }), 400),
+        ("POST", "/v1/people/bob/messages", json!({ "text": "x".repeat(5000) }), 413),
+        ("GET", "/v1/people/bob/messages?before=1&after=2", none.clone(), 400),
+        ("GET", "/v1/people/bob/messages?limit=0", none.clone(), 400),
+        ("GET", "/v1/search?q=+", none.clone(), 400),
+        ("PATCH", "/v1/session", json!({ "nick": "bob" }), 409),
+        ("POST", "/v1/events", none.clone(), 405),
+        ("PUT", "/", none.clone(), 405),
+        ("GET", "/v1/none", none.clone(), 404),
+        ("GET", "/none", none, 404),
+    ] {
+        let token = if target == "/v1/session" && method == "POST" { "" } else { &ann };
+        let (found, answer) = lab.ask(token, method, target, &body);
+        assert_eq!(found, status, "{method} {target}: {answer}");
+        assert!(answer["error"].is_string(), "{method} {target}");
+    }
+}
+
+#[test]
+fn a_text_cannot_become_a_command_for_clients_of_irc() {
+    let mut lab = Lab::new("{}");
+    let (ann, bob) = (lab.enter("ann"), lab.irc_user("bob"));
+    lab.post(&ann, "people/bob", "\u{1}VERSION\u{1}\r\nQUIT :me\rPART #tea");
+    let lines = lab.irc(bob, "PING x");
+    let texts: Vec<_> =
+        lines.iter().filter_map(|line| line.split_once(" PRIVMSG bob :")).map(|it| it.1).collect();
+    assert_eq!(texts, [" VERSION ", "QUIT :me PART #tea"]);
+}
+
+#[test]
+fn sessions_that_nobody_uses_end_and_all_have_limits() {
+    let mut lab = Lab::new("{}");
+    let (ann, bob) = (lab.enter("ann"), lab.enter("bob"));
+    for _ in 0..STREAMS_MAX {
+        lab.listen(&ann, "");
+    }
+    assert_eq!(lab.ask(&ann, "GET", "/v1/events", &Value::Null).0, 429);
+    lab.wait(4000);
+    assert_eq!(lab.ask(&bob, "GET", "/v1/channels", &Value::Null).0, 401);
+    assert_eq!(lab.ask(&ann, "GET", "/v1/channels", &Value::Null).0, 200, "its page is open");
+
+    // Nobody waits for this answer any longer, so nobody could use the session.
+    let log_in = HttpRequest::new("POST", "/v1/session")
+        .with_json(&json!({ "nick": "eve", "password": "sesame", "register": true }));
+    let exchange = lab.send(&log_in);
+    lab.input(Input::Outside(NetworkEvent::HttpClosed { exchange }));
+    lab.compute(true);
+    assert_eq!(lab.ask(&ann, "GET", "/v1/people/eve", &Value::Null).0, 404);
+}
+
+#[test]
+fn the_interface_describes_itself() {
+    let mut lab = Lab::new("{}");
+    let document = lab.get("", "/v1/openapi.json");
+    let paths = document["paths"].as_object().expect("paths");
+    assert!(paths.len() > 15 && paths.contains_key("/v1/events"));
+    let page = lab.send(&HttpRequest::new("GET", "/"));
+    assert!(lab.responses[&page].header("content-security-policy").is_some());
+}

@@ -1,0 +1,194 @@
+//! What clients get as JSON.
+
+use bytes::Bytes;
+use ovid_agent::HttpResponse;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::{Channel, Event, Kind, Member, Person, Said};
+
+/// The service, before anybody enters.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub(super) struct ServiceView {
+    pub(super) name: String,
+    pub(super) server: String,
+    pub(super) version: &'static str,
+    pub(super) greeting: Vec<String>,
+    /// Whether one logs in to an account: `none`, `optional` or `required`.
+    pub(super) accounts: &'static str,
+    /// Whether the server has a password of its own.
+    pub(super) password: bool,
+    /// The nickname that everyone gets, if nobody chooses one.
+    pub(super) nick: Option<String>,
+    /// The longest text of a message.
+    pub(super) text_bytes_max: usize,
+    /// Whether channels have topics.
+    pub(super) topics: bool,
+    /// Who you are, if you have a session.
+    pub(super) own: Option<PersonView>,
+}
+
+/// A message.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+pub(super) struct MessageView {
+    /// By which it is found, if it is kept.
+    pub(super) id: Option<String>,
+    /// In milliseconds since 1970 (UTC).
+    pub(super) time_ms: u64,
+    /// The nickname of its sender.
+    pub(super) from: String,
+    /// A channel or a nickname.
+    pub(super) to: String,
+    /// `message`, `notice`, or `action`: what its sender does, as in "ann waves".
+    pub(super) kind: &'static str,
+    /// It may have several lines.
+    pub(super) text: String,
+}
+
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub(super) struct ChannelView {
+    pub(super) name: String,
+    pub(super) topic: Option<String>,
+    /// How many are in it.
+    pub(super) size: usize,
+    /// Whether you are in it.
+    pub(super) joined: bool,
+    /// Whether others have to be invited.
+    pub(super) by_invitation: bool,
+    /// Who is in it. Only in answers about one channel.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) members: Option<Vec<MemberView>>,
+}
+
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub(super) struct MemberView {
+    #[serde(flatten)]
+    pub(super) person: PersonView,
+    /// Whether the member manages the channel.
+    pub(super) operator: bool,
+}
+
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub(super) struct PersonView {
+    pub(super) nick: String,
+    pub(super) name: String,
+    pub(super) account: Option<String>,
+    pub(super) online: bool,
+    /// Why the person is away, if so.
+    pub(super) away: Option<String>,
+    pub(super) bot: bool,
+}
+
+/// A channel in which you are, or a person with whom you have written.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub(super) struct ConversationView {
+    /// A channel or a nickname.
+    pub(super) name: String,
+    /// When the last message was written, in milliseconds since 1970 (UTC).
+    pub(super) last_ms: Option<u64>,
+    /// How many messages you have not read, if the service counts them.
+    pub(super) unread: Option<u64>,
+    /// Whether the other person is online. Only for persons.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) online: Option<bool>,
+    /// The channel, if it is one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) channel: Option<ChannelView>,
+}
+
+impl MessageView {
+    /// `None` if it is no text for people, but a signal between programs.
+    pub(super) fn of(said: &Said) -> Option<Self> {
+        let (kind, text) = match (said.kind, said.text.strip_prefix('\u{1}')) {
+            (Kind::Tags, _) => return None,
+            (Kind::Action, None) => ("action", said.text.as_str()),
+            (Kind::Notice, None) => ("notice", said.text.as_str()),
+            (Kind::Message, None) => ("message", said.text.as_str()),
+            (_, Some(command)) => ("action", command.strip_prefix("ACTION ")?.trim_end_matches('\u{1}')),
+        };
+        Some(Self {
+            id: said.stamp.id.as_deref().map(str::to_owned),
+            time_ms: said.stamp.time_ms,
+            from: said.from.nick.to_string(),
+            to: said.to.to_string(),
+            kind,
+            text: text.to_owned(),
+        })
+    }
+}
+
+impl ChannelView {
+    pub(super) fn of(channel: &Channel) -> Self {
+        Self {
+            name: channel.name.to_string(),
+            topic: channel.topic.as_ref().map(|topic| topic.text.to_string()),
+            size: channel.members,
+            joined: channel.joined,
+            by_invitation: channel.modes.first().is_some_and(|modes| modes.contains('i')),
+            members: None,
+        }
+    }
+}
+
+impl MemberView {
+    pub(super) fn of(member: &Member) -> Self {
+        Self { person: PersonView::of(&member.person), operator: member.prefixes.starts_with('@') }
+    }
+}
+
+impl PersonView {
+    pub(super) fn of(person: &Person) -> Self {
+        Self {
+            nick: person.nick.to_string(),
+            name: person.realname.to_string(),
+            account: person.account.as_deref().map(str::to_owned),
+            online: person.is_online,
+            away: person.away.as_deref().map(str::to_owned),
+            bot: person.is_bot,
+        }
+    }
+}
+
+/// An event for streams, without its id. `None` if it is not for them.
+pub(super) fn stream_event(event: &Event) -> Option<Bytes> {
+    let (name, data) = match event {
+        Event::Said(said) => ("message", serde_json::json!(MessageView::of(said)?)),
+        Event::Joined { who, channel, stamp } => (
+            "joined",
+            serde_json::json!({ "channel": &**channel, "nick": &*who.nick, "time_ms": stamp.time_ms }),
+        ),
+        Event::Parted { who, channel, why, stamp } => (
+            "left",
+            serde_json::json!({ "channel": &**channel, "nick": &*who.nick, "why": why.as_deref(), "time_ms": stamp.time_ms }),
+        ),
+        Event::Kicked { by, nick, channel, why } => (
+            "left",
+            serde_json::json!({ "channel": &**channel, "nick": &**nick, "by": &*by.nick, "why": &**why }),
+        ),
+        Event::Quit { who, why } => {
+            ("left", serde_json::json!({ "channel": null, "nick": &*who.nick, "why": &**why }))
+        }
+        Event::Nick { who, nick } => ("renamed", serde_json::json!({ "from": &*who.nick, "to": &**nick })),
+        Event::Topic { by, channel, text, .. } => {
+            ("topic", serde_json::json!({ "channel": &**channel, "text": &**text, "by": &*by.nick }))
+        }
+        Event::Invited { by, nick, channel } => {
+            ("invited", serde_json::json!({ "channel": &**channel, "nick": &**nick, "by": &*by.nick }))
+        }
+        Event::Away(who) | Event::Account(who) | Event::Realname(who) => {
+            ("person", serde_json::json!(PersonView::of(who)))
+        }
+        Event::Presence { who, online } => {
+            ("person", serde_json::json!(PersonView { online: *online, ..PersonView::of(who) }))
+        }
+        Event::Redacted { by, target, id, .. } => {
+            ("removed", serde_json::json!({ "to": &**target, "id": id, "by": &*by.nick }))
+        }
+        Event::Read { target, upto_ms } => {
+            ("read", serde_json::json!({ "conversation": &**target, "upto_ms": upto_ms }))
+        }
+        Event::Remark(text) => ("remark", serde_json::json!({ "text": text })),
+        _ => return None,
+    };
+    Some(HttpResponse::event(name, &data.to_string()))
+}

@@ -1,0 +1,89 @@
+//! Fault injection into the boxes of a replicated key-value store while clients use it.
+//!
+//! **What is checked.** Each client sends one operation at a time and waits for its result, which can be "unknown". The history of each key has to be
+//! linearizable. At the end, when all servers are healthy again, every key is read once more. These reads have to succeed, which shows that no
+//! acknowledged write is lost.
+
+#![expect(clippy::disallowed_methods, reason = "real processes need real time")]
+
+pub mod clients;
+pub mod grid;
+mod growth;
+pub mod recorder;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use ovid_testbed::chaos::engine::Engine;
+use ovid_testbed::chaos::faults::{FaultKind, FaultSchedule};
+use ovid_testbed::chaos::{Options, Progress};
+
+use crate::chaos::clients::Clients;
+use crate::chaos::grid::Grid;
+use crate::chaos::growth::Growth;
+use crate::chaos::recorder::{Findings, Recorder};
+
+/// The result of a run.
+#[derive(Clone, Debug)]
+pub struct Report {
+    /// The number of injected faults of each kind.
+    pub faults: Vec<(FaultKind, u64)>,
+    /// How long clients were active, with the time after the last fault.
+    pub elapsed: Duration,
+    /// What is wrong with the results that the clients observed.
+    pub findings: Findings,
+}
+
+/// Runs a store under faults. An error means that the run has no result.
+pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
+    run_on(&mut Engine::default(), options, progress)
+}
+
+/// As [`run`], with the log on this engine.
+pub fn run_on(engine: &mut Engine, options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
+    let grid = Grid::new(options)?;
+    if let Some(nats) = engine.start(options)? {
+        nats.take_logs(&grid.configuration_path(), "kvs")?;
+    }
+    attack(grid, engine, None, options, progress)
+}
+
+/// As [`run`], with a store that grows from one shard to `shards` meanwhile, and whose replicas move between the servers.
+pub fn run_sharded(options: &Options, shards: u32, progress: &Progress<'_>) -> anyhow::Result<Report> {
+    let grid = Grid::new(options)?;
+    let growth = grid.growth(options.clients, shards)?;
+    attack(grid, &mut Engine::default(), Some(growth), options, progress)
+}
+
+fn attack(
+    mut grid: Grid,
+    engine: &mut Engine,
+    growth: Option<Growth>,
+    options: &Options,
+    progress: &Progress<'_>,
+) -> anyhow::Result<Report> {
+    grid.start_all()?;
+    let begun = Instant::now();
+    let (recorder, events) = Recorder::open()?;
+    let clients = Clients::start(&grid, options, &events)?;
+    drop(events);
+    let mut faults = FaultSchedule::new(options.seed, options.servers, &options.kinds);
+    let ending = AtomicBool::new(false);
+    let faults = std::thread::scope(|scope| {
+        let operator = growth.map(|growth| scope.spawn(|| growth.run(options, &ending)));
+        let faults = engine.inject_faults_during(options, progress, || {
+            grid.servers().inject_faults(&mut faults, options.duration, &ending, progress)
+        })?;
+        ending.store(true, Ordering::Relaxed);
+        operator
+            .map_or(Ok(()), |operator| operator.join().expect("reloading does not panic"))
+            .map(|()| faults)
+    })?;
+    progress(options.duration, "all servers run again; reading every key once more");
+    let clients_result = clients.finish();
+    let elapsed = begun.elapsed();
+    let findings = recorder.close()?;
+    clients_result.map_err(|error| grid.explain(error)).context("a client")?;
+    Ok(Report { faults, elapsed, findings })
+}

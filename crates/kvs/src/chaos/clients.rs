@@ -1,0 +1,182 @@
+//! The clients of the store. Each is a thread that sends commands to its own client agent, one at a time.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, anyhow, ensure};
+use crossbeam_channel::Sender;
+use ovid_agent::rng::Rng;
+use ovid_sim::linear::{RegisterInput, RegisterOutput};
+use ovid_testbed::bench::master::Master;
+use ovid_testbed::chaos::Options;
+
+use super::grid::Grid;
+use super::recorder::Event;
+
+/// The threads of all clients.
+#[derive(Debug)]
+pub struct Clients {
+    ending: Arc<AtomicBool>,
+    threads: Vec<JoinHandle<anyhow::Result<()>>>,
+}
+
+impl Clients {
+    /// Connects and starts all clients, which send their operations to `events`.
+    pub fn start(grid: &Grid, options: &Options, events: &Sender<Event>) -> anyhow::Result<Self> {
+        let ending = Arc::new(AtomicBool::new(false));
+        let mut seeds = Rng::new(options.seed ^ CLIENTS_SEED);
+        let mut threads = Vec::new();
+        for number in 0..options.clients {
+            let session = attach(grid.clients_control(), &Grid::client_name(number))
+                .map_err(|error| grid.explain(error))?;
+            let client = Client {
+                number,
+                all: options.clients,
+                session,
+                rng: seeds.fork(),
+                pause: Duration::from_secs(1) / options.rate.max(1),
+                begun: Instant::now(),
+                written: 0,
+                events: events.clone(),
+            };
+            let ending = Arc::clone(&ending);
+            let thread = thread::Builder::new()
+                .name(format!("client {number}"))
+                .spawn(move || client.work(&ending))
+                .context("cannot start a client's thread")?;
+            threads.push(thread);
+        }
+        Ok(Self { ending, threads })
+    }
+
+    /// Ends all clients, after they have read every key once more.
+    pub fn finish(self) -> anyhow::Result<()> {
+        self.ending.store(true, Ordering::Relaxed);
+        // Wait for all threads, even if one has failed.
+        let ends: Vec<_> = self.threads.into_iter().map(JoinHandle::join).collect();
+        ends.into_iter()
+            .try_for_each(|end| end.unwrap_or_else(|_| Err(anyhow!("a client's thread has panicked"))))
+    }
+}
+
+struct Client {
+    number: usize,
+    all: usize,
+    session: Master,
+    rng: Rng,
+    /// The minimum time between two commands.
+    pause: Duration,
+    begun: Instant,
+    /// The number of values written, which makes each value unique.
+    written: u64,
+    events: Sender<Event>,
+}
+
+impl Client {
+    fn work(mut self, ending: &AtomicBool) -> anyhow::Result<()> {
+        while !ending.load(Ordering::Relaxed) {
+            let next = Instant::now() + self.pause;
+            let (key, input) = self.draw();
+            self.ask(key, input)?;
+            thread::sleep(next.saturating_duration_since(Instant::now()));
+        }
+        // Each key is read by one client. All servers are healthy now, so a read without an answer is a bug in the store.
+        for age in 0..=self.age() {
+            for number in 0..KEYS {
+                if (age * KEYS + number) % (self.all as u64) == self.number as u64 {
+                    self.final_read(&key_of(age, number))?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Draws a command. Each key is used often for a while and then rarely, so that its history stays short enough to check.
+    fn draw(&mut self) -> (String, RegisterInput) {
+        let now = self.age();
+        let age = if self.rng.below(10) == 0 { self.rng.below(now + 1) } else { now };
+        let key = key_of(age, self.rng.below(KEYS));
+        let input = match self.rng.below(20) {
+            0..9 => {
+                self.written += 1;
+                RegisterInput::Put(format!("{}-{}", self.number, self.written))
+            }
+            9..18 => RegisterInput::Get,
+            _ => RegisterInput::Delete,
+        };
+        (key, input)
+    }
+
+    fn age(&self) -> u64 {
+        self.begun.elapsed().as_secs() / AGE_SECONDS
+    }
+
+    fn final_read(&mut self, key: &str) -> anyhow::Result<()> {
+        let limit = Instant::now() + READ_LIMIT;
+        while self.ask(key.to_owned(), RegisterInput::Get)?.is_none() {
+            ensure!(
+                Instant::now() < limit,
+                "all servers run and reach each other, and {key} could not be read within {} s",
+                READ_LIMIT.as_secs()
+            );
+        }
+        Ok(())
+    }
+
+    /// Sends a command and waits for the answer; `None` if the outcome is unknown.
+    fn ask(&mut self, key: String, input: RegisterInput) -> anyhow::Result<Option<RegisterOutput>> {
+        let command = match &input {
+            RegisterInput::Put(value) => format!("put {key} {value}"),
+            RegisterInput::Get => format!("get {key}"),
+            RegisterInput::Delete => format!("delete {key}"),
+        };
+        self.record(Event::Called { client: self.number, key, input, at: Instant::now() })?;
+        let answer = self.session.ask(&command)?;
+        let answer = String::from_utf8_lossy(&answer);
+        let output = RegisterOutput::of_answer(&answer);
+        let known = output.is_some() || answer.starts_with("unknown ") || answer.starts_with("error ");
+        ensure!(known, "{answer:?} is no answer to {command:?}");
+        self.record(Event::Returned { client: self.number, output: output.clone(), at: Instant::now() })?;
+        Ok(output)
+    }
+
+    fn record(&self, event: Event) -> anyhow::Result<()> {
+        self.events.send(event).map_err(|_| anyhow!("the recorder ended too early"))
+    }
+}
+
+/// Connects to the clients' box, with retries until it listens, and attaches the connection to the agent.
+fn attach(control: SocketAddr, agent: &str) -> anyhow::Result<Master> {
+    let limit = Instant::now() + CONNECT_LIMIT;
+    let mut session = loop {
+        match Master::connect_to(control) {
+            Ok(session) => break session,
+            Err(error) if Instant::now() > limit => {
+                return Err(error).with_context(|| format!("the clients' box at {control}"));
+            }
+            Err(_) => thread::sleep(POLL_PAUSE),
+        }
+    };
+    let answer = session.ask(&format!("attach {agent}"))?;
+    let answer = String::from_utf8_lossy(&answer);
+    ensure!(answer == format!("attached {agent}"), "{answer:?} is no answer to attach {agent}");
+    Ok(session)
+}
+
+fn key_of(age: u64, number: u64) -> String {
+    format!("k{age}-{number}")
+}
+
+/// The number of keys that are in use at the same time.
+const KEYS: u64 = 4;
+/// How long the same keys are in use.
+const AGE_SECONDS: u64 = 2;
+const CONNECT_LIMIT: Duration = Duration::from_secs(10);
+/// The time limit for reading a key once all servers are healthy.
+const READ_LIMIT: Duration = Duration::from_secs(60);
+const POLL_PAUSE: Duration = Duration::from_millis(5);
+/// Gives the clients other random numbers than the faults.
+const CLIENTS_SEED: u64 = 0x00c1_1e17;

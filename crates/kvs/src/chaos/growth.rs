@@ -1,0 +1,78 @@
+//! An operator who changes a store during the faults: it gets more shards, other numbers of replicas, and boxes are
+//! drained and used again. No change waits for the one before.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+use std::{fs, thread};
+
+use anyhow::Context;
+use ovid_agent::rng::Rng;
+use ovid_server::config::Configuration;
+use ovid_testbed::bench::boxes::BoxesFile;
+use ovid_testbed::chaos::Options;
+use ovid_testbed::sim::layout::Layout;
+use serde_json::json;
+
+use crate::reloading;
+
+#[derive(Debug)]
+pub(crate) struct Growth {
+    /// All entries; that of the store is replaced.
+    file: BoxesFile,
+    path: PathBuf,
+    layout: Layout,
+    /// The number of shards at the end.
+    shards: u32,
+}
+
+impl Growth {
+    /// Writes `file` to `path`, with a store of one shard on `boxes`.
+    pub(crate) fn new(
+        file: BoxesFile,
+        path: PathBuf,
+        boxes: Vec<SocketAddr>,
+        shards: u32,
+    ) -> anyhow::Result<Self> {
+        let layout = Layout { replicas: boxes.len().min(REPLICAS), boxes, drain: Vec::new(), shards: 1 };
+        let mut growth = Self { file, path, layout, shards };
+        growth.write()?;
+        Ok(growth)
+    }
+
+    /// Changes the store until `ending` is set, and then waits until all has moved.
+    pub(crate) fn run(mut self, options: &Options, ending: &AtomicBool) -> anyhow::Result<()> {
+        let (begun, mut rng) = (Instant::now(), Rng::new(!options.seed));
+        while !ending.load(Ordering::Relaxed) {
+            let due =
+                begun.elapsed().as_millis() * u128::from(self.shards) / options.duration.as_millis().max(1);
+            self.layout.shards = u32::try_from(due + 1).unwrap_or(u32::MAX).min(self.shards);
+            if rng.below(6) == 0 {
+                self.layout.shuffle(self.layout.boxes.len().min(REPLICAS), &mut rng);
+            }
+            let configuration = self.write()?;
+            for on in configuration.boxes() {
+                // A box that is down reads the file when it starts, and one that is cut off is asked again.
+                let _ = reloading::reload(&configuration, on);
+            }
+            thread::sleep(Duration::from_millis(500));
+        }
+        self.layout.shards = self.shards;
+        reloading::settle(&self.write()?, SETTLE_LIMIT)
+            .context("all servers run, and the store is not as configured")
+    }
+
+    fn write(&mut self) -> anyhow::Result<Configuration> {
+        self.file.set("store", self.layout.entry(&json!({})));
+        // Boxes may start at any moment, and must not read half a file.
+        let next = self.path.with_extension("next");
+        self.file.clone().write(&next)?;
+        fs::rename(&next, &self.path).with_context(|| format!("cannot write {}", self.path.display()))?;
+        reloading::configuration(&self.file)
+    }
+}
+
+/// With fewer, an emptied disk would stop a shard.
+const REPLICAS: usize = 3;
+const SETTLE_LIMIT: Duration = Duration::from_secs(60);

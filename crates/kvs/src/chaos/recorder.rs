@@ -1,0 +1,189 @@
+//! Records the operations of all clients in order, and checks that they are linearizable.
+
+use std::collections::BTreeMap;
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, anyhow};
+use crossbeam_channel::{Receiver, Sender, bounded};
+use ovid_sim::linear::{CallId, History, Register, RegisterInput, RegisterOutput, Verdict};
+use ovid_testbed::bench::stats;
+
+/// The start or the end of an operation. A client sends it before the command and after the answer, so that the order in the channel is a possible order
+/// of the operations.
+#[derive(Debug)]
+pub enum Event {
+    /// A client sends a command.
+    Called { client: usize, key: String, input: RegisterInput, at: Instant },
+    /// A client has received the answer.
+    Returned {
+        client: usize,
+        /// `None` if the outcome is unknown.
+        output: Option<RegisterOutput>,
+        at: Instant,
+    },
+}
+
+/// The figures of a run, and what is wrong.
+#[derive(Clone, Debug, Default)]
+pub struct Findings {
+    /// The number of operations.
+    pub operations: u64,
+    /// How many of them have an unknown outcome.
+    pub unknown: u64,
+    pub keys: usize,
+    /// The time until an answer: median, 99th percentile and maximum.
+    pub latency: [Duration; 3],
+    /// The longest time in which no client received an answer.
+    pub longest_silence: Duration,
+    /// The violations as text, one line per key.
+    pub violations: Vec<String>,
+    /// Keys whose history was too long to check.
+    pub undecided: Vec<String>,
+}
+
+impl Findings {
+    /// Whether every key was checked, and there is no violation.
+    pub fn is_clean(&self) -> bool {
+        self.violations.is_empty() && self.undecided.is_empty()
+    }
+}
+
+/// Records events on its own thread.
+#[derive(Debug)]
+pub struct Recorder {
+    thread: JoinHandle<Operations>,
+}
+
+#[derive(Default)]
+struct Operations {
+    keys: BTreeMap<String, History<Register>>,
+    open: BTreeMap<usize, (String, CallId, Instant)>,
+    unknown: u64,
+    latencies: Vec<f64>,
+    last_answer: Option<Instant>,
+    longest_silence: Duration,
+}
+
+impl Recorder {
+    /// Starts a recorder, and returns the sender for events.
+    pub fn open() -> anyhow::Result<(Self, Sender<Event>)> {
+        let (sender, events) = bounded(EVENTS_MAX);
+        let thread = thread::Builder::new()
+            .name("recorder".into())
+            .spawn(move || Operations::record_all(&events))
+            .context("cannot start the recorder's thread")?;
+        Ok((Self { thread }, sender))
+    }
+
+    /// Waits until all senders are closed, and checks the history.
+    pub fn close(self) -> anyhow::Result<Findings> {
+        self.thread
+            .join()
+            .map(Operations::into_findings)
+            .map_err(|_| anyhow!("the recorder's thread has panicked"))
+    }
+}
+
+impl Operations {
+    fn record_all(events: &Receiver<Event>) -> Self {
+        let mut operations = Self::default();
+        for event in events {
+            operations.record(event);
+        }
+        operations
+    }
+
+    fn record(&mut self, event: Event) {
+        match event {
+            Event::Called { client, key, input, at } => {
+                let call = self.keys.entry(key.clone()).or_default().ask(input);
+                self.open.insert(client, (key, call, at));
+                self.last_answer.get_or_insert(at);
+            }
+            Event::Returned { client, output, at } => {
+                let Some((key, call, asked)) = self.open.remove(&client) else { return };
+                let Some(output) = output else {
+                    self.unknown += 1;
+                    return;
+                };
+                self.latencies.push((at - asked).as_secs_f64());
+                if let Some(last) = self.last_answer.replace(at) {
+                    self.longest_silence = self.longest_silence.max(at.saturating_duration_since(last));
+                }
+                if let Some(history) = self.keys.get_mut(&key) {
+                    history.answer(call, output);
+                }
+            }
+        }
+    }
+
+    fn into_findings(self) -> Findings {
+        let mut findings = Findings {
+            operations: (self.latencies.len() + self.open.len()) as u64 + self.unknown,
+            unknown: self.unknown + self.open.len() as u64,
+            keys: self.keys.len(),
+            longest_silence: self.longest_silence,
+            ..Findings::default()
+        };
+        for (key, history) in &self.keys {
+            match history.check(WORK_MAX) {
+                Verdict::Linearizable => {}
+                Verdict::Undecided => findings.undecided.push(key.clone()),
+                Verdict::NotLinearizable(call) => findings.violations.push(format!(
+                    "no order of the calls explains that {:?} of {key} was answered by {:?}",
+                    history.input(call),
+                    history.output(call)
+                )),
+            }
+        }
+        let sorted = stats::sorted(&self.latencies);
+        if !sorted.is_empty() {
+            findings.latency = [50.0, 99.0, 100.0]
+                .map(|percent| Duration::from_secs_f64(stats::percentile(&sorted, percent)));
+        }
+        findings
+    }
+}
+
+/// The capacity of the event queue. Clients block while it is full.
+const EVENTS_MAX: usize = 4096;
+/// The maximum number of steps for checking the history of one key.
+const WORK_MAX: u64 = 5_000_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn findings_of(script: &[(usize, &str, Option<&str>)]) -> Findings {
+        let mut operations = Operations::default();
+        let at = Instant::now();
+        for &(client, asked, answer) in script {
+            let (key, input) = RegisterInput::of_command(asked).expect("a command");
+            operations.record(Event::Called { client, key, input, at });
+            let output = answer.and_then(RegisterOutput::of_answer);
+            operations.record(Event::Returned { client, output, at });
+        }
+        operations.into_findings()
+    }
+
+    #[test]
+    fn a_linearizable_history_has_no_violation() {
+        let findings = findings_of(&[
+            (0, "put a 1", Some("ok")),
+            (1, "get a", Some("value 1")),
+            (1, "put a 2", Some("unknown no answer")),
+            (0, "get a", Some("value 2")),
+            (0, "delete b", Some("nothing")),
+        ]);
+        assert_eq!((findings.violations.len(), findings.undecided.len()), (0, 0));
+        assert_eq!((findings.operations, findings.unknown, findings.keys), (5, 1, 2));
+    }
+
+    #[test]
+    fn a_lost_write_is_found() {
+        let findings = findings_of(&[(0, "put a 1", Some("ok")), (1, "get a", Some("nothing"))]);
+        assert_eq!(findings.violations.len(), 1, "{findings:?}");
+        assert!(findings.violations[0].contains("Get of a was answered by Some(Nothing)"), "{findings:?}");
+    }
+}

@@ -1,0 +1,168 @@
+//! How a key-value store is divided among shards: where its messages have their keys, and which answer belongs to which
+//! request.
+
+use ovid_agent::hash::scramble;
+use ovid_agent::rng::Rng;
+use ovid_agent::{ErasedAgent, Outcome, Routed, WireError};
+use ovid_log::shard::Divisible;
+
+use super::Kvs;
+use super::client::{Client, Patience};
+use super::message::{Answer, Ask, ClientSession, KvsMessage};
+
+impl Divisible for Kvs {
+    fn route(message: &KvsMessage) -> Routed<&str> {
+        route(message)
+    }
+
+    fn route_bytes(bytes: &[u8]) -> Option<Routed<&str>> {
+        route_of_beginning(bytes)
+    }
+
+    fn keys_from(&self, first: &str) -> impl Iterator<Item = (&str, usize)> {
+        self.state.keys_from(first)
+    }
+
+    fn export(&self, keys: &[&str]) -> Vec<u8> {
+        self.state.export(keys)
+    }
+
+    fn import(&mut self, exported: &[u8]) -> Result<(), WireError> {
+        self.state.import(exported)
+    }
+
+    fn remove(&mut self, key: &str) {
+        self.state.remove(key);
+    }
+
+    fn console(rng: Rng) -> Option<Box<dyn ErasedAgent>> {
+        Some(<dyn ErasedAgent>::of(Client::new(rng, Patience::default(), &["kvs".to_owned()])))
+    }
+
+    fn first_shards(&self) -> u32 {
+        self.state.divided().unwrap_or(1)
+    }
+}
+
+fn route(message: &KvsMessage) -> Routed<&str> {
+    match message {
+        // All clients open their sessions at the first shard, so that these have different numbers.
+        KvsMessage::Open { nonce } => Routed::Request { key: None, call: opening(*nonce) },
+        KvsMessage::Opened { session } => {
+            Routed::Answer { call: opening(session.nonce), outcome: Outcome::Final }
+        }
+        KvsMessage::Ask(Ask { session, number, operation }) => {
+            Routed::Request { key: Some(operation.key()), call: call(*session, *number) }
+        }
+        KvsMessage::Answer { session, number, answer } => {
+            let outcome = match answer {
+                Answer::Refused(_) => Outcome::Refused,
+                Answer::Unknown(_) => Outcome::Unknown,
+                Answer::Done | Answer::Value(_) | Answer::Nothing | Answer::Forgotten => Outcome::Final,
+            };
+            Routed::Answer { call: call(*session, *number), outcome }
+        }
+        KvsMessage::Divide { .. } => Routed::Other,
+    }
+}
+
+/// Reads the beginning of a request or of a final answer, as this program writes them. Any other JSON has to be decoded,
+/// which costs a front more than all else that it does.
+fn route_of_beginning(bytes: &[u8]) -> Option<Routed<&str>> {
+    if let Some(rest) = bytes.strip_prefix(br#"{"ask":"#) {
+        let (call, rest) = take_call(rest)?;
+        let rest = rest.strip_prefix(br#","operation":{""#)?;
+        let rest = ["put", "get", "delete"].iter().find_map(|verb| rest.strip_prefix(verb.as_bytes()))?;
+        let rest = rest.strip_prefix(br#"":{"key":""#)?;
+        let end = memchr::memchr2(b'"', b'\\', rest).filter(|end| rest[*end] == b'"')?;
+        return Some(Routed::Request { key: Some(str::from_utf8(&rest[..end]).ok()?), call });
+    }
+    let (call, rest) = take_call(bytes.strip_prefix(br#"{"answer":"#)?)?;
+    let rest = rest.strip_prefix(br#","answer":"#)?;
+    let is_final =
+        [r#""done""#, r#""nothing""#, r#"{"value":"#].iter().any(|it| rest.starts_with(it.as_bytes()));
+    is_final.then_some(Routed::Answer { call, outcome: Outcome::Final })
+}
+
+fn take_call(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    let (index, rest) = take_number(bytes.strip_prefix(br#"{"session":{"index":"#)?)?;
+    let (nonce, rest) = take_number(rest.strip_prefix(br#","nonce":"#)?)?;
+    let (number, rest) = take_number(rest.strip_prefix(br#"},"number":"#)?)?;
+    Some((call(ClientSession { index, nonce }, number), rest))
+}
+
+fn take_number(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    let (digits, rest) = bytes.split_at(bytes.iter().position(|byte| !byte.is_ascii_digit())?);
+    let add = |number: u64, digit: &u8| number.checked_mul(10)?.checked_add(u64::from(digit - b'0'));
+    Some((digits.iter().try_fold(0, add).filter(|_| !digits.is_empty())?, rest))
+}
+
+/// The number of a request to open a session. If it is refused, the answer has these numbers.
+fn opening(nonce: u64) -> u64 {
+    call(ClientSession { index: 0, nonce }, 0)
+}
+
+fn call(session: ClientSession, number: u64) -> u64 {
+    scramble(scramble(session.nonce ^ session.index.rotate_left(32)) ^ number)
+}
+
+#[cfg(test)]
+mod tests {
+    use ovid_agent::Key;
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::Operation;
+
+    fn read(message: &KvsMessage) -> Routed<Key> {
+        route(message).hashed()
+    }
+
+    proptest! {
+        #[test]
+        fn the_beginning_of_a_message_has_the_route_of_the_whole(index: u64, nonce: u64, number: u64, key in "(?s).{0,12}", cut: prop::sample::Index) {
+            let (session, text) = (ClientSession { index, nonce }, || key.clone());
+            let is_plain = !key.contains(|letter: char| letter < ' ' || letter == '"' || letter == '\\');
+            let ask = |operation| (KvsMessage::Ask(Ask { session, number, operation }), is_plain);
+            let answer = |answer, is_quick| (KvsMessage::Answer { session, number, answer }, is_quick);
+            for (message, is_quick) in [
+                ask(Operation::Put { key: text(), value: text() }),
+                ask(Operation::Get { key: text() }),
+                ask(Operation::Delete { key: text() }),
+                answer(Answer::Done, true),
+                answer(Answer::Nothing, true),
+                answer(Answer::Value(text()), true),
+                answer(Answer::Refused(text()), false),
+                answer(Answer::Unknown(text()), false),
+                (KvsMessage::Opened { session }, false),
+            ] {
+                let bytes = serde_json::to_vec(&message).expect("JSON");
+                prop_assert_eq!(route_of_beginning(&bytes), is_quick.then(|| route(&message)));
+                let of_part = route_of_beginning(&bytes[..cut.index(bytes.len())]);
+                prop_assert!(of_part.is_none_or(|routed| routed == route(&message)));
+            }
+        }
+    }
+
+    #[test]
+    fn a_request_and_its_answer_have_one_number_and_others_have_another() {
+        let session = ClientSession { index: 3, nonce: 7 };
+        let get = |number, key: &str| {
+            KvsMessage::Ask(Ask { session, number, operation: Operation::Get { key: key.into() } })
+        };
+        let answer = |session, number, answer| read(&KvsMessage::Answer { session, number, answer });
+        let Routed::Request { key, call } = read(&get(1, "k")) else { panic!("a request") };
+        assert_eq!(key, Some(Key::of("k")));
+        assert_eq!(answer(session, 1, Answer::Nothing), Routed::Answer { call, outcome: Outcome::Final });
+        let unknown = Answer::Unknown("full".into());
+        assert_eq!(answer(session, 1, unknown), Routed::Answer { call, outcome: Outcome::Unknown });
+        assert!(!matches!(read(&get(2, "k")), Routed::Request { call: other, .. } if other == call));
+
+        let Routed::Request { key: None, call } = read(&KvsMessage::Open { nonce: 7 }) else {
+            panic!("a request")
+        };
+        assert_eq!(read(&KvsMessage::Opened { session }), Routed::Answer { call, outcome: Outcome::Final });
+        let refused = answer(ClientSession { index: 0, nonce: 7 }, 0, Answer::Refused("full".into()));
+        assert_eq!(refused, Routed::Answer { call, outcome: Outcome::Refused });
+    }
+}

@@ -1,0 +1,241 @@
+//! Shards of a key-value store with logs in memory, between which the test delivers messages in any order.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use ovid_agent::rng::Rng;
+use ovid_agent::time::Time;
+use ovid_agent::{Agent, Index, Input, Key, LogKeeper, Outbox, Output, Peer, Port, Row};
+use ovid_log::raft::RECORD_BYTES_MAX;
+use ovid_log::shard::{Control, MARK, *};
+use proptest::{prop_assert, proptest};
+
+use crate::{Answer, Ask, ClientSession, Kvs, KvsMessage, Operation, VALUE_BYTES_MAX};
+
+type Message = ShardMessage<KvsMessage>;
+
+struct Member {
+    shard: Shard<Kvs>,
+    clients: u32,
+    now: Time,
+    applied: u64,
+    proposals: VecDeque<Vec<u8>>,
+    sent: Vec<Message>,
+    rows: BTreeMap<Bytes, Option<Bytes>>,
+}
+
+impl Member {
+    fn new(number: u32, clients: u32) -> Self {
+        let kvs = if number == 0 { Kvs::new(clients) } else { Kvs::new(clients).of_later_shard() };
+        let shard = Shard::new(kvs, number, LogKeeper::Disk);
+        let (proposals, sent, rows) = Default::default();
+        let mut member = Self { shard, clients, now: Time::ZERO, applied: 0, proposals, sent, rows };
+        member.input(Input::Start);
+        member.control(Control::Probe);
+        member
+    }
+
+    fn input(&mut self, input: Input<'_, Message>) {
+        let mut out = Outbox::default();
+        self.shard.handle(self.now, input, &mut out);
+        for output in out.drain() {
+            match output {
+                Output::Propose { record } => self.proposals.push_back(record),
+                Output::Send { message, .. } => self.sent.push(message),
+                other => panic!("not expected of a shard: {other:?}"),
+            }
+        }
+    }
+
+    fn arrive(&mut self, message: Message) {
+        self.input(Input::Message { from: Peer(0), port: Port(1), message });
+    }
+
+    /// Commits all proposals, and returns what was sent.
+    fn commit(&mut self) -> Vec<Message> {
+        while let Some(record) = self.proposals.pop_front() {
+            assert!(record.len() <= RECORD_BYTES_MAX);
+            self.applied += 1;
+            self.input(Input::Committed { index: Index(self.applied), record: &record });
+        }
+        std::mem::take(&mut self.sent)
+    }
+
+    fn control(&mut self, control: Control) -> Vec<Message> {
+        self.arrive(Message::Control(control));
+        self.commit()
+    }
+
+    fn ask(&mut self, message: KvsMessage) -> Option<Message> {
+        self.arrive(Message::Service(message));
+        self.commit().pop()
+    }
+
+    fn open(&mut self) -> ClientSession {
+        self.ask(KvsMessage::Open { nonce: u64::MAX });
+        ClientSession { index: self.applied, nonce: u64::MAX }
+    }
+
+    fn restart(&mut self) {
+        self.rows.extend(self.shard.take_rows().into_iter().map(|row| (row.key, row.value)));
+        let rows = self.rows.clone().into_iter().map(|(key, value)| Row { key, value });
+        let rows: Vec<Row> = rows.filter(|row| row.value.is_some()).collect();
+        self.shard = Self::new(self.shard.number, self.clients).shard.with_batch_size(self.shard.batch_size);
+        self.input(Input::Restore { rows: &rows, first: true, last: Some(Index(self.applied)) });
+        self.sent.clear();
+    }
+}
+
+/// Carries a parcel or a receipt to its shard, and returns what that sends.
+fn carry(members: &mut [Member], message: Message) -> Vec<Message> {
+    match message {
+        Message::Control(
+            control @ (Control::Parcel(Parcel { target: to, .. }) | Control::Receipt { source: to, .. }),
+        ) => members[to as usize].control(control),
+        _ => Vec::new(),
+    }
+}
+
+/// Follows a key from the first shard on.
+fn ask(members: &mut [Member], request: &Ask) -> Option<Answer> {
+    let mut at = 0;
+    loop {
+        match members[at].ask(KvsMessage::Ask(request.clone()))? {
+            Message::Control(Control::Moved { shard, .. }) => at = shard as usize,
+            Message::Service(KvsMessage::Answer { answer, .. }) => return Some(answer),
+            other => panic!("no answer: {other:?}"),
+        }
+    }
+}
+
+fn get(key: &str) -> Ask {
+    Ask {
+        session: ClientSession { index: 0, nonce: 0 },
+        number: 1,
+        operation: Operation::Get { key: key.into() },
+    }
+}
+
+fn key_in(shard: u32, shards: u32) -> String {
+    (0..100)
+        .map(|number| format!("k{number}"))
+        .find(|key| Key::of(key).shard(shards) == shard)
+        .expect("some key")
+}
+
+#[test]
+fn repeated_requests_and_parcels_change_nothing_even_if_clients_are_forgotten() {
+    let mut moved = 0;
+    for seed in 0..60 {
+        let mut rng = Rng::new(seed);
+        let mut members: Vec<Member> = (0..5).map(|number| Member::new(number, 3)).collect();
+        for member in &mut members {
+            member.shard.batch_size.keys = 2;
+        }
+        let (mut sessions, mut done, mut mail) = (vec![members[0].open()], Vec::new(), Vec::new());
+        let mut values: BTreeMap<String, String> = BTreeMap::new();
+        let (mut from, mut to) = (0, 1);
+        for number in 1..800 {
+            let (mut key, member) = (format!("k{}", rng.below(12)), rng.index(to as usize));
+            match rng.below(20) {
+                0 => sessions.push(members[0].open()),
+                1 => members[member].restart(),
+                2 if to < 4
+                    && number > 50
+                    && members.iter().all(|member| member.shard.progress().finished) =>
+                {
+                    (from, to) = (to, to + 1 + u32::from(rng.below(2) == 0));
+                    members[..from as usize]
+                        .iter_mut()
+                        .for_each(|old| mail.extend(old.control(Control::Begin { from, to })));
+                }
+                3 => {
+                    members[member].now = Time::ZERO + Duration::from_secs(number);
+                    members[member].input(Input::Timeout);
+                    mail.extend(members[member].commit());
+                }
+                4..10 if !mail.is_empty() => {
+                    let place = rng.index(mail.len());
+                    let message =
+                        if rng.below(4) == 0 { mail[place].clone() } else { mail.swap_remove(place) };
+                    mail.extend(carry(&mut members, message));
+                }
+                10..15 if !done.is_empty() => {
+                    let again: &Ask = &done[done.len() - 1 - rng.index(done.len().min(30))];
+                    ask(&mut members, again);
+                    key = again.operation.key().to_owned();
+                }
+                _ => {
+                    let session = sessions[sessions.len() - 1 - rng.index(sessions.len().min(4))];
+                    let put = Ask {
+                        session,
+                        number,
+                        operation: Operation::Put { key: key.clone(), value: number.to_string() },
+                    };
+                    if ask(&mut members, &put) == Some(Answer::Done) {
+                        values.insert(key.clone(), number.to_string());
+                        done.push(put);
+                    }
+                }
+            }
+            if let Some(answer) = ask(&mut members, &get(&key)) {
+                let expected = values.get(&key).cloned().map_or(Answer::Nothing, Answer::Value);
+                assert_eq!(answer, expected, "seed {seed}, step {number}, from {from} to {to}");
+            }
+        }
+        moved += members[1].shard.ownership.keys_moved();
+    }
+    assert!(moved > 30, "keys have to move a second time, and {moved} did");
+}
+
+#[test]
+fn a_request_that_is_committed_behind_the_freeze_waits_and_follows_its_key() {
+    let mut members = [Member::new(0, 9), Member::new(1, 9)];
+    let operation = Operation::Put { key: key_in(1, 2), value: "v".into() };
+    let put = Ask { session: members[0].open(), number: 1, operation };
+    members[0].arrive(Message::Control(Control::Begin { from: 1, to: 2 }));
+    let parcel = members[0].ask(KvsMessage::Ask(put)).expect("a parcel, and no answer");
+    assert_eq!(members[0].shard.service.keys_from("").count(), 0);
+    let receipt = carry(&mut members, parcel).remove(0);
+    assert!(matches!(carry(&mut members, receipt)[0], Message::Control(Control::Moved { shard: 1, .. })));
+}
+
+#[test]
+fn the_longest_values_and_many_clients_fit_into_records() {
+    let mut members = [Member::new(0, 20_000), Member::new(1, 20_000)];
+    for number in 0..12_000 {
+        let value = "v".repeat(if number < 40 { VALUE_BYTES_MAX } else { 1 });
+        let operation = Operation::Put { key: format!("k{}", number.min(40)), value };
+        let put = Ask { session: members[0].open(), number: u64::MAX, operation };
+        assert_eq!(ask(&mut members, &put), Some(Answer::Done));
+    }
+    let mut mail = members[0].control(Control::Begin { from: 1, to: 2 });
+    while let Some(message) = mail.pop() {
+        mail.extend(carry(&mut members, message));
+    }
+    let keys = members.each_ref().map(|member| member.shard.service.keys_from("").count());
+    assert!(members[0].shard.progress().finished && keys[0] + keys[1] == 41 && keys[1] > 10, "{keys:?}");
+}
+
+#[test]
+fn a_store_that_began_with_several_shards_grows_from_there() {
+    let mut first = Member::new(0, 9);
+    first.proposals.push_back(br#"{"divide":{"shards":4}}"#.to_vec());
+    assert_eq!(first.control(Control::Begin { from: 1, to: 6 }), []);
+    first.restart();
+    let answer = first.ask(KvsMessage::Ask(get(&key_in(2, 4))));
+    assert!(matches!(answer, Some(Message::Control(Control::Moved { shard: 2, .. }))), "{answer:?}");
+    first.control(Control::Begin { from: 4, to: 6 });
+    assert_eq!(first.shard.progress(), Progress { from: 4, to: 6, finished: false });
+}
+
+proptest! {
+    #[test]
+    fn any_record_is_applied_without_a_panic(tag in 0..4_u8, bytes: Vec<u8>) {
+        let mut member = Member::new(1, 9);
+        member.proposals.push_back([MARK, &[tag], &bytes].concat());
+        member.commit();
+        prop_assert!(member.shard.counters().contains(&("records", 1)));
+    }
+}

@@ -1,0 +1,356 @@
+//! The scenarios `kvs` and `kvs-replicated`, and the rules of `kvs-sharded`. Clients put, get and delete keys of a key-value store. In `kvs`
+//! there is one store with its log on a simulated disk; in `kvs-replicated` there are three stores with a
+//! replicated log. The store is the same agent in both.
+//!
+//! Rules: the history that the clients see is linearizable, and a crash loses no committed record. After all
+//! faults have ended, every command of a running client is answered, and every client can read every key.
+
+pub mod boxes;
+mod checkers;
+mod node;
+mod sharded;
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ovid_agent::rng::{Probability, Rng};
+use ovid_agent::{Agent, Peer, Port, Session};
+use ovid_log::raft::{Message, Options, Raft};
+use ovid_log::replicated::{Identity, LOG_ROUTE, Replicated, ReplicatedMessage};
+use ovid_sim::histories::{Asked, Histories};
+use ovid_sim::moving::{Moves, exchange};
+use ovid_sim::{
+    Carrier, Checker, Delay, Fault, Outcome, Plan, Scenario, Service, Settings, Severity, World, run_service,
+};
+use ovid_trace::Event;
+
+use self::checkers::{Answered, Durable, Linearizable};
+use self::node::{Node, ServiceMessage, Store};
+pub use self::sharded::ShardedKvsScenario;
+use crate::{Client, Kvs, KvsMessage, Patience};
+
+/// The scenario `kvs`.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct KvsScenario;
+
+impl Scenario for KvsScenario {
+    fn name(&self) -> &'static str {
+        "kvs"
+    }
+
+    fn about(&self) -> &'static str {
+        "a key-value store with a log (server 0) and its clients: linearizable, durable, and every command is answered"
+    }
+
+    fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
+        run_service(&mut Cluster::new(plan, |clients| Box::new(Kvs::new(clients))), plan, trace)
+    }
+}
+
+/// The scenario `kvs-replicated`.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ReplicatedKvsScenario;
+
+impl Scenario for ReplicatedKvsScenario {
+    fn name(&self) -> &'static str {
+        "kvs-replicated"
+    }
+
+    fn about(&self) -> &'static str {
+        "three key-value stores with a replicated log (servers 0 to 2), and clients that use all of them as one store"
+    }
+
+    fn default_plan(&self) -> Plan {
+        let usual = KvsScenario.default_plan();
+        Plan { servers: 7, faults: self.faults(usual.carrier), ..usual }
+    }
+
+    fn faults(&self, carrier: Carrier) -> BTreeSet<Fault> {
+        carrier.faults().into_iter().chain([Fault::Damage, Fault::DiskError, Fault::Drift]).collect()
+    }
+
+    fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
+        run_service(&mut Cluster::replicated(plan), plan, trace)
+    }
+}
+
+/// Makes a store from the number of clients that it remembers, the address at which it started first, and a
+/// seed.
+type MakeStore<M> = Box<dyn Fn(u32, Peer, u64) -> Store<M>>;
+
+/// The stores and their clients.
+pub struct Cluster<M = KvsMessage> {
+    stores: u32,
+    clients: u32,
+    make_store: MakeStore<M>,
+    /// By how many millionths the clock of each store runs fast.
+    drifts: Vec<i32>,
+    /// As [`Settings::forgetful_disks`].
+    forgetful_disks: bool,
+    moves: Moves,
+    users: Rc<RefCell<Users>>,
+}
+
+/// The state of the users, who send commands to the clients.
+#[derive(Default)]
+struct Users {
+    /// The clients whose user waits for an answer. Users send one command at a time: with many pending
+    /// commands there would be too many possible orders to check.
+    waiting: BTreeSet<Peer>,
+    /// Whether all faults have ended and the last commands are sent.
+    closing: bool,
+}
+
+impl Users {
+    /// About half of the users who wait for nothing send a command.
+    fn act<M: ServiceMessage>(
+        &mut self,
+        world: &mut World<Node<M>>,
+        clients: impl Iterator<Item = Peer>,
+        step: u64,
+        rng: &mut Rng,
+    ) {
+        for client in clients {
+            let free = world.is_alive(client) && !self.waiting.contains(&client);
+            if !rng.chance(Probability::percent(50)) || !free {
+                continue;
+            }
+            self.waiting.insert(client);
+            let key = rng.below(KEYS);
+            let line = match rng.below(20) {
+                0..9 => format!("put k{key} v{step}-{client}"),
+                9..17 => format!("get k{key}"),
+                _ => format!("delete k{key}"),
+            };
+            world.command(client, USER, &line);
+        }
+    }
+}
+
+/// The first store, or the only one. The other stores follow it, then the clients.
+const STORE: Peer = Peer(0);
+/// The number of stores with a replicated log.
+const STORES: u32 = 3;
+/// The port at which a store receives requests.
+const REQUESTS: Port = Port(1);
+/// The number of keys. It is small, so that clients access the same ones.
+const KEYS: u64 = 4;
+/// The session of a client's user.
+const USER: Session = Session(1);
+/// The largest clock drift of a store, in millionths.
+const DRIFT_PPM_MAX: i32 = 24_000;
+
+impl Cluster {
+    /// One store with a log of its own.
+    fn new(plan: &Plan, make_store: fn(u32) -> Store) -> Self {
+        Self::with(plan, 1, Box::new(move |clients, _, _| make_store(clients)))
+    }
+}
+
+impl Cluster<ReplicatedMessage<Message, KvsMessage>> {
+    /// Three stores with a replicated log.
+    pub fn replicated(plan: &Plan) -> Self {
+        Self::replicated_of(plan, Kvs::new)
+    }
+
+    /// The same with stores that `make_kvs` makes.
+    pub fn replicated_of<A: Agent<Msg = KvsMessage> + 'static>(plan: &Plan, make_kvs: fn(u32) -> A) -> Self {
+        let options = options(plan.seed);
+        let greets = (plan.carrier == Carrier::Datagram).then_some((Duration::from_millis(100), 2));
+        let make_store = move |clients: u32, peer: Peer, seed: u64| {
+            let names: Vec<String> = (0..STORES).map(store_name).collect();
+            let name = store_name(peer.0);
+            let raft = Raft::new(options.clone(), &name, &names, seed).with_identity();
+            let identity = Identity { name, life: seed, greets };
+            Box::new(Replicated::new(raft, make_kvs(clients), identity)) as Store<_>
+        };
+        let mut cluster = Self::with(plan, STORES, Box::new(make_store));
+        if plan.faults.contains(&Fault::Drift) {
+            let mut rng = Rng::new(plan.seed ^ DRIFTS);
+            let (fastest, span) = (DRIFT_PPM_MAX, 2 * DRIFT_PPM_MAX.unsigned_abs() + 1);
+            let drift = |_| i32::try_from(rng.below(u64::from(span))).expect("a small number") - fastest;
+            cluster.drifts = (0..STORES).map(drift).collect();
+        }
+        cluster
+    }
+}
+
+/// In two thirds of the runs the logs are so short that a store which was down for a while must copy the rows
+/// of another one.
+fn options(seed: u64) -> Options {
+    let mut rng = Rng::new(seed ^ OPTIONS);
+    Options {
+        cache_bytes_max: [200, 2_000, 1_000_000][rng.index(3)],
+        compact_bytes: [400, 2_000, 1_000_000][rng.index(3)],
+        keep_after: Duration::from_millis([20, 200][rng.index(2)]),
+        part_bytes_max: [60, 1_000][rng.index(2)],
+        ..Options::default()
+    }
+}
+
+fn store_name(number: u32) -> String {
+    format!("store-{}", number + 1)
+}
+
+/// An arbitrary number that seeds are unlikely to be close to.
+const DRIFTS: u64 = 0x6472_6966_7473_0000;
+/// Another such number.
+const OPTIONS: u64 = 0x6f70_7469_6f6e_7300;
+
+impl<M: ServiceMessage> Cluster<M> {
+    /// Only the stores, for users who need no clients.
+    #[must_use]
+    pub fn without_clients(mut self) -> Self {
+        self.clients = 0;
+        self
+    }
+
+    fn with(plan: &Plan, stores: u32, make_store: MakeStore<M>) -> Self {
+        let clients = plan.servers.saturating_sub(stores).max(1);
+        let drifts = Vec::new();
+        Self {
+            stores,
+            clients,
+            make_store,
+            drifts,
+            forgetful_disks: false,
+            moves: Moves::of(plan, stores),
+            users: Rc::default(),
+        }
+    }
+
+    pub fn stores(&self) -> impl Iterator<Item = Peer> + Clone + use<M> {
+        (0..self.stores).map(Peer)
+    }
+
+    pub fn clients(&self) -> impl Iterator<Item = Peer> + use<M> {
+        (self.stores..self.stores + self.clients).map(Peer)
+    }
+
+    fn add(&mut self, world: &mut World<Node<M>>, peer: Peer, name: String) {
+        let agent = self.make(peer, world.seed_for(peer));
+        assert_eq!(world.add(agent), peer, "agents are numbered in the order in which they come");
+        world.name(peer, name);
+    }
+
+    /// Gives a store the disk, routes and links that its log needs.
+    fn connect_store(&self, world: &mut World<Node<M>>, store: Peer) {
+        if self.stores == 1 {
+            return world.give_log(store);
+        }
+        world.give_store(store);
+        if let Some(&drift) = self.drifts.get(store.index()) {
+            world.drift(store, drift);
+        }
+        let others = self.stores().filter(|other| *other != store);
+        let others: Vec<(Peer, Port)> = others.map(|other| (other, Port::LOG)).collect();
+        world.route(store, LOG_ROUTE, &others);
+        for other in (0..store.0).map(Peer) {
+            world.link(other, store);
+        }
+    }
+}
+
+impl<M: ServiceMessage> Service for Cluster<M> {
+    type Agent = Node<M>;
+
+    fn make(&mut self, peer: Peer, seed: u64) -> Node<M> {
+        if peer.0 < self.stores {
+            // So few clients are remembered that restarts of clients make the store forget some.
+            return Node::Store((self.make_store)(
+                self.clients + 2,
+                self.moves.addresses.server_at(peer),
+                seed,
+            ));
+        }
+        // Clients give up now and then, so that the checkers also see calls without an answer.
+        let patience = Patience {
+            first: Duration::from_millis(40),
+            longest: Duration::from_millis(300),
+            give_up: Duration::from_millis(1500),
+        };
+        Node::Client(Box::new(Client::new(Rng::new(seed), patience, &["kvs".to_owned()])))
+    }
+
+    fn build(&mut self, world: &mut World<Node<M>>, _: &Plan) {
+        let (stores, clients) = (self.stores(), self.clients());
+        for store in stores.clone() {
+            self.add(world, store, if self.stores == 1 { "store".to_owned() } else { store_name(store.0) });
+            self.connect_store(world, store);
+        }
+        for client in clients {
+            self.add(world, client, format!("client-{client}"));
+            let targets: Vec<(Peer, Port)> = stores.clone().map(|store| (store, REQUESTS)).collect();
+            for &(store, _) in &targets {
+                world.link(store, client);
+            }
+            world.route(client, "kvs", &targets);
+        }
+    }
+
+    fn act(&mut self, world: &mut World<Node<M>>, step: u64, rng: &mut Rng) {
+        self.users.borrow_mut().act(world, self.clients(), step, rng);
+        let stores: Vec<Peer> = self.stores().collect();
+        if let Some(pair) = self.moves.draw(&stores) {
+            exchange(self, world, &self.moves.addresses.clone(), pair);
+        }
+    }
+
+    fn last_act(&mut self, world: &mut World<Node<M>>) {
+        self.users.borrow_mut().closing = true;
+        for client in self.clients() {
+            for key in 0..KEYS {
+                world.command(client, USER, &format!("get k{key}"));
+            }
+        }
+    }
+
+    fn checkers(&mut self) -> Vec<Box<dyn Checker<Node<M>>>> {
+        let mut checkers: Vec<Box<dyn Checker<Node<M>>>> = vec![
+            Box::new(Linearizable::new(Rc::clone(&self.users))),
+            Box::new(Answered::new(Rc::clone(&self.users))),
+        ];
+        if self.stores == 1 {
+            checkers.insert(1, Box::new(Durable::default()));
+        }
+        checkers
+    }
+
+    fn pace(&self) -> Delay {
+        Delay::uniform_ms(0, 40)
+    }
+
+    fn severity(&self, plan: &Plan) -> Severity {
+        let usual = Severity::of(plan);
+        Severity {
+            // Only faults of the stores are interesting, and these are few among all agents. So faults are
+            // frequent but short.
+            per_step: Probability::percent(40),
+            longest: usual.longest.min(Duration::from_millis(400)),
+            disks: self.stores > 1,
+            ..usual
+        }
+    }
+
+    fn spares(&self, world: &World<Node<M>>, peer: Peer) -> bool {
+        !self.stores().filter(|store| *store != peer).all(|store| world.is_sound_member(store))
+    }
+
+    fn settings(&self, plan: &Plan) -> Settings {
+        let mut settings = Settings::of(plan);
+        settings.forgetful_disks = self.forgetful_disks;
+        // The disk is slow, so that crashes often occur between a request and its record.
+        settings.syncing = Delay::uniform_ms(0, 20);
+        // The tail of delays is shorter: without faults no client may have to give up, and a new session with
+        // its first request takes four messages.
+        if let Delay::LongTailed { usual_excess, .. } = &mut settings.delay {
+            *usual_excess /= 10;
+        }
+        settings
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,316 @@
+//! The scenario `boxes`: whole boxes of a configuration, with their links, disks and ports, and users who reach them
+//! over simulated byte streams. Three boxes have a key-value store on a replicated log. Each further box has a client of
+//! the store, which one user drives: in a session, through a port for lines, or by HTTP (`gate`).
+//!
+//! Rules:
+//! - *linearizable*: the answers that users get are those of a single copy that handles one command at a time.
+//! - *answered*: nobody gets an answer without a command.
+//! - *served*: within 30 s of simulated time after all faults have ended, every user whose box runs can read every key.
+//!   The limit covers blocked streams that continue after as long as the outage (3 s), abandoned dials (3 s), and the
+//!   beginning of a log without its third member (10 s).
+//!
+//! In `boxes-growing` the store is one entry of the configuration, which an operator changes (`growth`). There the same
+//! limit also holds for *moved*: all keys and replicas are where the last configuration wants them.
+
+mod gate;
+mod growth;
+#[cfg(test)]
+mod tests;
+mod users;
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ovid_agent::Registry;
+use ovid_agent::rng::Rng;
+use ovid_server::config::{self, Configuration, Format};
+use ovid_sim::{Carrier, Delay, Fault, Outcome, Plan, Scenario, UNDECIDED};
+use ovid_testbed::sim::chatroom;
+use ovid_testbed::sim::servers::{Happening, Seen, ServerFaults, ServerWorld, box_addresses, boxes};
+use ovid_trace::Event;
+use serde_json::{Map, Value, json};
+
+use self::gate::Gate;
+use self::growth::Growth;
+use self::users::{Failure, Users};
+
+/// The number of boxes with a store. The boxes with clients follow them.
+const STORES: u16 = 3;
+/// The number of keys. It is small, so that users access the same ones.
+const KEYS: u64 = 4;
+/// How soon after healing every user must have read every key.
+const SERVED_LIMIT: Duration = Duration::from_secs(30);
+/// The interval between commands after healing.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// The longest time between the starts of two boxes.
+const STARTS_APART: Duration = Duration::from_millis(100);
+
+/// The scenario.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct BoxesScenario;
+
+impl Scenario for BoxesScenario {
+    fn name(&self) -> &'static str {
+        "boxes"
+    }
+
+    fn about(&self) -> &'static str {
+        "whole boxes over byte streams: three with a replicated key-value store (servers 0 to 2), and one for each of its users"
+    }
+
+    fn default_plan(&self) -> Plan {
+        let usual = chatroom::Chatroom.default_plan();
+        Plan { servers: 6, faults: self.faults(usual.carrier), ..usual }
+    }
+
+    fn carriers(&self) -> &'static [Carrier] {
+        &[Carrier::Stream]
+    }
+
+    fn servers_max(&self) -> u32 {
+        1000
+    }
+
+    fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
+        Run::new(plan, registry(), false, trace).run()
+    }
+}
+
+/// The scenario `boxes-growing`.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct GrowingScenario;
+
+impl Scenario for GrowingScenario {
+    fn name(&self) -> &'static str {
+        "boxes-growing"
+    }
+
+    fn about(&self) -> &'static str {
+        "whole boxes with a key-value store (servers 0 to 5) whose shards, replicas and boxes change by reloads, and one box for each of its users"
+    }
+
+    fn default_plan(&self) -> Plan {
+        Plan { servers: u32::from(growth::BOXES) + 2, ..BoxesScenario.default_plan() }
+    }
+
+    fn carriers(&self) -> &'static [Carrier] {
+        BoxesScenario.carriers()
+    }
+
+    fn servers_max(&self) -> u32 {
+        100
+    }
+
+    fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
+        Run::new(plan, registry(), true, trace).run()
+    }
+}
+
+/// The types of agents in this scenario.
+fn registry() -> Registry {
+    crate::registry().with::<Gate>("gate")
+}
+
+/// One run.
+struct Run<'a> {
+    plan: &'a Plan,
+    world: ServerWorld,
+    users: Users,
+    growth: Option<Growth>,
+    faults: ServerFaults,
+    pace: Rng,
+    acts: Rng,
+    step: u64,
+    trace: Option<&'a mut Vec<Event>>,
+}
+
+impl<'a> Run<'a> {
+    /// Starts the boxes, whose agents are of the types in `registry`.
+    fn new(plan: &'a Plan, registry: Registry, grows: bool, trace: Option<&'a mut Vec<Event>>) -> Self {
+        let stores = if grows { growth::BOXES } else { STORES };
+        let clients =
+            u16::try_from(plan.servers).expect("the plan was checked").saturating_sub(stores).max(1);
+        let mut rng = Rng::new(plan.seed);
+        let streams = chatroom::streams(&mut rng.fork());
+        let growth = grows.then(|| Growth::new(clients, rng.fork()));
+        let file = match &growth {
+            Some(growth) => Rc::clone(&growth.file),
+            None => Rc::new(configuration(clients, &registry, &mut rng.fork()).into()),
+        };
+        let configuration = file.borrow().clone();
+        let (addresses, tracing) = (box_addresses(&configuration), trace.is_some());
+        let maker = boxes(configuration, registry, move |settings, setup| {
+            setup.configuration = file.borrow().clone();
+            settings.tracing = tracing;
+            // Short-lived sessions count against the limit until a paused box learns that they have left.
+            settings.masters_max = 10_000;
+        });
+        let mut world = ServerWorld::new(addresses, streams, rng.number(), maker);
+        if tracing {
+            world.watch();
+        }
+        // Disks are slow, so that crashes often occur between a write and its confirmation.
+        world.set_disks(Delay::uniform_ms(0, 20), plan.faults.contains(&Fault::Torn));
+        let mut starts = rng.fork();
+        for id in 0..stores + clients {
+            world.start(id);
+            world.run_for(starts.duration(Duration::ZERO, STARTS_APART));
+        }
+        let users = Users::new(&mut world, stores, clients);
+        let (pace, acts) = (rng.fork(), rng.fork());
+        // The users' machines take part in faults of the network.
+        let faults = ServerFaults::new(plan, stores + 2 * clients, rng.fork());
+        Self { plan, world, users, growth, faults, pace, acts, step: 0, trace }
+    }
+
+    fn run(mut self) -> Outcome {
+        let result = self.steps().and_then(|()| self.settle());
+        self.world.outcome(result, self.step, self.users.answers())
+    }
+
+    /// Runs the steps with commands and faults.
+    fn steps(&mut self) -> Result<(), Failure> {
+        while self.step < self.plan.steps {
+            let wait = PACE.draw(&mut self.pace);
+            self.run_for(wait)?;
+            if let Some(id) = self.faults.step(&mut self.world) {
+                self.world.kill(id);
+                self.faults.crashed(id, self.world.now());
+            }
+            let mut rng = self.acts.fork();
+            self.users.act(&mut self.world, self.step, &mut rng);
+            if let Some(growth) = &mut self.growth {
+                growth.step(&mut self.world);
+            }
+            self.observe()?;
+            self.step += 1;
+        }
+        Ok(())
+    }
+
+    /// Ends all faults, and lets every user read every key.
+    fn settle(&mut self) -> Result<(), Failure> {
+        self.faults.heal(&mut self.world);
+        self.observe()?;
+        self.finish_growth()?;
+        self.users.begin_reading_all();
+        let give_up = self.world.now() + SERVED_LIMIT;
+        let mut rng = self.acts.fork();
+        while let Some(unserved) = self.users.read_all(&mut self.world, &mut rng) {
+            if self.world.now() >= give_up {
+                return Err(("served", format!("{SERVED_LIMIT:?} after all faults have ended {unserved}")));
+            }
+            self.run_for(CHECK_INTERVAL)?;
+        }
+        self.users.check(true)?;
+        self.users.undecided().map_or(Ok(()), |what| Err((UNDECIDED, format!("linearizable: {what}"))))
+    }
+
+    fn finish_growth(&mut self) -> Result<(), Failure> {
+        let Some(mut growth) = self.growth.take() else { return Ok(()) };
+        // Earlier reloads arrive first.
+        self.run_for(CHECK_INTERVAL * 10)?;
+        growth.finish(&mut self.world);
+        let give_up = self.world.now() + SERVED_LIMIT;
+        loop {
+            self.run_for(CHECK_INTERVAL * 10)?;
+            let Some(pending) = growth.pending(&mut self.world) else { return Ok(()) };
+            if self.world.now() >= give_up {
+                return Err(("moved", format!("{SERVED_LIMIT:?} after all faults have ended: {pending}")));
+            }
+        }
+    }
+
+    /// Advances the time, ends the faults that are due on the way, and passes answers to the users.
+    fn run_for(&mut self, duration: Duration) -> Result<(), Failure> {
+        let until = self.world.now() + duration;
+        loop {
+            let limit = self.faults.next_mend().map_or(until, |at| at.min(until));
+            while self.world.advance(limit) {
+                self.observe()?;
+            }
+            if !self.faults.mend(&mut self.world) && limit == until {
+                return Ok(());
+            }
+            self.observe()?;
+        }
+    }
+
+    fn observe(&mut self) -> Result<(), Failure> {
+        if let Some(trace) = &mut self.trace {
+            // The boxes' own traces have their starts and links.
+            let is_new =
+                |what: &Seen| !matches!(what, Seen::Started { .. } | Seen::Up { .. } | Seen::Down { .. });
+            let happenings = self.world.take_happenings();
+            trace.extend(happenings.iter().filter(|it| is_new(&it.what)).map(Happening::event));
+        }
+        self.users.read(&mut self.world)
+    }
+}
+
+/// The time between two steps.
+const PACE: Delay = Delay::uniform_ms(0, 40);
+
+/// The address of a box.
+fn address(id: u16) -> SocketAddr {
+    SocketAddr::new(ip(FIRST_BOX, id), 4000)
+}
+
+fn ip(first: u32, number: u16) -> IpAddr {
+    Ipv4Addr::from(first + u32::from(number)).into()
+}
+
+/// The addresses of the first box and of the first user's machine: 10.0.0.1 and 10.1.0.1.
+const FIRST_BOX: u32 = 0x0A00_0001;
+const FIRST_USER: u32 = 0x0A01_0001;
+
+/// The configuration with the stores and this many clients.
+fn configuration(clients: u16, registry: &Registry, rng: &mut Rng) -> Configuration {
+    let names: Vec<String> = (0..STORES).map(|id| format!("store-{id}")).collect();
+    let mut attrs = store_attrs(clients, rng);
+    attrs["log"]["members"] = json!(names);
+    let mut entries = Map::new();
+    for (id, name) in (0..).zip(&names) {
+        entries.insert(name.clone(), json!({"type": "kvs", "box": address(id), "attrs": attrs}));
+    }
+    let routes = names.iter().map(|name| (format!("kvs-{name}"), json!({name: 1})));
+    add_clients(&mut entries, STORES..STORES + clients, &routes.collect());
+    read(entries, registry)
+}
+
+fn store_attrs(clients: u16, rng: &mut Rng) -> Value {
+    // In two thirds of the runs the logs are so short that a box which was down for a while must copy the rows of
+    // another one.
+    let (compact_bytes, keep_after_ms) = ([400, 2_000, 1_000_000][rng.index(3)], [20, 200][rng.index(2)]);
+    // So few clients are remembered that restarts of clients make the store forget some.
+    json!({"clients": clients + 2, "log": {"compact_bytes": compact_bytes, "keep_after_ms": keep_after_ms}})
+}
+
+/// Puts a client with these routes, and its gate, on each of `boxes`.
+fn add_clients(entries: &mut Map<String, Value>, boxes: Range<u16>, routes: &Value) {
+    for id in boxes {
+        let mut add = |name: String, kind: &str, attrs: Value, routes: &Value| {
+            entries.insert(name, json!({"type": kind, "box": address(id), "attrs": attrs, "routes": routes}));
+        };
+        // Clients give up now and then, so that there are also commands without an answer.
+        let patience = json!({"retry_ms": 100, "retry_ms_max": 500, "give_up_ms": 2000});
+        add(client_name(id), "client", patience, routes);
+        add(
+            format!("gate-{id}"),
+            "gate",
+            json!({"at": address(id).ip()}),
+            &json!({"app": {client_name(id): 1}}),
+        );
+    }
+}
+
+fn read(entries: Map<String, Value>, registry: &Registry) -> Configuration {
+    config::read(&Value::Object(entries).to_string(), Format::Json, registry).expect("a valid configuration")
+}
+
+/// The name of the client on a box.
+fn client_name(id: u16) -> String {
+    format!("client-{id}")
+}

@@ -1,0 +1,80 @@
+//! An agent with ports through which users drive another agent: one for lines, one for HTTP.
+
+use std::collections::VecDeque;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use bytes::Bytes;
+use ovid_agent::time::Time;
+use ovid_agent::{
+    Agent, Carries, Configure, Conn, Exchange, HttpResponse, HttpSettings, Input, Mistake, NetworkEvent,
+    NetworkRequest, Outbox, PortId, Setup, Stream, Text,
+};
+
+/// The port for lines. Each line is a command, and gets one line as its answer.
+pub(super) const LINES_PORT: u16 = 7000;
+/// The port for HTTP. The body of each request is a command, and that of the response its answer.
+pub(super) const HTTP_PORT: u16 = 7001;
+/// How long a user of HTTP may wait for an answer.
+const HTTP_TIME_MAX: Duration = Duration::from_secs(3);
+
+/// The agent `gate`. Its route `app` leads to the other agent, which answers all commands in order.
+pub(super) struct Gate {
+    ip: IpAddr,
+    /// Who has asked and got no answer, in order.
+    askers: VecDeque<Asker>,
+}
+
+enum Asker {
+    Line(Conn),
+    Http(Exchange),
+}
+
+impl Configure for Gate {
+    fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
+        setup.need_route("app")?;
+        Ok(Self { ip: setup.need_attr("at")?, askers: VecDeque::new() })
+    }
+}
+
+impl Gate {
+    fn ask(&mut self, asker: Asker, command: &[u8], out: &mut Outbox<Text>) {
+        self.askers.push_back(asker);
+        out.send("app", Text(String::from_utf8_lossy(command).into_owned()));
+    }
+
+    fn answer(&mut self, answer: String, out: &mut Outbox<Text>) {
+        match self.askers.pop_front() {
+            Some(Asker::Line(conn)) => {
+                out.outside(NetworkRequest::Frames { conn, bytes: Bytes::from(answer + "\n") });
+            }
+            Some(Asker::Http(exchange)) => out.respond(exchange, HttpResponse::text(answer)),
+            None => {}
+        }
+    }
+}
+
+impl Agent for Gate {
+    type Msg = Text;
+
+    fn handle(&mut self, _: Time, input: Input<'_, Text>, out: &mut Outbox<Text>) {
+        match input {
+            Input::Start => {
+                let (at, carries) =
+                    (SocketAddr::new(self.ip, LINES_PORT), Carries::Stream(Stream::of_lines(1000)));
+                out.outside(NetworkRequest::Listen { port: PortId(1), at, carries });
+                let http = Box::new(HttpSettings { time_max: HTTP_TIME_MAX, ..HttpSettings::default() });
+                let at = SocketAddr::new(self.ip, HTTP_PORT);
+                out.outside(NetworkRequest::Serve { port: PortId(2), at, http });
+            }
+            Input::Outside(NetworkEvent::Lines { conn, lines }) => {
+                lines.for_each(|line| self.ask(Asker::Line(conn), line, out));
+            }
+            Input::Outside(NetworkEvent::HttpRequest { exchange, request, .. }) => {
+                self.ask(Asker::Http(exchange), &request.body, out);
+            }
+            Input::Message { message: Text(answer), .. } => self.answer(answer, out),
+            _ => {}
+        }
+    }
+}

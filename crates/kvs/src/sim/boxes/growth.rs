@@ -1,0 +1,98 @@
+//! The operator of the scenario `boxes-growing`. It adds shards and boxes, changes the number of replicas and drains
+//! boxes, without waiting for the last change. Each box gets a new configuration at a time of its own.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+use ovid_agent::rng::{Probability, Rng};
+use ovid_server::config::Configuration;
+use ovid_server::server::PortKind;
+use ovid_testbed::sim::layout::{Layout, pending_moves};
+use ovid_testbed::sim::servers::ServerWorld;
+use serde_json::{Map, Value, json};
+
+use super::{add_clients, address, read, registry, store_attrs};
+
+/// The number of boxes that the store can grow to.
+pub(super) const BOXES: u16 = 6;
+const SHARDS_MAX: u32 = 4;
+
+pub(super) struct Growth {
+    layout: Layout,
+    attrs: Value,
+    clients: u16,
+    /// The configuration with which a box starts.
+    pub(super) file: Rc<RefCell<Configuration>>,
+    /// The boxes that have an older one.
+    outdated: BTreeSet<u16>,
+    rng: Rng,
+}
+
+impl Growth {
+    pub(super) fn new(clients: u16, mut rng: Rng) -> Self {
+        let boxes: Vec<_> = (0..[1, 3][rng.index(2)]).map(address).collect();
+        let layout = Layout { replicas: boxes.len(), boxes, drain: Vec::new(), shards: 1 };
+        let attrs = store_attrs(clients, &mut rng);
+        let growth = Self { layout, attrs, clients, file: Rc::default(), outdated: BTreeSet::new(), rng };
+        growth.write_file();
+        growth
+    }
+
+    pub(super) fn step(&mut self, world: &mut ServerWorld) {
+        let mut rng = self.rng.fork();
+        if rng.chance(Probability::percent(3)) {
+            let layout = &mut self.layout;
+            match rng.below(3) {
+                0 => layout.shards = (layout.shards + 1).min(SHARDS_MAX),
+                1 => {
+                    layout.boxes =
+                        (0..BOXES).map(address).take(layout.boxes.len() + 1 + rng.index(3)).collect();
+                }
+                _ => {}
+            }
+            layout.shuffle(1, &mut rng);
+            self.write_file();
+            self.outdated = (0..BOXES + self.clients).collect();
+        }
+        self.reload(world, || rng.chance(Probability::percent(30)));
+    }
+
+    /// Starts the boxes that are down, and gives all boxes the last configuration.
+    pub(super) fn finish(&mut self, world: &mut ServerWorld) {
+        for id in 0..BOXES + self.clients {
+            if !world.runs(id) {
+                world.start(id);
+            }
+            self.outdated.insert(id);
+        }
+        self.reload(world, || true);
+    }
+
+    /// Describes something that has not moved to its place.
+    pub(super) fn pending(&self, world: &mut ServerWorld) -> Option<String> {
+        let status = |id| serde_json::from_slice(&world.ask_inside(id, "status").concat()).expect("a status");
+        let statuses: Vec<_> = (0..BOXES).map(status).collect();
+        pending_moves(&self.file.borrow(), &statuses).pop()
+    }
+
+    fn reload(&mut self, world: &mut ServerWorld, mut is_due: impl FnMut() -> bool) {
+        for id in self.outdated.clone() {
+            if is_due() && world.runs(id) && !world.is_paused(id) {
+                let session = world.connect(id, PortKind::Masters);
+                world.send(session, format!("reload {}\n", self.file.borrow().to_line()).as_bytes());
+                self.outdated.remove(&id);
+            }
+        }
+    }
+
+    fn write_file(&self) {
+        let mut entries = Map::new();
+        entries.insert("store".to_owned(), self.layout.entry(&self.attrs));
+        for id in 0..BOXES {
+            entries.insert(format!("box-{id}"), json!({"type": "box", "box": address(id)}));
+        }
+        add_clients(&mut entries, BOXES..BOXES + self.clients, &json!({"kvs": {"store": 1}}));
+        self.file.replace(read(entries, &registry()));
+    }
+}

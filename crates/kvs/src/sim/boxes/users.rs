@@ -1,0 +1,252 @@
+//! The users of the boxes. Each sends one command at a time, and changes the way by which it reaches its box whenever a
+//! connection ends.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use ovid_agent::HttpRequest;
+use ovid_agent::rng::{Probability, Rng};
+use ovid_agent::time::Time;
+use ovid_server::server::PortKind;
+use ovid_sim::linear::RegisterOutput;
+use ovid_testbed::sim::servers::{ServerWorld, Visitor};
+
+use super::gate::{HTTP_PORT, LINES_PORT};
+use super::{FIRST_USER, KEYS, address, client_name, ip};
+use crate::sim::{Asked, Histories};
+
+/// A broken rule: its name, and a description.
+pub(super) type Failure = (&'static str, String);
+
+/// After this long without an answer a user hangs up. It is longer than all time limits of the boxes.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// The probability that a user without a pending command sends one in a step.
+const COMMAND: Probability = Probability::percent(50);
+/// The probability that a user hangs up after an answer.
+const LEAVES: Probability = Probability::percent(10);
+
+pub(super) struct Users {
+    users: Vec<User>,
+    /// The users by their connections.
+    connections: BTreeMap<Visitor, usize>,
+    histories: Histories,
+    answers: u64,
+}
+
+struct User {
+    /// Its box, and the machine from which it dials.
+    home: u16,
+    machine: u16,
+    connection: Option<Connection>,
+    pending: Option<Pending>,
+    /// After healing: how many keys it has read.
+    keys_read: u64,
+}
+
+/// The way by which a user reaches its box.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Way {
+    /// A session that is attached to the client. The first line says so.
+    Session,
+    /// The port for lines.
+    Lines,
+    /// One HTTP request for each command.
+    Http,
+}
+
+struct Connection {
+    visitor: Visitor,
+    way: Way,
+    /// The beginning of a line.
+    unfinished: Vec<u8>,
+    attached: bool,
+}
+
+/// A command without an answer.
+struct Pending {
+    command: String,
+    asked: Asked,
+    since: Time,
+}
+
+impl Users {
+    /// Users of the clients, each with a machine of its own.
+    pub(super) fn new(world: &mut ServerWorld, stores: u16, clients: u16) -> Self {
+        let user = |number| User {
+            home: stores + number,
+            machine: world.add_machine(ip(FIRST_USER, number)),
+            connection: None,
+            pending: None,
+            keys_read: 0,
+        };
+        let users = (0..clients).map(user).collect();
+        Self { users, connections: BTreeMap::new(), histories: Histories::default(), answers: 0 }
+    }
+
+    /// The number of answers so far.
+    pub(super) fn answers(&self) -> u64 {
+        self.answers
+    }
+
+    /// Checks the histories that have grown enough, or all of them if `at_once` is set.
+    pub(super) fn check(&mut self, at_once: bool) -> Result<(), Failure> {
+        self.histories.check(at_once).map_err(|what| ("linearizable", what))
+    }
+
+    /// Describes what could not be checked.
+    pub(super) fn undecided(&self) -> Option<String> {
+        self.histories.undecided()
+    }
+
+    /// Lets some users send a command.
+    pub(super) fn act(&mut self, world: &mut ServerWorld, step: u64, rng: &mut Rng) {
+        for number in 0..self.users.len() {
+            let mut rng = rng.fork();
+            if !rng.chance(COMMAND) {
+                continue;
+            }
+            let key = rng.below(KEYS);
+            let command = match rng.below(20) {
+                0..9 => format!("put k{key} v{step}-{number}"),
+                9..17 => format!("get k{key}"),
+                _ => format!("delete k{key}"),
+            };
+            self.command(world, number, command, &mut rng);
+        }
+    }
+
+    /// After all faults have ended: lets every user read the next key. Describes a user who has not read all keys.
+    pub(super) fn read_all(&mut self, world: &mut ServerWorld, rng: &mut Rng) -> Option<String> {
+        let mut unserved = None;
+        for number in 0..self.users.len() {
+            let User { home, keys_read: key, .. } = self.users[number];
+            if key < KEYS && world.runs(home) {
+                unserved.get_or_insert_with(|| format!("the user of box {home} cannot read k{key}"));
+                self.command(world, number, format!("get k{key}"), rng);
+            }
+        }
+        unserved
+    }
+
+    /// Sends a command, if the user has none pending.
+    fn command(&mut self, world: &mut ServerWorld, number: usize, command: String, rng: &mut Rng) {
+        if let Some(pending) = &self.users[number].pending {
+            if world.now().since(pending.since) > PATIENCE {
+                self.hang_up(world, number);
+            }
+            return;
+        }
+        let leaves = self.users[number].connection.is_some() && rng.chance(LEAVES);
+        if leaves {
+            self.hang_up(world, number);
+        }
+        let User { home, machine, ref mut connection, ref mut pending, .. } = self.users[number];
+        if connection.is_none() {
+            let way = *rng.pick(&[Way::Session, Way::Lines, Way::Http]).expect("there are some");
+            let Some(visitor) = connect(world, way, (home, machine), &command) else { return };
+            self.connections.insert(visitor, number);
+            *connection =
+                Some(Connection { visitor, way, unfinished: Vec::new(), attached: way != Way::Session });
+        }
+        if let Some(Connection { visitor, way: Way::Session | Way::Lines, .. }) = connection {
+            world.send(*visitor, format!("{command}\n").as_bytes());
+        }
+        let asked = self.histories.ask(&command).expect("a command of the store");
+        *pending = Some(Pending { command, asked, since: world.now() });
+    }
+
+    /// Ends a user's connection. The result of a pending command stays unknown.
+    fn hang_up(&mut self, world: &mut ServerWorld, number: usize) {
+        let user = &mut self.users[number];
+        user.pending = None;
+        if let Some(Connection { visitor, .. }) = user.connection.take() {
+            self.connections.remove(&visitor);
+            world.hang_up(visitor);
+        }
+    }
+
+    /// Reads the answers that have arrived.
+    pub(super) fn read(&mut self, world: &mut ServerWorld) -> Result<(), Failure> {
+        for visitor in world.take_visited() {
+            let Some(&number) = self.connections.get(&visitor) else { continue };
+            let Some(connection) = &mut self.users[number].connection else { continue };
+            let lines = connection.read(world);
+            let is_over = world.is_closed(visitor) || (connection.way == Way::Http && !lines.is_empty());
+            for line in lines {
+                self.answered(number, &line)?;
+            }
+            if is_over {
+                self.hang_up(world, number);
+            }
+        }
+        Ok(())
+    }
+
+    fn answered(&mut self, number: usize, line: &str) -> Result<(), Failure> {
+        let user = &mut self.users[number];
+        let Some(Pending { command, asked, .. }) = user.pending.take() else {
+            return Err((
+                "answered",
+                format!("the user of box {} gets {line:?} without a command", user.home),
+            ));
+        };
+        self.answers += 1;
+        if command == format!("get k{}", user.keys_read) && RegisterOutput::of_answer(line).is_some() {
+            user.keys_read += 1;
+        }
+        self.histories.answer(&asked, line);
+        self.check(false)
+    }
+
+    /// From now on only commands of [`Users::read_all`] count.
+    pub(super) fn begin_reading_all(&mut self) {
+        for user in &mut self.users {
+            user.keys_read = 0;
+        }
+    }
+}
+
+/// Connects a user to its box. HTTP requests carry their command at once. `None` if there is no session, because the box
+/// does not run.
+fn connect(world: &mut ServerWorld, way: Way, (home, machine): (u16, u16), command: &str) -> Option<Visitor> {
+    let port = |number| SocketAddr::new(address(home).ip(), number);
+    Some(match way {
+        Way::Session if !world.runs(home) => return None,
+        Way::Session => {
+            let visitor = world.connect(home, PortKind::Masters);
+            world.send(visitor, format!("attach {}\n", client_name(home)).as_bytes());
+            visitor
+        }
+        Way::Lines => world.dial(machine, port(LINES_PORT)),
+        Way::Http => {
+            let request = HttpRequest::new("POST", "/").with_body(command.to_owned());
+            world.request(machine, port(HTTP_PORT), &request)
+        }
+    })
+}
+
+impl Connection {
+    /// Reads the answers that are complete.
+    fn read(&mut self, world: &mut ServerWorld) -> Vec<String> {
+        if self.way == Way::Http {
+            let response = world.response(self.visitor).filter(|response| !response.open);
+            // An error of the host says nothing about the command.
+            let text = |status, body| if status == 200 { body } else { format!("unknown status {status}") };
+            return response
+                .map(|response| text(response.status, String::from_utf8_lossy(&response.body).into_owned()))
+                .into_iter()
+                .collect();
+        }
+        self.unfinished.extend(world.take(self.visitor));
+        let whole = self.unfinished.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
+        let lines = String::from_utf8_lossy(&self.unfinished[..whole]).into_owned();
+        self.unfinished.drain(..whole);
+        let mut lines: Vec<String> = lines.lines().map(str::to_owned).collect();
+        if !self.attached && !lines.is_empty() {
+            self.attached = true;
+            lines.remove(0);
+        }
+        lines
+    }
+}

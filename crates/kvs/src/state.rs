@@ -1,0 +1,357 @@
+//! The state of a store: a function of the committed records only.
+
+mod moving;
+mod rows;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ovid_agent::Index;
+use serde::{Deserialize, Serialize};
+
+use self::rows::Changed;
+use super::message::{Answer, Ask, ClientSession, KvsMessage, Operation};
+
+/// The values by key, and the last answers to clients.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct State {
+    entries: BTreeMap<String, String>,
+    /// The remembered clients, by the index of the record that opened the session.
+    clients: BTreeMap<u64, Remembered>,
+    /// The clients by the index of their last record: the first is the next to be evicted.
+    by_use: BTreeSet<(u64, u64)>,
+    clients_max: usize,
+    /// The index of the last record.
+    applied: Index,
+    /// The ranges of indexes whose records are missing because the log was damaged, each as first and last.
+    missing: Vec<(u64, u64)>,
+    /// The number of shards with which the store began, if an older log says so.
+    divided: Option<u32>,
+    /// For a shard other than the first, whose clients have opened their sessions there: the greatest number of a session
+    /// that was forgotten here.
+    guests: Option<u64>,
+    /// The rows that have changed since the last request for rows. Nothing is tracked before the first request: a log
+    /// that is replayed from its start never makes one.
+    changed: Option<Changed>,
+}
+
+/// One client.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Remembered {
+    nonce: u64,
+    used: u64,
+    /// The number of its last changing request, with the answer. Reads are not stored: they can be repeated, and their
+    /// results may be long.
+    last: Option<(u64, Answer)>,
+}
+
+/// What the committed state knows about a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Known {
+    /// It is new, and has to go through the log.
+    New,
+    /// It was applied, with this answer.
+    Answered(Answer),
+    /// It is older than the client's last request, so no answer is needed.
+    Past,
+    /// The client is unknown, at least so far: the log decides.
+    Stranger,
+}
+
+impl State {
+    /// An empty store that remembers at most `clients_max` clients.
+    pub(super) fn new(clients_max: usize) -> Self {
+        Self {
+            entries: BTreeMap::new(),
+            clients: BTreeMap::new(),
+            by_use: BTreeSet::new(),
+            clients_max,
+            applied: Index(0),
+            missing: Vec::new(),
+            divided: None,
+            guests: None,
+            changed: None,
+        }
+    }
+
+    /// From now on, sessions that were opened at another store are accepted.
+    pub(super) fn accept_guests(&mut self) {
+        self.guests.get_or_insert(0);
+    }
+
+    pub(super) fn divided(&self) -> Option<u32> {
+        self.divided
+    }
+
+    /// The keys with their values.
+    pub(super) fn entries(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.entries.iter()
+    }
+
+    pub(super) fn keys(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub(super) fn clients(&self) -> usize {
+        self.clients.len()
+    }
+
+    /// The index of the last record.
+    pub(super) fn applied(&self) -> Index {
+        self.applied
+    }
+
+    /// The number of missing records.
+    pub(super) fn missing(&self) -> u64 {
+        self.missing.iter().map(|(first, last)| last - first + 1).sum()
+    }
+
+    /// Whether a request was applied before.
+    pub(super) fn known(&self, ask: &Ask) -> Known {
+        if ask.operation.only_reads() {
+            return Known::New;
+        }
+        let Some(client) = self.remembered(ask.session) else {
+            return Known::Stranger;
+        };
+        match &client.last {
+            Some((number, answer)) if *number == ask.number => Known::Answered(answer.clone()),
+            Some((number, _)) if *number > ask.number => Known::Past,
+            _ => Known::New,
+        }
+    }
+
+    /// Applies the record at `index` and returns the answer to the client; `None` if the client has moved on.
+    pub(super) fn apply(&mut self, index: Index, record: &KvsMessage) -> Option<KvsMessage> {
+        self.advance(index);
+        match record {
+            KvsMessage::Open { nonce } => {
+                let session = ClientSession { index: index.0, nonce: *nonce };
+                self.remember(session, index);
+                Some(KvsMessage::Opened { session })
+            }
+            KvsMessage::Ask(ask) => {
+                let answer = self.answer(index, ask)?;
+                Some(KvsMessage::Answer { session: ask.session, number: ask.number, answer })
+            }
+            KvsMessage::Divide { shards } => {
+                self.divided.get_or_insert(if self.entries.is_empty() { *shards } else { 1 });
+                self.shards_changed();
+                None
+            }
+            KvsMessage::Opened { .. } | KvsMessage::Answer { .. } => None,
+        }
+    }
+
+    /// Counts a record, even if it cannot be decoded.
+    pub(super) fn advance(&mut self, index: Index) {
+        if index.0 > self.applied.0 + 1 {
+            self.missing.push((self.applied.0 + 1, index.0 - 1));
+            self.missing_changed();
+        }
+        self.applied = self.applied.max(index);
+    }
+
+    fn answer(&mut self, index: Index, ask: &Ask) -> Option<Answer> {
+        let opened_at = ask.session.index;
+        let is_new = match self.guests {
+            Some(forgotten) => opened_at > forgotten,
+            // The record that opened the session is lost. Requests after it were applied at the time, and have to be
+            // applied again now.
+            None => self.missing.iter().any(|(first, last)| (*first..=*last).contains(&opened_at)),
+        };
+        if is_new && !self.clients.contains_key(&opened_at) {
+            self.remember(ask.session, index);
+        }
+        // Repetitions are detected here, not on arrival: both copies may have been proposed.
+        let answer = match self.known(ask) {
+            Known::New => self.perform(&ask.operation),
+            Known::Answered(answer) => return Some(answer),
+            Known::Past => return None,
+            Known::Stranger => return Some(Answer::Forgotten),
+        };
+        if let Some(client) = self.clients.get_mut(&ask.session.index) {
+            self.by_use.remove(&(client.used, ask.session.index));
+            self.by_use.insert((index.0, ask.session.index));
+            client.used = index.0;
+            if !ask.operation.only_reads() {
+                client.last = Some((ask.number, answer.clone()));
+            }
+            self.client_changed(ask.session.index);
+        }
+        Some(answer)
+    }
+
+    fn perform(&mut self, operation: &Operation) -> Answer {
+        if !operation.only_reads() {
+            self.key_changed(operation.key());
+        }
+        match operation {
+            Operation::Put { key, value } => {
+                self.entries.insert(key.clone(), value.clone());
+                Answer::Done
+            }
+            Operation::Get { key } => match self.entries.get(key) {
+                Some(value) => Answer::Value(value.clone()),
+                None => Answer::Nothing,
+            },
+            Operation::Delete { key } => match self.entries.remove(key) {
+                Some(_) => Answer::Done,
+                None => Answer::Nothing,
+            },
+        }
+    }
+
+    fn remember(&mut self, session: ClientSession, used: Index) {
+        let client = Remembered { nonce: session.nonce, used: used.0, last: None };
+        if let Some(other) = self.clients.insert(session.index, client) {
+            self.by_use.remove(&(other.used, session.index));
+        }
+        self.by_use.insert((used.0, session.index));
+        self.client_changed(session.index);
+        self.evict_clients();
+    }
+
+    fn remembered(&self, session: ClientSession) -> Option<&Remembered> {
+        self.clients.get(&session.index).filter(|client| client.nonce == session.nonce)
+    }
+
+    /// Evicts the least recently used clients.
+    fn evict_clients(&mut self) {
+        while self.clients.len() > self.clients_max {
+            let Some((_, client)) = self.by_use.pop_first() else { return };
+            self.forget(client);
+        }
+    }
+
+    fn forget(&mut self, index: u64) {
+        if let Some(client) = self.clients.remove(&index) {
+            self.by_use.remove(&(client.used, index));
+        }
+        self.client_changed(index);
+        if let Some(forgotten) = &mut self.guests {
+            *forgotten = index.max(*forgotten);
+            self.shards_changed();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ask(session: ClientSession, number: u64, operation: Operation) -> KvsMessage {
+        KvsMessage::Ask(Ask { session, number, operation })
+    }
+
+    fn put(value: &str) -> Operation {
+        Operation::Put { key: "k".into(), value: value.into() }
+    }
+
+    fn get() -> Operation {
+        Operation::Get { key: "k".into() }
+    }
+
+    fn open(state: &mut State, index: u64) -> ClientSession {
+        let opened = state.apply(Index(index), &KvsMessage::Open { nonce: index * 100 });
+        let session = ClientSession { index, nonce: index * 100 };
+        assert_eq!(opened, Some(KvsMessage::Opened { session }));
+        session
+    }
+
+    fn answer(message: Option<KvsMessage>) -> Option<Answer> {
+        message.map(|message| match message {
+            KvsMessage::Answer { answer, .. } => answer,
+            other => panic!("no answer: {other:?}"),
+        })
+    }
+
+    #[test]
+    fn a_repeated_request_is_applied_once() {
+        let mut state = State::new(10);
+        let (ann, bob) = (open(&mut state, 1), open(&mut state, 2));
+        let delete = ask(ann, 2, Operation::Delete { key: "k".into() });
+        assert_eq!(answer(state.apply(Index(3), &ask(ann, 1, put("old")))), Some(Answer::Done));
+        assert_eq!(answer(state.apply(Index(4), &delete)), Some(Answer::Done));
+        assert_eq!(answer(state.apply(Index(5), &ask(bob, 1, put("new")))), Some(Answer::Done));
+        // The repetition gets the first answer, and the new value stays. An older repetition gets no answer.
+        assert_eq!(answer(state.apply(Index(6), &delete)), Some(Answer::Done));
+        assert_eq!(state.apply(Index(7), &ask(ann, 1, put("old"))), None);
+        assert_eq!(answer(state.apply(Index(8), &ask(ann, 3, get()))), Some(Answer::Value("new".into())));
+    }
+
+    #[test]
+    fn a_repeated_read_is_executed_again() {
+        let mut state = State::new(10);
+        let ann = open(&mut state, 1);
+        assert_eq!(answer(state.apply(Index(2), &ask(ann, 1, get()))), Some(Answer::Nothing));
+        state.apply(Index(3), &ask(ann, 2, put("v")));
+        assert_eq!(answer(state.apply(Index(4), &ask(ann, 1, get()))), Some(Answer::Value("v".into())));
+    }
+
+    #[test]
+    fn the_least_recently_used_client_is_evicted_and_can_change_nothing() {
+        let mut state = State::new(2);
+        let (ann, bob) = (open(&mut state, 1), open(&mut state, 2));
+        state.apply(Index(3), &ask(ann, 1, put("ann")));
+        let carol = open(&mut state, 4);
+        assert_eq!(state.clients(), 2);
+        assert_eq!(answer(state.apply(Index(5), &ask(bob, 1, put("bob")))), Some(Answer::Forgotten));
+        assert_eq!(answer(state.apply(Index(6), &ask(ann, 1, put("ann")))), Some(Answer::Done));
+        assert_eq!(answer(state.apply(Index(7), &ask(carol, 1, get()))), Some(Answer::Value("ann".into())));
+    }
+
+    #[test]
+    fn a_client_whose_opening_record_is_lost_is_accepted() {
+        let mut state = State::new(2);
+        let ann = ClientSession { index: 1, nonce: 9 };
+        assert_eq!(answer(state.apply(Index(4), &ask(ann, 1, put("v")))), Some(Answer::Done));
+        assert_eq!((state.keys(), state.missing(), state.applied()), (1, 3, Index(4)));
+        assert_eq!(answer(state.apply(Index(5), &ask(ann, 1, put("w")))), Some(Answer::Done));
+        assert_eq!(answer(state.apply(Index(6), &ask(ann, 2, get()))), Some(Answer::Value("v".into())));
+    }
+
+    #[test]
+    fn a_later_shard_accepts_a_session_once_and_never_again_after_forgetting_it() {
+        let mut state = State::new(2);
+        state.accept_guests();
+        let guest = |index| ClientSession { index, nonce: index };
+        let done = |state: &mut State, at, of, number, value| {
+            answer(state.apply(Index(at), &ask(guest(of), number, put(value))))
+        };
+        assert_eq!(done(&mut state, 1, 20, 5, "first"), Some(Answer::Done));
+        assert_eq!(done(&mut state, 2, 30, 1, "second"), Some(Answer::Done));
+        assert_eq!(done(&mut state, 3, 20, 5, "first"), Some(Answer::Done), "a repetition");
+        assert_eq!(state.entries["k"], "second");
+        // With a third client, the one whose last change is oldest is forgotten.
+        assert_eq!(done(&mut state, 4, 40, 1, "third"), Some(Answer::Done));
+        for forgotten in [20, 15] {
+            assert_eq!(done(&mut state, 5, forgotten, 5, "first"), Some(Answer::Forgotten));
+        }
+        assert_eq!(state.entries["k"], "third");
+        assert_eq!(done(&mut state, 6, 21, 1, "fourth"), Some(Answer::Done));
+    }
+
+    #[test]
+    fn the_first_record_of_an_older_log_decides_among_how_many_shards_empty_stores_are_divided() {
+        let divide = |state: &mut State, at, shards| {
+            state.apply(Index(at), &KvsMessage::Divide { shards });
+            state.divided()
+        };
+        let mut state = State::new(2);
+        assert_eq!(divide(&mut state, 1, 4), Some(4));
+        assert_eq!(divide(&mut state, 2, 5), Some(4));
+        let mut state = State::new(2);
+        let ann = open(&mut state, 1);
+        state.apply(Index(2), &ask(ann, 1, put("v")));
+        assert_eq!(divide(&mut state, 3, 4), Some(1), "it has keys");
+    }
+
+    #[test]
+    fn a_client_of_another_store_is_not_mistaken_for_one_of_this() {
+        let mut state = State::new(2);
+        let ann = open(&mut state, 1);
+        let stranger = ClientSession { nonce: ann.nonce + 1, ..ann };
+        assert_eq!(answer(state.apply(Index(2), &ask(stranger, 1, put("x")))), Some(Answer::Forgotten));
+        assert_eq!(state.keys(), 0);
+    }
+}

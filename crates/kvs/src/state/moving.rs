@@ -1,0 +1,93 @@
+//! Keys that move to another shard, and the sessions that go with them.
+//!
+//! **Invariant.** A store that remembers a client knows a number at least as great as that of each request of the client
+//! that has changed one of its keys, here or in the shards that had the key before. So a client that either store has
+//! forgotten is forgotten afterwards.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use ovid_agent::WireError;
+use ovid_agent::codec::{Encoded, Fixed, Reader, encoded};
+
+use super::{Answer, Remembered, State};
+
+/// What one shard sends another. It stands in the log of the receiver.
+struct Exported {
+    entries: Vec<(String, String)>,
+    clients: BTreeMap<u64, Client>,
+    /// Sessions up to this one are forgotten, unless they are in `clients`.
+    forgotten: u64,
+}
+
+struct Client {
+    nonce: u64,
+    /// The number of its last change, and whether the answer was `Done` rather than `Nothing`.
+    last: Option<(u64, bool)>,
+}
+
+encoded! { struct Exported { entries, clients, forgotten } }
+encoded! { struct Client { nonce as Fixed, last } }
+
+impl State {
+    pub(crate) fn keys_from(&self, first: &str) -> impl Iterator<Item = (&str, usize)> {
+        let entries = self.entries.range::<str, _>((Bound::Included(first), Bound::Unbounded));
+        entries.map(|(key, value)| (key.as_str(), value.len()))
+    }
+
+    pub(crate) fn export(&self, keys: &[&str]) -> Vec<u8> {
+        let entry = |key: &&str| Some(((*key).to_owned(), self.entries.get(*key)?.clone()));
+        let client = |index| {
+            let Remembered { nonce, last, .. } = &self.clients[&index];
+            let last = last.as_ref().map(|(number, answer)| (*number, *answer == Answer::Done));
+            (index, Client { nonce: *nonce, last })
+        };
+        let mut newest = self.by_use.iter().rev().map(|(_, index)| *index);
+        let clients = newest.by_ref().take(CLIENTS_EXPORTED_MAX).map(client).collect();
+        // The first shard has opened every session, so those that it does not have are forgotten.
+        let forgotten = newest.fold(self.guests.unwrap_or(self.applied.0), u64::max);
+        Exported { entries: keys.iter().filter_map(entry).collect(), clients, forgotten }.encoded()
+    }
+
+    pub(crate) fn import(&mut self, bytes: &[u8]) -> Result<(), WireError> {
+        let Exported { entries, clients, forgotten } = Reader::copying(bytes).read_all()?;
+        for (key, value) in entries {
+            self.key_changed(&key);
+            self.entries.insert(key, value);
+        }
+        let own = self.clients.range(..=forgotten).map(|(index, _)| *index);
+        let lost: Vec<u64> = own.filter(|index| !clients.contains_key(index)).collect();
+        for (index, client) in &clients {
+            self.merge(*index, client);
+        }
+        for index in lost {
+            self.forget(index);
+        }
+        self.guests = self.guests.map(|own| own.max(forgotten));
+        self.shards_changed();
+        self.evict_clients();
+        Ok(())
+    }
+
+    pub(crate) fn remove(&mut self, key: &str) {
+        self.key_changed(key);
+        self.entries.remove(key);
+    }
+
+    fn merge(&mut self, index: u64, theirs: &Client) {
+        let last =
+            theirs.last.map(|(number, done)| (number, if done { Answer::Done } else { Answer::Nothing }));
+        match self.clients.get_mut(&index) {
+            Some(own) if own.nonce == theirs.nonce && own.last < last => own.last = last,
+            None if self.guests.is_some_and(|forgotten| index > forgotten) => {
+                self.clients.insert(index, Remembered { nonce: theirs.nonce, used: self.applied.0, last });
+                self.by_use.insert((self.applied.0, index));
+            }
+            _ => return,
+        }
+        self.client_changed(index);
+    }
+}
+
+/// At most 30 bytes each. Clients that were silent for longer have to open new sessions.
+const CLIENTS_EXPORTED_MAX: usize = 10_000;

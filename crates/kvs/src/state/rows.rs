@@ -1,0 +1,259 @@
+//! The state of a store as rows: tracks which have changed, and restores a store from them.
+//!
+//! The row of a key holds its value unchanged. The row of a client holds its state as JSON. One more row lists the
+//! missing records, and one holds what a store knows as a shard. Everything else in the state is derived from these.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use ovid_agent::{Index, Row};
+
+use super::State;
+
+/// The changes since the last request for rows.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Changed {
+    keys: BTreeSet<String>,
+    clients: BTreeSet<u64>,
+    missing: bool,
+    shards: bool,
+}
+
+impl State {
+    /// The rows that have changed since the last call or the last restore; all rows if there was neither.
+    pub(crate) fn take_rows(&mut self) -> Vec<Row> {
+        let changed = self.changed.replace(Changed::default()).unwrap_or_else(|| Changed {
+            keys: self.entries.keys().cloned().collect(),
+            clients: self.clients.keys().copied().collect(),
+            missing: !self.missing.is_empty(),
+            shards: self.divided.is_some() || self.guests.is_some_and(|forgotten| forgotten > 0),
+        });
+        let keys = changed.keys.iter().map(|key| self.row_of_key(key));
+        let clients = changed.clients.iter().map(|index| self.row_of_client(*index));
+        let missing = changed.missing.then(|| Row { key: MISSING.into(), value: Some(json(&self.missing)) });
+        let shards = (self.divided, self.guests.unwrap_or_default());
+        let shards = changed.shards.then(|| Row { key: SHARDS.into(), value: Some(json(&shards)) });
+        keys.chain(clients).chain(missing).chain(shards).collect()
+    }
+
+    /// Clears the state before it is restored from rows.
+    pub(crate) fn begin_restoring(&mut self) {
+        let guests = self.guests.map(|_| 0);
+        *self = Self { guests, changed: Some(Changed::default()), ..Self::new(self.clients_max) };
+    }
+
+    /// Restores a row. Returns whether it is valid.
+    pub(crate) fn restore(&mut self, row: &Row) -> bool {
+        let (Some((sort, name)), Some(value)) = (row.key.split_first(), &row.value) else { return false };
+        let taken = match *sort {
+            KEY => self.restore_key(name, value),
+            CLIENT => self.restore_client(name, value),
+            _ if row.key == MISSING => {
+                serde_json::from_slice(value).ok().map(|missing| self.missing = missing)
+            }
+            _ if row.key == SHARDS => serde_json::from_slice(value).ok().map(|(divided, forgotten)| {
+                self.divided = divided;
+                self.guests = self.guests.map(|_| forgotten);
+            }),
+            _ => None,
+        };
+        taken.is_some()
+    }
+
+    /// All rows are restored. They cover the records up to `last`.
+    pub(crate) fn end_restoring(&mut self, last: Index) {
+        self.applied = last;
+    }
+
+    /// Notes that a key was set or deleted.
+    pub(super) fn key_changed(&mut self, key: &str) {
+        if let Some(changed) = self.changed.as_mut().filter(|changed| !changed.keys.contains(key)) {
+            changed.keys.insert(key.to_owned());
+        }
+    }
+
+    /// Notes that the state of a client has changed.
+    pub(super) fn client_changed(&mut self, index: u64) {
+        if let Some(changed) = &mut self.changed {
+            changed.clients.insert(index);
+        }
+    }
+
+    /// Notes that more records are missing.
+    pub(super) fn missing_changed(&mut self) {
+        if let Some(changed) = &mut self.changed {
+            changed.missing = true;
+        }
+    }
+
+    /// Notes that the row about shards has changed.
+    pub(super) fn shards_changed(&mut self) {
+        if let Some(changed) = &mut self.changed {
+            changed.shards = true;
+        }
+    }
+
+    fn row_of_key(&self, key: &str) -> Row {
+        let value = self.entries.get(key).map(|value| Bytes::copy_from_slice(value.as_bytes()));
+        Row { key: [&[KEY], key.as_bytes()].concat().into(), value }
+    }
+
+    fn row_of_client(&self, index: u64) -> Row {
+        let key = [&[CLIENT][..], &index.to_be_bytes()].concat().into();
+        Row { key, value: self.clients.get(&index).map(json) }
+    }
+
+    fn restore_key(&mut self, name: &[u8], value: &[u8]) -> Option<()> {
+        let (name, value) = (std::str::from_utf8(name).ok()?, std::str::from_utf8(value).ok()?);
+        self.entries.insert(name.to_owned(), value.to_owned());
+        Some(())
+    }
+
+    fn restore_client(&mut self, name: &[u8], value: &[u8]) -> Option<()> {
+        let index = u64::from_be_bytes(name.try_into().ok()?);
+        let client: super::Remembered = serde_json::from_slice(value).ok()?;
+        self.by_use.insert((client.used, index));
+        self.clients.insert(index, client);
+        Some(())
+    }
+}
+
+fn json(value: &impl serde::Serialize) -> Bytes {
+    serde_json::to_vec(value).expect("numbers and texts only").into()
+}
+
+/// The first byte in the row of a key.
+const KEY: u8 = b'k';
+/// The first byte in the row of a client. The index of the session follows.
+const CLIENT: u8 = b'c';
+/// The row that lists the missing records.
+const MISSING: &[u8] = b"missing";
+/// The row with the number of shards, and the greatest number of a forgotten session of another store.
+const SHARDS: &[u8] = b"shards";
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::super::super::message::{Ask, ClientSession, KvsMessage, Operation};
+    use super::*;
+
+    /// A step of a test: a record of a client about a key, a missing record, or a request for rows.
+    #[derive(Clone, Debug)]
+    enum Step {
+        Open,
+        Ask { client: usize, number: u64, operation: Operation },
+        Divide,
+        Miss,
+        TakeRows,
+    }
+
+    fn step() -> impl Strategy<Value = Step> {
+        let key = || (0..4_u8).prop_map(|number| format!("k{number}"));
+        let operation = prop_oneof![
+            (key(), "[a-z]{1,3}").prop_map(|(key, value)| Operation::Put { key, value }),
+            key().prop_map(|key| Operation::Get { key }),
+            key().prop_map(|key| Operation::Delete { key }),
+        ];
+        prop_oneof![
+            2 => Just(Step::Open),
+            8 => (0..6_usize, 1..6_u64, operation)
+                .prop_map(|(client, number, operation)| Step::Ask { client, number, operation }),
+            1 => Just(Step::Divide),
+            1 => Just(Step::Miss),
+            2 => Just(Step::TakeRows),
+        ]
+    }
+
+    /// The stored rows.
+    #[derive(Default)]
+    struct StoredRows(BTreeMap<Bytes, Bytes>);
+
+    impl StoredRows {
+        fn take(&mut self, rows: Vec<Row>) {
+            let keys: BTreeSet<Bytes> = rows.iter().map(|row| row.key.clone()).collect();
+            assert_eq!(keys.len(), rows.len(), "each key once");
+            for Row { key, value } in rows {
+                match value {
+                    Some(value) => drop(self.0.insert(key, value)),
+                    None => drop(self.0.remove(&key)),
+                }
+            }
+        }
+
+        fn restored(&self, mut state: State, last: Index) -> State {
+            state.begin_restoring();
+            for (key, value) in self.0.clone() {
+                assert!(state.restore(&Row { key, value: Some(value) }));
+            }
+            state.end_restoring(last);
+            state
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn a_store_restored_from_rows_equals_the_original(steps in vec(step(), 0..60), from in 0..60_usize, guests: bool) {
+            let new = || {
+                let mut state = State::new(3);
+                if guests {
+                    state.accept_guests();
+                }
+                state
+            };
+            let mut state = new();
+            let mut kept = StoredRows::default();
+            let (mut index, mut sessions) = (0, Vec::new());
+            for (place, step) in steps.iter().enumerate() {
+                if place == from {
+                    // Another store, restored from the rows, replaces this one.
+                    kept.take(state.take_rows());
+                    let applied = state.applied();
+                    state = kept.restored(new(), applied);
+                }
+                index += u64::from(!matches!(step, Step::TakeRows));
+                match step {
+                    Step::Open => {
+                        sessions.push(ClientSession { index, nonce: index * 7 });
+                        state.apply(Index(index), &KvsMessage::Open { nonce: index * 7 });
+                    }
+                    Step::Ask { client, number, operation } => {
+                        let session = sessions.iter().rev().nth(*client).copied();
+                        let session = session.unwrap_or(ClientSession { index: 1, nonce: 1 });
+                        let ask = Ask { session, number: *number, operation: operation.clone() };
+                        state.apply(Index(index), &KvsMessage::Ask(ask));
+                    }
+                    Step::Divide => drop(state.apply(Index(index), &KvsMessage::Divide { shards: 3 })),
+                    Step::Miss => {}
+                    Step::TakeRows => kept.take(state.take_rows()),
+                }
+            }
+            kept.take(state.take_rows());
+            let other = State { entries: [("x".to_owned(), "y".to_owned())].into(), ..new() };
+            prop_assert_eq!(kept.restored(other, state.applied()), state);
+        }
+    }
+
+    #[test]
+    fn changes_are_tracked_only_after_the_first_request_for_rows() {
+        let mut state = State::new(3);
+        state.apply(Index(1), &KvsMessage::Open { nonce: 1 });
+        assert_eq!(state.changed, None);
+        assert_eq!(state.take_rows().len(), 1);
+        assert_eq!(state.take_rows(), []);
+        state.apply(Index(2), &KvsMessage::Open { nonce: 2 });
+        assert_eq!(state.take_rows().len(), 1);
+    }
+
+    #[test]
+    fn an_invalid_row_is_refused() {
+        let mut state = State::new(3);
+        for (key, value) in [("", "x"), ("x", "y"), ("c", "{}"), ("missing", "x")] {
+            assert!(!state.restore(&Row { key: key.into(), value: Some(value.into()) }), "{key}");
+        }
+        assert!(!state.restore(&Row { key: "k1".into(), value: None }));
+    }
+}

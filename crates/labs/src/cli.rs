@@ -1,0 +1,100 @@
+//! The commands for a course, which need no checkout: `ovid master`, `ovid grade`, `ovid killall` and `ovid lab`.
+//!
+//! The master and the grader are Python scripts that are compiled into the program. They are written to the user's cache folder, in the layout of a
+//! checkout, and run from there.
+
+mod lab;
+mod scripts;
+
+use std::ffi::{OsStr, OsString};
+use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
+use std::process::{Command, ExitCode, Stdio};
+
+use anyhow::{Context, bail};
+use clap::Args;
+
+pub use self::lab::{LabCommand, run as run_lab};
+
+/// A file that is compiled into the program: its path in this project, and its contents.
+pub type File = (&'static str, &'static [u8]);
+
+// The script itself documents its arguments. (A doc comment here would replace the description of each command.)
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+pub struct ScriptArgs {
+    /// The arguments of the script; `--help` lists them
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "ARGUMENT")]
+    arguments: Vec<OsString>,
+}
+
+#[derive(Debug, Args)]
+pub struct KillallArgs {
+    /// Only print what would be stopped
+    #[arg(long)]
+    dry_run: bool,
+}
+
+pub fn run_master(args: &ScriptArgs, files: &[File]) -> anyhow::Result<ExitCode> {
+    become_script("master/master.py", &args.arguments, "ovid master", files)
+}
+
+pub fn run_grader(args: &ScriptArgs, files: &[File]) -> anyhow::Result<ExitCode> {
+    become_script("grading/grading.py", &args.arguments, "ovid grade", files)
+}
+
+pub fn run_killall(args: &KillallArgs, files: &[File]) -> anyhow::Result<ExitCode> {
+    let arguments: &[&str] = if args.dry_run { &["stop", "--dry-run"] } else { &["stop"] };
+    become_script("master/groups.py", arguments, "ovid killall", files)
+}
+
+/// Replaces this process by the script. `called` is the name of the command in the script's messages.
+fn become_script(
+    path: &str,
+    arguments: &[impl AsRef<OsStr>],
+    called: &str,
+    files: &[File],
+) -> anyhow::Result<ExitCode> {
+    let path = scripts::unpack(files)?.join(path);
+    let mut command = Command::new(find_python()?);
+    command.arg(path).args(arguments).env("OVID_CALLED_AS", called);
+    let this = std::env::current_exe().context("cannot find the path of this program")?;
+    // The scripts use this program as the server. All versions share one folder for the records of running processes.
+    for (name, value) in [("OVID_BIN", this), ("OVID_RUN_DIR", state_folder()?.join("run"))] {
+        if std::env::var_os(name).is_none_or(|value| value.is_empty()) {
+            command.env(name, value);
+        }
+    }
+    Err(command.exec()).context("Python cannot be started")
+}
+
+/// The first Python that is new enough. `python3` may be an older one.
+fn find_python() -> anyhow::Result<&'static str> {
+    const NAMES: [&str; 7] =
+        ["python3", "python3.14", "python3.13", "python3.12", "python3.11", "python3.10", "python3.9"];
+    let is_new_enough = |name: &&&str| {
+        Command::new(name)
+            .args(["-c", "import sys; sys.exit(sys.version_info < (3, 9))"])
+            .stdin(Stdio::null())
+            .stderr(Stdio::null())
+            .status()
+            .is_ok_and(|status| status.success())
+    };
+    match NAMES.iter().find(is_new_enough) {
+        Some(name) => Ok(name),
+        None => bail!("this command needs Python 3.9 or later on the PATH"),
+    }
+}
+
+/// The folder for the records of running processes.
+fn state_folder() -> anyhow::Result<PathBuf> {
+    folder_of("XDG_STATE_HOME", ".local/state")
+}
+
+/// This program's folder below one of the user's folders of the XDG Base Directory Specification.
+fn folder_of(variable: &str, in_home: &str) -> anyhow::Result<PathBuf> {
+    let named = std::env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute());
+    let folder = named.or_else(|| Some(std::env::home_dir()?.join(in_home)));
+    let folder = folder.filter(|path| path.is_absolute());
+    Ok(folder.with_context(|| format!("there is no home folder; set {variable}"))?.join("ovid"))
+}

@@ -1,0 +1,174 @@
+//! `ovid lab`: lists the labs, sets up folders for them, and checks them.
+
+use std::ffi::OsStr;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{Context, bail};
+use clap::{Args, Subcommand, ValueEnum};
+use ovid_grid::grid::{shell_word, show, table};
+
+use super::File;
+use super::scripts::{self, Readers};
+
+#[derive(Debug, Subcommand)]
+#[command(defer = true)]
+pub enum LabCommand {
+    /// List the labs
+    List,
+    /// Write an assignment and its tests to a folder, for the chatroom with starter code for a server
+    Init(InitArgs),
+    /// Check a lab: its solution has to pass all tests, and each wrong submission has to fail those that it names
+    Check(CheckArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct InitArgs {
+    /// The folder to write to; created if needed, and existing files are kept
+    #[arg(value_name = "DIR")]
+    folder: PathBuf,
+    /// The lab, one of `ovid lab list` [default: the one that the folder is called like, else chatroom]
+    #[arg(long, value_name = "NAME")]
+    lab: Option<String>,
+    /// For teachers: the whole lab with its solution and its wrong submissions, to be changed into another one
+    #[arg(long)]
+    whole: bool,
+    /// The language of the chatroom's starter code [default: python]
+    #[arg(long, short, value_enum)]
+    language: Option<Language>,
+}
+
+#[derive(Debug, Args)]
+pub struct CheckArgs {
+    /// The folder of the lab, or the name of a built-in one
+    #[arg(value_name = "DIR")]
+    lab: PathBuf,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Language {
+    Python,
+    Go,
+    Java,
+    Rust,
+}
+
+/// The lab that has starter code, and lies in other folders than the others.
+const CHATROOM: &str = "chatroom";
+/// The folder with all other labs.
+const LABS: &str = "labs/";
+
+pub fn run(command: &LabCommand, files: &[File]) -> anyhow::Result<ExitCode> {
+    match command {
+        LabCommand::List => list(files),
+        LabCommand::Init(args) => init(args, files),
+        LabCommand::Check(args) => {
+            let arguments = [OsStr::new("--check"), OsStr::new("--lab"), args.lab.as_os_str()];
+            super::become_script("grading/grading.py", &arguments, "ovid grade", files)
+        }
+    }
+}
+
+/// The names and titles of the labs. The title is the head of the assignment.
+fn labs(files: &[File]) -> Vec<Vec<String>> {
+    let folder = |path: &'static str| match path.strip_prefix(LABS)?.split_once('/')? {
+        (name, "README.md") => Some(name),
+        _ => None,
+    };
+    let assignments = files.iter().filter_map(|(path, bytes)| Some((folder(path)?, *bytes)));
+    let others = assignments.map(|(name, bytes)| {
+        let text = String::from_utf8_lossy(bytes);
+        let head = text.lines().next().unwrap_or_default().trim_start_matches("# ");
+        vec![name.to_owned(), head.trim_start_matches("Lab: ").to_owned()]
+    });
+    let chatroom = vec![CHATROOM.to_owned(), "a chatroom of servers that notice crashes".to_owned()];
+    std::iter::once(chatroom).chain(others).collect()
+}
+
+fn list(files: &[File]) -> anyhow::Result<ExitCode> {
+    show(&table::lines(&labs(files)))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn init(args: &InitArgs, files: &[File]) -> anyhow::Result<ExitCode> {
+    let labs = labs(files);
+    let is_lab = |name: &str| labs.iter().any(|lab| lab[0] == name);
+    let called = args.folder.file_name().and_then(OsStr::to_str).filter(|name| is_lab(name));
+    let lab = args.lab.as_deref().or(called).unwrap_or(CHATROOM);
+    if !is_lab(lab) {
+        bail!("--lab {lab}: there is no such lab; `ovid lab list` lists them");
+    }
+    if lab != CHATROOM && args.language.is_some() {
+        bail!("--language: only the lab {CHATROOM} has starter code");
+    }
+    if lab == CHATROOM && args.whole {
+        bail!("--whole: choose another lab; {CHATROOM} is not one folder");
+    }
+    let language = args.language.unwrap_or(Language::Python).to_possible_value().context("it has a name")?;
+    let parts = parts(lab, language.get_name(), args.whole);
+    let place_of = |path: &str| {
+        parts
+            .iter()
+            .find_map(|(from, to)| Some(args.folder.join(format!("{to}{}", path.strip_prefix(from)?))))
+    };
+    let places: Vec<_> = files.iter().filter_map(|(path, bytes)| Some((place_of(path)?, bytes))).collect();
+    if places.is_empty() {
+        bail!("this program does not contain the lab; use the command `ovid`");
+    }
+    if let Some((path, _)) = places.iter().find(|(path, _)| path.symlink_metadata().is_ok()) {
+        bail!("{} exists already, and nothing was written: choose another folder", path.display());
+    }
+    for (path, bytes) in &places {
+        scripts::write(path, bytes, Readers::Default)
+            .with_context(|| format!("cannot write {}", path.display()))?;
+    }
+    show(&next_steps(&args.folder, lab, args.whole))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The folders and files of this project that the new folder gets, and their paths there.
+fn parts(lab: &str, language: &str, whole: bool) -> Vec<(String, &'static str)> {
+    if whole {
+        return vec![(format!("{LABS}{lab}/"), "")];
+    }
+    if lab != CHATROOM {
+        return vec![
+            (format!("{LABS}{lab}/README.md"), "ASSIGNMENT.md"),
+            (format!("{LABS}{lab}/tests/"), "tests/"),
+        ];
+    }
+    vec![
+        ("docs/lab/chatroom.md".to_owned(), "ASSIGNMENT.md"),
+        ("tests/chatroom/".to_owned(), "tests/"),
+        (format!("examples/starters/{language}/"), ""),
+    ]
+}
+
+fn next_steps(folder: &Path, lab: &str, whole: bool) -> Vec<String> {
+    let quoted = shell_word(folder);
+    let folder = folder.display();
+    if whole {
+        return vec![
+            format!("{folder} is a lab of your own now. lab.json has its commands. After each change:"),
+            format!("  ovid lab check {quoted}"),
+        ];
+    }
+    if lab != CHATROOM {
+        return vec![
+            format!("{folder} has the assignment (ASSIGNMENT.md) and its tests. Next:"),
+            format!("  cd {quoted}"),
+            "  # write what the assignment asks for, and then".to_owned(),
+            format!("  ovid grade --lab {lab} --submission ."),
+        ];
+    }
+    [
+        format!(
+            "{folder} has the assignment (ASSIGNMENT.md), its tests, and starter code for your server. Next:"
+        ),
+        format!("  cd {quoted}"),
+        "  ovid grade -k alive-single  # builds your server and runs one test; without -k, all".to_owned(),
+        "  ./build && ovid master      # you are the master: try `0 start 1 10000`, then `0 alive`"
+            .to_owned(),
+    ]
+    .into()
+}

@@ -1,0 +1,315 @@
+//! The front of a service that a configuration has put on several boxes: it sends each request to the shard of its key,
+//! and each answer back to the client.
+//!
+//! **Problem.** Clients know a service by one name and send it requests with keys. The service consists of shards, and
+//! each shard of members that agree on a log. Any member takes a request for its shard.
+//!
+//! **State.** For each shard, its leader and how far its keys have moved. For each request without an answer, its client. None of
+//! it has to survive: clients repeat what is not answered, and services recognise repetitions. So there can be any number
+//! of fronts, and each may crash.
+//!
+//! **Invariants.**
+//! - A request goes to a shard that has its key, or had it and knows where it went ([`super::shard`]). A front that
+//!   knows nothing yet asks the first shard, which once had all keys.
+//! - If the routes name more shards than have keys, the front asks the shards to move keys, and carries their parcels.
+//! - A client gets one answer from a front for each time that it sends a request, or none.
+//! - A refusal is passed on only after three, or as many as the shard has members. Of several, one that leaves open whether
+//!   the request takes effect counts more.
+//!
+//! **Routes.** `<port>/<shard>.<member>` leads to one member of a shard, each counted from 1, at the port to which clients
+//! send. While no leader is known, the members are asked in this order.
+
+mod calls;
+mod shards;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+pub use ovid_agent::FRONT;
+use ovid_agent::time::Time;
+use ovid_agent::{
+    Agent, AgentBytes, Commands, Division, ErasedAgent, Input, Key, Mistake, Outbox, Outcome, Output, Peer,
+    Port, Routed, Setup,
+};
+
+use self::calls::{Call, Calls};
+use self::shards::ShardView;
+use crate::shard::Control;
+
+/// The front of a service.
+pub struct Front {
+    division: Division,
+    shards: Vec<ShardView>,
+    /// The ports to which clients send.
+    ports: BTreeSet<Port>,
+    /// The number of shards after the last move that is known to have finished.
+    divided: u32,
+    probe_at: Option<Time>,
+    calls: Calls,
+    /// The client for commands of attached sessions.
+    console: Option<Box<dyn ErasedAgent>>,
+    counts: Counts,
+}
+
+#[derive(Debug, Default)]
+struct Counts {
+    answered: u64,
+    repeated: u64,
+    refused: u64,
+    dropped: u64,
+}
+
+impl fmt::Debug for Front {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { shards, divided, calls, counts, .. } = self;
+        let mut shown = f.debug_struct("Front");
+        shown.field("shards", shards).field("divided", divided).field("calls", calls).field("counts", counts);
+        shown.finish_non_exhaustive()
+    }
+}
+
+impl Front {
+    /// The front of a service that `division` divides.
+    pub fn configure(setup: &mut Setup<'_>, division: Division) -> Result<Self, Mistake> {
+        let mut front = Self {
+            division,
+            shards: Vec::new(),
+            ports: BTreeSet::new(),
+            divided: 1,
+            probe_at: None,
+            calls: Calls::default(),
+            console: (division.console)(setup.rng()),
+            counts: Counts::default(),
+        };
+        front.reroute(setup.all_routes());
+        match front.shards.iter().position(|shard| shard.members == 0) {
+            None if !front.shards.is_empty() => Ok(front),
+            gap => {
+                let name = route(Port(1), gap.unwrap_or_default(), 0);
+                Err(Mistake::in_route(&name, "is needed and missing"))
+            }
+        }
+    }
+
+    fn reroute(&mut self, routes: &[String]) {
+        let mut members: BTreeMap<usize, u32> = BTreeMap::new();
+        self.ports.clear();
+        for (port, shard, member) in routes.iter().filter_map(|name| parse_route(name)) {
+            self.ports.insert(port);
+            let count = members.entry(shard).or_default();
+            *count = (*count).max(member + 1);
+        }
+        let len = members.last_key_value().map_or(0, |(shard, _)| shard + 1);
+        if len < self.shards.len() {
+            // Calls know their shards by number.
+            self.calls = Calls::default();
+        }
+        self.shards.resize(len, ShardView::default());
+        for (shard, view) in self.shards.iter_mut().enumerate() {
+            (view.members, view.current) = (members.get(&shard).copied().unwrap_or_default(), 0);
+        }
+    }
+
+    fn shard_count(&self) -> u32 {
+        u32::try_from(self.shards.len()).unwrap_or(u32::MAX)
+    }
+
+    /// The port for questions of the front itself.
+    fn own_port(&self) -> Port {
+        self.ports.first().copied().unwrap_or(Port(1))
+    }
+
+    /// A message of a client, of a shard, or of the console (then `from` is `None`).
+    fn message(
+        &mut self,
+        now: Time,
+        from: Option<Peer>,
+        port: Port,
+        message: AgentBytes,
+        out: &mut Outbox<AgentBytes>,
+    ) {
+        match (self.division.read)(port, &message.bytes) {
+            Ok(Routed::Request { key, call }) => {
+                let port = if self.ports.contains(&port) { port } else { self.own_port() };
+                self.request(Call::new(now, from, port, key, message), call, out);
+            }
+            Ok(Routed::Answer { call, outcome }) => self.answer(now, from, call, outcome, message, out),
+            Ok(Routed::Other) | Err(_) => self.counts.dropped += 1,
+        }
+    }
+
+    fn request(&mut self, mut call: Call, number: u64, out: &mut Outbox<AgentBytes>) {
+        call.shard = call.key.map_or(0, |key| key.shard(self.divided)) as usize;
+        if let Some(before) = self.calls.remove(number).filter(|before| before.key == call.key) {
+            self.counts.repeated += 1;
+            self.failed(call.since, &before);
+            // Keys move only to shards with greater numbers.
+            call.shard = call.shard.max(before.shard);
+            (call.refusals, call.refusal) = (before.refusals, before.refusal);
+        }
+        self.pass_on(call, number, out);
+    }
+
+    /// Sends a request to the shard to which its key has moved.
+    fn redirect(&mut self, number: u64, key: Key, shard: usize, out: &mut Outbox<AgentBytes>) {
+        match self.calls.remove(number) {
+            Some(call) if call.key == Some(key) && call.shard < shard => {
+                self.pass_on(Call { shard, ..call }, number, out);
+            }
+            Some(call) => self.calls.insert(number, call),
+            None => {}
+        }
+    }
+
+    fn pass_on(&mut self, mut call: Call, number: u64, out: &mut Outbox<AgentBytes>) {
+        let Some(view) = self.shards.get(call.shard) else {
+            // The configuration has fewer shards than the service.
+            self.counts.dropped += 1;
+            return;
+        };
+        call.generation = view.generation;
+        self.send(call.port, call.shard, call.message.clone(), out);
+        self.calls.insert(number, call);
+    }
+
+    /// A request got no answer, or a refusal. Many such requests count as one against their member.
+    fn failed(&mut self, now: Time, call: &Call) {
+        if call.generation == self.shards[call.shard].generation {
+            self.suspect(now, call.shard);
+        }
+    }
+
+    fn answer(
+        &mut self,
+        now: Time,
+        from: Option<Peer>,
+        number: u64,
+        outcome: Outcome,
+        message: AgentBytes,
+        out: &mut Outbox<AgentBytes>,
+    ) {
+        // The answer to a repeated request may come twice.
+        let Some(mut call) = self.calls.remove(number) else { return };
+        let mut answer = message;
+        if outcome != Outcome::Final {
+            self.counts.refused += 1;
+            call.refusals += 1;
+            let (worst, refusal) = match call.refusal.take() {
+                Some((before, refusal)) if before >= outcome => (before, refusal),
+                _ => (outcome, answer),
+            };
+            self.failed(now, &call);
+            if call.refusals < self.shards[call.shard].members.min(REFUSALS_MAX) {
+                // The client repeats the request, and it goes to the next member.
+                call.refusal = Some((worst, refusal));
+                return self.calls.insert(number, call);
+            }
+            answer = refusal;
+        }
+        self.counts.answered += 1;
+        if let Some(client) = call.client {
+            return out.send(client, answer);
+        }
+        let from = from.unwrap_or(Peer(0));
+        self.console(now, Input::Message { from, port: Port::ANSWERS, message: answer }, out);
+    }
+
+    /// Gives an input to the client of the console, and carries out what it wants.
+    fn console(&mut self, now: Time, input: Input<'_, AgentBytes>, out: &mut Outbox<AgentBytes>) {
+        let Some(console) = &mut self.console else { return };
+        let mut outbox = Outbox::new(out.tracing());
+        if console.handle(now, input, &mut outbox).is_err() {
+            self.counts.dropped += 1;
+        }
+        for output in outbox.drain() {
+            match output {
+                Output::Send { message, .. } => self.message(now, None, self.own_port(), message, out),
+                other => out.push(other),
+            }
+        }
+    }
+
+    fn commands(&mut self, now: Time, commands: Commands<'_>, out: &mut Outbox<AgentBytes>) {
+        if self.console.is_some() {
+            return self.console(now, Input::Commands { commands }, out);
+        }
+        commands.obey(out, |_, _| {
+            Some("error this service takes messages of other agents and no commands".to_owned())
+        });
+    }
+}
+
+impl Agent for Front {
+    type Msg = AgentBytes;
+
+    fn handle(&mut self, now: Time, input: Input<'_, AgentBytes>, out: &mut Outbox<AgentBytes>) {
+        match input {
+            // The links of a box come up after its agents have started, and each is probed then.
+            Input::Start => self.probe_at = Some(now + shards::PROBE_AGAIN),
+            Input::Timeout => {
+                if self.probe_at.is_some_and(|at| at <= now) {
+                    self.probe(now, out);
+                }
+                self.console(now, Input::Timeout, out);
+            }
+            Input::Rerouted { routes } => {
+                self.reroute(routes);
+                self.probe_at = Some(now + shards::PROBE_AGAIN);
+            }
+            Input::LinkUp { peer, .. } => out.send((peer, self.own_port()), Control::Probe.to_bytes()),
+            Input::LinkDown { peer, .. } => {
+                (0..self.shards.len()).for_each(|shard| self.on_leadership(now, shard, peer, false, out));
+            }
+            // Shards answer at this port, and clients send to others.
+            Input::Message { from, port, message } => match Control::of_bytes(&message.bytes) {
+                Some(Ok(control)) if port == Port::ANSWERS => {
+                    self.on_control(now, from, &control, message, out);
+                }
+                Some(_) => self.counts.dropped += 1,
+                None => self.message(now, Some(from), port, message, out),
+            },
+            Input::Commands { commands } => self.commands(now, commands, out),
+            _ => {}
+        }
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        let console = self.console.as_ref().and_then(|console| console.deadline());
+        [self.probe_at, console].into_iter().flatten().min()
+    }
+
+    fn counters(&self) -> Vec<(&'static str, u64)> {
+        vec![
+            ("shards", u64::from(self.divided)),
+            ("answered", self.counts.answered),
+            ("waiting", self.calls.len() as u64),
+            ("repeated", self.counts.repeated),
+            ("refused", self.counts.refused),
+            ("dropped", self.counts.dropped),
+        ]
+    }
+
+    fn about(&self) -> Option<String> {
+        let (configured, divided) = (self.shard_count(), self.divided);
+        (configured != divided)
+            .then(|| format!("shards with keys: {divided}; shards in the configuration: {configured}"))
+    }
+}
+
+/// The name of the route to a member of a shard, both counted from 0.
+pub fn route(port: Port, shard: usize, member: u32) -> String {
+    format!("{port}/{}.{}", shard + 1, member + 1)
+}
+
+/// The port, shard and member of a route, as [`route`] takes them.
+pub fn parse_route(name: &str) -> Option<(Port, usize, u32)> {
+    let (port, rest) = name.split_once('/')?;
+    let (shard, member) = rest.split_once('.')?;
+    let shard = shard.parse::<usize>().ok()?.checked_sub(1).filter(|shard| *shard < SHARDS_MAX as usize)?;
+    Some((Port(port.parse().ok()?), shard, member.parse::<u32>().ok()?.checked_sub(1)?))
+}
+
+/// The most shards of a service.
+pub const SHARDS_MAX: u32 = 256;
+/// After so many refusals no other member is asked.
+const REFUSALS_MAX: u32 = 3;

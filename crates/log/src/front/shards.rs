@@ -1,0 +1,130 @@
+//! What a front knows about the shards: which member leads each, and how far keys have moved.
+
+use std::time::Duration;
+
+use ovid_agent::time::Time;
+use ovid_agent::{AgentBytes, Outbox, Peer, Port};
+
+use super::{Front, route};
+use crate::shard::{Control, Progress};
+
+/// One shard, as a front sees it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ShardView {
+    pub(super) members: u32,
+    /// The member that gets the requests while no leader is known, counted from 0.
+    pub(super) current: u32,
+    pub(super) leader: Option<Peer>,
+    /// Grows whenever requests go to another member.
+    pub(super) generation: u64,
+    progress: Option<Progress>,
+    /// The member that has sent the last parcel. It gets the receipts even while it is suspected: requests for frozen keys
+    /// are repeated until the receipts arrive.
+    sender: Option<Peer>,
+}
+
+impl Front {
+    /// Sends a message to the leader of a shard, or else to any member: members pass their proposals on.
+    pub(super) fn send(&self, port: Port, shard: usize, message: AgentBytes, out: &mut Outbox<AgentBytes>) {
+        match self.shards.get(shard) {
+            Some(ShardView { leader: Some(leader), .. }) => out.send((*leader, port), message),
+            Some(view) => out.send(route(port, shard, view.current), message),
+            None => {}
+        }
+    }
+
+    /// The member that gets a shard's requests is of no use: tries the next one until a leader answers.
+    pub(super) fn suspect(&mut self, now: Time, shard: usize) {
+        let view = &mut self.shards[shard];
+        (view.leader, view.current) = (None, (view.current + 1) % view.members.max(1));
+        view.generation += 1;
+        self.probe_at.get_or_insert(now);
+    }
+
+    /// Asks for the status of the shards without a known leader, and of all shards while keys have to move.
+    pub(super) fn probe(&mut self, now: Time, out: &mut Outbox<AgentBytes>) {
+        let grows = self.divided < self.shard_count();
+        self.probe_at = None;
+        for (shard, view) in self.shards.iter().enumerate().filter(|(_, view)| grows || view.leader.is_none())
+        {
+            self.probe_at = Some(now + PROBE_AGAIN);
+            for member in 0..view.members {
+                out.send(route(self.own_port(), shard, member), Control::Probe.to_bytes());
+            }
+        }
+    }
+
+    /// Handles a message of a shard. `bytes` is the same message as it has arrived.
+    pub(super) fn on_control(
+        &mut self,
+        now: Time,
+        from: Peer,
+        control: &Control,
+        bytes: AgentBytes,
+        out: &mut Outbox<AgentBytes>,
+    ) {
+        match *control {
+            Control::Status { shard, leads, progress } if shard < self.shard_count() => {
+                self.on_leadership(now, shard as usize, from, leads, out);
+                self.on_progress(shard as usize, progress, out);
+            }
+            Control::Moved { call, key, shard } => self.redirect(call, key, shard as usize, out),
+            Control::Parcel(ref parcel) if parcel.source < self.shard_count() => {
+                self.shards[parcel.source as usize].sender = Some(from);
+                self.send(self.own_port(), parcel.target as usize, bytes, out);
+            }
+            Control::Receipt { source, .. } => {
+                if let Some(sender) = self.shards.get(source as usize).and_then(|view| view.sender) {
+                    out.send((sender, self.own_port()), bytes);
+                }
+            }
+            _ => self.counts.dropped += 1,
+        }
+    }
+
+    pub(super) fn on_leadership(
+        &mut self,
+        now: Time,
+        shard: usize,
+        member: Peer,
+        leads: bool,
+        out: &mut Outbox<AgentBytes>,
+    ) {
+        let view = &mut self.shards[shard];
+        match (view.leader == Some(member), leads) {
+            (true, false) => self.suspect(now, shard),
+            (false, true) => {
+                view.leader = Some(member);
+                view.generation += 1;
+                // Clients would repeat these, but later.
+                let is_recent = |since: Time| now.since(since) < RESEND_LIMIT;
+                for call in self.calls.iter_mut().filter(|call| call.shard == shard && is_recent(call.since))
+                {
+                    call.generation = view.generation;
+                    out.send((member, call.port), call.message.clone());
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Notes how far a shard is, and asks it to begin a move that is due.
+    fn on_progress(&mut self, shard: usize, progress: Progress, out: &mut Outbox<AgentBytes>) {
+        self.shards[shard].progress = self.shards[shard].progress.max(Some(progress));
+        let Some(latest) = self.shards.iter().filter_map(|view| view.progress).max() else { return };
+        let finished = Some(Progress { finished: true, ..latest });
+        let sources = self.shards.get(..latest.from as usize);
+        let is_over = sources.is_some_and(|sources| sources.iter().all(|view| view.progress == finished));
+        self.divided = self.divided.max(if is_over { latest.to } else { latest.from });
+        // Keys are frozen only if the shards that have to take them run.
+        let may_grow = shard == 0 && self.shards.iter().all(|view| view.leader.is_some());
+        let to = if self.divided >= latest.to && may_grow { self.shard_count() } else { latest.to };
+        if shard < self.divided as usize && progress.may_begin(self.divided, to) {
+            self.send(self.own_port(), shard, Control::Begin { from: self.divided, to }.to_bytes(), out);
+        }
+    }
+}
+
+pub(super) const PROBE_AGAIN: Duration = Duration::from_millis(200);
+/// A request that its client has not repeated for this long is given up.
+const RESEND_LIMIT: Duration = Duration::from_secs(3);

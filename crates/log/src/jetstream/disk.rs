@@ -1,0 +1,254 @@
+//! The disk of a member: a copy of the stream, and the rows of the service.
+//!
+//! An entry has the sequence number of its message as index. Its record is the digest of all earlier messages, and then the
+//! message. So an entry fits only behind the right ones, also at another member. Damaged entries are cut off and read from the
+//! stream again.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use ovid_agent::time::Time;
+use ovid_agent::{Applied, Entry, Found, Index, Lsn, Read, Recovered, Row, Term, WireError, Write};
+
+use super::state::{self, State};
+use super::{JetStream, Phase};
+use crate::replicated::{JETSTREAM_STATE, LogOutput};
+
+#[derive(Debug, Default)]
+pub(super) struct Disk {
+    /// The first entry, the last durable one, and the last one that the rows cover.
+    pub(super) first: Index,
+    pub(super) stored: Index,
+    pub(super) kept: Index,
+    /// What has to be written at the start.
+    repairs: Vec<Write>,
+    written: Lsn,
+    durable: Lsn,
+    /// The entries that are not durable, each with its bytes, and the sum of these.
+    appends: VecDeque<(Lsn, Index, usize)>,
+    append_bytes: usize,
+    /// The bytes applied since the last request for rows, and the time of the next request.
+    rows_bytes: usize,
+    rows_at: Option<Time>,
+    /// A service that keeps no rows never answers, and is not asked again.
+    awaits_rows: bool,
+    rows_written: Lsn,
+    /// Where the next compaction ends, and the bytes applied since that was set.
+    compact_upto: Index,
+    compact_bytes: u64,
+}
+
+impl Disk {
+    /// Whether so much waits for the disk that no more should be received.
+    pub(super) fn is_busy(&self) -> bool {
+        self.append_bytes > APPEND_BYTES_MAX
+    }
+
+    pub(super) fn is_synced(&self) -> bool {
+        self.durable == self.written
+    }
+
+    pub(super) fn on_stored(&mut self, upto: Lsn) {
+        self.durable = upto;
+        for (_, index, bytes) in self.appends.drain(..self.appends.partition_point(|(lsn, ..)| *lsn <= upto))
+        {
+            self.stored = index;
+            self.append_bytes -= bytes;
+        }
+    }
+
+    /// A message was applied. The rows are requested at `by` at the latest.
+    pub(super) fn count_applied(&mut self, bytes: usize, by: Time) {
+        self.rows_bytes = self.rows_bytes.saturating_add(bytes);
+        self.compact_bytes += bytes as u64;
+        self.rows_at.get_or_insert(by);
+    }
+}
+
+impl JetStream {
+    pub(super) fn recover(&mut self, recovered: &Recovered) -> Result<(), String> {
+        let Recovered { applied, first, last, damaged, .. } = recovered;
+        let is_marked = recovered.state.as_deref() == Some(JETSTREAM_STATE);
+        // The entries of Raft have terms, which shows whose they are if the state is lost.
+        if !is_marked && (recovered.state.is_some() || recovered.terms.iter().any(|(_, term)| term.0 > 0)) {
+            return Err("its folder has a log of the built-in Raft, which cannot move to JetStream: take \"jetstream\" away, \
+                 or move the folder away to begin without its records"
+                .to_owned());
+        }
+        let unusable = |why: String| {
+            format!("{why}: move its folder away and start it again, and it reads the log anew")
+        };
+        self.state =
+            state_of(applied).map_err(|error| unusable(format!("its rows cannot be used ({error})")))?;
+        let next = Index(applied.index.0 + 1);
+        if *first > next {
+            return Err(unusable("its rows are lost".to_owned()));
+        }
+        let lost = damaged.iter().find(|(_, upto)| *upto >= next).map(|(from, _)| next.max(*from));
+        let lost = lost.or(recovered.suspect.then_some(Index(last.0 + 1)));
+        let mark = (!is_marked).then(|| Write::State { state: Bytes::from_static(JETSTREAM_STATE) });
+        self.disk = Disk {
+            first: *first,
+            stored: lost.map_or(*last, |from| Index(from.0 - 1)),
+            kept: applied.index,
+            compact_upto: applied.index,
+            repairs: mark.into_iter().chain(lost.map(|from| Write::Truncate { from })).collect(),
+            ..Disk::default()
+        };
+        Ok(())
+    }
+
+    /// Begins to bring the service to the state on the disk.
+    pub(super) fn load(&mut self) {
+        for write in std::mem::take(&mut self.disk.repairs) {
+            self.write(write);
+        }
+        if self.disk.kept == Index(0) {
+            return self.replay();
+        }
+        self.phase = Phase::Restoring;
+        self.read_rows(OWN_TOKEN, 0);
+    }
+
+    fn replay(&mut self) {
+        if self.state.position < self.disk.stored {
+            self.phase = Phase::Replaying;
+            self.read_entries(Index(self.state.position.0 + 1), self.disk.stored);
+        } else {
+            self.phase = Phase::Running;
+            self.greet_all();
+        }
+    }
+
+    pub(super) fn on_found(&mut self, found: Found) {
+        match found {
+            Found::Looked(rows) => self.out.push(LogOutput::Scanned(rows)),
+            Found::Rows { token: OWN_TOKEN, part, rows, last, .. } => {
+                self.out.push(LogOutput::Restore {
+                    rows,
+                    first: part == 0,
+                    last: last.then_some(self.state.records),
+                });
+                if last {
+                    self.out.push(LogOutput::Read(Read::EndRows { token: OWN_TOKEN }));
+                    self.replay();
+                } else {
+                    self.read_rows(OWN_TOKEN, part + 1);
+                }
+            }
+            Found::Rows { token, part, applied, rows, last } => {
+                self.send_rows(token, part, rows, last.then_some(applied));
+            }
+            Found::Entries { entries, .. } if self.phase == Phase::Replaying => self.replay_entries(&entries),
+            Found::Entries { from, entries } => self.send_entries(from, &entries),
+        }
+    }
+
+    fn replay_entries(&mut self, entries: &[Entry]) {
+        let before = self.state.position;
+        for entry in entries {
+            let Some(message) = message_behind(&self.state, &entry.record) else { break };
+            self.apply(&message);
+            if self.phase != Phase::Replaying {
+                return;
+            }
+        }
+        if self.state.position == before {
+            self.disk.stored = before;
+            self.write(Write::Truncate { from: Index(before.0 + 1) });
+        }
+        self.replay();
+    }
+
+    /// Applies the next message, and copies it to the disk unless the member fails by it.
+    pub(super) fn append(&mut self, message: &[u8]) {
+        let record = Bytes::from([&self.state.digest.to_be_bytes(), message].concat());
+        self.apply(&record.slice(DIGEST_BYTES..));
+        if self.phase == Phase::Running {
+            let (index, bytes) = (self.state.position, record.len() + ENTRY_COST_BYTES);
+            let lsn = self.write(Write::Append { entry: Entry { index, term: Term(0), record } });
+            self.disk.appends.push_back((lsn, index, bytes));
+            self.disk.append_bytes += bytes;
+        }
+    }
+
+    pub(super) fn request_rows(&mut self) {
+        let disk = &mut self.disk;
+        let is_due = disk.rows_bytes >= ROWS_AFTER_BYTES || disk.rows_at.is_some_and(|at| at <= self.clock);
+        let can_write =
+            matches!(self.phase, Phase::Running | Phase::Replaying) && disk.rows_written <= disk.durable;
+        if is_due && can_write && !disk.awaits_rows {
+            (disk.rows_bytes, disk.rows_at, disk.awaits_rows) = (0, None, true);
+            self.out.push(LogOutput::WantsRows);
+        }
+    }
+
+    pub(super) fn store_rows(&mut self, rows: Vec<Row>) {
+        let index = self.state.position;
+        let applied = Applied { index, term: Term(0), meta: state::encode(&self.state).into() };
+        self.disk.rows_written = self.write(Write::Apply { applied, rows });
+        (self.disk.kept, self.disk.awaits_rows) = (index, false);
+        if self.disk.compact_bytes >= self.settings.compact_bytes / 2 {
+            let upto = std::mem::replace(&mut self.disk.compact_upto, index);
+            self.disk.compact_bytes = 0;
+            if upto >= self.disk.first {
+                self.disk.first = Index(upto.0 + 1);
+                self.write(Write::Compact { upto });
+            }
+        }
+    }
+
+    /// Replaces everything by the rows that another member has sent.
+    pub(super) fn install(&mut self, applied: Applied, state: State) {
+        let index = applied.index;
+        let lsn = self.write(Write::Install { applied });
+        self.disk.appends.push_back((lsn, index, 0));
+        (self.disk.first, self.disk.kept, self.disk.compact_upto) = (Index(index.0 + 1), index, index);
+        self.state = state;
+        self.load();
+    }
+
+    pub(super) fn write(&mut self, write: Write) -> Lsn {
+        self.out.push(LogOutput::Write(write));
+        self.disk.written = self.disk.written.next();
+        self.disk.written
+    }
+
+    pub(super) fn read_entries(&mut self, from: Index, upto: Index) {
+        self.out.push(LogOutput::Read(Read::Entries { from, upto, bytes_max: PART_BYTES }));
+    }
+
+    pub(super) fn read_rows(&mut self, token: u64, part: u64) {
+        self.out.push(LogOutput::Read(Read::Rows { token, part, bytes_max: PART_BYTES }));
+    }
+}
+
+/// The records in the `entries` behind the rows of a stopped member. All of them are committed.
+pub(crate) fn later_records(applied: &Applied, entries: &[Entry]) -> Result<Vec<Bytes>, WireError> {
+    let (mut state, mut records) = (state_of(applied)?, Vec::new());
+    for entry in entries {
+        let message = message_behind(&state, &entry.record);
+        let message =
+            message.ok_or_else(|| WireError::new(format!("entry {} belongs to another log", entry.index)))?;
+        state.apply(&message, |_, record| records.push(record));
+    }
+    Ok(records)
+}
+
+/// The message in the record of an entry, if that continues `state`.
+pub(super) fn message_behind(state: &State, record: &Bytes) -> Option<Bytes> {
+    record.starts_with(&state.digest.to_be_bytes()).then(|| record.slice(DIGEST_BYTES..))
+}
+
+pub(super) fn state_of(applied: &Applied) -> Result<State, WireError> {
+    if applied.index == Index(0) { Ok(State::default()) } else { state::decode(&applied.meta) }
+}
+
+/// The token with which a member reads its own rows. Those of readings for other members are greater.
+const OWN_TOKEN: u64 = 0;
+const DIGEST_BYTES: usize = 4;
+const PART_BYTES: usize = 256 * 1024;
+const ROWS_AFTER_BYTES: usize = 4 * 1024 * 1024;
+const APPEND_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// About the memory that a waiting entry needs beside its record.
+const ENTRY_COST_BYTES: usize = 128;

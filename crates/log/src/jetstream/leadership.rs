@@ -1,0 +1,159 @@
+//! The leader among the members, and the changes that operators request.
+//!
+//! The log needs no leader, but services have work for only one member. The first claim to a term in the stream wins. The
+//! leader's heartbeats pass through NATS, unstored. So it is replaced when it loses the servers, and not when members only
+//! lose each other.
+
+use std::time::Duration;
+
+use ovid_agent::codec::{Encoded, Reader};
+use ovid_agent::time::Time;
+use ovid_agent::{Index, Term};
+
+use super::state::Body;
+use super::{JetStream, Phase, TICK};
+use crate::replicated::{Change, ChangeError, LogOutput, MemberId};
+
+#[derive(Debug, Default)]
+pub(super) struct Leadership {
+    /// The term in which the service was notified that it leads.
+    reported: Option<Term>,
+    /// When this member claims the term after the given one.
+    claim: Option<(Term, Time)>,
+    change: Option<PendingChange>,
+}
+
+/// A change that is done when `leader` leads, or without one, when this member is ready.
+#[derive(Debug)]
+struct PendingChange {
+    token: u64,
+    leader: Option<String>,
+    until: Time,
+}
+
+impl JetStream {
+    pub(super) fn leads(&self) -> bool {
+        self.is_ready() && self.state.leader.as_ref() == Some(&self.name)
+    }
+
+    pub(super) fn tick_leadership(&mut self) {
+        let term = self.state.term;
+        if self.leads() {
+            let heartbeat = (self.state.log, term, self.state.position).encoded();
+            self.connection.publish(&self.settings.heartbeat_subject(), &heartbeat);
+        }
+        if self.leads() || !self.is_ready() {
+            self.leadership.claim = None;
+            return;
+        }
+        match self.leadership.claim.filter(|(after, _)| *after == term) {
+            Some((_, at)) if self.clock < at => return,
+            None if self.state.leader.is_some() => {}
+            _ => self.publish(Body::Lead { term: term.next(), member: self.name.clone() }),
+        }
+        self.leadership.claim = Some((term, self.clock + self.rng.duration(ELECTION, 2 * ELECTION)));
+    }
+
+    pub(super) fn on_heartbeat(&mut self, bytes: &[u8]) {
+        if let Ok((log, term, position)) = Reader::copying(bytes).read_all::<(u64, Term, Index)>()
+            && log == self.state.log
+            && term >= self.state.term
+        {
+            self.leadership.claim = None;
+            self.reading.last_known = self.reading.last_known.max(position);
+        }
+    }
+
+    /// The link to a member is down. If it leads, it has only a short time for its next heartbeat.
+    pub(super) fn suspect_leader(&mut self, id: MemberId) {
+        if self.state.leader.as_deref().map(MemberId::of) == Some(id) {
+            self.leadership.claim = Some((self.state.term, self.clock + 3 * TICK));
+        }
+    }
+
+    /// Reports a change of the leadership, and the result of a requested change.
+    pub(super) fn settle_leadership(&mut self) {
+        let leads = self.leads().then_some(self.state.term);
+        if leads != self.leadership.reported {
+            if std::mem::replace(&mut self.leadership.reported, leads).is_some() {
+                self.out.push(LogOutput::Leads(false));
+            }
+            if leads.is_some() {
+                self.out.push(LogOutput::Leads(true));
+            }
+        }
+        let Some(PendingChange { token, leader, until }) = &self.leadership.change else { return };
+        let result = if self.is_ready() && (leader.is_none() || *leader == self.state.leader) {
+            Ok(())
+        } else if *until <= self.clock || matches!(self.phase, Phase::Failed(_)) {
+            Err(ChangeError::NoLeader)
+        } else {
+            return;
+        };
+        self.out.push(LogOutput::Changed { token: *token, result });
+        (self.leadership.change, self.reading.may_recreate) = (None, false);
+    }
+
+    pub(super) fn request_change(&mut self, token: u64, change: Change) {
+        let leader = match change {
+            // Nobody votes, so only the list in the status changes.
+            Change::SetVoters(members) => {
+                self.announce_members(members);
+                return self.out.push(LogOutput::Changed { token, result: Ok(()) });
+            }
+            Change::AddLearner(_) | Change::Remove(_) => Err(ChangeError::Refused(
+                "members of a log on JetStream have no votes: change the configuration".to_owned(),
+            )),
+            _ if self.leadership.change.is_some() => Err(ChangeError::Busy),
+            Change::Transfer(member) => self.transfer(&member).map(|()| Some(member)),
+            Change::ContinueAlone(member) => {
+                self.recreate_stream(&member).map(|()| None).map_err(ChangeError::Refused)
+            }
+        };
+        match leader {
+            Ok(leader) => {
+                self.leadership.change =
+                    Some(PendingChange { token, leader, until: self.clock + CHANGE_LIMIT });
+            }
+            Err(error) => self.out.push(LogOutput::Changed { token, result: Err(error) }),
+        }
+    }
+
+    fn transfer(&mut self, member: &str) -> Result<(), ChangeError> {
+        if !self.is_ready() {
+            return Err(ChangeError::NoLeader);
+        }
+        if member != self.name && !self.peers.is_up(MemberId::of(member)) {
+            return Err(ChangeError::Refused(format!("{member} is no member that runs")));
+        }
+        if self.state.leader.as_deref() != Some(member) {
+            self.publish(Body::Lead { term: self.state.term.next(), member: member.to_owned() });
+        }
+        Ok(())
+    }
+
+    /// Allows this member to make a lost stream again, which continues behind its last message.
+    fn recreate_stream(&mut self, member: &str) -> Result<(), String> {
+        if member != self.name {
+            return Err(format!("this is {}: type the command at {member}", self.name));
+        }
+        if !self.reading.is_stream_missing {
+            let stream = &self.settings.stream;
+            return Err(format!(
+                "the servers do not report the stream {stream} as missing: if it is damaged, delete it first"
+            ));
+        }
+        if self.furthest_position() > self.state.position {
+            return Err(
+                "another member has applied more: type the command at the one with the greatest `applied`"
+                    .to_owned(),
+            );
+        }
+        self.reading.may_recreate = true;
+        Ok(())
+    }
+}
+
+/// A member claims the leadership after one to two times this without a heartbeat.
+const ELECTION: Duration = Duration::from_secs(1);
+const CHANGE_LIMIT: Duration = Duration::from_secs(10);

@@ -1,0 +1,167 @@
+//! The requests of JetStream's API, its answers, and what a consumer delivers.
+
+use std::time::Duration;
+
+use ovid_agent::Index;
+use serde_json::{Value, json};
+use thiserror::Error;
+
+use super::{NatsMessage, PAYLOAD_BYTES_MIN};
+use crate::jetstream::{Obstacle, Settings};
+
+pub(in crate::jetstream) struct Request {
+    pub(in crate::jetstream) subject: String,
+    pub(in crate::jetstream) body: String,
+}
+
+pub(in crate::jetstream) fn describe_stream(settings: &Settings) -> Request {
+    Request { subject: format!("$JS.API.STREAM.INFO.{}", settings.stream), body: String::new() }
+}
+
+/// Creates a stream whose first message follows `after`. The answer describes it.
+pub(in crate::jetstream) fn create_stream(settings: &Settings, after: Index) -> Request {
+    let mut config = json!({
+        "name": settings.stream, "subjects": [settings.log_subject()], "num_replicas": settings.replicas,
+        "storage": "file", "retention": "limits", "discard": "old", "deny_delete": true,
+    });
+    if let Some(bytes) = settings.max_bytes {
+        config["max_bytes"] = json!(bytes);
+    }
+    if after.0 > 0 {
+        config["first_seq"] = json!(after.0 + 1);
+    }
+    Request { subject: format!("$JS.API.STREAM.CREATE.{}", settings.stream), body: config.to_string() }
+}
+
+/// Creates a consumer that pushes all messages from `first` on to `inbox`, each once.
+pub(in crate::jetstream) fn create_consumer(settings: &Settings, inbox: &str, first: Index) -> Request {
+    let config = json!({
+        "deliver_subject": inbox, "deliver_policy": "by_start_sequence", "opt_start_seq": first.0,
+        "ack_policy": "none", "max_deliver": 1, "num_replicas": 1, "mem_storage": true,
+        "flow_control": true, "idle_heartbeat": IDLE_HEARTBEAT.as_nanos(),
+    });
+    let body = json!({"stream_name": settings.stream, "config": config}).to_string();
+    Request { subject: format!("$JS.API.CONSUMER.CREATE.{}", settings.stream), body }
+}
+
+/// Why a request has no result. It may have had its effect all the same.
+#[derive(Debug, PartialEq, Eq, Error)]
+pub(in crate::jetstream) enum ApiError {
+    #[error("JetStream does not answer; is it enabled, and does a majority of its servers run?")]
+    Unanswered,
+    #[error("there is no such stream")]
+    NoStream,
+    #[error("the server belongs to no cluster; for a single server write \"replicas\": 1 in \"jetstream\"")]
+    NoCluster,
+    #[error("{0}")]
+    Other(String),
+}
+
+pub(in crate::jetstream) fn answer(message: &NatsMessage) -> Result<Value, ApiError> {
+    // If nobody subscribes to the subject of a request, the server answers with a status and no payload.
+    let answer: Value = serde_json::from_slice(&message.payload).map_err(|_| ApiError::Unanswered)?;
+    let Some(error) = answer.get("error") else { return Ok(answer) };
+    Err(match error["err_code"].as_u64() {
+        Some(10_059) => ApiError::NoStream,
+        Some(10_074) => ApiError::NoCluster,
+        _ => ApiError::Other(error["description"].as_str().unwrap_or("an unknown error").replace('\n', " ")),
+    })
+}
+
+/// The sequence number in the answer to a publication.
+pub(in crate::jetstream) fn stored_at(answer: &Value) -> Index {
+    Index(answer["seq"].as_u64().unwrap_or(0))
+}
+
+/// A stream that is fit for a log.
+#[derive(Debug)]
+pub(in crate::jetstream) struct StreamInfo {
+    /// The first message, or the next one if there is none.
+    pub(in crate::jetstream) first: Index,
+    pub(in crate::jetstream) last: Index,
+    pub(in crate::jetstream) message_bytes_max: usize,
+}
+
+impl StreamInfo {
+    pub(in crate::jetstream) fn of(answer: &Value, settings: &Settings) -> Result<Self, Obstacle> {
+        let (config, stream) = (&answer["config"], &settings.stream);
+        let replicas = config["num_replicas"].as_u64().unwrap_or(1);
+        // No limit is written as -1.
+        let limit = config["max_msg_size"].as_u64().and_then(|bytes| usize::try_from(bytes).ok());
+        let message_bytes_max = limit.unwrap_or(usize::MAX);
+        let demands = [
+            (
+                config["subjects"] == json!([settings.log_subject()]),
+                format!("{} as its only subject", settings.log_subject()),
+            ),
+            (config["storage"] == "file", "the storage `file`".to_owned()),
+            (config["retention"] == "limits", "the retention `limits`".to_owned()),
+            (
+                config["persist_mode"] != "async" || !settings.needs_sync,
+                "the default persist mode".to_owned(),
+            ),
+            (replicas >= settings.replicas, format!("{} replicas, and has {replicas}", settings.replicas)),
+            (
+                message_bytes_max >= PAYLOAD_BYTES_MIN,
+                format!("room for messages of {PAYLOAD_BYTES_MIN} bytes"),
+            ),
+        ];
+        if let Some((_, demand)) = demands.iter().find(|(is_met, _)| !is_met) {
+            return Err(Obstacle::Defect(format!(
+                "the stream {stream} needs {demand}: change it, or choose another \"stream\""
+            )));
+        }
+        // Without a leader any replica answers, also one that is behind.
+        if replicas > 1 && answer["cluster"]["leader"].as_str().is_none_or(str::is_empty) {
+            return Err(Obstacle::Outage(format!("no server of NATS leads the stream {stream}")));
+        }
+        let number = |name: &str| answer["state"][name].as_u64().unwrap_or(0);
+        let first =
+            if number("messages") == 0 { number("last_seq").saturating_add(1) } else { number("first_seq") };
+        Ok(Self { first: Index(first), last: Index(number("last_seq")), message_bytes_max })
+    }
+}
+
+/// What a consumer sends. `count` is the number of messages that it has delivered.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::jetstream) enum Delivery {
+    Stored {
+        count: u64,
+        sequence: Index,
+    },
+    /// A heartbeat. It repeats the subject of an unanswered [`Delivery::FlowControl`].
+    Idle {
+        count: u64,
+        flow_control: Option<String>,
+    },
+    /// The consumer stops soon, unless a message is sent to this subject.
+    FlowControl(String),
+}
+
+impl Delivery {
+    /// `None` for anything else, such as the end of the consumer.
+    pub(in crate::jetstream) fn of(message: &NatsMessage) -> Option<Self> {
+        if let Some(subject) = message.reply.as_ref().and_then(|reply| reply.strip_prefix("$JS.ACK.")) {
+            // [domain, account,] stream, consumer, attempts, sequence, count, time, pending
+            let words: Vec<&str> = subject.split('.').collect();
+            let ([_, _, _, sequence, count, _, _] | [_, _, _, _, _, sequence, count, _, _, ..]) = words[..]
+            else {
+                return None;
+            };
+            return Some(Self::Stored {
+                count: count.parse().ok()?,
+                sequence: Index(sequence.parse().ok()?),
+            });
+        }
+        match (message.status()?, &message.reply) {
+            (100, Some(subject)) => Some(Self::FlowControl(subject.clone())),
+            (100, None) => Some(Self::Idle {
+                count: message.header("Nats-Last-Consumer")?.parse().ok()?,
+                flow_control: message.header("Nats-Consumer-Stalled").map(str::to_owned),
+            }),
+            _ => None,
+        }
+    }
+}
+
+pub(in crate::jetstream) const IDLE_HEARTBEAT: Duration = Duration::from_millis(500);

@@ -1,0 +1,284 @@
+//! The connection to one of the servers. When it breaks or falls silent, the next server is dialled. Subscriptions and
+//! requests end with their connection.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+use bytes::BytesMut;
+use ovid_agent::rng::Rng;
+use ovid_agent::time::Time;
+use ovid_agent::{Conn, Framing, NetworkEvent, NetworkRequest, Opening, Stream};
+use serde_json::{Value, json};
+
+use super::protocol::{self, NatsMessage, Operation};
+use super::{Login, PAYLOAD_BYTES_MIN, can_sync};
+use crate::jetstream::{Obstacle, Server, Settings};
+
+#[derive(Debug)]
+pub(in crate::jetstream) struct Connection {
+    servers: Vec<Server>,
+    /// The place of the current server.
+    current: usize,
+    name: String,
+    login: Login,
+    needs_sync: bool,
+    stage: Stage,
+    /// When the stage ends without a sign of the server.
+    until: Time,
+    ping_at: Time,
+    /// The last token of a dial. It begins at random, since the service dials with tokens of its own.
+    token: u64,
+    /// The dials and connections whose ends the host has not reported, those that were given up included.
+    dials: BTreeSet<u64>,
+    conns: BTreeSet<Conn>,
+    /// The beginning of the subjects that only this client subscribes to.
+    inbox: String,
+    /// The last number of a request or a subscription.
+    number: u64,
+    payload_bytes_max: usize,
+    received: BytesMut,
+    requests: VecDeque<NetworkRequest>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Closed,
+    Dialling,
+    AwaitingInfo(Conn),
+    LoggingIn(Conn),
+    Open(Conn),
+}
+
+#[derive(Debug)]
+pub(in crate::jetstream) enum ConnectionEvent {
+    Opened,
+    /// The connection has ended, or could not be made.
+    Closed(Obstacle),
+    /// The answer to the request with this number.
+    Reply(u64, NatsMessage),
+    Message(NatsMessage),
+}
+
+impl Connection {
+    pub(in crate::jetstream) fn new(settings: &Settings, member: &str, rng: &mut Rng) -> Self {
+        assert!(!settings.servers.is_empty(), "a log on JetStream needs a server");
+        Self {
+            servers: settings.servers.clone(),
+            current: rng.index(settings.servers.len()),
+            name: format!("ovid {member}"),
+            login: settings.login.clone(),
+            needs_sync: settings.needs_sync,
+            stage: Stage::Closed,
+            until: Time::ZERO,
+            ping_at: Time::ZERO,
+            token: rng.number(),
+            dials: BTreeSet::new(),
+            conns: BTreeSet::new(),
+            inbox: format!("_INBOX.{:016x}", rng.number()),
+            number: REPLIES,
+            payload_bytes_max: PAYLOAD_BYTES_MIN,
+            received: BytesMut::new(),
+            requests: VecDeque::new(),
+        }
+    }
+
+    pub(in crate::jetstream) fn is_open(&self) -> bool {
+        matches!(self.stage, Stage::Open(_))
+    }
+
+    pub(in crate::jetstream) fn payload_bytes_max(&self) -> usize {
+        self.payload_bytes_max
+    }
+
+    pub(in crate::jetstream) fn next_request(&mut self) -> Option<NetworkRequest> {
+        self.requests.pop_front()
+    }
+
+    pub(in crate::jetstream) fn publish(&mut self, subject: &str, payload: &[u8]) {
+        self.send([format!("PUB {subject} {}\r\n", payload.len()).as_bytes(), payload, b"\r\n"].concat());
+    }
+
+    /// Publishes a message that is to be answered. Returns the number of the request; numbers ascend.
+    pub(in crate::jetstream) fn request(&mut self, subject: &str, payload: &[u8]) -> u64 {
+        self.number += 1;
+        self.publish(&format!("{subject} {}.reply.{}", self.inbox, self.number), payload);
+        self.number
+    }
+
+    /// Returns the number of the subscription.
+    pub(in crate::jetstream) fn subscribe(&mut self, subject: &str) -> u64 {
+        self.number += 1;
+        self.send(format!("SUB {subject} {}\r\n", self.number));
+        self.number
+    }
+
+    /// Returns a subject that was never used, and the number of the subscription.
+    pub(in crate::jetstream) fn subscribe_to_new_inbox(&mut self) -> (String, u64) {
+        let subject = format!("{}.{}", self.inbox, self.number);
+        let subscription = self.subscribe(&subject);
+        (subject, subscription)
+    }
+
+    pub(in crate::jetstream) fn unsubscribe(&mut self, subscription: u64) {
+        self.send(format!("UNSUB {subscription}\r\n"));
+    }
+
+    /// Ends the connection. A later tick dials the next server.
+    pub(in crate::jetstream) fn close(&mut self, clock: Time) {
+        if let Some(conn) = self.conn().filter(|conn| self.conns.contains(conn)) {
+            self.requests.push_back(NetworkRequest::HangUp { conn });
+        }
+        (self.stage, self.until, self.received) = (Stage::Closed, clock + DIAL_PAUSE, BytesMut::new());
+    }
+
+    pub(in crate::jetstream) fn tick(&mut self, clock: Time) -> Option<ConnectionEvent> {
+        if self.is_open() && self.ping_at <= clock {
+            self.ping_at = clock + SILENCE_MAX / 4;
+            self.send("PING\r\n");
+        }
+        if clock < self.until {
+            return None;
+        }
+        if self.stage != Stage::Closed {
+            return Some(self.give_up(self.outage("it does not answer"), clock));
+        }
+        (self.current, self.token) = ((self.current + 1) % self.servers.len(), self.token.wrapping_add(1));
+        let Server { address, tls } = self.servers[self.current];
+        let stream = Stream { framing: Framing::Raw, tls };
+        self.requests.push_back(NetworkRequest::Connect { token: self.token, to: address, stream });
+        self.dials.insert(self.token);
+        (self.stage, self.until) = (Stage::Dialling, clock + SILENCE_MAX);
+        None
+    }
+
+    /// `None` if the event belongs to the service.
+    pub(in crate::jetstream) fn on_event(
+        &mut self,
+        event: &NetworkEvent<'_>,
+        clock: Time,
+    ) -> Option<Vec<ConnectionEvent>> {
+        let (mut events, mut result) = (Vec::new(), Ok(()));
+        let dial = (self.stage == Stage::Dialling).then_some(self.token);
+        match *event {
+            NetworkEvent::Opened { conn, by: Opening::Dialled(token), .. } => {
+                self.dials.take(&token)?;
+                self.conns.insert(conn);
+                if dial == Some(token) {
+                    self.stage = Stage::AwaitingInfo(conn);
+                } else {
+                    self.requests.push_back(NetworkRequest::HangUp { conn });
+                }
+            }
+            NetworkEvent::Unreachable { token, why } => {
+                if dial == Some(self.dials.take(&token)?) {
+                    let hint =
+                        if why.contains("not TLS") { " It needs `handshake_first` in its `tls`" } else { "" };
+                    result = Err(self.outage(&format!("{why}{hint}")));
+                }
+            }
+            NetworkEvent::Closed { conn, why } => {
+                if Some(self.conns.take(&conn)?) == self.conn() {
+                    result = Err(self.outage(&format!("the connection has ended ({why})")));
+                }
+            }
+            NetworkEvent::Bytes { conn, bytes } if self.conn() == Some(conn) => {
+                self.until = clock + SILENCE_MAX;
+                self.received.extend_from_slice(bytes);
+                result = self.receive(&mut events);
+            }
+            NetworkEvent::Bytes { conn, .. } | NetworkEvent::Drained { conn }
+                if self.conns.contains(&conn) => {}
+            _ => return None,
+        }
+        events.extend(result.err().map(|obstacle| self.give_up(obstacle, clock)));
+        Some(events)
+    }
+
+    fn receive(&mut self, events: &mut Vec<ConnectionEvent>) -> Result<(), Obstacle> {
+        while let Some(operation) =
+            protocol::take(&mut self.received).map_err(|error| self.outage(&error.0))?
+        {
+            match (operation, self.stage) {
+                (Operation::Info(info), Stage::AwaitingInfo(conn)) => {
+                    self.log_in(&info)?;
+                    self.stage = Stage::LoggingIn(conn);
+                }
+                (Operation::Pong, Stage::LoggingIn(conn)) => {
+                    self.stage = Stage::Open(conn);
+                    events.push(ConnectionEvent::Opened);
+                }
+                (Operation::Ping, _) => self.send("PONG\r\n"),
+                // Violations of the authorization or of permissions.
+                (Operation::Error(text), _) if text.contains("Violation") => return Err(self.defect(&text)),
+                (Operation::Error(text), _) => return Err(self.outage(&text)),
+                (Operation::Message(message), Stage::Open(_)) if message.subscription == REPLIES => {
+                    let request = message.subject.rsplit('.').next().and_then(|number| number.parse().ok());
+                    events.extend(request.map(|request| ConnectionEvent::Reply(request, message)));
+                }
+                (Operation::Message(message), Stage::Open(_)) => {
+                    events.push(ConnectionEvent::Message(message));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn log_in(&mut self, info: &Value) -> Result<(), Obstacle> {
+        let (tls, version) = (self.servers[self.current].tls, info["version"].as_str().unwrap_or_default());
+        if info["tls_required"] == true && !tls {
+            return Err(self.defect("it requires TLS: write tls://, and set `handshake_first` in its `tls`"));
+        }
+        if self.needs_sync && !can_sync(version) {
+            return Err(self.defect(&format!(
+                "version {} acknowledges messages before they are on disk: take 2.10.23 or later, or accept that by \"sync\": false",
+                version.escape_debug()
+            )));
+        }
+        let payload_bytes_max = info["max_payload"].as_u64().and_then(|bytes| usize::try_from(bytes).ok());
+        self.payload_bytes_max = payload_bytes_max
+            .filter(|bytes| *bytes >= PAYLOAD_BYTES_MIN)
+            .ok_or_else(|| self.defect(&format!("its `max_payload` is below {PAYLOAD_BYTES_MIN}")))?;
+        let mut options = json!({
+            "name": self.name, "lang": "rust", "version": env!("CARGO_PKG_VERSION"),
+            "verbose": false, "pedantic": false, "tls_required": tls, "headers": true, "no_responders": true,
+        });
+        self.login.add_to(&mut options, info["nonce"].as_str().unwrap_or_default());
+        self.send(format!("CONNECT {options}\r\nSUB {}.reply.* {REPLIES}\r\nPING\r\n", self.inbox));
+        Ok(())
+    }
+
+    fn give_up(&mut self, obstacle: Obstacle, clock: Time) -> ConnectionEvent {
+        self.close(clock);
+        if matches!(obstacle, Obstacle::Defect(_)) {
+            self.until = clock + 5 * DIAL_PAUSE;
+        }
+        ConnectionEvent::Closed(obstacle)
+    }
+
+    fn outage(&self, why: &str) -> Obstacle {
+        Obstacle::Outage(format!("cannot reach {}: {why}", self.servers[self.current]))
+    }
+
+    fn defect(&self, why: &str) -> Obstacle {
+        Obstacle::Defect(format!("cannot use {}: {why}", self.servers[self.current]))
+    }
+
+    fn conn(&self) -> Option<Conn> {
+        match self.stage {
+            Stage::Closed | Stage::Dialling => None,
+            Stage::AwaitingInfo(conn) | Stage::LoggingIn(conn) | Stage::Open(conn) => Some(conn),
+        }
+    }
+
+    fn send(&mut self, bytes: impl Into<bytes::Bytes>) {
+        if let Some(conn) = self.conn() {
+            self.requests.push_back(NetworkRequest::Frames { conn, bytes: bytes.into() });
+        }
+    }
+}
+
+/// The subscription to the answers of all requests.
+const REPLIES: u64 = 1;
+const DIAL_PAUSE: Duration = Duration::from_millis(200);
+const SILENCE_MAX: Duration = Duration::from_secs(3);

@@ -1,0 +1,101 @@
+//! Finds out whether the servers sync before they acknowledge. The client protocol shows only their version. The setting is on
+//! the page `/varz` of their monitoring ports, which is read again and again, since a server may restart with another one.
+
+use std::time::Duration;
+
+use ovid_agent::rng::Rng;
+use ovid_agent::time::Time;
+use ovid_agent::{Done, Fetch, Work};
+use serde_json::Value;
+
+use crate::jetstream::Obstacle;
+use crate::replicated::HostRequest;
+
+#[derive(Debug)]
+pub(in crate::jetstream) struct Monitors {
+    all: Vec<Monitor>,
+    requests: Vec<HostRequest>,
+}
+
+#[derive(Debug)]
+struct Monitor {
+    url: String,
+    /// Random, since the service has tokens of its own.
+    token: u64,
+    /// `None` while a request is open.
+    ask_at: Option<Time>,
+    /// Whether the server syncs, or why that is unknown.
+    syncs: Result<bool, String>,
+}
+
+impl Monitors {
+    pub(in crate::jetstream) fn new(urls: &[String], rng: &mut Rng) -> Self {
+        let monitor = |url: &String| Monitor {
+            url: format!("{}/varz", url.trim_end_matches('/')),
+            token: rng.number(),
+            ask_at: Some(Time::ZERO),
+            syncs: Err("no answer yet".to_owned()),
+        };
+        Self { all: urls.iter().map(monitor).collect(), requests: Vec::new() }
+    }
+
+    pub(in crate::jetstream) fn tick(&mut self, clock: Time) {
+        for monitor in &mut self.all {
+            if monitor.ask_at.take_if(|at| *at <= clock).is_some() {
+                let fetch = Fetch { body_bytes_max: PAGE_BYTES_MAX, ..Fetch::new("GET", &monitor.url) };
+                self.requests
+                    .push(HostRequest::Compute { token: monitor.token, work: Work::Fetch(fetch.into()) });
+            }
+        }
+    }
+
+    pub(in crate::jetstream) fn next_request(&mut self) -> Option<HostRequest> {
+        self.requests.pop()
+    }
+
+    /// `false` if the result belongs to the service.
+    pub(in crate::jetstream) fn on_answer(&mut self, token: u64, done: &Done, clock: Time) -> bool {
+        let Some(monitor) = self.all.iter_mut().find(|monitor| monitor.token == token) else { return false };
+        let syncs = match done {
+            Done::Fetched(response) => syncs(&response.body).ok_or("it shows no settings of JetStream"),
+            Done::Failed(why) => Err(why.as_str()),
+            _ => Err("no response"),
+        };
+        monitor.ask_at = Some(clock + if syncs == Ok(true) { INTERVAL } else { INTERVAL / 10 });
+        // A server that has synced is trusted while it is down.
+        if syncs.is_ok() || monitor.syncs != Ok(true) {
+            monitor.syncs = syncs.map_err(str::to_owned);
+        }
+        true
+    }
+
+    /// The log is used if most servers are known to sync, and none is known not to.
+    pub(in crate::jetstream) fn verdict(&self) -> Result<(), Obstacle> {
+        if let Some(Monitor { url, .. }) = self.all.iter().find(|monitor| monitor.syncs == Ok(false)) {
+            return Err(Obstacle::Defect(format!(
+                "the server of {url} acknowledges messages before they are on disk: it needs `sync_interval: always` and version 2.10.23 or later"
+            )));
+        }
+        let unknown =
+            || self.all.iter().filter_map(|monitor| Some((&monitor.url, monitor.syncs.as_ref().err()?)));
+        match unknown().next() {
+            Some((url, why)) if 2 * unknown().count() >= self.all.len() => {
+                Err(Obstacle::Outage(format!("cannot check at {url} whether the server syncs: {why}")))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+fn syncs(page: &[u8]) -> Option<bool> {
+    let page: Value = serde_json::from_slice(page).ok()?;
+    Some(page["jetstream"].get("config")?["sync_always"] == true && can_sync(page["version"].as_str()?))
+}
+
+/// Whether `sync_interval: always` covers the Raft log of a stream in this version of nats-server, such as `2.11.0-RC.1`.
+pub fn can_sync(version: &str) -> bool {
+    version.split(['.', '-']).map_while(|part| part.parse::<u32>().ok()).ge([2, 10, 23])
+}
+
+const INTERVAL: Duration = Duration::from_secs(10);
+const PAGE_BYTES_MAX: usize = 1024 * 1024;

@@ -1,0 +1,258 @@
+//! The messages in the stream, and the state that every member computes from them.
+//!
+//! Each start of a member opens a session. Its records form one sequence of bytes, each with its length before it. A message
+//! carries a piece of that sequence with its offset, as a segment of TCP does. Only bytes that continue the sequence count.
+//! So repeated and late messages do no harm, and a record may be longer than a message. The duplicate window of JetStream is
+//! not used: it ends after some time, and does not keep the order when a message is lost.
+
+use std::collections::BTreeMap;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use ovid_agent::codec::{Encoded, Fixed, Reader, Rest, encoded};
+use ovid_agent::{Index, Term, WireError};
+
+use crate::raft::RECORD_BYTES_MAX;
+
+/// A message in the stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Publication {
+    /// The number of the log; 0 if the publisher saw none begun.
+    pub(super) log: u64,
+    pub(super) session: u64,
+    /// Counts the publications of the session, so that no two are equal.
+    pub(super) serial: u64,
+    pub(super) body: Body,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Body {
+    /// Opens the session, if `replaces` is the current one of the member, or 0 and it has none. So a late message of an
+    /// earlier start ends no session. The first one in a stream begins the log.
+    Open {
+        member: String,
+        service: String,
+        replaces: u64,
+    },
+    Data {
+        offset: u64,
+        bytes: Bytes,
+    },
+    /// Makes a member the leader, if `term` is the next one.
+    Lead {
+        term: Term,
+        member: String,
+    },
+}
+
+encoded! { struct Publication { log as Fixed, session as Fixed, serial, body } }
+encoded! {
+    enum Body {
+        1 => Open { member, service, replaces as Fixed },
+        2 => Data { offset, bytes as Rest },
+        3 => Lead { term, member },
+    }
+}
+
+/// The result of all messages up to `position`. It is stored with the rows.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct State {
+    /// The number of the log, which is that of its first session; 0 before it has begun.
+    pub(super) log: u64,
+    pub(super) service: String,
+    /// The sequence number of the last message.
+    pub(super) position: Index,
+    /// CRC-32 of the last message, and of the checksums of all messages.
+    pub(super) checksum: u32,
+    pub(super) digest: u32,
+    pub(super) records: Index,
+    pub(super) term: Term,
+    pub(super) leader: Option<String>,
+    /// The latest session of each member.
+    pub(super) sessions: BTreeMap<String, Session>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Session {
+    pub(super) id: u64,
+    /// How many of its bytes have counted.
+    pub(super) offset: u64,
+    /// The beginning of a record whose end is still to come.
+    unfinished: Vec<u8>,
+}
+
+encoded! { struct State { log as Fixed, service, position, checksum, digest, records, term, leader, sessions } }
+encoded! { struct Session { id as Fixed, offset, unfinished } }
+
+impl State {
+    /// Applies the next message, and passes the records that it completes to `commit`.
+    pub(super) fn apply(&mut self, message: &Bytes, mut commit: impl FnMut(Index, Bytes)) {
+        self.position.0 += 1;
+        self.checksum = crc32fast::hash(message);
+        self.digest = crc32fast::hash([self.digest, self.checksum].map(u32::to_be_bytes).as_flattened());
+        let Ok(Publication { log, session, body, .. }) = decode(message) else { return };
+        match body {
+            _ if log != self.log => {}
+            Body::Open { member, service, replaces } if replaces == self.session_of(&member) => {
+                if self.log == 0 {
+                    (self.log, self.service) = (session, service);
+                }
+                self.leader.take_if(|leader| *leader == member);
+                self.sessions.insert(member, Session { id: session, ..Session::default() });
+            }
+            Body::Data { offset, bytes } => {
+                let Some(session) = self.sessions.values_mut().find(|known| known.id == session) else {
+                    return;
+                };
+                session.receive(offset, &bytes, |record| {
+                    self.records.0 += 1;
+                    commit(self.records, record);
+                });
+            }
+            Body::Lead { term, member }
+                if term == self.term.next() && self.sessions.contains_key(&member) =>
+            {
+                (self.term, self.leader) = (term, Some(member));
+            }
+            Body::Open { .. } | Body::Lead { .. } => {}
+        }
+    }
+
+    /// The current session of a member, or 0.
+    pub(super) fn session_of(&self, member: &str) -> u64 {
+        self.sessions.get(member).map_or(0, |session| session.id)
+    }
+}
+
+impl Session {
+    fn receive(&mut self, offset: u64, bytes: &Bytes, mut commit: impl FnMut(Bytes)) {
+        let known = self.offset.checked_sub(offset).and_then(|known| usize::try_from(known).ok());
+        let Some(known) = known.filter(|known| *known < bytes.len()) else { return };
+        let mut rest = bytes.slice(known..);
+        self.offset += rest.len() as u64;
+        if !self.unfinished.is_empty() {
+            self.unfinished.extend_from_slice(&rest);
+            rest = std::mem::take(&mut self.unfinished).into();
+        }
+        while let Some(length) = rest.first_chunk().map(|length| u32::from_be_bytes(*length) as usize) {
+            if length > RECORD_BYTES_MAX {
+                rest.advance(LENGTH_BYTES);
+            } else if rest.len() >= LENGTH_BYTES + length {
+                rest.advance(LENGTH_BYTES);
+                commit(rest.split_to(length));
+            } else {
+                break;
+            }
+        }
+        if !rest.is_empty() {
+            self.unfinished = rest.into();
+        }
+    }
+}
+
+/// Appends a record to the bytes of a session.
+pub(super) fn put_record(record: &[u8], bytes: &mut BytesMut) {
+    bytes.put_u32(u32::try_from(record.len()).expect("longer records are refused"));
+    bytes.put_slice(record);
+}
+
+/// Appends bytes that stand for no record: a length that none can have.
+pub(super) fn put_padding(bytes: &mut BytesMut) {
+    bytes.put_u32(u32::MAX);
+}
+
+/// The bytes of a [`Publication`] or a [`State`], behind the name and the version of the format.
+pub(super) fn encode(value: &impl Encoded) -> Vec<u8> {
+    let mut bytes = (MAGIC, FORM).encoded();
+    value.put(&mut bytes);
+    bytes
+}
+
+pub(super) fn decode<T: Encoded>(bytes: &Bytes) -> Result<T, WireError> {
+    let mut reader = Reader::new(bytes);
+    if reader.read::<([u8; 5], u8)>()? != (MAGIC, FORM) {
+        return Err(WireError::new("an unknown format"));
+    }
+    reader.read_all()
+}
+
+/// Whether a later version has written these bytes. To skip such a message would lose its records.
+pub(super) fn is_newer(bytes: &[u8]) -> bool {
+    bytes.strip_prefix(&MAGIC).and_then(<[u8]>::first).is_some_and(|form| *form > FORM)
+}
+
+const MAGIC: [u8; 5] = *b"\0ovid";
+const FORM: u8 = 1;
+const LENGTH_BYTES: usize = 4;
+/// The most bytes of a message beside those of its session.
+pub(super) const HEADER_BYTES_MAX: usize = 64;
+pub(super) const MESSAGE_BYTES_MAX: usize = 256 * 1024;
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn apply(state: &mut State, session: u64, body: Body) -> Vec<Bytes> {
+        let (message, mut records) = (Publication { log: state.log, session, serial: 0, body }, Vec::new());
+        state.apply(&encode(&message).into(), |_, record| records.push(record));
+        records
+    }
+
+    fn open(member: &str, replaces: u64) -> Body {
+        Body::Open { member: member.to_owned(), service: "kvs".to_owned(), replaces }
+    }
+
+    proptest! {
+        #[test]
+        fn records_count_once_and_in_order_whichever_pieces_arrive(
+            records in vec(vec(any::<u8>(), 0..30), 1..8),
+            pieces in vec((0..200_usize, 0..60_usize), 0..60),
+        ) {
+            let mut all = BytesMut::new();
+            for record in &records {
+                put_record(record, &mut all);
+                put_padding(&mut all);
+            }
+            let (all, mut state, mut applied) = (all.freeze(), State::default(), Vec::new());
+            apply(&mut state, 7, open("a", 0));
+            for (from, length) in pieces.into_iter().chain([(0, all.len())]) {
+                let from = from % all.len();
+                let bytes = all.slice(from..all.len().min(from + length));
+                applied.extend(apply(&mut state, 7, Body::Data { offset: from as u64, bytes }));
+                state = decode(&encode(&state).into()).unwrap();
+            }
+            prop_assert_eq!(applied, records);
+        }
+    }
+
+    #[test]
+    fn late_messages_end_no_session_and_no_leadership() {
+        let mut state = State::default();
+        let lead = |member: &str| Body::Lead { term: Term(1), member: member.to_owned() };
+        for (session, body) in [(1, open("a", 0)), (3, open("a", 1)), (4, open("b", 0)), (3, lead("a"))] {
+            apply(&mut state, session, body);
+        }
+        let data = Body::Data { offset: 0, bytes: Bytes::from_static(b"\0\0\0\x01x") };
+        for (session, body) in [(1, open("a", 0)), (2, open("a", 1)), (4, lead("b")), (1, data)] {
+            assert!(apply(&mut state, session, body).is_empty());
+        }
+        assert_eq!((state.log, state.session_of("a"), state.leader.as_deref()), (1, 3, Some("a")));
+    }
+
+    #[test]
+    fn stored_messages_keep_their_meaning() {
+        let messages: [&[u8]; 3] = [
+            b"\0ovid\x01\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x07\x01\x01\x01a\x03kvs\0\0\0\0\0\0\0\0",
+            b"\0ovid\x01\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x07\x02\x02\0\0\0\0\x02hi",
+            b"\0ovid\x01\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x07\x03\x03\x01\x01a",
+        ];
+        let (mut state, mut records) = (State::default(), Vec::new());
+        for message in messages {
+            state.apply(&Bytes::from_static(message), |index, record| records.push((index, record)));
+        }
+        assert_eq!((records, state.leader.as_deref()), (vec![(Index(1), "hi".into())], Some("a")));
+        assert!(is_newer(b"\0ovid\x02") && !is_newer(messages[0]));
+    }
+}

@@ -1,0 +1,16 @@
+//! Replicated logs and sharding. [`raft`] and `jetstream` implement a log, [`replicated`] runs any service on one,
+//! [`shard`] moves keys between logs, and [`front`] finds them.
+
+#![cfg_attr(not(feature = "full"), allow(dead_code, reason = "a lab uses only a part of some modules"))]
+
+pub mod front;
+#[cfg(feature = "full")]
+pub mod jetstream;
+#[cfg(feature = "full")]
+pub mod ledger;
+pub mod raft;
+pub mod replicated;
+pub mod shard;
+pub mod types;
+#[cfg(feature = "full")]
+pub mod values;

@@ -1,0 +1,123 @@
+//! Applies committed entries to the service, in order, each record once.
+
+use ovid_agent::{Entry, Index};
+
+use super::entry::Payload;
+use super::rows::{Meta, PIECES};
+use super::{Phase, Raft, Readers};
+use crate::replicated::LogOutput;
+
+/// The most bytes that are read from the disk at a time in order to be applied.
+const PIECE_BYTES: usize = 1024 * 1024;
+
+impl Raft {
+    /// Applies the entries that are committed and not applied yet.
+    pub(super) fn apply_committed(&mut self) {
+        while self.applying.applied < self.committed
+            && !self.applying.rows.is_restoring()
+            && self.phase == Phase::Running
+        {
+            let next = Index(self.applying.applied.0 + 1);
+            let Some(entries) = self.log.cached(next, self.committed, PIECE_BYTES) else {
+                let is_read = self.applying.disk_reads.get(&next).is_some_and(|readers| readers.apply);
+                if !is_read {
+                    let readers = Readers { apply: true, ..Readers::default() };
+                    self.read(next, self.committed, PIECE_BYTES, readers);
+                }
+                return;
+            };
+            for entry in entries {
+                self.apply(&entry);
+            }
+            self.after_apply();
+        }
+    }
+
+    /// Applies entries that were read from the disk.
+    pub(super) fn apply_read_entries(&mut self, entries: &[Entry]) {
+        if self.applying.rows.is_restoring() {
+            return;
+        }
+        for entry in entries {
+            if entry.index.0 == self.applying.applied.0 + 1 && entry.index <= self.committed {
+                self.apply(entry);
+            }
+        }
+        self.after_apply();
+    }
+
+    fn apply(&mut self, entry: &Entry) {
+        self.applying.applied = entry.index;
+        self.applying.rows.entry_applied(
+            entry.index,
+            entry.record.len(),
+            self.options.compact_bytes / PIECES,
+        );
+        match Payload::decode(&entry.record) {
+            Ok(Payload::Record { session, number, record }) => {
+                if self.applying.sessions.take(session, number, entry.index) || !self.rules.sessions {
+                    self.applying.records.0 += 1;
+                    self.applying.rows.record_applied(record.len(), self.now + self.options.keep_after);
+                    self.out.push(LogOutput::Committed { index: self.applying.records, record });
+                    self.proposals.resolved(session, number);
+                }
+            }
+            Ok(Payload::Open { nonce }) => {
+                self.applying.sessions.open(entry.index, self.options.sessions_max);
+                if self.proposals.opened(nonce, entry.index) {
+                    self.batch.is_due = true;
+                }
+                self.ensure_session();
+            }
+            // A membership takes effect when it is appended, not when it is committed (Raft, section 6).
+            Ok(Payload::Nothing | Payload::Members(_)) => {}
+            Ok(Payload::Log(number)) => self.adopt_log_number(number),
+            Err(error) => {
+                // All members skip it, since all read the same bytes.
+                self.out.note(|| format!("raft: cannot decode entry {}: {error}", entry.index));
+            }
+        }
+    }
+
+    /// Opens a new session if this member's session was evicted for being unused.
+    fn ensure_session(&mut self) {
+        if let Some(session) = self.proposals.session()
+            && self.applying.sessions.next(session).is_none()
+        {
+            self.proposals.lose_session(&mut self.rng);
+            self.batch.is_due = true;
+        }
+    }
+
+    fn after_apply(&mut self) {
+        self.answer_barriers();
+        let (applied, Some(leadership)) = (self.applying.applied, &mut self.leadership) else { return };
+        if !leadership.is_ready && applied >= leadership.first {
+            leadership.is_ready = true;
+            self.out.push(LogOutput::Leads(true));
+            self.on_leadership_ready();
+        }
+    }
+
+    /// Every entry from before this leadership is applied, so the next record number of each session is certain.
+    fn on_leadership_ready(&mut self) {
+        self.batch.is_due = true;
+        self.name_log();
+        let Some(leadership) = &mut self.leadership else { return };
+        leadership.early_bytes = 0;
+        for (from, message) in std::mem::take(&mut leadership.early) {
+            self.on_message(from, message);
+        }
+    }
+
+    /// The metadata that is stored with the rows, as of the last applied entry.
+    pub(super) fn meta(&self) -> Meta {
+        let (index, members) = self.members.at(self.applying.applied).clone();
+        Meta {
+            records: self.applying.records,
+            members_index: index,
+            members,
+            sessions: self.applying.sessions.clone(),
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! Linearizable reads without an entry in the log (thesis, section 6.4). The leader confirms its leadership and returns
+//! the read index. A member answers a read once it has applied the log up to there.
+
+use std::collections::BTreeMap;
+
+use ovid_agent::Index;
+use ovid_agent::time::Time;
+
+use super::message::Message;
+use super::{Raft, Reads};
+use crate::replicated::{LogOutput, MemberId};
+
+/// The read barriers of this member's service.
+#[derive(Debug, Default)]
+pub(super) struct PendingReads {
+    /// Barriers that were not sent to a leader.
+    fresh: Vec<u64>,
+    /// Barriers that were sent to the current leader, by request id.
+    sent: BTreeMap<u64, Vec<u64>>,
+    /// Barriers with a read index, answered once that entry is applied.
+    ready: BTreeMap<Index, Vec<u64>>,
+    ids: u64,
+}
+
+/// A read index request that waits for a round of heartbeats.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct UnconfirmedRead {
+    from: MemberId,
+    id: u64,
+    /// The commit index when the request arrived.
+    index: Index,
+    /// The first heartbeat round after the request.
+    round: u64,
+}
+
+impl PendingReads {
+    pub(super) fn is_waiting(&self) -> bool {
+        !self.fresh.is_empty() || !self.sent.is_empty()
+    }
+
+    /// Counts the sent barriers as unsent: their receiver is no longer the leader, or did not receive them.
+    pub(super) fn forget_sent(&mut self) {
+        for (_, mut tokens) in std::mem::take(&mut self.sent) {
+            self.fresh.append(&mut tokens);
+        }
+    }
+}
+
+impl Raft {
+    pub(super) fn read_barrier(&mut self, token: u64) {
+        self.pending_reads.fresh.push(token);
+        self.batch.is_due = true;
+    }
+
+    /// Sends all new barriers to the leader as one request.
+    pub(super) fn submit_reads(&mut self) {
+        if self.pending_reads.fresh.is_empty() {
+            return;
+        }
+        self.arm_retry();
+        let Some(leader) =
+            self.following.leader.filter(|leader| *leader == self.id || self.up.contains(leader))
+        else {
+            return;
+        };
+        if leader == self.id && self.is_unready_leader() {
+            // Sent as soon as the leadership is ready.
+            return;
+        }
+        self.pending_reads.ids += 1;
+        let id = self.pending_reads.ids;
+        let tokens = std::mem::take(&mut self.pending_reads.fresh);
+        self.pending_reads.sent.insert(id, tokens);
+        if leader == self.id {
+            self.on_read_index(leader, id);
+        } else {
+            self.send(leader, Message::ReadIndex { id });
+        }
+    }
+
+    /// Repeats the unanswered requests under their old ids: the first reply may still arrive. A leader's own requests
+    /// wait for the next round of heartbeats.
+    pub(super) fn resend_reads(&mut self) {
+        let Some(leader) = self.following.leader.filter(|leader| self.up.contains(leader)) else { return };
+        for id in self.pending_reads.sent.keys().copied().collect::<Vec<_>>() {
+            self.send(leader, Message::ReadIndex { id });
+        }
+    }
+
+    pub(super) fn on_read_index(&mut self, from: MemberId, id: u64) {
+        if self.is_unready_leader() {
+            // The commit index is certain only after an entry of this term is committed (Raft, section 8).
+            return self.postpone(from, Message::ReadIndex { id }, 0);
+        }
+        let has_lease = self.has_lease();
+        let committed = self.committed;
+        let Some(leadership) = &mut self.leadership else { return };
+        if has_lease || !self.rules.reads_confirm {
+            return self.answer_read(from, id, committed);
+        }
+        // All reads of one turn share one round, which begins at the end of the turn.
+        let round = leadership.round + 1;
+        leadership.unconfirmed_reads.push(UnconfirmedRead { from, id, index: committed, round });
+        self.batch.is_due = true;
+    }
+
+    /// Begins a round of heartbeats if a read waits for one.
+    pub(super) fn begin_round_for_reads(&mut self) {
+        let Some(leadership) = &self.leadership else { return };
+        if leadership.unconfirmed_reads.last().is_some_and(|reading| reading.round > leadership.round) {
+            self.begin_round();
+        }
+    }
+
+    /// Whether the lease still holds: no other leader can have been elected since a majority answered (thesis, section
+    /// 6.4.1).
+    fn has_lease(&self) -> bool {
+        let Some(leadership) = &self.leadership else { return false };
+        if self.options.reads != Reads::Lease || leadership.no_lease {
+            return false;
+        }
+        let drift = if self.rules.leases_allow_for_drift { self.options.drift_permille } else { 0 };
+        let lease = self.options.election / 1000 * (1000 - drift.min(1000));
+        let confirmed = self.confirmed_round();
+        let began = leadership.rounds.iter().find(|(round, _)| *round == confirmed);
+        began.is_some_and(|(_, at)| self.now < *at + lease)
+    }
+
+    /// The last round that a majority has answered.
+    fn confirmed_round(&self) -> u64 {
+        let Some(leadership) = &self.leadership else { return 0 };
+        let answered = |id: MemberId| match leadership.progress.get(&id) {
+            Some(progress) => progress.round,
+            None if id == self.id => leadership.round,
+            None => 0,
+        };
+        self.members.latest().reached(answered).unwrap_or(0)
+    }
+
+    /// Answers the reads that arrived before the last round that a majority has answered.
+    pub(super) fn confirm_reads(&mut self) {
+        let confirmed = self.confirmed_round();
+        let Some(leadership) = &mut self.leadership else { return };
+        while leadership.rounds.front().is_some_and(|(round, _)| *round < confirmed) {
+            leadership.rounds.pop_front();
+        }
+        let due = leadership.unconfirmed_reads.partition_point(|reading| reading.round <= confirmed);
+        for reading in leadership.unconfirmed_reads.drain(..due).collect::<Vec<_>>() {
+            self.answer_read(reading.from, reading.id, reading.index);
+        }
+    }
+
+    fn answer_read(&mut self, to: MemberId, id: u64, index: Index) {
+        if to == self.id {
+            self.on_read_index_reply(to, id, index);
+        } else {
+            self.send(to, Message::ReadIndexReply { id, index });
+        }
+    }
+
+    pub(super) fn on_read_index_reply(&mut self, from: MemberId, id: u64, index: Index) {
+        if self.following.leader != Some(from) {
+            return;
+        }
+        if let Some(mut tokens) = self.pending_reads.sent.remove(&id) {
+            self.pending_reads.ready.entry(index).or_default().append(&mut tokens);
+            self.answer_barriers();
+        }
+    }
+
+    /// Answers the barriers whose read index is applied.
+    pub(super) fn answer_barriers(&mut self) {
+        if self.applying.rows.is_restoring() {
+            return;
+        }
+        while let Some(ready) = self.pending_reads.ready.first_entry() {
+            if *ready.key() > self.applying.applied {
+                return;
+            }
+            for token in ready.remove() {
+                self.out.push(LogOutput::Barrier { token });
+            }
+        }
+    }
+
+    /// After a restart, a member counts as having had contact with a leader just now: it may have promised a lease
+    /// before it stopped.
+    pub(super) fn bind_at_start(&mut self, now: Time) {
+        if self.options.reads == Reads::Lease {
+            self.following.last_contact = Some(now);
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! Recovery: examines what is on the disk at a start, and repairs what it can.
+
+use ovid_agent::{Index, Recovered, Term, Write};
+
+use super::disk::{Disk, HardState};
+use super::log::Log;
+use super::membership::{Membership, Memberships};
+use super::message::Founding;
+use super::rows::Meta;
+use super::{Phase, Raft};
+use crate::replicated::JETSTREAM_STATE;
+
+/// What has to be done before the member takes part in the log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct RecoveryPlan {
+    /// Truncate the log from this entry on.
+    truncate_from: Option<Index>,
+    /// Compact the log up to this entry: the rows cover it.
+    compact_upto: Option<Index>,
+    /// Restore the service from its rows.
+    restore_service: bool,
+    /// Store the hard state, which has changed.
+    persist: bool,
+    /// Whether the disk was used before.
+    is_old: bool,
+}
+
+impl Raft {
+    pub(super) fn recover(&mut self, recovered: &Recovered) {
+        if self.phase != Phase::New {
+            return;
+        }
+        self.phase = match self.examine(recovered) {
+            Ok(plan) => Phase::Recovered(plan),
+            Err(what) => Phase::Failed(what),
+        };
+    }
+
+    fn examine(&mut self, recovered: &Recovered) -> Result<RecoveryPlan, String> {
+        if recovered.state.as_deref() == Some(JETSTREAM_STATE) {
+            return Err("its folder has a log on JetStream, and its \"log\" has no \"jetstream\"".to_owned());
+        }
+        let applied = &recovered.applied;
+        let mut plan = RecoveryPlan { restore_service: applied.index > Index(0), ..RecoveryPlan::default() };
+        let mut meta_members = None;
+        if plan.restore_service {
+            let meta = Meta::decode(&applied.meta)
+                .map_err(|error| format!("the rows on the disk cannot be used: {error}"))?;
+            meta_members = Some((meta.members_index, meta.members.clone()));
+            (self.committed, self.applying.applied, self.following.agreed) =
+                (applied.index, applied.index, applied.index);
+            self.take_meta(meta);
+        }
+        self.examine_log(recovered, &mut plan)?;
+        let state = recovered.state.as_ref().and_then(|bytes| HardState::decode(bytes).ok());
+        let state_lost = state.is_none() && (recovered.state_lost || recovered.state.is_some());
+        let state = state.unwrap_or_default();
+        // The log may be newer than the hard state only by entries of its last term.
+        self.term = applied.term.max(recovered.terms.last().map_or(Term(0), |(_, term)| *term));
+        self.take_state(&state);
+        // If only the state is lost and there is nothing else, the log may not have begun yet. The other members know.
+        let is_old = recovered.last > Index(0)
+            || recovered.state.is_some()
+            || plan.restore_service
+            || recovered.suspect;
+        self.identity.own = state.founding.unwrap_or(Founding { begun: is_old, ..Founding::default() });
+        self.examine_members(&state.members, meta_members, &mut plan);
+        plan.is_old = is_old && !self.identity.is_waiting();
+        if recovered.suspect {
+            // Truncating behind the last entry tells the disk that its unreadable remainder was noticed.
+            plan.truncate_from.get_or_insert(Index(recovered.last.0 + 1));
+        }
+        let is_damaged = plan.truncate_from.is_some() || state_lost || state.repairing;
+        if is_damaged && self.rules.damage_is_repaired && !self.identity.is_waiting() {
+            self.begin_repair(state_lost || recovered.suspect);
+            plan.persist = true;
+        }
+        Ok(plan)
+    }
+
+    fn examine_log(&mut self, recovered: &Recovered, plan: &mut RecoveryPlan) -> Result<(), String> {
+        let (first, last, applied) = (recovered.first, recovered.last, &recovered.applied);
+        let cache_bytes_max = self.options.cache_bytes_max;
+        let is_empty = last < first || last == Index(0);
+        if is_empty {
+            self.log = Log::new(applied.index, applied.term, cache_bytes_max);
+            self.disk = Disk::new(applied.index);
+            return Ok(());
+        }
+        if last < applied.index {
+            return Err(format!(
+                "the rows cover the log up to entry {}, but the log ends at entry {last}",
+                applied.index
+            ));
+        }
+        let Some(&(begin, first_term)) = recovered.terms.first() else {
+            // The whole log is damaged.
+            plan.truncate_from = Some(first.max(Index(applied.index.0 + 1)));
+            plan.compact_upto = (applied.index >= first).then_some(applied.index);
+            self.log = Log::new(applied.index, applied.term, cache_bytes_max);
+            self.disk = Disk::new(applied.index);
+            return Ok(());
+        };
+        let before = Index(first.0.saturating_sub(1));
+        if before > applied.index {
+            // Entries are missing between the rows and the log: the whole log has to come from the other members.
+            plan.truncate_from = Some(first);
+            self.log = Log::new(applied.index, applied.term, cache_bytes_max);
+            self.disk = Disk::new(applied.index);
+            return Ok(());
+        }
+        let mut runs = recovered.terms.clone();
+        if before == applied.index {
+            runs.insert(0, (before, applied.term));
+        } else if before == Index(0) {
+            runs.insert(0, (before, Term(0)));
+        } else {
+            // The term of the entry before the first is unknown. The first entry serves only as the base that gives the
+            // term before the second.
+            runs[0] = (begin.max(first), first_term);
+        }
+        self.log = Log::recovered(runs, last, cache_bytes_max);
+        self.disk = Disk::new(last);
+        self.examine_damage(recovered, plan);
+        Ok(())
+    }
+
+    fn examine_damage(&mut self, recovered: &Recovered, plan: &mut RecoveryPlan) {
+        let applied = recovered.applied.index;
+        if recovered.damaged.iter().any(|(first, last)| *first <= applied && *last > applied) {
+            // Of the entries that the rows cover, only the term of the last one is known for certain.
+            self.log = Log::new(applied, recovered.applied.term, self.options.cache_bytes_max);
+            self.disk = Disk::new(applied);
+            (plan.truncate_from, plan.compact_upto) = (Some(Index(applied.0 + 1)), Some(applied));
+            return;
+        }
+        let in_rows = recovered.damaged.iter().map(|(_, last)| *last).filter(|last| *last <= applied).max();
+        if let Some(upto) = in_rows {
+            self.log.compact(upto);
+            plan.compact_upto = Some(upto);
+        }
+        let lost = recovered.damaged.iter().filter(|(_, last)| *last > applied);
+        if let Some(first) = lost.map(|(first, _)| (*first).max(Index(applied.0 + 1))).min() {
+            self.log.truncate(first);
+            self.disk.truncate(first);
+            plan.truncate_from = Some(first);
+        }
+    }
+
+    /// Finds the latest membership that is not behind the end of the log.
+    fn examine_members(
+        &mut self,
+        kept: &[(Index, Membership)],
+        with_rows: Option<(Index, Membership)>,
+        plan: &mut RecoveryPlan,
+    ) {
+        let from_rows = with_rows.as_ref().map_or(Index(0), |(index, _)| *index);
+        let mut known: Vec<(Index, Membership)> = with_rows.into_iter().collect();
+        let newer = kept.iter().filter(|(index, _)| *index > from_rows || known.is_empty());
+        let newer: Vec<(Index, Membership)> = newer.cloned().collect();
+        known.extend(newer);
+        if let Some(mut members) = Memberships::from_history(known) {
+            let behind = Index(self.log.last().0 + 1);
+            plan.persist |= members.cut(behind);
+            members.settle(self.committed);
+            self.members = members;
+        }
+    }
+
+    /// Starts the member.
+    pub(super) fn start(&mut self) {
+        let plan = match std::mem::replace(&mut self.phase, Phase::Running) {
+            Phase::Recovered(plan) => plan,
+            Phase::New => RecoveryPlan::default(),
+            failed => {
+                self.phase = failed;
+                return;
+            }
+        };
+        if self.identity.is_waiting() {
+            return self.wait_for_log();
+        }
+        if plan.persist {
+            // Before the log is truncated: otherwise a crash would hide that it became shorter by damage.
+            self.persist();
+        }
+        if let Some(from) = plan.truncate_from {
+            self.write(Write::Truncate { from });
+        }
+        if let Some(upto) = plan.compact_upto {
+            self.write(Write::Compact { upto });
+        }
+        if plan.restore_service {
+            self.restore(self.applying.applied);
+        }
+        if plan.is_old {
+            self.bind_at_start(self.now);
+        }
+        self.set_election_timer();
+        let members = self.members.latest();
+        if members.voters.len() == 1 && members.agrees(|id| id == self.id) {
+            // A single voter does not have to wait for a leader.
+            self.election.deadline = Some(self.now);
+        }
+        self.greet_all();
+        self.ask_for_repair();
+    }
+}

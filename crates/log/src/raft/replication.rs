@@ -1,0 +1,420 @@
+//! The leader's side of log replication (Raft, section 5.3), and when an entry is committed (section 5.4.2).
+//!
+//! The leader sends entries before they are on its own disk, and counts itself for a majority only afterwards (thesis,
+//! section 10.2.1).
+
+use bytes::Bytes;
+use ovid_agent::{Entry, Index, Read, Term};
+
+use super::entry::Payload;
+use super::leadership::Leadership;
+use super::message::{Append, Message, Rejection};
+use super::progress::{Flow, Progress};
+use super::{Raft, Readers};
+use crate::replicated::{ChangeError, LogOutput, MemberId};
+
+impl Raft {
+    /// Begins the leadership of this member, which has won an election.
+    pub(super) fn become_leader(&mut self) {
+        self.out.note(|| format!("raft: became leader term={}", self.term));
+        self.counters.leaderships += 1;
+        self.following.leader = Some(self.id);
+        self.forget_candidacies();
+        self.election.deadline = None;
+        self.following.acknowledged = Index(0);
+        let first = Index(self.log.last().0 + 1);
+        self.leadership = Some(Box::new(Leadership::new(first)));
+        self.sync_progress();
+        self.append(Payload::Nothing.to_bytes());
+        self.send_heartbeats();
+        self.flush();
+    }
+
+    /// Ends the leadership of this member.
+    pub(super) fn end_leadership(&mut self, why: ChangeError) {
+        let Some(mut leadership) = self.leadership.take() else { return };
+        self.heartbeat_at = None;
+        if leadership.is_ready {
+            self.out.push(LogOutput::Leads(false));
+        }
+        for progress in leadership.progress.values() {
+            if let Flow::Snapshot(sending) = &progress.flow {
+                self.out.push(LogOutput::Read(Read::EndRows { token: sending.token }));
+            }
+        }
+        for readers in self.applying.disk_reads.values_mut() {
+            readers.members.clear();
+        }
+        if let Some(change) = leadership.change.take() {
+            self.end_change_with_leadership(&change, why);
+        }
+    }
+
+    /// Makes the progress records match the latest membership.
+    pub(super) fn sync_progress(&mut self) {
+        let (now, next) = (self.now, Index(self.log.last().0 + 1));
+        let Some(leadership) = &mut self.leadership else { return };
+        let members = self.members.latest();
+        for id in members.all() {
+            if id != self.id {
+                leadership.progress.entry(id).or_insert_with(|| Progress::new(next, now)).left_at = None;
+            }
+        }
+        for (id, progress) in &mut leadership.progress {
+            if !members.contains(*id) && progress.left_at.is_none() {
+                progress.left_at = Some(now);
+            }
+        }
+    }
+
+    /// Appends an entry to the leader's log. It is sent and written with the current batch.
+    pub(super) fn append(&mut self, record: Bytes) -> Index {
+        let index = Index(self.log.last().0 + 1);
+        let members = Payload::members(&record);
+        self.log.push(Entry { index, term: self.term, record });
+        self.batch.is_due = true;
+        if let Some(members) = members {
+            self.members.push(index, members);
+            self.persist();
+            self.sync_progress();
+        }
+        index
+    }
+
+    /// Sends heartbeats and does the leader's other periodic work.
+    pub(super) fn send_heartbeats(&mut self) {
+        self.heartbeat_at = Some(self.now + self.options.heartbeat);
+        if !self.has_quorum() {
+            // Thesis, section 6.2: a leader that cannot reach a majority steps down, so that clients do not wait for
+            // it.
+            self.following.last_contact = None;
+            return self.step_down();
+        }
+        self.begin_round();
+        self.resend_snapshots();
+        self.advance_change();
+        self.forget_leavers();
+    }
+
+    fn has_quorum(&self) -> bool {
+        let patience = self.options.election * 2;
+        let Some(leadership) = &self.leadership else { return false };
+        self.members.latest().agrees(|id| {
+            let is_in_contact = |progress: &Progress| self.now.since(progress.last_contact) < patience;
+            id == self.id || leadership.progress.get(&id).is_some_and(is_in_contact)
+        })
+    }
+
+    pub(super) fn begin_round(&mut self) {
+        let Some(mut leadership) = self.leadership.take() else { return };
+        leadership.round += 1;
+        leadership.rounds.push_back((leadership.round, self.now));
+        for (id, progress) in &mut leadership.progress {
+            progress.mark.get_or_insert((leadership.round, progress.next));
+            if let Flow::Probe { sent } = &mut progress.flow {
+                *sent = None;
+                self.batch.is_due = true;
+            }
+            let committed = self.committed.min(progress.matched);
+            progress.commit_sent = progress.commit_sent.max(committed);
+            self.send(*id, Message::Heartbeat { term: self.term, committed, round: leadership.round });
+        }
+        self.leadership = Some(leadership);
+        self.confirm_reads();
+    }
+
+    /// Stops serving removed members once they know of their removal, or after a timeout.
+    fn forget_leavers(&mut self) {
+        let (now, patience, index) = (self.now, self.options.election * 2, self.members.latest_index());
+        let Some(leadership) = &mut self.leadership else { return };
+        let gone: Vec<MemberId> = leadership
+            .progress
+            .iter()
+            .filter(|(_, progress)| {
+                progress.left_at.is_some_and(|at| progress.commit_sent >= index || now.since(at) > patience)
+            })
+            .map(|(id, _)| *id)
+            .collect();
+        for id in gone {
+            self.end_snapshot(id);
+            if let Some(leadership) = &mut self.leadership {
+                leadership.progress.remove(&id);
+            }
+        }
+    }
+
+    /// Probes a member again: messages in flight to it may be lost.
+    pub(super) fn probe(&mut self, id: MemberId) {
+        let Some(progress) = self.leadership.as_mut().and_then(|leadership| leadership.progress.get_mut(&id))
+        else {
+            return;
+        };
+        if !matches!(progress.flow, Flow::Snapshot(_)) {
+            progress.probe_from(progress.next);
+            self.batch.is_due = true;
+        }
+    }
+
+    /// Sends each member the entries that it was not sent yet.
+    pub(super) fn send_all(&mut self) {
+        let Some(mut leadership) = self.leadership.take() else { return };
+        let mut behind = Vec::new();
+        for (id, progress) in &mut leadership.progress {
+            if self.up.contains(id) && !self.send_entries(*id, progress) {
+                behind.push(*id);
+            }
+        }
+        self.leadership = Some(leadership);
+        for id in behind {
+            self.begin_snapshot(id);
+        }
+    }
+
+    /// Sends entries to a member. Returns false if the log no longer holds what it needs.
+    fn send_entries(&mut self, id: MemberId, progress: &mut Progress) -> bool {
+        match &mut progress.flow {
+            Flow::Snapshot(_) => return true,
+            Flow::Probe { sent } => {
+                if sent.is_some() {
+                    return true;
+                }
+                let prev = Index(progress.next.0 - 1);
+                let Some(prev_term) = self.log.term(prev) else { return false };
+                let entries = self.log.cached(progress.next, self.log.last(), self.options.batch_bytes_max);
+                let entries = entries.unwrap_or_default();
+                *sent = Some(Index(prev.0 + entries.len() as u64));
+                self.send_append(id, prev, prev_term, entries);
+            }
+            Flow::Replicate => {
+                while progress.next <= self.log.last() && progress.inflight.len() < self.options.inflight_max
+                {
+                    let prev = Index(progress.next.0 - 1);
+                    let Some(prev_term) = self.log.term(prev) else { return false };
+                    let bytes_max = self.options.batch_bytes_max;
+                    let Some(entries) = self.log.cached(progress.next, self.log.last(), bytes_max) else {
+                        self.read_for(id, progress.next);
+                        return true;
+                    };
+                    self.send_to_replica(id, progress, prev, prev_term, entries);
+                }
+                let notice = self.committed.min(progress.matched);
+                if notice > progress.commit_sent {
+                    progress.commit_sent = notice;
+                    self.send(id, Message::Heartbeat { term: self.term, committed: notice, round: 0 });
+                }
+            }
+        }
+        true
+    }
+
+    fn send_to_replica(
+        &mut self,
+        id: MemberId,
+        progress: &mut Progress,
+        prev: Index,
+        prev_term: Term,
+        entries: Vec<Entry>,
+    ) {
+        let last = Index(prev.0 + entries.len() as u64);
+        progress.next = Index(last.0 + 1);
+        progress.inflight.push_back(last);
+        progress.commit_sent = progress.commit_sent.max(self.committed.min(last));
+        self.send_append(id, prev, prev_term, entries);
+    }
+
+    fn send_append(&mut self, id: MemberId, prev: Index, prev_term: Term, entries: Vec<Entry>) {
+        self.counters.appends += 1;
+        self.counters.entries += entries.len() as u64;
+        let (term, committed) = (self.term, self.committed);
+        self.send(id, Message::Append(Append { term, prev, prev_term, committed, entries }));
+    }
+
+    /// Reads entries from the disk for a member that needs older ones than the cache holds.
+    fn read_for(&mut self, id: MemberId, from: Index) {
+        let readers = Readers { apply: false, members: [id].into() };
+        self.read(from, self.log.last(), self.options.batch_bytes_max, readers);
+    }
+
+    /// Reads entries from the disk, unless the same read is under way.
+    pub(super) fn read(&mut self, from: Index, upto: Index, bytes_max: usize, readers: Readers) {
+        if let Some(known) = self.applying.disk_reads.get_mut(&from) {
+            known.apply |= readers.apply;
+            known.members.extend(readers.members);
+            return;
+        }
+        self.applying.disk_reads.insert(from, readers);
+        self.out.push(LogOutput::Read(Read::Entries { from, upto, bytes_max }));
+    }
+
+    pub(super) fn found_entries(&mut self, from: Index, entries: &[Entry]) {
+        let Some(readers) = self.applying.disk_reads.remove(&from) else { return };
+        // The entries may have been replaced since the read began.
+        let holds = |entry: &Entry| self.log.term(entry.index) == Some(entry.term);
+        let valid =
+            entries.iter().zip(from.0..).take_while(|(entry, index)| entry.index.0 == *index && holds(entry));
+        let valid = valid.count();
+        if entries.is_empty() && from >= self.log.first() && from <= self.log.last() {
+            return self.entry_is_lost(from);
+        }
+        let entries = &entries[..valid];
+        if readers.apply {
+            self.apply_read_entries(entries);
+        }
+        for id in readers.members {
+            self.send_found(id, from, entries);
+        }
+    }
+
+    /// An entry on the disk cannot be read. If the rows cover it, it is not needed. Otherwise this member stops; the
+    /// next start finds out exactly what is damaged.
+    fn entry_is_lost(&mut self, index: Index) {
+        if index <= self.applying.rows.kept() {
+            self.log.compact(self.applying.rows.kept());
+            self.batch.is_due = true;
+        } else {
+            self.fail(format!(
+                "entry {index} of the log cannot be read: it is recovered from the other members after a restart"
+            ));
+        }
+    }
+
+    fn send_found(&mut self, id: MemberId, from: Index, entries: &[Entry]) {
+        let Some(mut leadership) = self.leadership.take() else { return };
+        let prev = Index(from.0.saturating_sub(1));
+        if let (Some(progress), Some(prev_term)) = (leadership.progress.get_mut(&id), self.log.term(prev))
+            && matches!(progress.flow, Flow::Replicate)
+            && progress.next == from
+            && !entries.is_empty()
+        {
+            self.send_to_replica(id, progress, prev, prev_term, entries.to_vec());
+        }
+        self.leadership = Some(leadership);
+        self.batch.is_due = true;
+    }
+
+    /// The member has stored the log up to `stored`. If this answers an append (`was_asked`), the logs match and
+    /// entries can be pipelined.
+    pub(super) fn on_appended(
+        &mut self,
+        from: MemberId,
+        term: Term,
+        stored: Index,
+        repairing: bool,
+        was_asked: bool,
+    ) {
+        self.observe(term);
+        let (now, last, committed) = (self.now, self.log.last(), self.committed);
+        let Some(progress) = self.progress_of(from, term) else { return };
+        if stored > last {
+            // No member can have more of this log than the leader.
+            return;
+        }
+        if !repairing {
+            progress.last_contact = now;
+            progress.counted = progress.counted.max(stored);
+        }
+        progress.acknowledge(stored);
+        if was_asked {
+            progress.replicate();
+        }
+        self.batch.is_due |= progress.next <= last || committed.min(progress.matched) > progress.commit_sent;
+        self.advance_commit();
+        self.advance_change();
+    }
+
+    fn progress_of(&mut self, id: MemberId, term: Term) -> Option<&mut Progress> {
+        if term != self.term {
+            return None;
+        }
+        self.leadership.as_mut()?.progress.get_mut(&id)
+    }
+
+    pub(super) fn on_rejected(&mut self, from: MemberId, rejection: Rejection) {
+        self.observe(rejection.term);
+        let now = self.now;
+        let next = self.next_after(rejection);
+        let Some(progress) = self.progress_of(from, rejection.term) else { return };
+        if rejection.repairing {
+            // Only a damaged log can be shorter than what was acknowledged.
+            progress.matched = progress.matched.min(Index(next.0 - 1));
+        } else {
+            progress.last_contact = now;
+        }
+        let is_news = match progress.flow {
+            Flow::Probe { .. } => rejection.prev.0 + 1 == progress.next.0,
+            Flow::Replicate => rejection.prev > progress.matched,
+            Flow::Snapshot(_) => false,
+        };
+        if is_news {
+            progress.probe_from(next);
+            self.counters.rejected += 1;
+            self.batch.is_due = true;
+        }
+    }
+
+    /// The next entry to send after a rejection. It skips a whole term at a time.
+    fn next_after(&self, rejection: Rejection) -> Index {
+        let before = Index(rejection.prev.0.saturating_sub(1)).min(rejection.last);
+        let place = self.log.last_up_to_term(before, rejection.conflict_term);
+        let next = if self.log.term(place) == Some(rejection.conflict_term) {
+            Index(place.0.min(before.0) + 1)
+        } else {
+            Index((place.0.min(before.0) + 1).min(rejection.conflict_first.0))
+        };
+        next.max(Index(1))
+    }
+
+    pub(super) fn on_heartbeat_reply(&mut self, from: MemberId, term: Term, round: u64, agreed: Index) {
+        let Some(progress) = self.progress_of(from, term) else { return };
+        let Some((_, next)) = progress.mark.take_if(|(marked, _)| round >= *marked) else { return };
+        if !matches!(progress.flow, Flow::Replicate) {
+            return;
+        }
+        if agreed < progress.matched {
+            // The member has restarted unnoticed. It still has its log, but does not know yet that it matches the
+            // leader's.
+            progress.probe_from(progress.next.min(Index(progress.matched.0 + 1)));
+            self.batch.is_due = true;
+        } else if agreed.0 + 1 < next.0 {
+            // A message before that round has not arrived. If it was only overtaken, its entries arrive twice, which is
+            // harmless.
+            progress.next = Index(agreed.0 + 1);
+            progress.inflight.clear();
+            self.batch.is_due = true;
+        }
+    }
+
+    /// A member that is not under repair has answered a heartbeat round.
+    pub(super) fn on_round(&mut self, from: MemberId, term: Term, round: u64) {
+        if let Some(progress) = self.progress_of(from, term) {
+            progress.round = progress.round.max(round);
+            self.confirm_reads();
+        }
+    }
+
+    /// Advances the commit index to the last entry that a majority has stored, if it is of the current term (Raft,
+    /// section 5.4.2).
+    pub(super) fn advance_commit(&mut self) {
+        let Some(leadership) = &self.leadership else { return };
+        let own = if self.rules.acknowledge_after_sync { self.disk.stored_index() } else { self.log.last() };
+        let counted = |id: MemberId| match leadership.progress.get(&id) {
+            Some(progress) => progress.counted,
+            None if id == self.id => own,
+            None => Index(0),
+        };
+        let Some(reached) = self.members.latest().reached(counted) else { return };
+        let is_own = self.log.term(reached) == Some(self.term) || !self.rules.commit_needs_current_term;
+        if reached > self.committed && is_own {
+            let before = self.committed;
+            self.commit(reached);
+            self.batch.is_due = true;
+            self.advance_change();
+            self.answer_repairs(before);
+        }
+    }
+
+    pub(super) fn commit(&mut self, upto: Index) {
+        self.committed = upto;
+        self.members.settle(upto);
+    }
+}

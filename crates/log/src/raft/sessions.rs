@@ -1,0 +1,92 @@
+//! Client sessions, by which repeated records are detected (thesis, section 6.3). They are part of the replicated
+//! state: they change only by applied log entries.
+
+use std::collections::BTreeMap;
+
+use ovid_agent::Index;
+
+use super::codec::encoded;
+
+/// The sessions, by the index of the entry that opened each.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Sessions {
+    known: BTreeMap<u64, Session>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Session {
+    /// The number of its next record.
+    next: u64,
+    used: Index,
+}
+
+encoded! { struct Sessions { known } }
+encoded! { struct Session { next, used } }
+
+impl Sessions {
+    /// The next record number of a session; `None` if it was never opened or was evicted.
+    pub(super) fn next(&self, session: u64) -> Option<u64> {
+        self.known.get(&session).map(|session| session.next)
+    }
+
+    /// Opens a session, named by the entry `index`. If there are too many, the least recently used one is evicted.
+    pub(super) fn open(&mut self, index: Index, sessions_max: usize) {
+        self.known.insert(index.0, Session { next: 1, used: index });
+        while self.known.len() > sessions_max {
+            // Searched for only here: sessions are opened rarely, but used with each record.
+            let oldest = self.known.iter().min_by_key(|(_, session)| session.used).map(|(id, _)| *id);
+            if let Some(oldest) = oldest {
+                self.known.remove(&oldest);
+            }
+        }
+    }
+
+    /// Whether the record `number` of a session, in the entry `index`, is the expected one. If so, the next number is
+    /// expected from now on.
+    pub(super) fn take(&mut self, session: u64, number: u64, index: Index) -> bool {
+        match self.known.get_mut(&session) {
+            Some(known) if known.next == number => {
+                *known = Session { next: number.saturating_add(1), used: index };
+                true
+            }
+            _ => false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::codec::{Encoded, Reader};
+    use super::*;
+
+    #[test]
+    fn a_record_is_accepted_once_and_in_order() {
+        let mut sessions = Sessions::default();
+        assert!(!sessions.take(4, 1, Index(5)), "never opened");
+        sessions.open(Index(4), 10);
+        assert!(!sessions.take(4, 2, Index(5)), "out of order");
+        assert!(sessions.take(4, 1, Index(6)));
+        assert!(!sessions.take(4, 1, Index(7)), "a second time");
+        assert_eq!(sessions.next(4), Some(2));
+    }
+
+    #[test]
+    fn the_least_recently_used_session_is_evicted_and_its_records_are_refused() {
+        let mut sessions = Sessions::default();
+        sessions.open(Index(1), 2);
+        sessions.open(Index(2), 2);
+        assert!(sessions.take(1, 1, Index(3)));
+        sessions.open(Index(4), 2);
+        assert_eq!((sessions.next(1), sessions.next(2)), (Some(2), None));
+        assert!(!sessions.take(2, 1, Index(5)));
+    }
+
+    #[test]
+    fn sessions_come_back_as_they_were_written() {
+        let mut sessions = Sessions::default();
+        sessions.open(Index(3), 10);
+        sessions.open(Index(5), 10);
+        assert!(sessions.take(3, 1, Index(9)));
+        assert_eq!(Reader::copying(&sessions.encoded()).read_all(), Ok(sessions));
+    }
+}

@@ -1,0 +1,243 @@
+//! The rules for applied records and for the answers to users.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use ovid_agent::{Index, Peer, Request};
+use ovid_sim::{Checker, World};
+
+use super::ledger::{LedgerEvent, Origin, latest_of};
+use super::watch::SharedViews;
+use super::{Node, USER_LAST};
+use crate::replicated::MemberRole;
+
+/// All services apply the same records in the same order without gaps (state machine safety). Each proposal
+/// is applied once, and those of one incarnation in their order.
+pub(super) struct SameRecords {
+    views: SharedViews,
+    records: CommittedRecords,
+    /// The last record that each server applied.
+    last: BTreeMap<Peer, Index>,
+    /// The number of the last proposal of each incarnation.
+    numbers: BTreeMap<(Peer, u64), u64>,
+}
+
+/// All records that any server has applied, in the order of the log.
+pub(super) type CommittedRecords = Rc<RefCell<Vec<Bytes>>>;
+
+impl SameRecords {
+    pub(super) fn new(views: SharedViews, records: CommittedRecords) -> Self {
+        Self { views, records, last: BTreeMap::new(), numbers: BTreeMap::new() }
+    }
+
+    fn record(&mut self, to: Peer, index: Index, record: &Bytes) -> Result<(), String> {
+        let last = self.last.insert(to, index).unwrap_or_default();
+        if index.0 != last.0 + 1 {
+            return Err(format!("server {to} applies record {index} after record {last}"));
+        }
+        let mut records = self.records.borrow_mut();
+        let place = usize::try_from(last.0).expect("a place");
+        if let Some(known) = records.get(place) {
+            if known != record {
+                return Err(format!("record {index} is {known:?}, and {record:?} on server {to}"));
+            }
+            return Ok(());
+        }
+        if place > records.len() {
+            return Err(format!(
+                "server {to} applies record {index}, and no server has applied record {}",
+                records.len() + 1
+            ));
+        }
+        records.push(record.clone());
+        let Some(Origin { peer, incarnation, number }) = Origin::of(record) else {
+            return Err(format!("record {index} is {record:?}, which no server has proposed"));
+        };
+        let before = self.numbers.insert((peer, incarnation), number).unwrap_or_default();
+        if number <= before {
+            return Err(format!(
+                "record {index} is proposal {number} of server {peer}, after its proposal {before}"
+            ));
+        }
+        Ok(())
+    }
+
+    fn state(&mut self, to: Peer, last: Index, counted: Index, latest: &[Bytes]) -> Result<(), String> {
+        self.last.insert(to, last);
+        let records = self.records.borrow();
+        if counted != last {
+            return Err(format!(
+                "server {to} continues after record {last} with the rows of record {counted}"
+            ));
+        }
+        for (index, record) in latest_of(last).zip(latest) {
+            let known = usize::try_from(index).ok().and_then(|index| records.get(index - 1));
+            if known != Some(record) {
+                return Err(format!("server {to} restores {record:?} as record {index}, which is {known:?}"));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Checker<Node> for SameRecords {
+    fn name(&self) -> &'static str {
+        "same records"
+    }
+
+    fn check(&mut self, _: &World<Node>) -> Result<(), String> {
+        let views = Rc::clone(&self.views);
+        let views = views.borrow();
+        for events in &views.events {
+            match events {
+                LedgerEvent::Started { to } => drop(self.last.remove(to)),
+                LedgerEvent::Record { to, index, record } => self.record(*to, *index, record)?,
+                LedgerEvent::State { to, last, counted, latest } => {
+                    self.state(*to, *last, *counted, latest)?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Answers to users are correct. An acknowledged record is in the log at the index of the answer, and stays
+/// there. An answer reflects everything that was answered before its command was sent (linearizability, with
+/// the log as the order that explains it).
+pub(super) struct Acknowledged {
+    records: CommittedRecords,
+    /// The commands without an answer.
+    open: BTreeMap<(Peer, Request), PendingCommand>,
+    /// The greatest index in any answer.
+    seen: Index,
+    views: SharedViews,
+}
+
+struct PendingCommand {
+    line: String,
+    seen: Index,
+    last: bool,
+}
+
+impl Acknowledged {
+    pub(super) fn new(views: SharedViews, records: CommittedRecords) -> Self {
+        Self { records, open: BTreeMap::new(), seen: Index(0), views }
+    }
+
+    fn answered(&mut self, from: Peer, command: &PendingCommand, answer: &str) -> Result<(), String> {
+        let PendingCommand { line, seen, last } = command;
+        let (verb, number) = answer.split_once(' ').unwrap_or((answer, ""));
+        let number = number.parse().unwrap_or(0);
+        match (line.as_str(), verb) {
+            ("append", "ok") => {
+                let records = self.records.borrow();
+                let record =
+                    usize::try_from(number).ok().and_then(|place| records.get(place.checked_sub(1)?));
+                if record.and_then(|record| Origin::of(record)).is_none_or(|origin| origin.peer != from) {
+                    return Err(format!(
+                        "record {number} was acknowledged to server {from}, but it is {record:?}"
+                    ));
+                }
+                if number <= seen.0 {
+                    return Err(format!("record {number} was proposed when record {seen} had been seen"));
+                }
+            }
+            ("count", "count") if number < seen.0 => {
+                return Err(format!(
+                    "server {from} counts {number} records, and {seen} had been seen when it was asked"
+                ));
+            }
+            ("count", "count") => {}
+            // The service is reading its rows, which takes some milliseconds; or it received the leader's
+            // rows, which may include the proposal.
+            _ if answer.starts_with("error restoring") || answer.contains("unknown") => return Ok(()),
+            _ if *last => {
+                return Err(format!(
+                    "after all faults have ended, {line:?} of server {from} is answered by {answer:?}"
+                ));
+            }
+            _ => return Ok(()),
+        }
+        self.seen = self.seen.max(Index(number));
+        Ok(())
+    }
+}
+
+impl Checker<Node> for Acknowledged {
+    fn name(&self) -> &'static str {
+        "linearizable"
+    }
+
+    fn check(&mut self, world: &World<Node>) -> Result<(), String> {
+        let happened = world.happened();
+        for command in &happened.told {
+            if let Some(request) = command.request {
+                let (line, seen, last) = (command.line.clone(), self.seen, command.session == USER_LAST);
+                self.open.insert((command.to, request), PendingCommand { line, seen, last });
+            }
+        }
+        for answer in &happened.answers {
+            let Some(command) = self.open.remove(&(answer.from, answer.to)) else {
+                return Err(format!("server {} answers {:?} without a command", answer.from, answer.line));
+            };
+            self.answered(answer.from, &command, &answer.line)?;
+        }
+        for &crashed in &happened.crashed {
+            self.open.retain(|&(peer, _), _| peer != crashed);
+        }
+        Ok(())
+    }
+
+    fn settled(&mut self, _: &World<Node>) -> Result<(), String> {
+        let views = self.views.borrow();
+        let Some((_, leader)) = views.leader() else { return Err("there is no leader".to_owned()) };
+        let voters: Vec<Peer> = views.voters(leader).collect();
+        // A membership change may wait longer: its new members have to catch up, which may fail.
+        let due = |command: &PendingCommand| !command.line.starts_with("log ");
+        let open = self.open.iter().find(|((peer, _), command)| voters.contains(peer) && due(command));
+        match open {
+            None => Ok(()),
+            Some(((peer, _), PendingCommand { line, .. })) => {
+                Err(format!("server {peer} has no answer to {line:?}"))
+            }
+        }
+    }
+}
+
+/// After all faults have ended there is a leader, and all voters have all records.
+pub(super) struct Progress {
+    views: SharedViews,
+    records: CommittedRecords,
+}
+
+impl Progress {
+    pub(super) fn new(views: SharedViews, records: CommittedRecords) -> Self {
+        Self { views, records }
+    }
+}
+
+impl Checker<Node> for Progress {
+    fn name(&self) -> &'static str {
+        "progress"
+    }
+
+    fn settled(&mut self, _: &World<Node>) -> Result<(), String> {
+        let views = self.views.borrow();
+        let Some((leading, leader)) = views.leader() else {
+            return Err(format!("there is no leader: {:?}", views.now));
+        };
+        let records = self.records.borrow().len() as u64;
+        for voter in views.voters(leader) {
+            let Some(status) = &views.now[voter.index()] else { continue };
+            let behind = status.applied < leader.committed || status.records.0 < records;
+            if behind || status.role == MemberRole::Repairing {
+                return Err(format!(
+                    "server {voter} is behind {records} records and server {leading}, {leader:?}: {status:?}"
+                ));
+            }
+        }
+        Ok(())
+    }
+}

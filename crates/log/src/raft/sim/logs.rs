@@ -1,0 +1,234 @@
+//! The rules for all logs together (Raft, figure 3). They are checked on the simulated disks, since the
+//! servers' own reports might be wrong.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use ovid_agent::{Entry, Index, Peer, Term, Write};
+use ovid_sim::{Checker, Contents, World};
+
+use super::Node;
+use super::watch::SharedViews;
+use crate::replicated::{MemberRole, Status};
+
+/// A leader only appends to its own log (leader append-only). If two logs have an entry with the same index
+/// and term, they are identical up to there (log matching).
+pub(super) struct Matching {
+    views: SharedViews,
+    /// Every entry that was ever written, by index and term, with the term of the entry before it and its
+    /// record.
+    entries: BTreeMap<(Index, Term), (Term, Bytes)>,
+}
+
+impl Matching {
+    pub(super) fn new(views: SharedViews) -> Self {
+        Self { views, entries: BTreeMap::new() }
+    }
+
+    fn entry(&mut self, peer: Peer, before: Term, entry: &Entry) -> Result<(), String> {
+        let Entry { index, term, record } = entry;
+        let known = self.entries.entry((*index, *term)).or_insert_with(|| (before, record.clone()));
+        if known.0 != before {
+            return Err(format!(
+                "the entry before entry {index} of term {term} has term {before} on server {peer}, and term {} elsewhere",
+                known.0
+            ));
+        }
+        if known.1 != *record {
+            return Err(format!(
+                "entry {index} of term {term} has another record on server {peer} than elsewhere"
+            ));
+        }
+        Ok(())
+    }
+}
+
+impl Checker<Node> for Matching {
+    fn name(&self) -> &'static str {
+        "log matching"
+    }
+
+    fn check(&mut self, world: &World<Node>) -> Result<(), String> {
+        let views = std::rc::Rc::clone(&self.views);
+        let views = views.borrow();
+        let written = &world.happened().written;
+        for (place, (peer, write)) in written.iter().enumerate() {
+            match write {
+                Write::Append { entry } => {
+                    // The previous entry was written by the same event, or is in the log.
+                    let previous = Index(entry.index.0 - 1);
+                    let before = written[..place].iter().rev().find_map(|(other, write)| match write {
+                        Write::Append { entry } if other == peer && entry.index == previous => {
+                            Some(entry.term)
+                        }
+                        _ => None,
+                    });
+                    // It is no longer in the log if it was truncated since then.
+                    let is_cut = |(other, write): &(Peer, Write)| {
+                        other == peer && matches!(write, Write::Truncate { from } if *from <= previous)
+                    };
+                    let on_disk = || {
+                        let contents = world.written(*peer).filter(|_| !written[place..].iter().any(is_cut));
+                        contents?.term(previous)
+                    };
+                    if let Some(before) = before.or_else(on_disk) {
+                        self.entry(*peer, before, entry)?;
+                    }
+                }
+                Write::Truncate { from } => {
+                    let leads = |status: &Option<Status>| {
+                        status
+                            .as_ref()
+                            .filter(|status| status.role == MemberRole::Leader)
+                            .map(|status| status.term)
+                    };
+                    let place = peer.index();
+                    if let Some(term) = leads(&views.before[place])
+                        && leads(&views.now[place]) == Some(term)
+                    {
+                        return Err(format!(
+                            "server {peer} leads in term {term} and truncates its own log at {from}"
+                        ));
+                    }
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Committed entries are permanent: every later leader has them (leader completeness), and all servers commit
+/// the same entries (state machine safety).
+pub(super) struct Completeness {
+    views: SharedViews,
+    /// The terms of the committed entries, from the first on, and the terms in which they were committed. The
+    /// term is 0 if no server could report it any more.
+    committed: Vec<(Term, Term)>,
+    leading: BTreeMap<Term, Peer>,
+}
+
+impl Completeness {
+    pub(super) fn new(views: SharedViews) -> Self {
+        Self { views, committed: Vec::new(), leading: BTreeMap::new() }
+    }
+
+    /// A server reports entries as committed.
+    fn commit(&mut self, peer: Peer, from: Index, now: &Status, contents: &Contents) -> Result<(), String> {
+        for index in from.0 + 1..=now.committed.0 {
+            let place = usize::try_from(index).expect("a place") - 1;
+            let term = contents.term(Index(index)).unwrap_or_default();
+            if self.committed.len() <= place {
+                self.committed.resize(place + 1, (Term(0), now.term));
+            }
+            let (known, _) = &mut self.committed[place];
+            if *known == Term(0) {
+                *known = term;
+            } else if term != Term(0) && *known != term {
+                return Err(format!(
+                    "entry {index} is committed with term {known}, and with term {term} on server {peer}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// A server has become leader.
+    fn lead(&self, peer: Peer, now: &Status, contents: &Contents) -> Result<(), String> {
+        for ((term, committed_in), index) in self.committed.iter().zip(1..) {
+            let index = Index(index);
+            // Entries that are applied to the rows may be damaged.
+            if index <= contents.applied().index || *term == Term(0) || *committed_in > now.term {
+                continue;
+            }
+            let own = contents.entry(index).map(|entry| entry.term);
+            if own != Some(*term) {
+                return Err(format!(
+                    "server {peer} leads without entry {index} of term {term}, which is committed; its own there is of term {own:?}"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Checker<Node> for Completeness {
+    fn name(&self) -> &'static str {
+        "leader completeness"
+    }
+
+    fn check(&mut self, world: &World<Node>) -> Result<(), String> {
+        let views = std::rc::Rc::clone(&self.views);
+        let views = views.borrow();
+        for &peer in &views.touched {
+            let (Some(now), Some(contents)) = (&views.now[peer.index()], world.written(peer)) else {
+                continue;
+            };
+            if world.has_failed(peer) {
+                // Its writes are not carried out, and it may not know that yet.
+                continue;
+            }
+            let before = views.before[peer.index()].as_ref().map_or(Index(0), |before| before.committed);
+            if now.committed > before {
+                self.commit(peer, before, now, contents)?;
+            }
+            if now.role == MemberRole::Leader && self.leading.insert(now.term, peer) != Some(peer) {
+                self.lead(peer, now, contents)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Every committed entry is on the disks of a majority.
+pub(super) struct Durable {
+    views: SharedViews,
+    committed: Index,
+}
+
+impl Durable {
+    pub(super) fn new(views: SharedViews) -> Self {
+        Self { views, committed: Index(0) }
+    }
+}
+
+impl Checker<Node> for Durable {
+    fn name(&self) -> &'static str {
+        "durable"
+    }
+
+    fn check(&mut self, world: &World<Node>) -> Result<(), String> {
+        let views = self.views.borrow();
+        for &peer in &views.touched {
+            let Some(status) = &views.now[peer.index()] else { continue };
+            let index = status.committed;
+            if index <= self.committed || world.has_failed(peer) {
+                continue;
+            }
+            self.committed = index;
+            // During a membership change two majorities count, which this check cannot tell apart.
+            let changes = |status: &Option<Status>| status.as_ref().is_none_or(|status| status.changing);
+            let Some(term) = world.written(peer).and_then(|contents| contents.term(index)) else { continue };
+            let voters: Vec<Peer> = views.voters(status).collect();
+            let before = views.before[peer.index()].as_ref().map(|before| before.voters.len());
+            if changes(&views.before[peer.index()]) || status.changing || before != Some(voters.len()) {
+                continue;
+            }
+            let has =
+                |contents: &Contents| contents.term(index) == Some(term) || contents.applied().index >= index;
+            let having = voters.iter().filter(|&&voter| {
+                // An entry that was on a disk before the damage did count.
+                views.broken.contains(&voter)
+                    || world.durable(voter).is_some_and(|contents| !contents.is_whole() || has(contents))
+            });
+            let having = having.count();
+            if having <= voters.len() / 2 {
+                return Err(format!(
+                    "server {peer} considers entry {index} committed, but only {having} of {} voters have it on their disks",
+                    voters.len()
+                ));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,145 @@
+//! Reads the log of a member that has stopped.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use ovid_agent::{Applied, Entry, WireError};
+
+use super::disk::HardState;
+use super::entry::Payload;
+use super::membership::Membership;
+use super::rows::Meta;
+use super::sessions::Sessions;
+use crate::replicated::MemberId;
+
+/// The records behind the rows of a stopped member.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LaterRecords {
+    /// The records that are certainly committed, in order.
+    pub committed: Vec<Bytes>,
+    /// The number of records of which only the other members know whether they were committed.
+    pub unsure: usize,
+}
+
+/// Finds the records in `entries`, which follow the last one that the rows cover. `member` is the name of the member,
+/// and `state` the state beside its log.
+///
+/// What a member has in its log is committed once a majority has it. A member that is the only voter is that majority.
+pub fn later_records(
+    member: &str,
+    state: Option<&Bytes>,
+    applied: &Applied,
+    entries: &[Entry],
+) -> Result<LaterRecords, WireError> {
+    #[cfg(feature = "full")]
+    if state.is_some_and(|state| state == crate::replicated::JETSTREAM_STATE) {
+        return Ok(LaterRecords { committed: crate::jetstream::later_records(applied, entries)?, unsure: 0 });
+    }
+    let state = state.map(HardState::decode).transpose()?.unwrap_or_default();
+    let (mut memberships, mut since) = (Vec::new(), None);
+    if applied.index.0 > 0 {
+        let meta = Meta::decode(&applied.meta)?;
+        memberships.push(meta.members);
+        since = Some(meta.members_index);
+    }
+    let newer = state.members.into_iter().filter(|(index, _)| Some(*index) > since);
+    memberships.extend(newer.map(|(_, members)| members));
+    memberships.extend(entries.iter().filter_map(|entry| Payload::members(&entry.record)));
+    let mut reader = RecordReader::behind(applied)?;
+    let records: Vec<Bytes> = entries.iter().filter_map(|entry| reader.read(entry)).collect();
+    let only_voter = BTreeSet::from([MemberId::of(member)]);
+    let is_alone = |members: &Membership| members.all_voters() == only_voter;
+    if !state.repairing && !memberships.is_empty() && memberships.iter().all(is_alone) {
+        Ok(LaterRecords { committed: records, unsure: 0 })
+    } else {
+        Ok(LaterRecords { committed: Vec::new(), unsure: records.len() })
+    }
+}
+
+/// Finds the records that a service gets from consecutive entries.
+#[derive(Debug, Default)]
+pub struct RecordReader(Sessions);
+
+impl RecordReader {
+    /// For the entries behind those that rows cover.
+    pub fn behind(applied: &Applied) -> Result<Self, WireError> {
+        Ok(if applied.index.0 > 0 { Self(Meta::decode(&applied.meta)?.sessions) } else { Self::default() })
+    }
+
+    /// The record of the next entry, unless it has none or repeats one.
+    pub fn read(&mut self, entry: &Entry) -> Option<Bytes> {
+        // Members skip an entry that they cannot decode.
+        match Payload::decode(&entry.record).ok()? {
+            Payload::Record { session, number, record } => {
+                self.0.take(session, number, entry.index).then_some(record)
+            }
+            Payload::Open { .. } => {
+                // Only the latest sessions matter here, so none has to be evicted.
+                self.0.open(entry.index, usize::MAX);
+                None
+            }
+            Payload::Nothing | Payload::Members(_) | Payload::Log(_) => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ovid_agent::{Index, Term};
+
+    use super::*;
+
+    fn entries(payloads: Vec<Payload>) -> Vec<Entry> {
+        let entry = |(index, payload): (u64, Payload)| Entry {
+            index: Index(index),
+            term: Term(1),
+            record: payload.to_bytes(),
+        };
+        (8..).zip(payloads).map(entry).collect()
+    }
+
+    /// Rows up to entry 7, with a session of which the second record is next.
+    fn applied(voters: &[&str]) -> Applied {
+        let mut sessions = Sessions::default();
+        sessions.open(Index(2), 10);
+        assert!(sessions.take(2, 1, Index(7)));
+        let members = Membership::of_voters(voters);
+        let meta = Meta { records: Index(1), members_index: Index(1), members, sessions }.to_bytes();
+        Applied { index: Index(7), term: Term(1), meta }
+    }
+
+    fn record(session: u64, number: u64, record: &'static [u8]) -> Payload {
+        Payload::Record { session, number, record: Bytes::from_static(record) }
+    }
+
+    #[test]
+    fn the_only_voter_knows_that_its_records_are_committed() {
+        let log = entries(vec![
+            record(2, 1, b"applied already"),
+            record(2, 2, b"one"),
+            Payload::Nothing,
+            Payload::Open { nonce: 5 },
+            record(11, 1, b"two"),
+            record(2, 2, b"one"),
+        ]);
+        let records = later_records("a", None, &applied(&["a"]), &log).expect("readable");
+        assert_eq!(records, LaterRecords { committed: vec!["one".into(), "two".into()], unsure: 0 });
+    }
+
+    #[test]
+    fn one_of_several_voters_does_not() {
+        let log = entries(vec![record(2, 2, b"one")]);
+        let unsure = LaterRecords { committed: Vec::new(), unsure: 1 };
+        assert_eq!(later_records("a", None, &applied(&["a", "b", "c"]), &log), Ok(unsure.clone()));
+        let joined = Payload::Members(Membership::of_voters(["a", "b"]));
+        let log = entries(vec![record(2, 2, b"one"), joined]);
+        assert_eq!(later_records("a", None, &applied(&["a"]), &log), Ok(unsure.clone()));
+        let learner = later_records("b", None, &applied(&["a"]), &entries(vec![record(2, 2, b"one")]));
+        assert_eq!(learner, Ok(unsure.clone()));
+        // Before there are rows, the state beside the log has the members.
+        let members = vec![(Index(0), Membership::of_voters(["a", "b", "c"]))];
+        let state = HardState { members, ..HardState::default() }.to_bytes();
+        let log = entries(vec![Payload::Open { nonce: 5 }, record(8, 1, b"one")]);
+        assert_eq!(later_records("a", Some(&state), &Applied::default(), &log), Ok(unsure));
+    }
+}

@@ -1,0 +1,481 @@
+//! Services on a replicated log.
+//!
+//! **Problem.** A service proposes records and receives the committed ones in one order. To replicate it, each server
+//! runs the same service beside a member of the log. The service itself does not change.
+//!
+//! **State.** [`Replicated`] owns a log and a service, and maps the outputs of each to inputs of the other or outputs
+//! to the host. [`ReplicatedLog`] is the interface of the log: the embedded [`Raft`](super::raft), or another engine.
+//!
+//! **Messages.** Messages of the log arrive on [`Port::LOG`], all others belong to the service. A member is named after
+//! the id of its agent. Members learn which [`Peer`] is which member from greetings ([`ReplicatedMessage::Hello`]),
+//! sent over the route [`LOG_ROUTE`] when a link comes up. On carriers without links they are sent periodically until
+//! all members are known.
+//!
+//! **Invariants.**
+//! - All outputs of an input are carried out in order before the same state machine, log or service, gets its next
+//!   input.
+//! - For the log, a member is up only while that member's agent runs and its messages arrive. A restarted member was
+//!   down in between.
+//! - The service starts after its stored rows are restored. While rows of another server replace its state later, it
+//!   receives no input that needs a state.
+//! - The rows that the service gives to the log reflect exactly the records applied so far.
+//! - Commands whose first word is `log` belong to the log, even if the service has such a command.
+
+mod commands;
+mod goal;
+mod log;
+mod members;
+mod message;
+mod outputs;
+mod preference;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use ovid_agent::time::Time;
+use ovid_agent::{
+    Agent, Commands, Epoch, Input, LogStatus, Outbox, Peer, Port, RangeScan, Recovered, Refusal, Request,
+    Row, Taken, Why,
+};
+
+pub use self::goal::Goal;
+pub use self::log::{
+    Change, ChangeError, HostEvent, HostRequest, LogInput, LogOutbox, LogOutput, MemberId, MemberRole,
+    ReplicatedLog, Status,
+};
+use self::members::{Greeting, Members};
+pub use self::message::ReplicatedMessage;
+use self::preference::Preference;
+
+/// The route from each member of a log to the others.
+pub const LOG_ROUTE: &str = "log";
+
+/// The state beside a log on JetStream, by which Raft knows that a folder is not its own.
+pub(crate) const JETSTREAM_STATE: &[u8] = b"jetstream 1";
+
+/// The identity of a member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Identity {
+    /// The id of its agent.
+    pub name: String,
+    /// A number that differs at each start of this member.
+    pub life: u64,
+    /// On carriers without link events: the interval between greetings until all other members are known, and the
+    /// number of those members.
+    pub greets: Option<(Duration, usize)>,
+}
+
+/// An agent that runs a service on its member of a replicated log.
+#[derive(Debug)]
+pub struct Replicated<L: ReplicatedLog, A: Agent> {
+    log: L,
+    service: A,
+    members: Members,
+    phase: Phase,
+    /// The current links, and the routes if they have changed: reported to the service when it starts.
+    links: BTreeMap<Peer, Epoch>,
+    routes: Option<Vec<String>>,
+    /// Requests of the service that were not passed to the log yet.
+    log_requests: VecDeque<LogRequest>,
+    /// Whether the log has requested the service's rows.
+    rows_wanted: bool,
+    /// The service's tokens of its unanswered range scans, by a number of our own. Scans of a replaced state are
+    /// forgotten.
+    scans: BTreeMap<u64, u64>,
+    scans_made: u64,
+    /// Whether this member leads, and what was last reported to the service.
+    leads: bool,
+    leads_reported: bool,
+    /// The requests that wait for the result of a change.
+    changes: BTreeMap<u64, Request>,
+    changes_made: u64,
+    /// Set if this member should lead.
+    preference: Option<Preference>,
+    goal: Option<Goal>,
+    log_out: LogOutbox<L::Msg>,
+    service_out: Outbox<A::Msg>,
+    counts: Counts,
+}
+
+/// The phase of the service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    /// The host has not started this agent yet. `restoring`: rows have to be restored first.
+    New { restoring: bool },
+    /// The agent has started without records, and should get none. The service starts when that changes.
+    Standby,
+    /// The agent has started, and the service's rows are being restored.
+    Restoring,
+    /// The service runs.
+    Running,
+    /// The service runs, and rows of another server are replacing its state.
+    Replacing,
+}
+
+/// A request of the service to the log.
+#[derive(Debug)]
+enum LogRequest {
+    Propose(Bytes),
+    Barrier(u64),
+    Scan(RangeScan),
+}
+
+#[derive(Debug, Default)]
+struct Counts {
+    /// Messages and commands that arrived before the service was restored.
+    early: u64,
+    /// How often rows of another server have replaced the state.
+    replaced: u64,
+    /// Outputs that a replicated service may not use.
+    refused: u64,
+}
+
+impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
+    /// The member `identity`, which runs `service` on `log`.
+    pub fn new(log: L, service: A, identity: Identity) -> Self {
+        Self {
+            log,
+            service,
+            members: Members::new(identity),
+            phase: Phase::New { restoring: false },
+            links: BTreeMap::new(),
+            routes: None,
+            log_requests: VecDeque::new(),
+            rows_wanted: false,
+            scans: BTreeMap::new(),
+            scans_made: 0,
+            leads: false,
+            leads_reported: false,
+            changes: BTreeMap::new(),
+            changes_made: 0,
+            preference: None,
+            goal: None,
+            log_out: LogOutbox::new(false),
+            service_out: Outbox::new(false),
+            counts: Counts::default(),
+        }
+    }
+
+    /// The same member of a log whose voters and leader follow a configuration.
+    #[must_use]
+    pub fn with_goal(mut self, goal: Goal) -> Self {
+        self.set_goal(goal);
+        self
+    }
+
+    fn set_goal(&mut self, goal: Goal) {
+        self.log.set_goal(&goal);
+        self.preference = goal.leads.then(Preference::default);
+        self.goal = Some(goal);
+    }
+
+    fn should_stand_by(&self) -> bool {
+        self.goal.as_ref().is_some_and(|goal| !goal.is_voter(&self.members.own().name))
+    }
+
+    pub fn log(&self) -> &L {
+        &self.log
+    }
+
+    pub fn service(&self) -> &A {
+        &self.service
+    }
+}
+
+impl<L: ReplicatedLog, A: Agent> Agent for Replicated<L, A> {
+    type Msg = ReplicatedMessage<L::Msg, A::Msg>;
+
+    fn handle(&mut self, now: Time, input: Input<'_, Self::Msg>, out: &mut Outbox<Self::Msg>) {
+        if out.tracing() != self.service_out.tracing() {
+            self.log_out = LogOutbox::new(out.tracing());
+            self.service_out = Outbox::new(out.tracing());
+        }
+        self.take(now, input, out);
+        self.flush_log_requests(now, out);
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        let service = if self.phase == Phase::Running { self.service.deadline() } else { None };
+        let preference = self.preference.as_ref().filter(|_| self.phase == Phase::Running);
+        let preference = preference.map(|preference| preference.at);
+        [self.log.deadline(), service, self.members.greet_at(), preference].into_iter().flatten().min()
+    }
+
+    fn keeps_rows(&self) -> bool {
+        self.service.keeps_rows()
+    }
+
+    fn take_rows(&mut self) -> Vec<Row> {
+        self.service.take_rows()
+    }
+
+    fn counters(&self) -> Vec<(&'static str, u64)> {
+        let mut counters = self.service.counters();
+        counters.extend(self.log.counters());
+        counters.push(("log_early", self.counts.early));
+        counters.push(("log_refused", self.counts.refused));
+        counters.push(("log_replaced", self.counts.replaced));
+        counters
+    }
+
+    fn about(&self) -> Option<String> {
+        let log = commands::status_line(&self.log.status(), self.log.number());
+        Some(self.service.about().map_or(log.clone(), |service| format!("{log} {service}")))
+    }
+
+    fn log_status(&self) -> Option<LogStatus> {
+        let status = self.log.status();
+        (status.role != MemberRole::Standby).then(|| commands::log_status(&status, &self.members))
+    }
+
+    fn visible_state(&self) -> Vec<(&'static str, String)> {
+        let status = commands::log_status(&self.log.status(), &self.members);
+        let mut state = vec![
+            ("role", status.role),
+            ("term", status.term.to_string()),
+            ("leader", status.leader.unwrap_or_else(|| "unknown".to_owned())),
+            ("last entry", format!("{}, on its disk {}", status.last, status.stored)),
+            ("commit index", status.committed.to_string()),
+            ("last applied", status.applied.to_string()),
+        ];
+        state.extend(self.service.visible_state());
+        state
+    }
+}
+
+impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
+    /// Dispatches an input to the log or the service.
+    fn take(
+        &mut self,
+        now: Time,
+        input: Input<'_, <Self as Agent>::Msg>,
+        out: &mut Outbox<<Self as Agent>::Msg>,
+    ) {
+        match input {
+            Input::Recovered { recovered } => self.recovered(now, recovered, out),
+            Input::Start => self.start(now, out),
+            Input::Timeout => self.timeout(now, out),
+            Input::Rerouted { routes } => self.rerouted(now, routes, out),
+            Input::LinkUp { peer, epoch } => {
+                self.links.insert(peer, epoch);
+                let greeting = self.members.link_up(peer);
+                self.greet(greeting, false, out);
+                self.pass_to_service(now, Input::LinkUp { peer, epoch }, out);
+            }
+            Input::LinkDown { peer, epoch, why } => {
+                self.links.remove(&peer);
+                if let Some(member) = self.members.link_down(peer) {
+                    self.pass_to_log(now, LogInput::MemberDown(member, why), out);
+                }
+                self.pass_to_service(now, Input::LinkDown { peer, epoch, why }, out);
+            }
+            Input::Message { from, port, message } => self.on_message(now, from, port, message, out),
+            Input::Commands { commands } => self.commands(now, commands, out),
+            Input::Stored { upto } => self.pass_to_log(now, LogInput::Stored(upto), out),
+            Input::StoreFailed { why } => {
+                self.pass_to_log(now, LogInput::StoreFailed(why), out);
+                self.pass_to_service(now, Input::StoreFailed { why }, out);
+            }
+            Input::Found { found } => self.pass_to_log(now, LogInput::Found(found), out),
+            Input::Lines { from, lines } => self.pass_to_service(now, Input::Lines { from, lines }, out),
+            Input::Outside(event) if self.offer_to_log(now, HostEvent::Network(&event), out) => {}
+            Input::Computed { token, done }
+                if self.offer_to_log(now, HostEvent::Computed { token, done: &done }, out) => {}
+            Input::Outside(event) => self.pass_to_service(now, Input::Outside(event), out),
+            Input::Stopping => self.pass_to_service(now, Input::Stopping, out),
+            Input::Computed { token, done } => {
+                self.pass_to_service(now, Input::Computed { token, done }, out);
+            }
+            // Events of the host's log. An agent with its own log uses none.
+            Input::Leads { .. }
+            | Input::Looked { .. }
+            | Input::Committed { .. }
+            | Input::NotCommitted { .. }
+            | Input::Barrier { .. }
+            | Input::Restore { .. } => {}
+        }
+    }
+
+    fn recovered(&mut self, now: Time, recovered: &Recovered, out: &mut Outbox<<Self as Agent>::Msg>) {
+        self.phase = Phase::New { restoring: recovered.applied.index.0 > 0 };
+        self.pass_to_log(now, LogInput::Recovered(recovered), out);
+    }
+
+    fn start(&mut self, now: Time, out: &mut Outbox<<Self as Agent>::Msg>) {
+        let restoring = self.phase == (Phase::New { restoring: true });
+        self.phase = Phase::Restoring;
+        self.members.start(now);
+        self.pass_to_log(now, LogInput::Start, out);
+        if self.should_stand_by() && self.log.status().last.0 == 0 {
+            self.phase = Phase::Standby;
+        } else if !restoring {
+            self.start_service(now, out);
+        }
+    }
+
+    fn end_standby(&mut self, now: Time, out: &mut Outbox<<Self as Agent>::Msg>) {
+        if self.phase == Phase::Standby && (self.leads || !self.should_stand_by()) {
+            self.start_service(now, out);
+        }
+    }
+
+    /// Starts the service, and reports routes and links that changed before.
+    fn start_service(&mut self, now: Time, out: &mut Outbox<<Self as Agent>::Msg>) {
+        self.phase = Phase::Running;
+        self.pass_to_service(now, Input::Start, out);
+        if let Some(routes) = self.routes.take() {
+            self.pass_to_service(now, Input::Rerouted { routes: &routes }, out);
+        }
+        for (peer, epoch) in self.links.clone() {
+            self.pass_to_service(now, Input::LinkUp { peer, epoch }, out);
+        }
+        self.report_leadership(now, out);
+    }
+
+    /// Reports a change of leadership to the service.
+    fn report_leadership(&mut self, now: Time, out: &mut Outbox<<Self as Agent>::Msg>) {
+        if self.phase == Phase::Running && self.leads_reported != self.leads {
+            self.leads_reported = self.leads;
+            self.pass_to_service(now, Input::Leads { leads: self.leads }, out);
+        }
+    }
+
+    fn timeout(&mut self, now: Time, out: &mut Outbox<<Self as Agent>::Msg>) {
+        if self.log.deadline().is_some_and(|at| at <= now) {
+            self.pass_to_log(now, LogInput::Timeout, out);
+        }
+        if self.service.deadline().is_some_and(|at| at <= now) {
+            self.pass_to_service(now, Input::Timeout, out);
+        }
+        if self.phase == Phase::Running
+            && let Some(preference) = &mut self.preference
+            && let Some(change) = preference.change(now, &self.members.own().name, &self.log.status())
+        {
+            // Nobody waits for the result.
+            self.changes_made += 1;
+            self.pass_to_log(now, LogInput::Change { token: self.changes_made, change }, out);
+        }
+        if self.members.take_greeting_due(now) {
+            self.greet(Greeting::Everyone, false, out);
+        }
+    }
+
+    fn rerouted(&mut self, now: Time, routes: &[String], out: &mut Outbox<<Self as Agent>::Msg>) {
+        self.greet(Greeting::Everyone, false, out);
+        let mut routes: Vec<String> = routes.iter().filter(|name| *name != LOG_ROUTE).cloned().collect();
+        if self.goal.is_some()
+            && let Some(goal) = Goal::take_from(&mut routes)
+        {
+            self.set_goal(goal);
+            self.end_standby(now, out);
+        }
+        match self.phase {
+            Phase::Running | Phase::Replacing => {
+                self.pass_to_service(now, Input::Rerouted { routes: &routes }, out);
+            }
+            Phase::New { .. } | Phase::Standby | Phase::Restoring => self.routes = Some(routes),
+        }
+    }
+
+    fn on_message(
+        &mut self,
+        now: Time,
+        from: Peer,
+        port: Port,
+        message: <Self as Agent>::Msg,
+        out: &mut Outbox<<Self as Agent>::Msg>,
+    ) {
+        match message {
+            ReplicatedMessage::Hello { name, life, answer } => {
+                self.update_member(now, from, MemberId::of(&name), Some((name, life)), out);
+                if !answer {
+                    self.greet(Greeting::One(from), true, out);
+                }
+            }
+            ReplicatedMessage::Log { from: member, message } => {
+                self.update_member(now, from, member, None, out);
+                self.pass_to_log(now, LogInput::Message { from: member, message }, out);
+            }
+            ReplicatedMessage::Service(message) if self.phase == Phase::Running => {
+                self.pass_to_service(now, Input::Message { from, port, message }, out);
+            }
+            ReplicatedMessage::Service(_) => self.counts.early += 1,
+        }
+    }
+
+    /// Updates the members after a message of `member` from `peer`, and reports changes to the log. A greeting carries
+    /// the member's name and life.
+    fn update_member(
+        &mut self,
+        now: Time,
+        peer: Peer,
+        member: MemberId,
+        greeting: Option<(String, u64)>,
+        out: &mut Outbox<<Self as Agent>::Msg>,
+    ) {
+        let change = self.members.on_message(now, peer, member, greeting);
+        for down in change.down {
+            self.pass_to_log(now, LogInput::MemberDown(down, Why::Closed), out);
+        }
+        if change.is_up {
+            self.pass_to_log(now, LogInput::MemberUp(member), out);
+        }
+    }
+
+    fn greet(&mut self, greeting: Greeting, answer: bool, out: &mut Outbox<<Self as Agent>::Msg>) {
+        let Identity { name, life, .. } = self.members.own();
+        let hello = ReplicatedMessage::Hello { name: name.clone(), life: *life, answer };
+        match greeting {
+            Greeting::Everyone => out.send(LOG_ROUTE, hello),
+            Greeting::One(peer) => out.send((peer, Port::LOG), hello),
+        }
+    }
+
+    /// Handles commands for the log, and passes all others to the service.
+    fn commands(&mut self, now: Time, mut commands: Commands<'_>, out: &mut Outbox<<Self as Agent>::Msg>) {
+        while let Some(line) = commands.peek() {
+            if commands::is_for_log(line) {
+                commands.take();
+                let request = commands.will_answer();
+                return self.command(now, request, line, out);
+            }
+            if self.phase != Phase::Running {
+                self.counts.early += 1;
+                commands.take();
+                let request = commands.will_answer();
+                return match self.log.status().trouble {
+                    Some(why) => out.reply(request, format!("error failed {}", Refusal::Failed(why))),
+                    None if self.phase == Phase::Standby => out.reply(request, STANDBY),
+                    None => out.reply(request, RESTORING),
+                };
+            }
+            let taken = Taken::default();
+            let part = commands.part(commands::is_for_log, &taken);
+            self.pass_to_service(now, Input::Commands { commands: part }, out);
+            if !commands.took(&taken) {
+                return;
+            }
+        }
+    }
+
+    fn command(&mut self, now: Time, request: Request, line: &[u8], out: &mut Outbox<<Self as Agent>::Msg>) {
+        let status = self.log.status();
+        match commands::parse(&String::from_utf8_lossy(line), &status, self.log.number(), &self.members) {
+            Ok(commands::LogCommand::Change(change)) => {
+                self.changes_made += 1;
+                let token = self.changes_made;
+                self.changes.insert(token, request);
+                self.pass_to_log(now, LogInput::Change { token, change }, out);
+            }
+            Ok(commands::LogCommand::Answer(text)) | Err(text) => out.reply(request, text),
+        }
+    }
+}
+
+const STANDBY: &str = "error standby this box has no replica of the service: ask another one";
+/// The answer to commands while the service is being restored.
+const RESTORING: &str = "error restoring the service is being restored from what was kept of it: ask again";
+
+#[cfg(test)]
+mod tests;

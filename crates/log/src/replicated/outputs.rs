@@ -1,0 +1,208 @@
+//! Carries out the outputs of the log and of the service: each for the other, or for the host.
+
+use bytes::Bytes;
+use log::{info, warn};
+use ovid_agent::time::Time;
+use ovid_agent::{Agent, Dest, Index, Input, Outbox, Output, Port, RangeRows, RangeScan, Row};
+
+use super::{
+    HostEvent, HostRequest, LOG_ROUTE, LogInput, LogOutbox, LogOutput, LogRequest, Phase, Replicated,
+    ReplicatedLog, ReplicatedMessage, commands,
+};
+
+impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
+    /// Passes an input to the log and carries out the outputs.
+    pub(super) fn pass_to_log(
+        &mut self,
+        now: Time,
+        input: LogInput<'_, L::Msg>,
+        out: &mut Outbox<<Self as Agent>::Msg>,
+    ) {
+        self.log.handle(now, input, &mut self.log_out);
+        self.carry_out_all(now, out);
+    }
+
+    /// Returns whether an event belongs to the log, which has then handled it.
+    pub(super) fn offer_to_log(
+        &mut self,
+        now: Time,
+        event: HostEvent<'_>,
+        out: &mut Outbox<<Self as Agent>::Msg>,
+    ) -> bool {
+        let is_handled = self.log.handle_host_event(now, event, &mut self.log_out);
+        if is_handled {
+            self.carry_out_all(now, out);
+        }
+        is_handled
+    }
+
+    fn carry_out_all(&mut self, now: Time, out: &mut Outbox<<Self as Agent>::Msg>) {
+        while let Some(request) = self.log.next_host_request() {
+            match request {
+                HostRequest::Network(request) => out.outside(request),
+                HostRequest::Compute { token, work } => out.compute(token, work),
+            }
+        }
+        // Taken out while the outputs are carried out. The log gets no input meanwhile.
+        let mut outputs = std::mem::replace(&mut self.log_out, LogOutbox::new(false));
+        for output in outputs.drain() {
+            self.carry_out(now, output, out);
+        }
+        self.log_out = outputs;
+    }
+
+    fn carry_out(&mut self, now: Time, output: LogOutput<L::Msg>, out: &mut Outbox<<Self as Agent>::Msg>) {
+        match output {
+            LogOutput::Send(to, message) => {
+                if let Some(peer) = self.members.peer(to) {
+                    let from = self.members.own_id();
+                    out.send((peer, Port::LOG), ReplicatedMessage::Log { from, message });
+                }
+            }
+            LogOutput::Write(write) => out.write(write),
+            LogOutput::Read(read) => out.read(read),
+            LogOutput::Committed { index, record } => {
+                self.pass_to_service(now, Input::Committed { index, record: &record }, out);
+            }
+            LogOutput::Refused { record, why } => {
+                self.pass_to_service(now, Input::NotCommitted { record: &record, why: &why }, out);
+            }
+            LogOutput::Barrier { token } => self.pass_to_service(now, Input::Barrier { token }, out),
+            LogOutput::WantsRows => self.rows_wanted = true,
+            LogOutput::Leads(leads) => {
+                let (agent, term) = (&self.members.own().name, self.log.status().term);
+                let change = if leads { "became leader" } else { "leads no more" };
+                info!("log: {change} agent={agent} term={term}");
+                self.leads = leads;
+                self.end_standby(now, out);
+                self.report_leadership(now, out);
+            }
+            LogOutput::Scanned(result) => {
+                if let Some(token) = self.scans.remove(&result.token) {
+                    self.pass_to_service(now, Input::Looked { looked: RangeRows { token, ..result } }, out);
+                }
+            }
+            LogOutput::Restore { rows, first, last } => self.restore(now, &rows, first, last, out),
+            LogOutput::Changed { token, result } => {
+                if let Some(request) = self.changes.remove(&token) {
+                    out.reply(request, commands::outcome(&result));
+                }
+            }
+            LogOutput::Left => out.push(Output::Discard),
+            LogOutput::Note(text) => out.note(|| text),
+            LogOutput::Warning(text) => {
+                warn!("log: {text} agent={}", self.members.own().name);
+                out.note(|| text);
+            }
+        }
+    }
+
+    fn restore(
+        &mut self,
+        now: Time,
+        rows: &[Row],
+        first: bool,
+        last: Option<Index>,
+        out: &mut Outbox<<Self as Agent>::Msg>,
+    ) {
+        if first {
+            // These requests refer to the old state.
+            self.rows_wanted = false;
+            self.scans.clear();
+            self.log_requests.retain(|request| !matches!(request, LogRequest::Scan(_)));
+            if self.phase == Phase::Standby {
+                self.phase = Phase::Restoring;
+            }
+            if self.phase == Phase::Running {
+                self.phase = Phase::Replacing;
+                self.counts.replaced += 1;
+            }
+        }
+        self.pass_to_service(now, Input::Restore { rows, first, last }, out);
+        if last.is_some() {
+            match self.phase {
+                Phase::New { .. } => self.phase = Phase::New { restoring: false },
+                Phase::Restoring => self.start_service(now, out),
+                Phase::Running | Phase::Standby => {}
+                Phase::Replacing => {
+                    self.phase = Phase::Running;
+                    out.note(|| "the state of the service was replaced by another server's".to_owned());
+                    self.report_leadership(now, out);
+                }
+            }
+        }
+    }
+
+    /// Whether the service accepts this input in the current phase.
+    fn accepts(&self, input: &Input<'_, A::Msg>) -> bool {
+        match self.phase {
+            Phase::Running => true,
+            // Network events, links and computations do not depend on the state that is being replaced.
+            Phase::Replacing => !matches!(
+                input,
+                Input::Timeout
+                    | Input::Message { .. }
+                    | Input::Lines { .. }
+                    | Input::Commands { .. }
+                    | Input::Looked { .. }
+                    | Input::Leads { .. }
+            ),
+            Phase::New { .. } | Phase::Standby | Phase::Restoring => {
+                matches!(input, Input::Committed { .. } | Input::Restore { .. } | Input::StoreFailed { .. })
+            }
+        }
+    }
+
+    /// Passes an input to the service, unless the current phase forbids it, and carries out the outputs.
+    pub(super) fn pass_to_service(
+        &mut self,
+        now: Time,
+        input: Input<'_, A::Msg>,
+        out: &mut Outbox<<Self as Agent>::Msg>,
+    ) {
+        if !self.accepts(&input) {
+            return;
+        }
+        self.service.handle(now, input, &mut self.service_out);
+        for output in self.service_out.drain() {
+            match output {
+                Output::Propose { record } => {
+                    self.log_requests.push_back(LogRequest::Propose(Bytes::from(record)));
+                }
+                Output::Barrier { token } => self.log_requests.push_back(LogRequest::Barrier(token)),
+                Output::Send { to: Dest::Peer(_, Port::LOG), .. }
+                | Output::Write(_)
+                | Output::Read(_)
+                | Output::Discard => {
+                    self.counts.refused += 1;
+                }
+                Output::Send { to: Dest::Route(name), .. } if name == LOG_ROUTE => self.counts.refused += 1,
+                Output::Look(scan) => {
+                    self.scans_made += 1;
+                    self.scans.insert(self.scans_made, scan.token);
+                    self.log_requests
+                        .push_back(LogRequest::Scan(RangeScan { token: self.scans_made, ..scan }));
+                }
+                output => out.push(output.map(ReplicatedMessage::Service)),
+            }
+        }
+    }
+
+    /// Passes the service's requests to the log, until none is left. Rows go first, so that they reflect exactly the
+    /// records applied so far.
+    pub(super) fn flush_log_requests(&mut self, now: Time, out: &mut Outbox<<Self as Agent>::Msg>) {
+        loop {
+            if std::mem::take(&mut self.rows_wanted) && self.service.keeps_rows() {
+                let rows = self.service.take_rows();
+                self.pass_to_log(now, LogInput::StoreRows { rows }, out);
+            }
+            match self.log_requests.pop_front() {
+                Some(LogRequest::Propose(record)) => self.pass_to_log(now, LogInput::Propose { record }, out),
+                Some(LogRequest::Barrier(token)) => self.pass_to_log(now, LogInput::Barrier { token }, out),
+                Some(LogRequest::Scan(scan)) => self.pass_to_log(now, LogInput::Scan(scan), out),
+                None if self.rows_wanted => {}
+                None => return,
+            }
+        }
+    }
+}

@@ -1,0 +1,374 @@
+//! One shard of a service that is divided by keys. It moves keys to new shards while clients use them.
+//!
+//! **Problem.** A service grows from `from` shards to `to`. Each old shard has to give some keys to the new ones
+//! ([`Key::shard`]). No request may be lost or applied twice, and no key may be served by two shards.
+//!
+//! **State.** [`Shard`] owns the service, and shares its log and its rows. An old shard goes through its keys in order, one
+//! batch at a time (`ownership`). Keys before the batch have moved, those in it are frozen, and the rest are served.
+//!
+//! **Messages.** Shards have no routes to each other. [Fronts](super::front) begin a move, and carry its messages:
+//! 1. A record freezes a batch.
+//! 2. The leader sends each new shard a parcel with its keys of the batch (`sending`).
+//! 3. The new shard commits the parcel, and sends a receipt.
+//! 4. With all receipts, one record removes the batch and freezes the next one.
+//!
+//! **Invariants.**
+//! - Whether a request is served is decided when its record is applied, so all members decide the same.
+//! - A shard names the new place of a key only after the key was committed there. Fronts go there directly only after
+//!   all old shards have finished. So a new shard has every key for which it gets a request.
+//! - The first shard decides on each move, and only after the last one has finished. The number of shards never falls.
+//! - Every step may be repeated. Only records change the state, so any leader and any front can continue a move.
+
+mod history;
+mod message;
+mod ownership;
+mod sending;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use log::warn;
+use ovid_agent::rng::Rng;
+use ovid_agent::time::Time;
+use ovid_agent::{
+    Agent, Configure, Division, ErasedAgent, Index, Input, Key, LogKeeper, Outbox, Peer, Port, Refusal,
+    Routed, Row, Wire, WireError,
+};
+
+pub use self::history::{Misfit, MoveHistory};
+pub use self::message::{BatchSize, Control, MARK, Parcel, Progress, ShardMessage};
+use self::message::{Record, marked, unmarked};
+use self::ownership::{Ownership, Whereabouts};
+use self::sending::Sending;
+
+/// A service that a configuration can divide among `shards`. Its [`Configure::division`] returns [`division`].
+///
+/// The service proposes each request that has a key, reads too, unchanged as a record, and answers when that is
+/// committed. It ignores empty records: they stand in for those that are not meant for it. If a request's key has left,
+/// all members get [`Refusal::Busy`] for its record.
+pub trait Divisible: Agent {
+    /// Whether a message is a request or an answer, and its key. It has to depend on the message only.
+    fn route(message: &Self::Msg) -> Routed<&str>;
+
+    /// The same for an encoded message, if that is faster than to decode it. Fronts read each request and each answer.
+    fn route_bytes(_bytes: &[u8]) -> Option<Routed<&str>> {
+        None
+    }
+
+    /// The stored keys from `first` on, ascending, each with the bytes of its data.
+    fn keys_from(&self, first: &str) -> impl Iterator<Item = (&str, usize)>;
+
+    /// The data of `keys`, and what another shard needs to recognise repeated requests. That part has at most 400 KiB, and
+    /// is needed without keys, too: a request may have deleted its key.
+    fn export(&self, keys: &[&str]) -> Vec<u8>;
+
+    /// Adds what another shard has exported.
+    fn import(&mut self, exported: &[u8]) -> Result<(), WireError>;
+
+    /// Removes a key that another shard has imported.
+    fn remove(&mut self, key: &str);
+
+    /// The client that obeys the commands of sessions which are attached to a front. It sends its requests to any route,
+    /// and gets the answers at [`Port::ANSWERS`].
+    fn console(_rng: Rng) -> Option<Box<dyn ErasedAgent>> {
+        None
+    }
+
+    /// Among how many shards the keys were divided before the first move. Only older stores of `kvs` began with several.
+    #[doc(hidden)]
+    fn first_shards(&self) -> u32 {
+        1
+    }
+}
+
+/// How a service of the type `A` is divided.
+#[expect(clippy::redundant_closure_for_method_calls, reason = "the method takes keys of one lifetime only")]
+pub fn division<A: Divisible + Configure<Msg: Send>>() -> Division {
+    Division {
+        read: |port, bytes| with_route::<A, _>(port, bytes, |routed| routed.hashed()),
+        console: A::console,
+        make: |setup| Ok(<dyn ErasedAgent>::of(Shard::new(A::configure(setup)?, setup.shard(), setup.log()))),
+    }
+}
+
+/// Passes the route of an encoded message to `then`.
+fn with_route<A: Divisible, T>(
+    port: Port,
+    bytes: &[u8],
+    then: impl FnOnce(Routed<&str>) -> T,
+) -> Result<T, WireError> {
+    match A::route_bytes(bytes) {
+        Some(routed) => Ok(then(routed)),
+        None => Ok(then(A::route(&A::Msg::decode(port, bytes)?))),
+    }
+}
+
+/// A member of one shard.
+#[derive(Debug)]
+pub struct Shard<A: Divisible> {
+    pub service: A,
+    service_out: Outbox<A::Msg>,
+    /// Which shard this is, counted from 0.
+    pub number: u32,
+    pub ownership: Ownership,
+    /// Whether `ownership` has changed since rows were last taken.
+    is_changed: bool,
+    pub batch_size: BatchSize,
+    has_started: bool,
+    leads: bool,
+    /// The fronts that have probed this member.
+    fronts: BTreeSet<Peer>,
+    /// The requests for frozen keys, by their numbers.
+    held: BTreeMap<u64, Key>,
+    sending: Option<Sending>,
+    /// Counts through `fronts` to choose the one that carries parcels.
+    carrier: usize,
+    /// The parcels that this member has proposed, by shard and batch, each with the front that waits for its receipt.
+    proposed: BTreeMap<(u32, u64), Peer>,
+}
+
+type Out<A> = Outbox<ShardMessage<<A as Agent>::Msg>>;
+
+impl<A: Divisible> Shard<A> {
+    /// The shard `number`, counted from 0, with a log of this kind.
+    pub fn new(service: A, number: u32, log: LogKeeper) -> Self {
+        Self {
+            service,
+            service_out: Outbox::new(false),
+            number,
+            ownership: Ownership::default(),
+            is_changed: false,
+            batch_size: BatchSize { keys: 20_000, bytes: 512 * 1024 },
+            has_started: false,
+            leads: log != LogKeeper::Members,
+            fronts: BTreeSet::new(),
+            held: BTreeMap::new(),
+            sending: None,
+            carrier: 0,
+            proposed: BTreeMap::new(),
+        }
+    }
+
+    /// The same with other batches. Simulations have few keys, and need small ones.
+    #[must_use]
+    pub fn with_batch_size(self, batch_size: BatchSize) -> Self {
+        Self { batch_size, ..self }
+    }
+
+    pub fn progress(&self) -> Progress {
+        self.ownership.progress(self.service.first_shards())
+    }
+
+    fn pass(&mut self, now: Time, input: Input<'_, A::Msg>, out: &mut Out<A>) {
+        if out.tracing() != self.service_out.tracing() {
+            self.service_out = Outbox::new(out.tracing());
+        }
+        self.service.handle(now, input, &mut self.service_out);
+        self.service_out.drain().for_each(|output| out.push(output.map(ShardMessage::Service)));
+    }
+
+    /// Whether the service may have this message. If not, the fronts learn where it belongs, now or after this batch.
+    /// `from` is the sender of a message that has just arrived.
+    fn admits(&mut self, routed: Routed<&str>, from: Option<Peer>, out: &mut Out<A>) -> bool {
+        let Routed::Request { key: Some(text), call } = routed else { return true };
+        match self.ownership.find(text, self.number, self.progress()) {
+            Whereabouts::Here => return true,
+            Whereabouts::Frozen if self.leads && self.held.len() < HELD_MAX => {
+                self.held.insert(call, Key::of(text));
+            }
+            // The client repeats it.
+            Whereabouts::Frozen => {}
+            Whereabouts::Shard(shard) => {
+                let moved = Control::Moved { call, key: Key::of(text), shard };
+                match from {
+                    Some(front) => out.send(front, ShardMessage::Control(moved)),
+                    None if self.leads => self.notify_fronts(&moved, out),
+                    None => {}
+                }
+            }
+        }
+        false
+    }
+
+    fn notify_fronts(&self, control: &Control, out: &mut Out<A>) {
+        for front in self.fronts.iter().copied() {
+            out.send(front, ShardMessage::Control(control.clone()));
+        }
+    }
+
+    fn status(&self) -> Control {
+        Control::Status { shard: self.number, leads: self.leads, progress: self.progress() }
+    }
+
+    fn on_control(&mut self, now: Time, front: Peer, control: Control, out: &mut Out<A>) {
+        match control {
+            Control::Probe => {
+                self.fronts.insert(front);
+                if self.leads {
+                    out.send(front, ShardMessage::Control(self.status()));
+                }
+            }
+            Control::Begin { from, to } if self.progress().may_begin(from, to) => {
+                out.propose(marked(&Record::Begin { from, to, size: self.batch_size }));
+            }
+            Control::Parcel(parcel) if parcel.target == self.number => {
+                if self.ownership.has_imported(&parcel) {
+                    out.send(front, ShardMessage::Control(parcel.receipt()));
+                } else if self.proposed.insert((parcel.source, parcel.batch), front).is_none() {
+                    out.propose(marked(&Record::Import(parcel)));
+                }
+            }
+            Control::Receipt { source, target, batch } if source == self.number => {
+                self.on_receipt(now, target, batch, out);
+            }
+            _ => {}
+        }
+    }
+
+    fn on_committed(&mut self, now: Time, index: Index, record: &[u8], out: &mut Out<A>) {
+        if let Some(own) = unmarked::<Record>(record) {
+            self.pass(now, Input::Committed { index, record: &[] }, out);
+            if let Err(error) = own.and_then(|own| self.apply(now, own, out)) {
+                warn!("shard: skipped a record that cannot be decoded index={index} why=\"{error}\"");
+            }
+            return;
+        }
+        // A shard that has never given keys away need not look at its records.
+        if self.progress().to > 1
+            && with_route::<A, _>(Port::ANSWERS, record, |routed| self.admits(routed, None, out)) == Ok(false)
+        {
+            self.pass(now, Input::NotCommitted { record, why: &Refusal::Busy }, out);
+            return self.pass(now, Input::Committed { index, record: &[] }, out);
+        }
+        self.pass(now, Input::Committed { index, record }, out);
+    }
+
+    fn apply(&mut self, now: Time, record: Record, out: &mut Out<A>) -> Result<(), WireError> {
+        let before = self.progress();
+        match record {
+            Record::Import(parcel) => return self.import(&parcel, out),
+            Record::Begin { from, to, size } if before.may_begin(from, to) => {
+                self.ownership.begin((from, to), size, &self.service);
+            }
+            Record::Advance { batch } if self.ownership.batch() == Some(batch) => {
+                self.ownership.advance(&mut self.service);
+                for (call, key) in std::mem::take(&mut self.held) {
+                    self.notify_fronts(&Control::Moved { call, key, shard: key.shard(before.to) }, out);
+                }
+            }
+            Record::Begin { .. } | Record::Advance { .. } => return Ok(()),
+        }
+        self.is_changed = true;
+        out.note(|| format!("shard: {:?}, frozen batch {:?}", self.progress(), self.ownership.batch()));
+        if self.leads && self.progress() != before {
+            self.notify_fronts(&self.status(), out);
+        }
+        self.restart_sending(now, out);
+        Ok(())
+    }
+
+    fn import(&mut self, parcel: &Parcel, out: &mut Out<A>) -> Result<(), WireError> {
+        if !self.ownership.has_imported(parcel) {
+            self.service.import(&parcel.exported)?;
+            self.ownership.imported(parcel);
+            self.is_changed = true;
+        }
+        if let Some(front) = self.proposed.remove(&(parcel.source, parcel.batch)) {
+            out.send(front, ShardMessage::Control(parcel.receipt()));
+        }
+        Ok(())
+    }
+
+    fn restore(&mut self, now: Time, rows: &[Row], first: bool, last: Option<Index>, out: &mut Out<A>) {
+        if first {
+            (self.ownership, self.is_changed, self.sending) = (Ownership::default(), false, None);
+            self.held.clear();
+            self.proposed.clear();
+        }
+        let (own, rows): (Vec<Row>, Vec<Row>) = rows.iter().cloned().partition(|row| row.key == MARK);
+        match own.first().and_then(|row| unmarked(row.value.as_ref()?)) {
+            Some(Ok(ownership)) => self.ownership = ownership,
+            Some(Err(error)) => warn!("shard: skipped a row that cannot be decoded why=\"{error}\""),
+            None => {}
+        }
+        self.pass(now, Input::Restore { rows: &rows, first, last }, out);
+        if last.is_some() {
+            self.restart_sending(now, out);
+        }
+    }
+}
+
+impl<A: Divisible> Agent for Shard<A> {
+    type Msg = ShardMessage<A::Msg>;
+
+    fn handle(&mut self, now: Time, input: Input<'_, Self::Msg>, out: &mut Out<A>) {
+        match input {
+            Input::Message { from, message: ShardMessage::Control(control), .. } => {
+                return self.on_control(now, from, control, out);
+            }
+            Input::Message { from, port, message: ShardMessage::Service(message) } => {
+                if self.progress().to == 1 || self.admits(A::route(&message), Some(from), out) {
+                    self.pass(now, Input::Message { from, port, message }, out);
+                }
+                return;
+            }
+            Input::Committed { index, record } => return self.on_committed(now, index, record, out),
+            Input::Restore { rows, first, last } => return self.restore(now, rows, first, last, out),
+            Input::NotCommitted { record, why } if record.starts_with(MARK) => {
+                if matches!(why, Refusal::TooLong { .. }) {
+                    warn!("shard: keys cannot move why=\"{why}\"");
+                }
+                return self.proposed.clear();
+            }
+            Input::Start => {
+                self.has_started = true;
+                self.restart_sending(now, out);
+            }
+            Input::Leads { leads } => {
+                self.leads = leads;
+                self.notify_fronts(&self.status(), out);
+                self.restart_sending(now, out);
+            }
+            Input::Timeout => self.send_again(now, out),
+            _ => {}
+        }
+        if let Ok(input) = input.try_map(|_, _| Err(())) {
+            self.pass(now, input, out);
+        }
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        self.sending.as_ref().map(|sending| sending.again_at).into_iter().chain(self.service.deadline()).min()
+    }
+
+    fn keeps_rows(&self) -> bool {
+        self.service.keeps_rows()
+    }
+
+    fn take_rows(&mut self) -> Vec<Row> {
+        let mut rows = self.service.take_rows();
+        if std::mem::take(&mut self.is_changed) {
+            rows.push(Row { key: Bytes::from_static(MARK), value: Some(marked(&self.ownership).into()) });
+        }
+        rows
+    }
+
+    fn counters(&self) -> Vec<(&'static str, u64)> {
+        let mut counters = self.service.counters();
+        counters.push(("keys_moved", self.ownership.keys_moved()));
+        counters
+    }
+
+    fn about(&self) -> Option<String> {
+        self.service.about()
+    }
+
+    fn visible_state(&self) -> Vec<(&'static str, String)> {
+        let mut state = self.service.visible_state();
+        state.push(("frozen keys", self.ownership.frozen(&self.service).collect::<Vec<_>>().join(", ")));
+        state
+    }
+}
+
+/// The most requests that wait for the end of a batch.
+const HELD_MAX: usize = 4096;

@@ -1,0 +1,30 @@
+//! The agent types that a configuration can contain after its services are expanded: the registered ones, and the
+//! fronts and shard members derived from them.
+
+use ovid_agent::{Division, ErasedAgent, FRONT, Mistake, Registry, Setup};
+
+use crate::front::Front;
+
+/// Makes an agent of the type `name`; `None` if there is no such type.
+pub fn make_any(
+    registry: &Registry,
+    name: &str,
+    setup: &mut Setup<'_>,
+) -> Option<Result<Box<dyn ErasedAgent>, Mistake>> {
+    if let Some(division) = front_of(registry, name) {
+        return Some(Front::configure(setup, division).map(<dyn ErasedAgent>::of));
+    }
+    match registry.division(name).filter(|_| setup.is_shard()) {
+        Some(division) => Some((division.make)(setup)),
+        None => registry.make(name, setup).or_else(|| Some(registry.part(name)?(setup))),
+    }
+}
+
+/// Whether [`make_any`] knows the type `name`.
+pub fn knows_any(registry: &Registry, name: &str) -> bool {
+    registry.knows(name) || front_of(registry, name).is_some() || registry.part(name).is_some()
+}
+
+fn front_of(registry: &Registry, name: &str) -> Option<Division> {
+    registry.division(name.strip_suffix(FRONT).filter(|_| !registry.knows(name))?)
+}

@@ -1,0 +1,146 @@
+use RegisterAnswer::{Swapped, Written};
+use proptest::prelude::*;
+
+use super::*;
+use crate::history::Validity;
+
+const KEY: u64 = 5;
+
+fn operation(
+    call: RegisterCall,
+    begun: u64,
+    answer: Option<RegisterAnswer>,
+    ended: u64,
+) -> RegisterOperation {
+    let outcome = answer.map_or_else(|| Outcome::Unsure("timeout".to_owned()), Outcome::Ok);
+    let (begun_ns, ended_ns) = (begun * 1_000_000_000, Some(ended * 1_000_000_000));
+    Operation { client: 0, node: 1, call, begun_ns, ended_ns, outcome }
+}
+
+fn write(value: i64, begun: u64, ended: u64) -> RegisterOperation {
+    operation(RegisterCall::Write { key: KEY, value }, begun, Some(Written), ended)
+}
+
+fn read(found: Option<i64>, begun: u64, ended: u64) -> RegisterOperation {
+    operation(RegisterCall::Read { key: KEY }, begun, Some(RegisterAnswer::Read(found)), ended)
+}
+
+fn cas(from: i64, to: i64, begun: u64, ended: u64) -> RegisterOperation {
+    operation(RegisterCall::Cas { key: KEY, from, to }, begun, Some(Swapped), ended)
+}
+
+#[track_caller]
+fn expect(history: &[RegisterOperation], what: Option<&str>) {
+    let verdict = registers(history);
+    assert_eq!(verdict.findings.first().map(|finding| finding.what.as_str()), what, "{verdict:#?}");
+    assert_eq!(verdict.validity == Validity::Valid, what.is_none());
+}
+
+#[test]
+fn a_stale_read() {
+    expect(&[write(1, 1, 2), write(2, 3, 4), read(Some(2), 5, 6)], None);
+    expect(
+        &[write(1, 1, 2), write(2, 3, 4), read(Some(1), 5, 6)],
+        Some(
+            "Client 0 read 1 from key 5 on n1 at 6.0 s, but client 0 had written 2 on n1 before, from 3.0 s to 4.0 s.",
+        ),
+    );
+    expect(
+        &[write(1, 1, 2), read(None, 5, 6)],
+        Some(
+            "Client 0 was told that key 5 does not exist on n1 at 6.0 s, but client 0 had written 1 on n1 before, from \
+             1.0 s to 2.0 s.",
+        ),
+    );
+    // Overlapping requests may take effect in any order.
+    expect(&[write(1, 1, 2), write(2, 3, 9), read(Some(1), 5, 6)], None);
+}
+
+#[test]
+fn a_value_that_nobody_wrote() {
+    expect(
+        &[write(1, 1, 2), read(Some(3), 5, 6)],
+        Some("Client 0 read 3 from key 5 on n1 at 6.0 s, but nobody had written 3."),
+    );
+}
+
+#[test]
+fn a_swap_needs_its_value() {
+    expect(&[write(1, 1, 2), cas(1, 2, 3, 4), read(Some(2), 5, 6)], None);
+    expect(
+        &[write(1, 1, 2), cas(3, 2, 3, 4)],
+        Some("Client 0 swapped 3 for 2 in key 5 on n1 at 4.0 s, but nobody had written 3."),
+    );
+    // Two swaps of the same value overlap; only one of them can have found it.
+    let both = [write(1, 1, 2), cas(1, 2, 3, 5), cas(1, 3, 4, 6)];
+    let verdict = registers(&both);
+    assert_eq!((verdict.validity, &verdict.findings[0].operations[..]), (Validity::Invalid, &[2, 1, 0][..]));
+}
+
+#[test]
+fn requests_without_an_answer_and_refused_ones() {
+    let unsure = operation(RegisterCall::Write { key: KEY, value: 7 }, 1, None, 2);
+    expect(&[unsure.clone(), read(None, 3, 4), read(Some(7), 5, 6)], None);
+    expect(&[unsure.clone(), read(None, 3, 4)], None);
+    let back = [unsure, read(Some(7), 3, 4), read(None, 5, 6)];
+    assert_eq!(registers(&back).validity, Validity::Invalid);
+    let mut refused = cas(1, 2, 3, 4);
+    refused.outcome = Outcome::Failed("precondition-failed".to_owned());
+    expect(&[write(1, 1, 2), refused, read(Some(1), 5, 6)], None);
+}
+
+#[test]
+fn keys_are_independent() {
+    let mut other = write(2, 3, 4);
+    other.call = RegisterCall::Write { key: 6, value: 2 };
+    expect(&[write(1, 1, 2), other, read(Some(1), 5, 6)], None);
+}
+
+#[test]
+fn a_search_that_is_too_long_leaves_the_verdict_open() {
+    let mut history: Vec<_> = (0..40).map(|value| write(value, 1, 100)).collect();
+    history.extend((0..20).map(|at| read(Some(1), 101 + at, 102 + at)));
+    history.push(read(Some(0), 200, 201));
+    assert_eq!(registers(&history).validity, Validity::Unknown);
+}
+
+proptest! {
+    /// A register that does one request after the other, each at its moment.
+    #[test]
+    fn a_single_copy_is_valid_and_a_wrong_read_is_not(
+        plans in prop::collection::vec((0_u8..4, 0_i64..4, 0_i64..4, 0_u64..12, 0_u64..12), 1..40),
+        pick in any::<prop::sample::Index>(),
+    ) {
+        let mut value = None;
+        let mut history = Vec::new();
+        for (number, (kind, one, other, before, after)) in plans.iter().enumerate() {
+            let moment = 100 + 5 * u64::try_from(number).expect("few");
+            let (begun, ended) = (moment - before, moment + after);
+            history.push(match kind {
+                0 => {
+                    value = Some(*one);
+                    write(*one, begun, ended)
+                }
+                1 if value == Some(*one) => {
+                    value = Some(*other);
+                    cas(*one, *other, begun, ended)
+                }
+                2 => {
+                    value = Some(*one);
+                    operation(RegisterCall::Write { key: KEY, value: *one }, begun, None, ended)
+                }
+                _ => read(value, begun, ended),
+            });
+        }
+        let mut sorted = history.clone();
+        sorted.sort_by_key(|operation| operation.begun_ns);
+        prop_assert_eq!(registers(&sorted).validity, if sorted.iter().any(|one| one.answer().is_some()) { Validity::Valid } else { Validity::Unknown });
+
+        // A read that finds what nobody wrote.
+        let place = pick.index(history.len());
+        if matches!(history[place].call, RegisterCall::Read { .. }) {
+            history[place].outcome = Outcome::Ok(RegisterAnswer::Read(Some(9)));
+            prop_assert_eq!(registers(&history).validity, Validity::Invalid);
+        }
+    }
+}

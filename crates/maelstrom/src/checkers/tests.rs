@@ -1,0 +1,110 @@
+//! echo, unique-ids and the counters, and how findings are written.
+
+use std::collections::BTreeSet;
+
+use proptest::prelude::*;
+use serde_json::json;
+
+use super::*;
+use crate::history::CounterCall;
+
+fn operation<C, R>(call: C, outcome: Outcome<R>) -> Operation<C, R> {
+    Operation { client: 3, node: 1, call, begun_ns: 4_100_000_000, ended_ns: Some(4_200_000_000), outcome }
+}
+
+fn timeout<R>() -> Outcome<R> {
+    Outcome::Unsure("timeout".to_owned())
+}
+
+#[test]
+fn an_echo_equals_its_request() {
+    let right = operation(json!("hi"), Outcome::Ok(json!("hi")));
+    assert_eq!(echo(std::slice::from_ref(&right)).validity, Validity::Valid);
+    let verdict = echo(&[right.clone(), operation(json!("hi"), Outcome::Ok(json!("ho")))]);
+    assert_eq!(verdict.validity, Validity::Invalid);
+    assert_eq!(
+        verdict.findings,
+        [Finding {
+            what: "Client 3 sent \"hi\" to n1, and got \"ho\" at 4.2 s.".to_owned(),
+            operations: vec![1]
+        }]
+    );
+    assert_eq!(echo(&[right, operation(json!("hi"), timeout())]).validity, Validity::Invalid);
+    assert_eq!(echo(&[]).validity, Validity::Unknown);
+}
+
+#[test]
+fn an_id_is_given_once() {
+    let ids = |ids: &[Value]| {
+        let history: Vec<_> = ids.iter().map(|id| operation((), Outcome::Ok(id.clone()))).collect();
+        unique_ids(&history)
+    };
+    assert_eq!(ids(&[json!(1), json!("1"), json!([1]), json!(2)]).validity, Validity::Valid);
+    let verdict = ids(&[json!("a"), json!("b"), json!("a"), json!("a")]);
+    assert_eq!(verdict.validity, Validity::Invalid);
+    assert_eq!(verdict.findings.len(), 1);
+    assert_eq!(verdict.findings[0].operations, [2, 0, 3]);
+    assert_eq!(unique_ids(&[operation((), timeout())]).validity, Validity::Unknown);
+}
+
+/// Additions that were acknowledged, those that were not, and the last reads.
+fn count(sure: &[i64], unsure: &[i64], reads: &[i64]) -> Verdict {
+    let mut history: Vec<_> =
+        sure.iter().map(|delta| operation(CounterCall::Add(*delta), Outcome::Ok(0))).collect();
+    history.extend(unsure.iter().map(|delta| operation(CounterCall::Add(*delta), timeout())));
+    history
+        .extend(reads.iter().map(|value| operation(CounterCall::Read { last: true }, Outcome::Ok(*value))));
+    counter(&history, &[1])
+}
+
+#[test]
+fn the_last_reads_of_a_counter_are_its_sum() {
+    // These three are from Maelstrom's own tests.
+    assert_eq!(count(&[2, 3], &[], &[5]).validity, Validity::Valid);
+    assert_eq!(count(&[2, 3], &[], &[5, 4]).validity, Validity::Invalid);
+    let possible: Vec<i64> =
+        (0..20).filter(|value| count(&[10], &[5, -1, -1], &[*value]).validity == Validity::Valid).collect();
+    assert_eq!(possible, [8, 9, 10, 13, 14, 15]);
+
+    assert_eq!(count(&[2], &[i64::MAX, i64::MIN], &[7]).validity, Validity::Unknown);
+    let refused = [operation(CounterCall::Add(1), Outcome::Failed("busy".to_owned()))];
+    assert_eq!(counter(&refused, &[]).validity, Validity::Unknown);
+}
+
+#[test]
+fn a_counter_without_a_last_read_is_unknown() {
+    assert_eq!(count(&[2, 3], &[], &[]).validity, Validity::Unknown);
+    let early = [operation(CounterCall::Read { last: false }, Outcome::Ok(0))];
+    assert_eq!(counter(&early, &[1]).validity, Validity::Unknown);
+    let one = [operation(CounterCall::Read { last: true }, Outcome::Ok(0))];
+    assert_eq!(counter(&one, &[1]).validity, Validity::Valid);
+    assert_eq!(counter(&one, &[1, 2]).validity, Validity::Unknown);
+}
+
+#[test]
+fn sentences_are_short() {
+    assert_eq!(
+        [0, 1_100_000_000, 60_000_000_000, 4_217_900_000].map(seconds),
+        ["0.0 s", "1.1 s", "60.0 s", "4.217 s"]
+    );
+    assert_eq!(list(&[1, 2]), "[1, 2]");
+    assert_eq!(list(&(0..100).collect::<Vec<_>>()), "[0, 1, 2, 3, ... (100 values), 96, 97, 98, 99]");
+    assert_eq!(quantiles((0..100).collect(), Value::from)["0.95"], 95);
+}
+
+proptest! {
+    #[test]
+    fn all_sums_of_unsure_additions_are_possible_and_no_others(
+        sure in -50_i64..50,
+        unsure in prop::collection::vec(-40_i64..40, 0..10),
+        read in -100_i64..100,
+    ) {
+        let mut sums = BTreeSet::from([sure]);
+        for delta in &unsure {
+            let more: Vec<i64> = sums.iter().map(|sum| sum + delta).collect();
+            sums.extend(more);
+        }
+        let is_valid = count(&[sure], &unsure, &[read]).validity == Validity::Valid;
+        prop_assert_eq!(is_valid, sums.contains(&read));
+    }
+}

@@ -1,0 +1,157 @@
+//! txn-list-append: a read shows the whole order in which values were appended.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::graph::{Dependency, Why};
+use super::reads::Writers;
+use super::steps::{Access, Found, Status};
+use super::{Anomaly, Check};
+use crate::checkers::list;
+use crate::history::Model;
+
+/// What was done with one list.
+#[derive(Default)]
+struct List<'a> {
+    /// What was read, up to where the order is sure.
+    reads: Vec<(usize, &'a [u64])>,
+    /// What was read.
+    whole_reads: Vec<(usize, &'a Vec<u64>)>,
+    /// The appended values whose transactions took effect.
+    appended: Vec<(usize, u64)>,
+}
+
+/// Finds out in which order values were appended, and so which transaction came before which.
+pub(super) fn check(check: &mut Check<Vec<u64>>, writers: &Writers) {
+    let mut lists: BTreeMap<u64, List> = BTreeMap::new();
+    // At the weakest levels, other values may still get a place before those that the reader just appended itself.
+    let may_move =
+        matches!(check.model, Model::ReadUncommitted | Model::ReadCommitted | Model::MonotonicAtomicView);
+    for (number, transaction) in check.transactions.iter().enumerate() {
+        if transaction.status == Status::Committed {
+            for step in &transaction.steps {
+                if let Access::Read { key, found } = step {
+                    let is_own = |value: &u64| {
+                        writers.of(*key, *value).is_some_and(|writer| writer.transaction == number)
+                    };
+                    let others = found
+                        .iter()
+                        .rposition(|value| !may_move || !is_own(value))
+                        .map_or(0, |last| last + 1);
+                    let list = lists.entry(*key).or_default();
+                    list.reads.push((number, &found[..others]));
+                    list.whole_reads.push((number, found));
+                }
+            }
+        }
+        if transaction.counts(check.model) {
+            for (key, value) in transaction.writes() {
+                lists.entry(key).or_default().appended.push((number, value));
+            }
+        }
+    }
+    for (key, list) in &lists {
+        find_duplicates(check, writers, *key, &list.whole_reads);
+        let longest = list.reads.iter().max_by_key(|(_, values)| values.len()).copied().unwrap_or_default();
+        for read in &list.reads {
+            check_against_longest(check, writers, *key, *read, longest);
+        }
+        add_order(check, writers, *key, list, longest.1);
+    }
+}
+
+/// Finds reads that have a value more than once.
+fn find_duplicates(check: &mut Check<Vec<u64>>, writers: &Writers, key: u64, reads: &[(usize, &Vec<u64>)]) {
+    let Some(written) = writers.of_key(key) else { return };
+    // For each value, the last read that had it.
+    let mut seen_by = vec![usize::MAX; written.len()];
+    for (place, (number, values)) in reads.iter().enumerate() {
+        let mut is_twice = |value: &&u64| {
+            written.place(**value).is_some_and(|value| std::mem::replace(&mut seen_by[value], place) == place)
+        };
+        if let Some(twice) = values.iter().find(&mut is_twice) {
+            let reader = &check.transactions[*number];
+            check.anomaly(Anomaly::DuplicateElements, &[*number], || {
+                format!("{} read {} from key {key}, with {twice} twice.", reader.told(), values.text())
+            });
+        }
+    }
+}
+
+/// Checks that a read is the beginning of the longest one.
+fn check_against_longest(
+    check: &mut Check<Vec<u64>>,
+    writers: &Writers,
+    key: u64,
+    (number, values): (usize, &[u64]),
+    (other, longest): (usize, &[u64]),
+) {
+    if longest.starts_with(values) {
+        return;
+    }
+    // A value whose transaction was undone may be missing later.
+    let transactions = check.transactions;
+    let is_sure = |value: &&u64| {
+        let writer = writers.of(key, **value);
+        writer.is_some_and(|writer| transactions[writer.transaction].status == Status::Committed)
+    };
+    let is_undone =
+        longest.iter().filter(is_sure).zip(values.iter().filter(is_sure)).all(|(one, other)| one == other);
+    let anomaly = if is_undone { Anomaly::AbortedRead } else { Anomaly::IncompatibleOrder };
+    check.anomaly(anomaly, &[number, other], || {
+        let told =
+            |number: usize, values: &[u64]| format!("{} read {}", transactions[number].told(), list(values));
+        format!("{} from key {key}, but {}.", told(number, values), told(other, longest))
+    });
+}
+
+/// Adds what follows from the order of the values of one list.
+fn add_order(check: &mut Check<Vec<u64>>, writers: &Writers, key: u64, list: &List, longest: &[u64]) {
+    let (transactions, model) = (check.transactions, check.model);
+    let counted = |value: &u64| {
+        let writer = writers.of(key, *value)?.transaction;
+        transactions[writer].counts(model).then_some((writer, *value))
+    };
+    // The readers of each state, by the last value there. Values that do not count leave the state as it was.
+    let mut readers: BTreeMap<Option<u64>, Vec<usize>> = BTreeMap::new();
+    for (number, values) in &list.reads {
+        let state = values.iter().rev().find_map(counted);
+        readers.entry(state.map(|(_, value)| value)).or_default().push(*number);
+        if let Some((writer, value)) = state {
+            check.order.add(
+                Dependency::WriteRead,
+                (writer, *number),
+                Why { key, old: Some(value), new: None },
+            );
+        }
+    }
+    for readers in readers.values_mut() {
+        readers.sort_unstable();
+        readers.dedup();
+    }
+    let mut seen = BTreeSet::new();
+    let mut order = vec![None];
+    order.extend(longest.iter().filter(|value| seen.insert(**value)).filter_map(counted).map(Some));
+    let nobody = Vec::new();
+    for pair in order.windows(2) {
+        let (before, Some((writer, value))) = (pair[0], pair[1]) else { continue };
+        let old = before.map(|(_, value)| value);
+        check.order.replaced(key, old, readers.get(&old).unwrap_or(&nobody), &[writer]);
+        if let Some((before, _)) = before {
+            check.order.add(Dependency::WriteWrite, (before, writer), Why { key, old, new: Some(value) });
+        }
+    }
+    // What took effect, but is not in the longest read, came after that.
+    let end = order[order.len() - 1];
+    let mut unseen: Vec<(usize, u64)> =
+        list.appended.iter().filter(|(_, value)| !seen.contains(value)).copied().collect();
+    unseen.sort_unstable();
+    unseen.dedup_by_key(|(writer, _)| *writer);
+    let old = end.map(|(_, value)| value);
+    if let Some((before, _)) = end {
+        for (writer, value) in &unseen {
+            check.order.add(Dependency::WriteWrite, (before, *writer), Why { key, old, new: Some(*value) });
+        }
+    }
+    let unseen: Vec<usize> = unseen.iter().map(|(writer, _)| *writer).collect();
+    check.order.replaced(key, old, readers.get(&old).unwrap_or(&nobody), &unseen);
+}

@@ -1,0 +1,81 @@
+//! `ovid maelstrom`: tests programs that speak Maelstrom's protocol. The arguments are those of Maelstrom.
+
+mod args;
+mod host;
+mod plot;
+mod process;
+mod report;
+mod store;
+
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use clap::Subcommand;
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+
+use self::args::TestArgs;
+use self::host::Host;
+use self::process::Launch;
+use self::report::Report;
+use self::store::Store;
+use crate::history::Validity;
+use crate::run::Run;
+
+#[derive(Debug, Subcommand)]
+pub enum MaelstromCommand {
+    /// Test a program under a workload, with the arguments of Maelstrom. The exit status is 0 if the result is valid, 1 if it is not, and 2 if
+    /// nobody can say
+    Test(Box<TestArgs>),
+}
+
+pub fn run(command: &MaelstromCommand) -> anyhow::Result<ExitCode> {
+    let MaelstromCommand::Test(args) = command;
+    let stop = Arc::new(AtomicBool::new(false));
+    for signal in [SIGINT, SIGTERM, SIGHUP] {
+        // The first signal ends the nodes. The second one ends this process, should the checker take too long.
+        signal_hook::flag::register_conditional_shutdown(signal, 130, Arc::clone(&stop))?;
+        signal_hook::flag::register(signal, Arc::clone(&stop))?;
+    }
+    let mut worst = Validity::Valid;
+    for _ in 0..args.test_count {
+        worst = test(args, &stop)?;
+        if worst != Validity::Valid {
+            break;
+        }
+    }
+    Ok(ExitCode::from(match worst {
+        Validity::Valid => 0,
+        Validity::Invalid => 1,
+        Validity::Unknown => 2,
+    }))
+}
+
+fn test(args: &TestArgs, stop: &AtomicBool) -> anyhow::Result<Validity> {
+    let program = process::find(&args.bin)?;
+    let settings = args.settings()?;
+    let load = args.load(&settings);
+    let mut run = Run::new(settings, load);
+    let mut store = Store::create(args)?;
+    let launch = Launch {
+        program,
+        arguments: args.arguments.clone(),
+        folders: store.folder().join("nodes"),
+        logs: store.folder().join("node-logs"),
+        shows_errors: args.log_stderr,
+    };
+    let mut host = Host::new(&launch);
+    let ended = host.run(&mut run, &mut store, stop);
+    let work = host::processor_time();
+    store.end_progress();
+    // Nodes end with their host.
+    drop(host);
+    ended?;
+    if stop.load(Ordering::Relaxed) {
+        run.interrupt();
+    }
+    let report = Report::of(&run, args, work);
+    store.write(&run, &report)?;
+    report.print(&run, &store);
+    Ok(report.validity)
+}

@@ -1,0 +1,277 @@
+//! The arguments of `ovid maelstrom test`, under Maelstrom's names.
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use clap::{Args, ValueEnum};
+use ovid_agent::rng::Probability;
+
+use crate::history::{Model, TransactionKind};
+use crate::message::Party;
+use crate::nemesis::Fault;
+use crate::network::{Conditions, Distribution, Latency};
+use crate::run::Settings;
+use crate::workload::{
+    Counter, Echo, Kafka, Limits, LinKv, Load, Recorder, Sets, Topology, Transactions, UniqueIds,
+};
+
+#[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "flags of a command line")]
+pub struct TestArgs {
+    /// What clients ask
+    #[arg(short, long, default_value = "lin-kv", value_name = "NAME")]
+    pub(super) workload: WorkloadName,
+    /// The program that runs a node
+    #[arg(long, value_name = "FILE")]
+    pub(super) bin: PathBuf,
+    /// Further arguments of the program; behind -- if they begin with a dash
+    #[arg(value_name = "ARGUMENT")]
+    pub(super) arguments: Vec<OsString>,
+    /// The number of nodes, n0 and up [default: 5, n1 to n5]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1000))]
+    pub(super) node_count: Option<u32>,
+    /// The names of the nodes, such as n1,n2,n3
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with = "node_count")]
+    pub(super) nodes: Vec<String>,
+    /// How long clients send requests, in seconds
+    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
+    pub(super) time_limit: u64,
+    /// The average number of requests a second, by all clients together
+    #[arg(long, default_value_t = 5.0)]
+    pub(super) rate: f64,
+    /// The number of clients at a time: a number, or one a node such as 2n [default: 1n, for lin-kv 2n]
+    #[arg(long, value_name = "COUNT")]
+    pub(super) concurrency: Option<String>,
+    /// The mean latency of messages between nodes, in milliseconds
+    #[arg(long, value_name = "MS", default_value_t = 0)]
+    pub(super) latency: u64,
+    /// How latencies are distributed
+    #[arg(long, value_name = "NAME", default_value = "constant")]
+    pub(super) latency_dist: Distribution,
+    /// The probability that a message between nodes is lost, before the last reads
+    #[arg(long, value_name = "PROBABILITY", default_value = "0")]
+    pub(super) loss: Probability,
+    /// The probability that a message between nodes arrives twice, before the last reads
+    #[arg(long, value_name = "PROBABILITY", default_value = "0")]
+    pub(super) duplicate: Probability,
+    /// Faults that come and go: partition, kill (nodes restart in their folder), pause, membership (fresh nodes join, others leave for good)
+    #[arg(long, value_name = "FAULTS", value_delimiter = ',')]
+    pub(super) nemesis: Vec<FaultName>,
+    /// The mean time between the beginning and the end of a fault, in seconds
+    #[arg(long, value_name = "SECONDS", default_value_t = 10.0)]
+    pub(super) nemesis_interval: f64,
+    /// How long nodes are left alone between the end of the faults and the last reads, in seconds
+    #[arg(long, value_name = "SECONDS", default_value_t = 10)]
+    pub(super) recovery: u64,
+    /// The neighbours that broadcast suggests to nodes
+    #[arg(long, value_name = "NAME", default_value = "grid")]
+    pub(super) topology: TopologyName,
+    /// The share of requests that must succeed: total, or a number from 0 to 1
+    #[arg(long, value_name = "SHARE")]
+    pub(super) availability: Option<String>,
+    /// What transactions have to promise
+    #[arg(long, alias = "consistency-model", value_name = "MODEL", default_value = "strict-serializable")]
+    pub(super) consistency_models: Model,
+    /// Keys in use at a time, for transactions and kafka
+    #[arg(long, value_name = "COUNT", default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..))]
+    pub(super) key_count: u16,
+    /// Steps of a transaction
+    #[arg(long, value_name = "COUNT", default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=1000))]
+    pub(super) max_txn_length: u64,
+    /// Writes to a key before another one takes its place, for transactions and kafka
+    #[arg(long, value_name = "COUNT", default_value_t = 16, value_parser = clap::value_parser!(u64).range(1..))]
+    pub(super) max_writes_per_key: u64,
+    /// Show what nodes write to standard error
+    #[arg(long)]
+    pub(super) log_stderr: bool,
+    /// Show messages as they are sent
+    #[arg(long)]
+    pub(super) log_net_send: bool,
+    /// Show messages as they arrive
+    #[arg(long)]
+    pub(super) log_net_recv: bool,
+    /// Repeat the test so many times, or until a result is not valid
+    #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    pub(super) test_count: u32,
+    /// The seed of what clients ask and of the faults; nodes still take their own time
+    #[arg(long, default_value_t = 1)]
+    pub(super) seed: u64,
+    /// The folder for results
+    #[arg(long, value_name = "DIR", default_value = "store")]
+    pub(super) store: PathBuf,
+    /// Do not record messages
+    #[arg(long)]
+    pub(super) no_trace: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum WorkloadName {
+    Echo,
+    UniqueIds,
+    Broadcast,
+    GSet,
+    GCounter,
+    PnCounter,
+    Kafka,
+    TxnRwRegister,
+    TxnListAppend,
+    LinKv,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum FaultName {
+    None,
+    Partition,
+    Kill,
+    Pause,
+    Membership,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(super) enum TopologyName {
+    Grid,
+    Line,
+    Total,
+    Tree,
+    Tree2,
+    Tree3,
+    Tree4,
+}
+
+impl TestArgs {
+    pub(super) fn settings(&self) -> anyhow::Result<Settings> {
+        ensure!(self.rate >= 0.0 && self.rate <= 1e6, "--rate {}: expected 0 to 1000000", self.rate);
+        ensure!(
+            self.nemesis_interval > 0.0 && self.nemesis_interval <= 1e6,
+            "--nemesis-interval {}: expected more than 0",
+            self.nemesis_interval
+        );
+        self.least_availability()?;
+        let nodes = self.nodes()?;
+        let latency = Latency { mean: Duration::from_millis(self.latency), distribution: self.latency_dist };
+        Ok(Settings {
+            concurrency: self.concurrency(nodes.len())?,
+            nodes,
+            rate: self.rate,
+            time_limit: Duration::from_secs(self.time_limit),
+            quiet: Duration::from_secs(self.recovery),
+            conditions: Conditions { latency, loss: self.loss, duplicate: self.duplicate },
+            faults: self.faults(),
+            nemesis_interval: Duration::from_secs_f64(self.nemesis_interval),
+            traces_messages: !self.no_trace || self.log_net_send || self.log_net_recv,
+            seed: self.seed,
+        })
+    }
+
+    fn nodes(&self) -> anyhow::Result<Vec<u32>> {
+        if let Some(count) = self.node_count {
+            return Ok((0..count).collect());
+        }
+        if self.nodes.is_empty() {
+            return Ok((1..=5).collect());
+        }
+        let number = |name: &String| match name.parse() {
+            Ok(Party::Node(number)) => Ok(number),
+            _ => Err(anyhow::anyhow!("--nodes {name}: expected names such as n1,n2,n3")),
+        };
+        let nodes: BTreeSet<u32> = self.nodes.iter().map(number).collect::<Result<_, _>>()?;
+        Ok(nodes.into_iter().collect())
+    }
+
+    fn concurrency(&self, nodes: usize) -> anyhow::Result<u32> {
+        let is_lin_kv = self.workload == WorkloadName::LinKv;
+        let text = self.concurrency.as_deref().unwrap_or(if is_lin_kv { "2n" } else { "1n" });
+        let count = match text.strip_suffix('n') {
+            Some(each) => {
+                each.parse().ok().and_then(|each: u32| each.checked_mul(u32::try_from(nodes).ok()?))
+            }
+            None => text.parse().ok(),
+        };
+        let count = count.filter(|count| (1..=10_000).contains(count));
+        let count =
+            count.with_context(|| format!("--concurrency {text}: expected a number such as 10, or 2n"))?;
+        ensure!(
+            !is_lin_kv || count as usize >= 2 * nodes,
+            "--concurrency {text}: lin-kv needs 2n or more, since half of the clients of a key only read"
+        );
+        Ok(count)
+    }
+
+    fn faults(&self) -> BTreeSet<Fault> {
+        let fault = |name: &FaultName| match name {
+            FaultName::None => None,
+            FaultName::Partition => Some(Fault::Partition),
+            FaultName::Kill => Some(Fault::Kill),
+            FaultName::Pause => Some(Fault::Pause),
+            FaultName::Membership => Some(Fault::Membership),
+        };
+        self.nemesis.iter().filter_map(fault).collect()
+    }
+
+    /// The share of requests that must succeed.
+    pub(super) fn least_availability(&self) -> anyhow::Result<Option<f64>> {
+        let Some(text) = &self.availability else { return Ok(None) };
+        let share = if text == "total" { Some(1.0) } else { text.parse().ok() };
+        let share = share.filter(|share| (0.0..=1.0).contains(share));
+        share
+            .map(Some)
+            .with_context(|| format!("--availability {text}: expected total, or a number from 0 to 1"))
+    }
+
+    pub(super) fn load(&self, settings: &Settings) -> Box<dyn Load> {
+        let keys = usize::from(self.key_count);
+        match self.workload {
+            WorkloadName::Echo => Box::new(Recorder::new(Echo)),
+            WorkloadName::UniqueIds => Box::new(Recorder::new(UniqueIds)),
+            WorkloadName::Broadcast => Box::new(Recorder::new(Sets::broadcast(self.topology()))),
+            WorkloadName::GSet => Box::new(Recorder::new(Sets::g_set())),
+            WorkloadName::GCounter => Box::new(Recorder::new(Counter::growing())),
+            WorkloadName::PnCounter => Box::new(Recorder::new(Counter::any())),
+            WorkloadName::Kafka => Box::new(Recorder::new(Kafka::new(keys, self.max_writes_per_key))),
+            WorkloadName::TxnRwRegister => {
+                Box::new(Recorder::new(self.transactions(TransactionKind::Register)))
+            }
+            WorkloadName::TxnListAppend => {
+                Box::new(Recorder::new(self.transactions(TransactionKind::ListAppend)))
+            }
+            WorkloadName::LinKv => {
+                let nodes = u32::try_from(settings.nodes.len()).expect("nodes have numbers of 32 bits");
+                Box::new(Recorder::new(LinKv::new(nodes, settings.conditions.latency.mean)))
+            }
+        }
+    }
+
+    fn transactions(&self, kind: TransactionKind) -> Transactions {
+        let limits = Limits {
+            keys: usize::from(self.key_count),
+            steps_max: self.max_txn_length,
+            writes_per_key: self.max_writes_per_key,
+        };
+        Transactions::new(kind, self.consistency_models, limits)
+    }
+
+    fn topology(&self) -> Topology {
+        match self.topology {
+            TopologyName::Grid => Topology::Grid,
+            TopologyName::Line => Topology::Line,
+            TopologyName::Total => Topology::Total,
+            TopologyName::Tree | TopologyName::Tree2 => Topology::Tree(2),
+            TopologyName::Tree3 => Topology::Tree(3),
+            TopologyName::Tree4 => Topology::Tree(4),
+        }
+    }
+
+    /// Flags that were copied from a text with typographic dashes. They went to the nodes as arguments, as with Maelstrom.
+    pub(super) fn odd_arguments(&self) -> impl Iterator<Item = String> {
+        let words = self.arguments.iter().map(|word| word.to_string_lossy());
+        let odd = words.filter(|word| word.starts_with(['–', '—']));
+        odd.map(|word| format!("{word} begins with a dash that is no hyphen, so it was passed to the nodes."))
+    }
+
+    pub(super) fn workload_name(&self) -> String {
+        self.workload.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+    }
+}

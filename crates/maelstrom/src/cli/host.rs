@@ -1,0 +1,175 @@
+//! Runs nodes as processes under a workload. One thread reads and writes all pipes, so that a message is handed from node to
+//! node without waking another thread.
+
+use std::collections::BTreeMap;
+use std::os::fd::AsFd;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use ovid_agent::time::Time;
+use ovid_trace::Event;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::Errno;
+use rustix::process::Signal;
+use rustix::time::{ClockId, clock_gettime};
+
+use super::process::{Launch, Lines, Process};
+use crate::run::{Input, Output, Phase, Run};
+
+/// What the host reports while it runs.
+pub(super) trait Observer {
+    fn event(&mut self, event: &Event);
+    /// Called a few times a second.
+    fn progress(&mut self, now: Time, run: &Run);
+}
+
+pub(super) struct Host<'a> {
+    launch: &'a Launch,
+    started: Instant,
+    processes: BTreeMap<u32, Process>,
+    buffer: Vec<u8>,
+}
+
+impl<'a> Host<'a> {
+    #[expect(clippy::disallowed_methods, reason = "the clock of the run starts here")]
+    pub(super) fn new(launch: &'a Launch) -> Self {
+        let (processes, buffer) = (BTreeMap::new(), vec![0; READ_BYTES]);
+        Self { launch, started: Instant::now(), processes, buffer }
+    }
+
+    fn now(&self) -> Time {
+        Time::since_start(self.started.elapsed())
+    }
+
+    /// Runs until the workload is over, something is wrong, or `stop` is set. Then all nodes have ended.
+    pub(super) fn run(
+        &mut self,
+        run: &mut Run,
+        observer: &mut dyn Observer,
+        stop: &AtomicBool,
+    ) -> anyhow::Result<()> {
+        let mut next_progress = self.now();
+        let outputs = run.handle(self.now(), Input::Timeout);
+        self.carry_out(outputs, observer)?;
+        while run.phase() != Phase::Over && !stop.load(Ordering::Relaxed) {
+            if next_progress <= self.now() {
+                observer.progress(self.now(), run);
+                next_progress = self.now() + PROGRESS_EVERY;
+            }
+            let deadline = run.deadline().map_or(next_progress, |deadline| deadline.min(next_progress));
+            for (node, pipe) in self.wait(deadline.since(self.now()))? {
+                self.read(run, node, pipe, observer)?;
+            }
+            if run.deadline().is_some_and(|deadline| deadline <= self.now()) {
+                let outputs = run.handle(self.now(), Input::Timeout);
+                self.carry_out(outputs, observer)?;
+            }
+            for process in self.processes.values_mut() {
+                if let Err(what) = process.flush() {
+                    run.fail(what);
+                }
+            }
+        }
+        self.processes.clear();
+        Ok(())
+    }
+
+    /// Waits for output of nodes, or for room for input. Returns what can be read.
+    fn wait(&self, limit: Duration) -> anyhow::Result<Vec<(u32, Pipe)>> {
+        let mut polled = Vec::with_capacity(3 * self.processes.len());
+        let mut pipes = Vec::with_capacity(polled.capacity());
+        for (&node, process) in &self.processes {
+            polled.push(PollFd::from_borrowed_fd(process.output.as_fd(), PollFlags::IN));
+            pipes.push(Some((node, Pipe::Output)));
+            if let Some(errors) = &process.errors {
+                polled.push(PollFd::from_borrowed_fd(errors.as_fd(), PollFlags::IN));
+                pipes.push(Some((node, Pipe::Errors)));
+            }
+            if process.has_unread() {
+                polled.push(PollFd::from_borrowed_fd(process.input.as_fd(), PollFlags::OUT));
+                pipes.push(None);
+            }
+        }
+        match poll(&mut polled, Some(&Timespec::try_from(limit)?)) {
+            Ok(_) => {}
+            // A signal, which has set `stop`.
+            Err(Errno::INTR) => return Ok(Vec::new()),
+            Err(error) => return Err(error.into()),
+        }
+        let ready = polled.iter().zip(pipes).filter(|(fd, _)| !fd.revents().is_empty());
+        Ok(ready.filter_map(|(_, pipe)| pipe).collect())
+    }
+
+    fn read(
+        &mut self,
+        run: &mut Run,
+        node: u32,
+        pipe: Pipe,
+        observer: &mut dyn Observer,
+    ) -> anyhow::Result<()> {
+        // An earlier line may have ended it.
+        let Some(process) = self.processes.get_mut(&node) else { return Ok(()) };
+        if pipe == Pipe::Errors {
+            return Ok(process.copy_errors(&mut self.buffer)?);
+        }
+        match process.read(&mut self.buffer) {
+            Ok(Lines::Some(lines)) => {
+                for line in lines.split(|&byte| byte == b'\n').filter(|line| !line.trim_ascii().is_empty()) {
+                    let outputs = run.handle(self.now(), Input::Line { node, line });
+                    self.carry_out(outputs, observer)?;
+                }
+            }
+            Ok(Lines::Ended) => {
+                let process = self.processes.remove(&node).expect("it was there above");
+                let how = process.end(&mut self.buffer);
+                let outputs = run.handle(self.now(), Input::Ended { node, how });
+                self.carry_out(outputs, observer)?;
+            }
+            Err(what) => run.fail(what),
+        }
+        Ok(())
+    }
+
+    fn carry_out(&mut self, outputs: Vec<Output>, observer: &mut dyn Observer) -> anyhow::Result<()> {
+        for output in outputs {
+            match output {
+                Output::Start(node) => {
+                    // A former process of this name ends first.
+                    self.processes.remove(&node);
+                    self.processes.insert(node, Process::start(self.launch, node)?);
+                }
+                Output::Write { node, line } => {
+                    if let Some(process) = self.processes.get_mut(&node) {
+                        process.push(&line);
+                    }
+                }
+                Output::Kill(node) => drop(self.processes.remove(&node)),
+                Output::Pause(node) => self.signal(node, Signal::STOP),
+                Output::Resume(node) => self.signal(node, Signal::CONT),
+                Output::Event(event) => observer.event(&event),
+            }
+        }
+        Ok(())
+    }
+
+    fn signal(&self, node: u32, signal: Signal) {
+        if let Some(process) = self.processes.get(&node) {
+            process.signal(signal);
+        }
+    }
+}
+
+/// The processor time that this process has used, without its nodes.
+pub(super) fn processor_time() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
+}
+
+/// What is read of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Pipe {
+    Output,
+    Errors,
+}
+
+const READ_BYTES: usize = 64 * 1024;
+const PROGRESS_EVERY: Duration = Duration::from_millis(250);

@@ -1,0 +1,244 @@
+//! One node as a process: its lines, its standard error and its end.
+
+use std::ffi::OsString;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command, Stdio};
+
+use anyhow::Context;
+use rustix::io::ioctl_fionbio;
+use rustix::process::{Pid, Signal, kill_process_group};
+
+/// How nodes are started.
+#[derive(Debug)]
+pub(super) struct Launch {
+    pub(super) program: PathBuf,
+    pub(super) arguments: Vec<OsString>,
+    /// Each node has a folder of its own here, in which it is started. It stays when the node is killed.
+    pub(super) folders: PathBuf,
+    pub(super) logs: PathBuf,
+    /// Whether standard error is shown, too.
+    pub(super) shows_errors: bool,
+}
+
+/// A node in its own process group, so that Ctrl-C reaches only this process, which then ends it. Dropping it kills the
+/// whole group.
+#[derive(Debug)]
+pub(super) struct Process {
+    pub(super) node: u32,
+    pub(super) input: ChildStdin,
+    pub(super) output: ChildStdout,
+    /// Only if it is shown. Otherwise the node writes to its log itself.
+    pub(super) errors: Option<ChildStderr>,
+    log: File,
+    log_path: PathBuf,
+    child: Child,
+    group: Pid,
+    /// What the node has not read, from `written` on.
+    unread: Vec<u8>,
+    written: usize,
+    /// The start of a line.
+    partial: Vec<u8>,
+}
+
+/// What a read of a node's output gave.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Lines {
+    /// Whole lines, each with its newline.
+    Some(Vec<u8>),
+    /// The node has closed its output.
+    Ended,
+}
+
+impl Process {
+    pub(super) fn start(launch: &Launch, node: u32) -> anyhow::Result<Self> {
+        let folder = launch.folders.join(format!("n{node}"));
+        fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
+        let log_path = launch.logs.join(format!("n{node}.log"));
+        let log = OpenOptions::new().create(true).append(true).read(true).open(&log_path);
+        let log = log.with_context(|| format!("cannot write {}", log_path.display()))?;
+        let errors = if launch.shows_errors { Stdio::piped() } else { log.try_clone()?.into() };
+        let mut child = Command::new(&launch.program)
+            .args(&launch.arguments)
+            .current_dir(&folder)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(errors)
+            .process_group(0)
+            .spawn()
+            .with_context(|| format!("cannot start {}", launch.program.display()))?;
+        let pipes = (child.stdin.take(), child.stdout.take());
+        let (Some(input), Some(output)) = pipes else { unreachable!("both were asked for") };
+        let process = Self {
+            node,
+            input,
+            output,
+            errors: child.stderr.take(),
+            log,
+            log_path,
+            group: Pid::from_child(&child),
+            child,
+            unread: Vec::new(),
+            written: 0,
+            partial: Vec::new(),
+        };
+        // A node that does not read must not stop the others.
+        ioctl_fionbio(&process.input, true)?;
+        Ok(process)
+    }
+
+    pub(super) fn push(&mut self, line: &[u8]) {
+        self.unread.extend_from_slice(line);
+        self.unread.push(b'\n');
+    }
+
+    pub(super) fn has_unread(&self) -> bool {
+        !self.unread.is_empty()
+    }
+
+    /// Writes as much as there is room for. The error is for the user.
+    pub(super) fn flush(&mut self) -> Result<(), String> {
+        while self.written < self.unread.len() {
+            match self.input.write(&self.unread[self.written..]) {
+                Ok(count) => self.written += count,
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    if self.unread.len() - self.written > UNREAD_BYTES_MAX {
+                        let mebibytes = UNREAD_BYTES_MAX >> 20;
+                        return Err(format!(
+                            "n{} has left more than {mebibytes} MiB of messages unread",
+                            self.node
+                        ));
+                    }
+                    if self.written > self.unread.len() / 2 {
+                        self.unread.drain(..self.written);
+                        self.written = 0;
+                    }
+                    return Ok(());
+                }
+                // It no longer reads. If it has ended, its output says so.
+                Err(_) => break,
+            }
+        }
+        self.unread.clear();
+        self.written = 0;
+        Ok(())
+    }
+
+    /// Reads what is there. Call it when the output is readable.
+    pub(super) fn read(&mut self, buffer: &mut [u8]) -> Result<Lines, String> {
+        let count = match self.output.read(buffer) {
+            Ok(0) => return Ok(Lines::Ended),
+            Ok(count) => count,
+            Err(error) if error.kind() == ErrorKind::Interrupted => 0,
+            Err(error) => return Err(format!("cannot read the output of n{}: {error}", self.node)),
+        };
+        let read = &buffer[..count];
+        let Some(end) = memchr::memrchr(b'\n', read) else {
+            self.partial.extend_from_slice(read);
+            if self.partial.len() > LINE_BYTES_MAX {
+                return Err(format!(
+                    "n{} wrote more than {} MiB without a newline",
+                    self.node,
+                    LINE_BYTES_MAX >> 20
+                ));
+            }
+            return Ok(Lines::Some(Vec::new()));
+        };
+        let mut lines = std::mem::take(&mut self.partial);
+        lines.extend_from_slice(&read[..=end]);
+        self.partial.extend_from_slice(&read[end + 1..]);
+        Ok(Lines::Some(lines))
+    }
+
+    /// Copies standard error to the log and to the screen.
+    pub(super) fn copy_errors(&mut self, buffer: &mut [u8]) -> io::Result<()> {
+        let Some(errors) = &mut self.errors else { return Ok(()) };
+        let count = errors.read(buffer)?;
+        if count == 0 {
+            self.errors = None;
+            return Ok(());
+        }
+        self.log.write_all(&buffer[..count])?;
+        for line in buffer[..count].split_inclusive(|&byte| byte == b'\n') {
+            let line = line.strip_suffix(b"\n").unwrap_or(line);
+            show(&format!("n{}: {}", self.node, ovid_agent::text::printable_bytes(line, "")));
+        }
+        Ok(())
+    }
+
+    pub(super) fn signal(&self, signal: Signal) {
+        // It fails if the whole group has ended just now.
+        let _ = kill_process_group(self.group, signal);
+    }
+
+    /// How a process ended whose output is closed, with the last lines of its standard error.
+    pub(super) fn end(mut self, buffer: &mut [u8]) -> String {
+        while self.errors.is_some() && self.copy_errors(buffer).is_ok() {}
+        let status = match self.child.try_wait() {
+            Ok(Some(status)) => status.to_string(),
+            // It may end just now, or go on without an output.
+            _ => wait_a_little(&mut self.child)
+                .unwrap_or_else(|| "it has closed its standard output".to_owned()),
+        };
+        match last_lines(&mut self.log) {
+            Ok(lines) if !lines.is_empty() => {
+                format!("{status}. The end of {}:\n{lines}", self.log_path.display())
+            }
+            _ => status,
+        }
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        self.signal(Signal::KILL);
+        let _ = self.child.wait();
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "a process that has closed its output usually ends at once")]
+fn wait_a_little(child: &mut Child) -> Option<String> {
+    for _ in 0..50 {
+        if let Ok(Some(status)) = child.try_wait() {
+            return Some(status.to_string());
+        }
+        std::thread::sleep(std::time::Duration::from_millis(10));
+    }
+    None
+}
+
+fn last_lines(log: &mut File) -> io::Result<String> {
+    let length = log.metadata()?.len();
+    log.seek(SeekFrom::Start(length.saturating_sub(LOG_BYTES_SHOWN)))?;
+    let mut end = Vec::new();
+    log.read_to_end(&mut end)?;
+    let text = ovid_agent::text::printable_bytes(&end, "\n");
+    let lines: Vec<&str> = text.trim_end().lines().collect();
+    // What went wrong stands above a long list of calls in some languages, and below it in others.
+    let is_head =
+        |line: &&str| ["panic:", "fatal error:", "thread '"].iter().any(|head| line.starts_with(head));
+    let first = lines.iter().rposition(is_head).unwrap_or(lines.len().saturating_sub(LOG_LINES_SHOWN));
+    Ok(lines[first..].iter().take(LOG_LINES_SHOWN).copied().collect::<Vec<_>>().join("\n"))
+}
+
+/// Where a program is: a path in this folder, or a command that is searched for.
+pub(super) fn find(program: &Path) -> anyhow::Result<PathBuf> {
+    match fs::canonicalize(program) {
+        Ok(path) => Ok(path),
+        Err(_) if program.components().count() == 1 => Ok(program.to_owned()),
+        Err(error) => Err(error).with_context(|| format!("--bin {}", program.display())),
+    }
+}
+
+#[expect(clippy::print_stderr, reason = "standard output is for the result")]
+pub(super) fn show(line: &str) {
+    eprintln!("{line}");
+}
+
+const UNREAD_BYTES_MAX: usize = 256 << 20;
+const LINE_BYTES_MAX: usize = 64 << 20;
+const LOG_BYTES_SHOWN: u64 = 16 * 1024;
+const LOG_LINES_SHOWN: usize = 10;

@@ -1,0 +1,216 @@
+//! The verdict of a run, for the screen and for `results.json`.
+
+use std::time::Duration;
+
+use ovid_agent::text::printable;
+use serde_json::{Map, Value, json};
+
+use super::args::TestArgs;
+use super::store::Store;
+use crate::checkers::quantiles;
+use crate::history::{Finding, Validity, Verdict};
+use crate::run::Run;
+use crate::workload::{Tally, Timed};
+
+pub(super) struct Report {
+    pub(super) title: String,
+    pub(super) validity: Validity,
+    findings: Vec<Finding>,
+    /// What the checker measured.
+    figures: Map<String, Value>,
+    /// What this command measured.
+    measured: Map<String, Value>,
+    remarks: Vec<String>,
+}
+
+impl Report {
+    /// `work`: the processor time that this process has used for the run.
+    pub(super) fn of(run: &Run, args: &TestArgs, work: Duration) -> Self {
+        let present = run.present();
+        let Verdict { validity, findings, figures } = run.load().check(&present);
+        let mut report = Self {
+            title: format!("{} with {}", args.workload_name(), plural(present.len(), "node")),
+            validity,
+            // That a run lacks its end is no news if it failed before.
+            findings: if run.trouble().is_some() && validity != Validity::Invalid {
+                Vec::new()
+            } else {
+                findings
+            },
+            figures,
+            measured: Map::new(),
+            remarks: run.remarks().iter().cloned().chain(args.odd_arguments()).collect(),
+        };
+        if run.is_interrupted() {
+            report.validity = Validity::Unknown;
+            report.remarks.push("The run was interrupted.".to_owned());
+        }
+        if let Some(trouble) = run.trouble() {
+            report.add(trouble.to_owned());
+        }
+        report.measure(run, work);
+        report.check_successes(run);
+        report.check_availability(run, args);
+        report
+    }
+
+    /// Adds a mistake that the history does not show.
+    fn add(&mut self, what: String) {
+        self.validity = Validity::Invalid;
+        self.findings.insert(0, Finding { what, operations: Vec::new() });
+    }
+
+    /// Each kind of request has to succeed once, or a program that refuses everything would be valid.
+    fn check_successes(&mut self, run: &Run) {
+        if run.trouble().is_some() || run.is_interrupted() {
+            return;
+        }
+        for (kind, tally) in run.load().tallies() {
+            if tally.ok + tally.refused == 0 {
+                self.add(format!("None of the {} {kind} requests succeeded.", tally.asked));
+            }
+        }
+    }
+
+    fn check_availability(&mut self, run: &Run, args: &TestArgs) {
+        let Ok(Some(least)) = args.least_availability() else { return };
+        let Tally { asked, ok, .. } = total(run);
+        let share = share(ok, asked);
+        if share < least && run.trouble().is_none() {
+            let wanted = if least >= 1.0 { "all".to_owned() } else { format!("{} %", least * 100.0) };
+            self.add(format!(
+                "{} of {asked} requests did not succeed; --availability wants {wanted}.",
+                asked - ok
+            ));
+        }
+    }
+
+    fn measure(&mut self, run: &Run, work: Duration) {
+        let all = total(run);
+        let counts = run.counts();
+        let took = |timed: &Timed| Some(u64::try_from(timed.took?.as_micros()).unwrap_or(u64::MAX));
+        let times: Vec<u64> = run.load().times().iter().filter_map(took).collect();
+        let measured = json!({
+            "operations": run.load().tallies(),
+            "availability": share(all.ok, all.asked),
+            "messages": {
+                "all": counts.all,
+                "servers": counts.servers,
+                "all_per_operation": share(counts.all, all.asked),
+                "servers_per_operation": share(counts.servers, all.asked),
+            },
+            "latencies_ms": quantiles(times, |micros| milliseconds(Duration::from_micros(micros)).into()),
+            "own_processor_seconds": work.as_secs_f64(),
+        });
+        if let Value::Object(measured) = measured {
+            self.measured = measured;
+        }
+    }
+
+    pub(super) fn json(&self) -> Value {
+        json!({
+            "valid": self.validity,
+            "findings": self.findings,
+            "remarks": self.remarks,
+            "workload": self.figures,
+            "run": self.measured,
+        })
+    }
+
+    #[expect(clippy::print_stdout, reason = "the result of this command goes to standard output")]
+    pub(super) fn print(&self, run: &Run, store: &Store) {
+        println!("{}", printable(&self.text(run), "\n"));
+        println!("Results: {}", store.folder().display());
+    }
+
+    /// The verdict first, then what shows it, then figures.
+    fn text(&self, run: &Run) -> String {
+        let verdict = match self.validity {
+            Validity::Valid => "valid",
+            Validity::Invalid => "INVALID",
+            Validity::Unknown => "unknown",
+        };
+        let mut lines = vec![format!("{verdict}: {}", self.title)];
+        for finding in self.findings.iter().take(FINDINGS_SHOWN) {
+            lines.push(format!("\n- {}", finding.what.replace('\n', "\n  ")));
+            let shown = finding.operations.iter().take(OPERATIONS_SHOWN);
+            lines.extend(shown.map(|&operation| format!("    {}", run.load().describe(operation))));
+            if finding.operations.len() > OPERATIONS_SHOWN {
+                lines.push(format!("    and {} more", finding.operations.len() - OPERATIONS_SHOWN));
+            }
+        }
+        if self.findings.len() > FINDINGS_SHOWN {
+            lines.push(format!("\nand {} more in results.json", self.findings.len() - FINDINGS_SHOWN));
+        }
+        lines.extend(self.remarks.iter().map(|remark| format!("\nNote: {remark}")));
+        lines.push(String::new());
+        if total(run).asked > 0 {
+            lines.extend(self.figures(run));
+        }
+        lines.join("\n")
+    }
+
+    fn figures(&self, run: &Run) -> Vec<String> {
+        let counts = run.counts();
+        let all = total(run);
+        let kinds = run.load().tallies().iter().map(|(kind, tally)| format!("{} {kind}", tally.asked));
+        let mut rows = vec![
+            ("operations", format!("{} ({})", all.asked, kinds.collect::<Vec<_>>().join(", "))),
+            ("succeeded", format!("{:.2} %", 100.0 * share(all.ok, all.asked))),
+            (
+                "messages an operation",
+                format!(
+                    "{:.2} between servers, {:.2} with those of clients",
+                    share(counts.servers, all.asked),
+                    share(counts.all, all.asked)
+                ),
+            ),
+            ("latencies", spread(&self.measured["latencies_ms"])),
+        ];
+        let measured: Vec<(String, String)> =
+            self.figures.iter().map(|(name, value)| (name.replace('_', " "), spread(value))).collect();
+        rows.extend(measured.iter().map(|(name, value)| (name.as_str(), value.clone())));
+        let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
+        rows.into_iter().map(|(name, value)| format!("{name:width$}  {value}")).collect()
+    }
+}
+
+fn total(run: &Run) -> Tally {
+    run.load().tallies().values().fold(Tally::default(), |sum, tally| Tally {
+        asked: sum.asked + tally.asked,
+        ok: sum.ok + tally.ok,
+        refused: sum.refused + tally.refused,
+    })
+}
+
+fn plural(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// 1 of nothing is all.
+#[expect(clippy::cast_precision_loss, reason = "counts stay far below 2^53")]
+fn share(part: u64, whole: u64) -> f64 {
+    if whole == 0 { 1.0 } else { part as f64 / whole as f64 }
+}
+
+pub(super) fn milliseconds(duration: Duration) -> f64 {
+    duration.as_secs_f64() * 1e3
+}
+
+/// A figure for the screen.
+fn spread(value: &Value) -> String {
+    let part = |name: &str| value.get(name).map(|part| part.as_f64().map_or(part.to_string(), rounded));
+    match (part("0.5"), part("0.95"), part("0.99"), part("1")) {
+        (Some(median), Some(most), Some(nearly_all), Some(slowest)) => {
+            format!("median {median} ms, 95 % {most} ms, 99 % {nearly_all} ms, maximum {slowest} ms")
+        }
+        _ => value.as_str().map_or_else(|| value.to_string(), str::to_owned),
+    }
+}
+
+fn rounded(number: f64) -> String {
+    if number >= 10.0 || number == 0.0 { format!("{number:.0}") } else { format!("{number:.2}") }
+}
+
+const FINDINGS_SHOWN: usize = 8;
+const OPERATIONS_SHOWN: usize = 6;

@@ -1,0 +1,179 @@
+//! The folder of a run: results, history, messages, logs, latencies. It also shows the progress, since both follow the run.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, BufWriter, Write as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Context;
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use ovid_agent::time::Time;
+use ovid_trace::{Event, What, Writer};
+
+use super::args::TestArgs;
+use super::host::Observer;
+use super::plot;
+use super::process::show;
+use super::report::Report;
+use crate::run::{Phase, Run};
+
+pub(super) struct Store {
+    folder: PathBuf,
+    trace: Option<Writer<File>>,
+    shows_sends: bool,
+    shows_receives: bool,
+    bar: ProgressBar,
+    time_limit: Duration,
+    faults: Faults,
+}
+
+/// When there were faults.
+#[derive(Default)]
+struct Faults {
+    /// What is broken now: partitions and nodes.
+    now: BTreeSet<String>,
+    since: Time,
+    former: Vec<(Time, Time)>,
+}
+
+impl Store {
+    pub(super) fn create(args: &TestArgs) -> anyhow::Result<Self> {
+        let runs = args.store.join(args.workload_name());
+        let folder = new_folder(&runs)?;
+        fs::create_dir(folder.join("node-logs"))?;
+        let latest = args.store.join("latest");
+        // A link of a former run. Anything else stays, and the run goes on without a link.
+        if latest.is_symlink() {
+            fs::remove_file(&latest)?;
+        }
+        if let Ok(target) = folder.strip_prefix(&args.store) {
+            let _ = std::os::unix::fs::symlink(target, &latest);
+        }
+        let trace = (!args.no_trace).then(|| File::create(folder.join("trace.jsonl"))).transpose()?;
+        let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr_with_hz(4));
+        bar.set_style(ProgressStyle::with_template("{spinner} {msg}").context("a progress bar")?);
+        Ok(Self {
+            // Nodes run in folders of their own.
+            folder: fs::canonicalize(folder)?,
+            trace: trace.map(|file| Writer::new(file, TRACE_BYTES_MAX)),
+            shows_sends: args.log_net_send,
+            shows_receives: args.log_net_recv,
+            bar,
+            time_limit: Duration::from_secs(args.time_limit),
+            faults: Faults::default(),
+        })
+    }
+
+    pub(super) fn folder(&self) -> &Path {
+        &self.folder
+    }
+
+    pub(super) fn end_progress(&self) {
+        self.bar.finish_and_clear();
+    }
+
+    /// Writes what is known at the end.
+    pub(super) fn write(&mut self, run: &Run, report: &Report) -> anyhow::Result<()> {
+        if let Some(mut trace) = self.trace.take() {
+            trace.end_turn().context("cannot write trace.jsonl")?;
+        }
+        let mut history = BufWriter::new(File::create(self.folder.join("history.jsonl"))?);
+        run.load().write(&mut history)?;
+        history.flush()?;
+        fs::write(self.folder.join("results.json"), format!("{:#}\n", report.json()))?;
+        let requests = run.load().times();
+        let faults = self.faults.all();
+        fs::write(self.folder.join("latencies.svg"), plot::latencies(&report.title, &requests, &faults))?;
+        // Most nodes leave no files.
+        for node in fs::read_dir(self.folder.join("nodes"))?.flatten() {
+            let _ = fs::remove_dir(node.path());
+        }
+        let _ = fs::remove_dir(self.folder.join("nodes"));
+        Ok(())
+    }
+}
+
+impl Observer for Store {
+    fn event(&mut self, event: &Event) {
+        self.faults.note(event);
+        match &event.what {
+            What::Send { to, text, .. } if self.shows_sends => {
+                show(&format!("{} sends {to} {text}", event.server));
+            }
+            What::Receive { from, text, .. } if self.shows_receives => {
+                show(&format!("{} receives from {from} {text}", event.server));
+            }
+            _ => {}
+        }
+        if let Some(trace) = &mut self.trace {
+            trace.write(event);
+        }
+    }
+
+    fn progress(&mut self, now: Time, run: &Run) {
+        let seconds_until = |until: Time| until.since(now).as_secs();
+        let phase = match run.phase() {
+            Phase::Starting => "starting the nodes".to_owned(),
+            Phase::Loading { until } => {
+                let limit = self.time_limit.as_secs();
+                let faults = if self.faults.now.is_empty() { "" } else { ", with faults" };
+                format!("{} of {limit} s{faults}", limit.saturating_sub(seconds_until(until)))
+            }
+            Phase::Draining => "the faults have ended".to_owned(),
+            Phase::Quiet { until } => format!("leaving the nodes alone for {} s", seconds_until(until)),
+            Phase::Last { .. } => "last reads".to_owned(),
+            Phase::Over => "over".to_owned(),
+        };
+        let tallies = run.load().tallies().values();
+        let (asked, ok) = tallies.fold((0, 0), |(asked, ok), tally| (asked + tally.asked, ok + tally.ok));
+        self.bar.set_message(format!("{phase}: {asked} requests, {ok} ok, {} messages", run.counts().all));
+        self.bar.tick();
+    }
+}
+
+impl Faults {
+    fn note(&mut self, event: &Event) {
+        let was_broken = !self.now.is_empty();
+        match &event.what {
+            What::Partition { id, .. } => drop(self.now.insert(format!("partition {id}"))),
+            What::Heal { id } => drop(self.now.remove(&format!("partition {id}"))),
+            What::Crash => drop(self.now.insert(event.server.clone())),
+            What::Start => drop(self.now.remove(&event.server)),
+            What::Pause => drop(self.now.insert(format!("pause of {}", event.server))),
+            What::Resume => drop(self.now.remove(&format!("pause of {}", event.server))),
+            _ => return,
+        }
+        let at = Time::from_nanos(event.at_ns);
+        match (was_broken, self.now.is_empty()) {
+            (false, false) => self.since = at,
+            (true, true) => self.former.push((self.since, at)),
+            _ => {}
+        }
+    }
+
+    fn all(&self) -> Vec<(Time, Time)> {
+        let last = (!self.now.is_empty()).then_some((self.since, Time::from_nanos(u64::MAX)));
+        self.former.iter().copied().chain(last).collect()
+    }
+}
+
+/// A folder that is named after the time of day, with a number if there are several in one second.
+fn new_folder(runs: &Path) -> anyhow::Result<PathBuf> {
+    fs::create_dir_all(runs).with_context(|| format!("cannot create {}", runs.display()))?;
+    let now = jiff::Zoned::now().strftime("%Y%m%dT%H%M%S").to_string();
+    for number in 1.. {
+        let name = if number == 1 { now.clone() } else { format!("{now}-{number}") };
+        match fs::create_dir(runs.join(&name)) {
+            Ok(()) => return Ok(runs.join(name)),
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            Err(error) => {
+                return Err(error).with_context(|| format!("cannot create {}", runs.join(name).display()));
+            }
+        }
+    }
+    unreachable!("some number is free")
+}
+
+/// More would be too much for a browser.
+const TRACE_BYTES_MAX: u64 = 512 << 20;

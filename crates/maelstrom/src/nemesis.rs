@@ -1,0 +1,175 @@
+//! Faults that begin and end at random times during the load.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use ovid_agent::rng::Rng;
+use ovid_agent::time::Time;
+
+use super::network::Cut;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Fault {
+    /// Some nodes do not reach others.
+    Partition,
+    /// Nodes are killed, and started again.
+    Kill,
+    /// Nodes stop for a while.
+    Pause,
+    /// A fresh node joins, then any node leaves for good.
+    Membership,
+}
+
+/// A change that the run has to carry out.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    Cut(Vec<Cut>),
+    Heal,
+    Kill(BTreeSet<u32>),
+    Restart,
+    Pause(BTreeSet<u32>),
+    Resume,
+    Join,
+    Leave(u32),
+}
+
+pub struct Nemesis {
+    rng: Rng,
+    /// The mean time between two changes.
+    interval: Duration,
+    /// When each fault begins or ends next, and whether it has begun.
+    next: BTreeMap<Fault, (Time, bool)>,
+}
+
+impl Nemesis {
+    pub fn new(interval: Duration, mut rng: Rng, start: Time, faults: &BTreeSet<Fault>) -> Self {
+        let next = faults.iter().map(|&fault| (fault, (start + wait(interval, &mut rng), false))).collect();
+        Self { rng, interval, next }
+    }
+
+    pub fn next_due(&self) -> Option<Time> {
+        self.next.values().map(|(due, _)| *due).min()
+    }
+
+    /// What is due. `present`: the nodes that belong to the cluster.
+    pub fn act(&mut self, now: Time, present: &[u32]) -> Option<Step> {
+        let (&fault, &(_, has_begun)) = self.next.iter().find(|(_, (due, _))| *due <= now)?;
+        self.next.insert(fault, (now + wait(self.interval, &mut self.rng), !has_begun));
+        Some(if has_begun { self.end(fault, present) } else { self.begin(fault, present) })
+    }
+
+    fn begin(&mut self, fault: Fault, present: &[u32]) -> Step {
+        match fault {
+            Fault::Partition => Step::Cut(partition(present, &mut self.rng)),
+            Fault::Kill => Step::Kill(self.few(present)),
+            Fault::Pause => Step::Pause(self.few(present)),
+            Fault::Membership => Step::Join,
+        }
+    }
+
+    fn end(&mut self, fault: Fault, present: &[u32]) -> Step {
+        match fault {
+            Fault::Partition => Step::Heal,
+            Fault::Kill => Step::Restart,
+            Fault::Pause => Step::Resume,
+            Fault::Membership => Step::Leave(*self.rng.pick(present).expect("a node has joined")),
+        }
+    }
+
+    /// One node, or as many as a majority can do without.
+    fn few(&mut self, present: &[u32]) -> BTreeSet<u32> {
+        let minority = present.len().saturating_sub(1) / 2;
+        let count = if self.rng.below(2) == 0 { 1 } else { minority.max(1) };
+        let mut nodes = present.to_vec();
+        self.rng.shuffle(&mut nodes);
+        nodes.into_iter().take(count).collect()
+    }
+}
+
+/// From 0 to twice the mean.
+fn wait(mean: Duration, rng: &mut Rng) -> Duration {
+    rng.duration(Duration::ZERO, mean * 2)
+}
+
+/// One node alone, a third, a half, or a ring in which each node reaches only the nearest ones.
+fn partition(present: &[u32], rng: &mut Rng) -> Vec<Cut> {
+    let mut nodes = present.to_vec();
+    rng.shuffle(&mut nodes);
+    let alone = match rng.below(if nodes.len() > 3 { 4 } else { 3 }) {
+        0 => 1,
+        1 => nodes.len() / 3,
+        2 => nodes.len() / 2,
+        _ => return ring(&nodes),
+    };
+    let (some, others) = nodes.split_at(alone.clamp(1, nodes.len()));
+    let set = |nodes: &[u32]| nodes.iter().copied().collect::<BTreeSet<u32>>();
+    let (from, to) = (set(some), set(others));
+    if to.is_empty() {
+        return Vec::new();
+    }
+    vec![Cut { from: from.clone(), to: to.clone() }, Cut { from: to, to: from }]
+}
+
+/// Each node reaches a majority, itself included, and no two reach the same.
+fn ring(nodes: &[u32]) -> Vec<Cut> {
+    let reach = (nodes.len() / 2).div_ceil(2);
+    let distance = |one: usize, other: usize| one.abs_diff(other).min(nodes.len() - one.abs_diff(other));
+    let cut = |(place, &node): (usize, &u32)| {
+        let far = (0..nodes.len()).filter(|&other| distance(place, other) > reach);
+        Cut { from: BTreeSet::from([node]), to: far.map(|other| nodes[other]).collect() }
+    };
+    nodes.iter().enumerate().map(cut).filter(|cut| !cut.to.is_empty()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn partitions_are_the_same_in_both_directions() {
+        let mut rng = Rng::new(1);
+        for count in 1..=9 {
+            let nodes: Vec<u32> = (1..=count).collect();
+            for _ in 0..50 {
+                let cuts = partition(&nodes, &mut rng);
+                assert_eq!(cuts.is_empty(), count == 1, "{count}");
+                let is_cut =
+                    |from, to| cuts.iter().any(|cut| cut.from.contains(&from) && cut.to.contains(&to));
+                for &one in &nodes {
+                    assert!(!is_cut(one, one));
+                    assert!(nodes.iter().all(|&other| is_cut(one, other) == is_cut(other, one)));
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn in_a_ring_each_node_reaches_a_majority() {
+        for count in 4..=9_u32 {
+            let nodes: Vec<u32> = (1..=count).collect();
+            for cut in ring(&nodes) {
+                assert!(nodes.len() - cut.to.len() > nodes.len() / 2, "{count}: {cut:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn faults_begin_and_end_in_turn() {
+        let faults = BTreeSet::from([Fault::Kill, Fault::Partition]);
+        let mut nemesis = Nemesis::new(Duration::from_secs(1), Rng::new(5), Time::ZERO, &faults);
+        let (mut kills, mut now) = (Vec::new(), Time::ZERO);
+        for _ in 0..40 {
+            now = nemesis.next_due().expect("it goes on");
+            match nemesis.act(now, &[1, 2, 3, 4, 5]).expect("something is due") {
+                Step::Kill(nodes) => kills.push(nodes.len()),
+                Step::Restart => kills.push(0),
+                Step::Cut(_) | Step::Heal => {}
+                step => panic!("{step:?} is no kill and no partition"),
+            }
+        }
+        assert!(
+            kills.chunks(2).all(|pair| (1..=2).contains(&pair[0]) && pair.get(1).is_none_or(|&end| end == 0))
+        );
+        assert!(now > Time::from_nanos(10_000_000_000));
+    }
+}

@@ -1,0 +1,234 @@
+//! The network between nodes: latency, partitions, lost and repeated messages. Clients stand beside their nodes, so
+//! nothing happens to their messages: a delay there would hide mistakes.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::time::Duration;
+
+use clap::ValueEnum;
+use ovid_agent::rng::{Probability, Rng};
+use ovid_agent::time::Time;
+
+use super::message::{Message, Party};
+
+/// How long a message between nodes, or between a node and a service, is under way.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Latency {
+    pub mean: Duration,
+    pub distribution: Distribution,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub enum Distribution {
+    /// Always the mean.
+    #[default]
+    Constant,
+    /// From 0 to twice the mean.
+    Uniform,
+    /// Many short ones and a few long ones.
+    Exponential,
+}
+
+impl Latency {
+    fn draw(self, rng: &mut Rng) -> Duration {
+        if self.mean.is_zero() {
+            return Duration::ZERO;
+        }
+        match self.distribution {
+            Distribution::Constant => self.mean,
+            Distribution::Uniform => rng.duration(Duration::ZERO, self.mean * 2),
+            Distribution::Exponential => exponential(self.mean, rng),
+        }
+    }
+}
+
+/// -ln(u) times the mean, with u in (0, 1] in steps of 2^-53.
+#[expect(clippy::cast_precision_loss, reason = "53 bits are what a float holds")]
+fn exponential(mean: Duration, rng: &mut Rng) -> Duration {
+    let share = ((rng.number() >> 11) + 1) as f64 / (1u64 << 53) as f64;
+    mean.mul_f64(-share.ln())
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Conditions {
+    pub latency: Latency,
+    pub loss: Probability,
+    pub duplicate: Probability,
+}
+
+/// What was sent, as Maelstrom counts it: a repeated message counts once, a lost one, too.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    pub all: u64,
+    /// Between nodes, and between nodes and services.
+    pub servers: u64,
+}
+
+pub struct Network {
+    conditions: Conditions,
+    rng: Rng,
+    /// Due messages first; messages due at the same time in the order in which they were sent.
+    under_way: BinaryHeap<Reverse<(Time, u64)>>,
+    messages: BTreeMap<u64, Message>,
+    next: u64,
+    /// Partitions by number.
+    cuts: BTreeMap<u64, Cut>,
+    pub counts: Counts,
+}
+
+/// Messages from any of `from` to any of `to` are lost.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Cut {
+    pub from: BTreeSet<u32>,
+    pub to: BTreeSet<u32>,
+}
+
+/// What happens to a message that is sent.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Sent {
+    /// It arrives now.
+    Arrived(Message),
+    Later,
+    Lost(Message),
+}
+
+impl Network {
+    pub fn new(conditions: Conditions, rng: Rng) -> Self {
+        Self {
+            conditions,
+            rng,
+            under_way: BinaryHeap::new(),
+            messages: BTreeMap::new(),
+            next: 0,
+            cuts: BTreeMap::new(),
+            counts: Counts::default(),
+        }
+    }
+
+    pub fn send(&mut self, now: Time, message: Message) -> Sent {
+        self.counts.all += 1;
+        if message.from.is_client() || message.to.is_client() {
+            return Sent::Arrived(message);
+        }
+        self.counts.servers += 1;
+        if matches!((message.from, message.to), (Party::Node(_), Party::Node(_))) {
+            if self.rng.chance(self.conditions.loss) {
+                return Sent::Lost(message);
+            }
+            if self.rng.chance(self.conditions.duplicate) {
+                self.delay(now, message.clone());
+            }
+        }
+        self.delay(now, message);
+        Sent::Later
+    }
+
+    fn delay(&mut self, now: Time, message: Message) {
+        let due = now + self.conditions.latency.draw(&mut self.rng);
+        self.under_way.push(Reverse((due, self.next)));
+        self.messages.insert(self.next, message);
+        self.next += 1;
+    }
+
+    /// When the next message arrives.
+    pub fn next_due(&self) -> Option<Time> {
+        self.under_way.peek().map(|Reverse((due, _))| *due)
+    }
+
+    /// A message that is due, and whether it arrives: a partition loses what would arrive while it lasts.
+    pub fn arrive(&mut self, now: Time) -> Option<(Message, bool)> {
+        if self.next_due()? > now {
+            return None;
+        }
+        let Reverse((_, number)) = self.under_way.pop()?;
+        let message = self.messages.remove(&number).expect("a message under way is kept");
+        let is_cut = match (message.from, message.to) {
+            (Party::Node(from), Party::Node(to)) => {
+                self.cuts.values().any(|cut| cut.from.contains(&from) && cut.to.contains(&to))
+            }
+            _ => false,
+        };
+        Some((message, !is_cut))
+    }
+
+    pub fn cut(&mut self, partition: u64, cut: Cut) {
+        self.cuts.insert(partition, cut);
+    }
+
+    pub fn heal(&mut self, partition: u64) {
+        self.cuts.remove(&partition);
+    }
+
+    /// Ends losses and repetitions. Latency stays.
+    pub fn calm(&mut self) {
+        (self.conditions.loss, self.conditions.duplicate) = (Probability::NEVER, Probability::NEVER);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::super::message::body;
+    use super::*;
+
+    fn message(id: u64, from: Party, to: Party) -> Message {
+        Message::new(id, from, to, body(json!({"type": "x"})))
+    }
+
+    fn network(conditions: Conditions) -> Network {
+        Network::new(conditions, Rng::new(1))
+    }
+
+    fn arrived(network: &mut Network, now: Time) -> Vec<(u64, bool)> {
+        std::iter::from_fn(|| network.arrive(now)).map(|(message, whole)| (message.id, whole)).collect()
+    }
+
+    const SECOND: Time = Time::from_nanos(1_000_000_000);
+
+    #[test]
+    fn latency_spares_clients() {
+        let latency = Latency { mean: Duration::from_millis(100), ..Latency::default() };
+        let mut network = network(Conditions { latency, ..Conditions::default() });
+        let (node, other, client) = (Party::Node(1), Party::Node(2), Party::Client(1));
+        assert!(matches!(network.send(Time::ZERO, message(0, client, node)), Sent::Arrived(_)));
+        assert_eq!(network.send(Time::ZERO, message(1, node, other)), Sent::Later);
+        assert_eq!(network.next_due(), Some(Time::from_nanos(100_000_000)));
+        assert_eq!(arrived(&mut network, Time::from_nanos(99_999_999)), []);
+        assert_eq!(arrived(&mut network, SECOND), [(1, true)]);
+        assert_eq!(network.counts, Counts { all: 2, servers: 1 });
+    }
+
+    #[test]
+    fn a_partition_loses_what_would_arrive_in_it_one_way() {
+        let mut network = network(Conditions::default());
+        network.cut(7, Cut { from: BTreeSet::from([1]), to: BTreeSet::from([2]) });
+        network.send(Time::ZERO, message(0, Party::Node(1), Party::Node(2)));
+        network.send(Time::ZERO, message(1, Party::Node(2), Party::Node(1)));
+        assert_eq!(arrived(&mut network, SECOND), [(0, false), (1, true)]);
+        network.send(SECOND, message(2, Party::Node(1), Party::Node(2)));
+        network.heal(7);
+        assert_eq!(arrived(&mut network, SECOND), [(2, true)]);
+    }
+
+    #[test]
+    fn messages_between_nodes_are_lost_and_repeated() {
+        let mut lossy = network(Conditions { loss: Probability::ALWAYS, ..Conditions::default() });
+        assert!(matches!(lossy.send(Time::ZERO, message(0, Party::Node(1), Party::Node(2))), Sent::Lost(_)));
+        let mut echoing = network(Conditions { duplicate: Probability::ALWAYS, ..Conditions::default() });
+        echoing.send(Time::ZERO, message(0, Party::Node(1), Party::Node(2)));
+        assert_eq!(arrived(&mut echoing, SECOND), [(0, true), (0, true)]);
+        assert_eq!(echoing.counts.all, 1);
+    }
+
+    #[test]
+    fn distributions_have_the_mean() {
+        let mut rng = Rng::new(3);
+        for distribution in [Distribution::Constant, Distribution::Uniform, Distribution::Exponential] {
+            let latency = Latency { mean: Duration::from_millis(100), distribution };
+            let sum: Duration = (0..10_000).map(|_| latency.draw(&mut rng)).sum();
+            let mean_ms = (sum / 10_000).as_millis();
+            assert!((95..=105).contains(&mean_ms), "{distribution:?}: {mean_ms} ms");
+        }
+    }
+}

@@ -1,0 +1,226 @@
+//! The services that Maelstrom offers to nodes: three key-value stores and a source of timestamps. They differ in which
+//! of its former states a store may show:
+//!
+//! - `lin-kv` always shows the latest.
+//! - `seq-kv` shows each party any state that is not older than the last one that it saw. What changes the store is applied to the latest.
+//! - `lww-kv` has two replicas that are merged at random; the last write wins.
+//! - `lin-tso` counts from 0.
+
+mod eventual;
+mod sequential;
+
+use std::collections::BTreeMap;
+
+use ovid_agent::rng::Rng;
+use serde_json::{Value, json};
+
+use self::eventual::Eventual;
+use self::sequential::Sequential;
+use super::codes::Code;
+use super::message::{Body, Party, Service, body};
+
+pub struct Services {
+    rng: Rng,
+    linearizable: BTreeMap<String, Value>,
+    sequential: Sequential,
+    eventual: Eventual,
+    timestamp: u64,
+}
+
+impl Services {
+    pub fn new(rng: Rng) -> Self {
+        Self {
+            rng,
+            linearizable: BTreeMap::new(),
+            sequential: Sequential::default(),
+            eventual: Eventual::default(),
+            timestamp: 0,
+        }
+    }
+
+    /// The answer to a request, without `in_reply_to`.
+    pub fn handle(&mut self, service: Service, from: Party, request: &Body) -> Body {
+        if service == Service::LinTso {
+            if request.get("type").and_then(Value::as_str) != Some("ts") {
+                return error(Code::NotSupported, "lin-tso answers ts only");
+            }
+            self.timestamp += 1;
+            return body(json!({"type": "ts_ok", "ts": self.timestamp - 1}));
+        }
+        let request = match Request::read(request) {
+            Ok(request) => request,
+            Err(refusal) => return refusal,
+        };
+        match service {
+            Service::LinKv | Service::LinTso => {
+                let (answer, written) = request.apply(self.linearizable.get(&request.key));
+                if let Some(value) = written {
+                    self.linearizable.insert(request.key, value);
+                }
+                answer
+            }
+            Service::SeqKv => self.sequential.handle(from, request, &mut self.rng),
+            Service::LwwKv => self.eventual.handle(request, &mut self.rng),
+        }
+    }
+}
+
+/// A request to a store. Any JSON value is a key.
+struct Request {
+    key: String,
+    action: Action,
+}
+
+enum Action {
+    Read,
+    Write(Value),
+    Cas { from: Value, to: Value, create: bool },
+}
+
+impl Request {
+    fn read(request: &Body) -> Result<Self, Body> {
+        let field = |name: &str| {
+            let missing = || error(Code::Malformed, &format!("the field {name} is missing"));
+            request.get(name).cloned().ok_or_else(missing)
+        };
+        let kind = request.get("type").and_then(Value::as_str).unwrap_or_default();
+        let action = match kind {
+            "read" => Action::Read,
+            "write" => Action::Write(field("value")?),
+            "cas" => Action::Cas {
+                from: field("from")?,
+                to: field("to")?,
+                create: request.get("create_if_not_exists").and_then(Value::as_bool).unwrap_or(false),
+            },
+            _ => {
+                return Err(error(
+                    Code::NotSupported,
+                    &format!("a store answers read, write and cas, not {kind}"),
+                ));
+            }
+        };
+        Ok(Self { key: field("key")?.to_string(), action })
+    }
+
+    /// The answer if the key has this value, and the value that it gets.
+    fn apply(&self, current: Option<&Value>) -> (Body, Option<Value>) {
+        match (&self.action, current) {
+            (Action::Read, Some(value)) => (body(json!({"type": "read_ok", "value": value})), None),
+            (Action::Write(value), _) => (body(json!({"type": "write_ok"})), Some(value.clone())),
+            (Action::Cas { from, to, .. }, Some(value)) if from == value => {
+                (body(json!({"type": "cas_ok"})), Some(to.clone()))
+            }
+            (Action::Cas { from, .. }, Some(value)) => {
+                (error(Code::PreconditionFailed, &format!("current value {value} is not {from}")), None)
+            }
+            (Action::Cas { to, create: true, .. }, None) => {
+                (body(json!({"type": "cas_ok"})), Some(to.clone()))
+            }
+            (Action::Read | Action::Cas { .. }, None) => {
+                (error(Code::KeyDoesNotExist, "key does not exist"), None)
+            }
+        }
+    }
+}
+
+/// A message that refuses a request.
+pub fn error(code: Code, text: &str) -> Body {
+    body(json!({"type": "error", "code": code.number(), "text": text}))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ask(services: &mut Services, service: Service, from: u32, request: Value) -> Value {
+        services.handle(service, Party::Node(from), &body(request)).into()
+    }
+
+    fn services() -> Services {
+        Services::new(Rng::new(1))
+    }
+
+    #[test]
+    fn a_store_answers_with_the_codes_of_maelstrom() {
+        let mut services = services();
+        let mut code = |service, request| ask(&mut services, service, 1, request)["code"].clone();
+        for service in [Service::LinKv, Service::SeqKv] {
+            assert_eq!(code(service, json!({"type": "read", "key": "a"})), 20);
+            assert_eq!(code(service, json!({"type": "cas", "key": "a", "from": 0, "to": 1})), 20);
+            let create = json!({"type": "cas", "key": "a", "from": 0, "to": 1, "create_if_not_exists": true});
+            assert_eq!(code(service, create.clone()), Value::Null);
+            assert_eq!(code(service, create), 22);
+            assert_eq!(code(service, json!({"type": "write", "key": "a"})), 12);
+            assert_eq!(code(service, json!({"type": "delete", "key": "a"})), 10);
+        }
+        assert_eq!(code(Service::LinTso, json!({"type": "read", "key": "a"})), 10);
+    }
+
+    #[test]
+    fn timestamps_count_from_zero() {
+        let mut services = services();
+        for expected in 0..3 {
+            assert_eq!(ask(&mut services, Service::LinTso, 1, json!({"type": "ts"}))["ts"], expected);
+        }
+    }
+
+    #[test]
+    fn keys_of_different_types_are_different() {
+        let mut services = services();
+        ask(&mut services, Service::LinKv, 1, json!({"type": "write", "key": 1, "value": "number"}));
+        ask(&mut services, Service::LinKv, 1, json!({"type": "write", "key": "1", "value": "string"}));
+        let read = ask(&mut services, Service::LinKv, 1, json!({"type": "read", "key": 1}));
+        assert_eq!(read["value"], "number");
+    }
+
+    /// Writes 0, 1, ... by node 1, while node 2 reads.
+    fn reads_of_another(service: Service) -> Vec<i64> {
+        let mut services = services();
+        let mut reads = Vec::new();
+        for value in 0..200 {
+            ask(&mut services, service, 1, json!({"type": "write", "key": "a", "value": value}));
+            // Sometimes it is idle for longer than old states are kept.
+            if value % 50 < 10 {
+                let read = ask(&mut services, service, 2, json!({"type": "read", "key": "a"}));
+                reads.push(read["value"].as_i64().unwrap_or(-1));
+            }
+        }
+        reads
+    }
+
+    #[test]
+    fn a_sequential_store_shows_old_states_but_never_goes_back() {
+        let reads = reads_of_another(Service::SeqKv);
+        assert!(reads.is_sorted(), "{reads:?}");
+        assert_ne!(reads, reads_of_another(Service::LinKv), "some reads are old");
+    }
+
+    #[test]
+    fn own_writes_are_seen_in_a_sequential_store() {
+        let mut services = services();
+        for value in 0..50 {
+            ask(
+                &mut services,
+                Service::SeqKv,
+                value % 2,
+                json!({"type": "write", "key": "a", "value": value}),
+            );
+            let read = ask(&mut services, Service::SeqKv, value % 2, json!({"type": "read", "key": "a"}));
+            assert_eq!(read["value"], value);
+        }
+    }
+
+    #[test]
+    fn an_eventual_store_goes_back_but_settles() {
+        let reads = reads_of_another(Service::LwwKv);
+        assert!(!reads.is_sorted(), "{reads:?}");
+        let mut services = services();
+        for value in 0..20 {
+            ask(&mut services, Service::LwwKv, 1, json!({"type": "write", "key": value % 3, "value": value}));
+        }
+        let mut read =
+            || ask(&mut services, Service::LwwKv, 1, json!({"type": "read", "key": 1}))["value"].clone();
+        let settled: Vec<Value> = (0..200).map(|_| read()).skip(100).collect();
+        assert!(settled.windows(2).all(|pair| pair[0] == pair[1]), "{settled:?}");
+    }
+}

@@ -1,0 +1,80 @@
+//! `g-counter` and `pn-counter`.
+
+use std::collections::BTreeSet;
+
+use ovid_agent::rng::Rng;
+use serde_json::{Value, json};
+
+use super::{Answered, Client, Workload, field};
+use crate::checkers;
+use crate::history::{CounterCall, Operation, Outcome, Verdict};
+use crate::message::{Body, body};
+
+pub struct Counter {
+    /// What is added: from this on, below 5.
+    least: i64,
+    /// Nodes that have answered a last read.
+    have_answered: BTreeSet<u32>,
+}
+
+impl Counter {
+    /// `g-counter`: it only grows.
+    pub fn growing() -> Self {
+        Self { least: 0, have_answered: BTreeSet::new() }
+    }
+
+    /// `pn-counter`
+    pub fn any() -> Self {
+        Self { least: -5, have_answered: BTreeSet::new() }
+    }
+}
+
+impl Workload for Counter {
+    type Call = CounterCall;
+    type Answer = i64;
+
+    fn call(&mut self, _client: Client, rng: &mut Rng) -> Option<CounterCall> {
+        if rng.below(2) == 0 {
+            return Some(CounterCall::Read { last: false });
+        }
+        let added = rng.below((5 - self.least).unsigned_abs());
+        Some(CounterCall::Add(self.least + i64::try_from(added).expect("below 10")))
+    }
+
+    fn follow(&mut self, client: Client, call: &CounterCall, outcome: &Outcome<i64>) -> Option<CounterCall> {
+        if matches!((call, outcome), (CounterCall::Read { last: true }, Outcome::Ok(_))) {
+            self.have_answered.insert(client.node);
+        }
+        None
+    }
+
+    fn has_last_calls(&self) -> bool {
+        true
+    }
+
+    fn last_call(&mut self, client: Client) -> Option<CounterCall> {
+        (!self.have_answered.contains(&client.node)).then_some(CounterCall::Read { last: true })
+    }
+
+    fn body(&self, call: &CounterCall) -> Body {
+        body(match call {
+            CounterCall::Add(delta) => json!({"type": "add", "delta": delta}),
+            CounterCall::Read { .. } => json!({"type": "read"}),
+        })
+    }
+
+    fn answer(&self, call: &CounterCall, reply: &Answered<'_>) -> Result<i64, String> {
+        match call {
+            CounterCall::Add(_) => Ok(0),
+            CounterCall::Read { .. } => field(reply, "value", "an integer", Value::as_i64),
+        }
+    }
+
+    fn is_read(&self, call: &CounterCall) -> bool {
+        matches!(call, CounterCall::Read { .. })
+    }
+
+    fn check(&self, history: &[Operation<CounterCall, i64>], present: &[u32]) -> Verdict {
+        checkers::counter(history, present)
+    }
+}

@@ -1,0 +1,233 @@
+//! `kafka`: clients send to logs by key, and poll several of them.
+
+use std::collections::BTreeMap;
+
+use ovid_agent::rng::Rng;
+use serde_json::{Value, json};
+
+use super::{Answered, Client, Workload, field};
+use crate::checkers;
+use crate::history::{KafkaAnswer, KafkaCall, Operation, Outcome, Verdict};
+use crate::message::{Body, body};
+
+pub struct Kafka {
+    writes_per_key: u64,
+    /// Keys that clients send to, each with its next message.
+    keys: Vec<(u64, u64)>,
+    next_key: u64,
+    consumers: BTreeMap<u32, Consumer>,
+    /// The highest offset that was acknowledged or seen, of each key.
+    known: BTreeMap<String, u64>,
+}
+
+/// What a client polls: the next offset of each key.
+#[derive(Default)]
+struct Consumer {
+    offsets: BTreeMap<String, u64>,
+    /// How often it has polled at the end of the run, where it reads everything.
+    last_polls: usize,
+}
+
+impl Kafka {
+    /// `keys`: how many are sent to at a time, each `writes_per_key` times.
+    pub fn new(keys: usize, writes_per_key: u64) -> Self {
+        let keys: Vec<(u64, u64)> = (0..keys as u64).map(|key| (key, 0)).collect();
+        let next_key = keys.len() as u64;
+        Self { writes_per_key, keys, next_key, consumers: BTreeMap::new(), known: BTreeMap::new() }
+    }
+
+    /// A few keys that are in use, to begin with or instead of those before.
+    fn assign(&mut self, rng: &mut Rng) -> KafkaCall {
+        let mut keys: Vec<String> = self.keys.iter().map(|(key, _)| key.to_string()).collect();
+        rng.shuffle(&mut keys);
+        keys.truncate(1 + rng.index(keys.len()));
+        KafkaCall::ListCommitted { keys }
+    }
+
+    fn send(&mut self, rng: &mut Rng) -> KafkaCall {
+        let place = rng.index(self.keys.len());
+        let (key, message) = self.keys[place];
+        self.keys[place].1 += 1;
+        if message + 1 >= self.writes_per_key {
+            self.keys[place] = (self.next_key, 0);
+            self.next_key += 1;
+        }
+        KafkaCall::Send { key: key.to_string(), message: message.into() }
+    }
+
+    /// Moves a client on, and says what it has read.
+    fn advance(
+        &mut self,
+        client: u32,
+        messages: &BTreeMap<String, Vec<(u64, Value)>>,
+    ) -> BTreeMap<String, u64> {
+        let consumer = self.consumers.entry(client).or_default();
+        let mut read = BTreeMap::new();
+        for (key, messages) in messages {
+            let Some(last) = messages.iter().map(|(offset, _)| *offset).max() else { continue };
+            let next = consumer.offsets.entry(key.clone()).or_default();
+            *next = (*next).max(last.saturating_add(1));
+            let known = self.known.entry(key.clone()).or_default();
+            *known = (*known).max(last);
+            read.insert(key.clone(), last);
+        }
+        read
+    }
+}
+
+impl Workload for Kafka {
+    type Call = KafkaCall;
+    type Answer = KafkaAnswer;
+
+    fn call(&mut self, client: Client, rng: &mut Rng) -> Option<KafkaCall> {
+        let offsets = self.consumers.get(&client.name).map(|consumer| &consumer.offsets);
+        Some(match offsets {
+            None => self.assign(rng),
+            Some(_) if rng.below(ASSIGN_EVERY) == 0 => self.assign(rng),
+            Some(offsets) if rng.below(2) == 0 => KafkaCall::Poll { offsets: offsets.clone(), last: false },
+            Some(_) => self.send(rng),
+        })
+    }
+
+    fn follow(
+        &mut self,
+        client: Client,
+        call: &KafkaCall,
+        outcome: &Outcome<KafkaAnswer>,
+    ) -> Option<KafkaCall> {
+        let Outcome::Ok(answer) = outcome else { return None };
+        match (call, answer) {
+            (KafkaCall::Send { key, .. }, KafkaAnswer::Sent { offset }) => {
+                let known = self.known.entry(key.clone()).or_default();
+                *known = (*known).max(*offset);
+                None
+            }
+            (KafkaCall::Poll { .. }, KafkaAnswer::Polled { messages }) => {
+                let offsets = self.advance(client.name, messages);
+                (!offsets.is_empty()).then_some(KafkaCall::Commit { offsets })
+            }
+            (KafkaCall::ListCommitted { keys }, KafkaAnswer::Offsets(committed)) => {
+                let former = self.consumers.remove(&client.name).unwrap_or_default().offsets;
+                // Many nodes answer 0 if nothing was committed. So the message at a committed offset is read again, as by Maelstrom.
+                let next = |key: &String| {
+                    (key.clone(), former.get(key).or_else(|| committed.get(key)).copied().unwrap_or(0))
+                };
+                let offsets = keys.iter().map(next).collect();
+                self.consumers.insert(client.name, Consumer { offsets, last_polls: 0 });
+                None
+            }
+            _ => None,
+        }
+    }
+
+    fn has_last_calls(&self) -> bool {
+        true
+    }
+
+    fn last_call(&mut self, client: Client) -> Option<KafkaCall> {
+        let consumer = self.consumers.entry(client.name).or_default();
+        if consumer.last_polls == 0 {
+            consumer.offsets.clear();
+        }
+        let next = |key: &String| consumer.offsets.get(key).copied().unwrap_or(0);
+        // Nodes may refuse a poll of keys that nobody has sent to.
+        let unread: Vec<&String> =
+            self.known.iter().filter(|(key, known)| next(key) <= **known).map(|(key, _)| key).collect();
+        // A few keys at a time, each client others: some nodes take long for each.
+        let turn = client.place as usize + consumer.last_polls;
+        let first = (turn * LAST_KEYS).checked_rem(unread.len())?;
+        let keys = unread.iter().cycle().skip(first).take(LAST_KEYS.min(unread.len()));
+        let offsets = keys.map(|key| ((*key).clone(), next(key))).collect();
+        consumer.last_polls += 1;
+        Some(KafkaCall::Poll { offsets, last: true })
+    }
+
+    fn body(&self, call: &KafkaCall) -> Body {
+        body(match call {
+            KafkaCall::Send { key, message } => json!({"type": "send", "key": key, "msg": message}),
+            KafkaCall::Poll { offsets, .. } => json!({"type": "poll", "offsets": offsets}),
+            KafkaCall::Commit { offsets } => json!({"type": "commit_offsets", "offsets": offsets}),
+            KafkaCall::ListCommitted { keys } => json!({"type": "list_committed_offsets", "keys": keys}),
+        })
+    }
+
+    fn answer(&self, call: &KafkaCall, reply: &Answered<'_>) -> Result<KafkaAnswer, String> {
+        match call {
+            KafkaCall::Send { .. } => field(reply, "offset", "an integer from 0 on", Value::as_u64)
+                .map(|offset| KafkaAnswer::Sent { offset }),
+            KafkaCall::Poll { .. } => {
+                let wanted = "an object that has arrays of [offset, message] by key";
+                field(reply, "msgs", wanted, messages).map(|messages| KafkaAnswer::Polled { messages })
+            }
+            KafkaCall::Commit { .. } => Ok(KafkaAnswer::Committed),
+            KafkaCall::ListCommitted { .. } => {
+                field(reply, "offsets", "an object that has offsets by key", offsets)
+                    .map(KafkaAnswer::Offsets)
+            }
+        }
+    }
+
+    fn is_read(&self, call: &KafkaCall) -> bool {
+        matches!(call, KafkaCall::Poll { .. } | KafkaCall::ListCommitted { .. })
+    }
+
+    fn check(&self, history: &[Operation<KafkaCall, KafkaAnswer>], _present: &[u32]) -> Verdict {
+        checkers::kafka(history)
+    }
+}
+
+fn messages(value: &Value) -> Option<BTreeMap<String, Vec<(u64, Value)>>> {
+    let pair = |pair: &Value| match pair.as_array()?.as_slice() {
+        [offset, message] => Some((offset.as_u64()?, message.clone())),
+        _ => None,
+    };
+    let log = |(key, pairs): (&String, &Value)| {
+        let pairs: Option<Vec<_>> = pairs.as_array()?.iter().map(pair).collect();
+        Some((key.clone(), pairs?))
+    };
+    value.as_object()?.iter().map(log).collect()
+}
+
+fn offsets(value: &Value) -> Option<BTreeMap<String, u64>> {
+    value.as_object()?.iter().map(|(key, offset)| Some((key.clone(), offset.as_u64()?))).collect()
+}
+
+/// One request in so many changes the keys that a client polls.
+const ASSIGN_EVERY: u64 = 64;
+/// A poll at the end of the run has at most so many keys.
+const LAST_KEYS: usize = 10;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_begins_where_others_have_committed_and_commits_what_it_has_read() {
+        let mut load = Kafka::new(1, 16);
+        let (client, mut rng) = (Client { name: 0, place: 0, node: 0 }, Rng::new(1));
+        let first = load.call(client, &mut rng).expect("it begins with an assignment");
+        assert_eq!(first, KafkaCall::ListCommitted { keys: vec!["0".into()] });
+        let committed = KafkaAnswer::Offsets(BTreeMap::from([("0".to_owned(), 4)]));
+        assert_eq!(load.follow(client, &first, &Outcome::Ok(committed)), None);
+        let poll = std::iter::from_fn(|| load.call(client, &mut rng))
+            .find(|call| matches!(call, KafkaCall::Poll { .. }))
+            .expect("half of the calls are polls");
+        assert_eq!(poll, KafkaCall::Poll { offsets: BTreeMap::from([("0".to_owned(), 4)]), last: false });
+        let messages = messages(&json!({"0": [[5, 1], [7, 2]]})).expect("pairs");
+        let commit = load.follow(client, &poll, &Outcome::Ok(KafkaAnswer::Polled { messages }));
+        assert_eq!(commit, Some(KafkaCall::Commit { offsets: BTreeMap::from([("0".to_owned(), 7)]) }));
+    }
+
+    #[test]
+    fn the_last_polls_go_on_until_everything_known_was_read() {
+        let mut load = Kafka::new(1, 16);
+        let client = Client { name: 3, place: 0, node: 0 };
+        let send = KafkaCall::Send { key: "0".into(), message: 0.into() };
+        load.follow(client, &send, &Outcome::Ok(KafkaAnswer::Sent { offset: 2 }));
+        let poll = load.last_call(client).expect("there is a message");
+        assert_eq!(poll, KafkaCall::Poll { offsets: BTreeMap::from([("0".to_owned(), 0)]), last: true });
+        let messages = BTreeMap::from([("0".to_owned(), vec![(2, 0.into())])]);
+        load.follow(client, &poll, &Outcome::Ok(KafkaAnswer::Polled { messages }));
+        assert_eq!(load.last_call(client), None);
+    }
+}

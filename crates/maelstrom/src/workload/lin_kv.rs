@@ -1,0 +1,99 @@
+//! `lin-kv`: registers on which clients read, write and compare and swap.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use ovid_agent::rng::Rng;
+use serde_json::{Value, json};
+
+use super::{Answered, Client, Workload, field};
+use crate::checkers;
+use crate::codes::Code;
+use crate::history::{Operation, RegisterAnswer, RegisterCall, Verdict};
+use crate::message::{Body, body};
+
+/// Clients work in groups of two a node, each group on a key of its own. One half of a group reads, the other one writes.
+pub struct LinKv {
+    node_count: u32,
+    patience: Duration,
+    /// The key of each group, and the clients that have worked on it.
+    groups: BTreeMap<u32, (u64, BTreeSet<u32>)>,
+    next_key: u64,
+}
+
+impl LinKv {
+    /// `latency`: the mean between nodes.
+    pub fn new(node_count: u32, latency: Duration) -> Self {
+        let patience = (latency * 10).max(Duration::from_secs(1));
+        Self { node_count, patience, groups: BTreeMap::new(), next_key: 0 }
+    }
+
+    fn key(&mut self, client: Client) -> u64 {
+        let group = self.groups.entry(client.place / (2 * self.node_count)).or_default();
+        // A client that is unsure leaves a request that may take effect at any time. A few of them make a key useless.
+        let is_full = group.1.len() >= CLIENTS_PER_KEY.max(2 * self.node_count as usize);
+        if group.1.is_empty() || is_full && !group.1.contains(&client.name) {
+            *group = (self.next_key, BTreeSet::new());
+            self.next_key += 1;
+        }
+        group.1.insert(client.name);
+        group.0
+    }
+}
+
+impl Workload for LinKv {
+    type Call = RegisterCall;
+    type Answer = RegisterAnswer;
+
+    fn call(&mut self, client: Client, rng: &mut Rng) -> Option<RegisterCall> {
+        let key = self.key(client);
+        let mut value = || i64::try_from(rng.below(5)).expect("below 5");
+        let (from, to) = (value(), value());
+        Some(if client.place % (2 * self.node_count) < self.node_count {
+            RegisterCall::Read { key }
+        } else if rng.below(3) == 0 {
+            RegisterCall::Write { key, value: to }
+        } else {
+            RegisterCall::Cas { key, from, to }
+        })
+    }
+
+    fn body(&self, call: &RegisterCall) -> Body {
+        body(match call {
+            RegisterCall::Read { key } => json!({"type": "read", "key": key}),
+            RegisterCall::Write { key, value } => json!({"type": "write", "key": key, "value": value}),
+            RegisterCall::Cas { key, from, to } => json!({"type": "cas", "key": key, "from": from, "to": to}),
+        })
+    }
+
+    fn answer(&self, call: &RegisterCall, reply: &Answered<'_>) -> Result<RegisterAnswer, String> {
+        let number = |value: &Value| if value.is_null() { Some(None) } else { value.as_i64().map(Some) };
+        match call {
+            RegisterCall::Read { .. } => {
+                field(reply, "value", "an integer that was written", number).map(RegisterAnswer::Read)
+            }
+            RegisterCall::Write { .. } => Ok(RegisterAnswer::Written),
+            RegisterCall::Cas { .. } => Ok(RegisterAnswer::Swapped),
+        }
+    }
+
+    fn answer_of_code(&self, call: &RegisterCall, code: u64) -> Option<RegisterAnswer> {
+        let has_no_value =
+            matches!(call, RegisterCall::Read { .. }) && code == Code::KeyDoesNotExist.number();
+        has_no_value.then_some(RegisterAnswer::Read(None))
+    }
+
+    fn is_read(&self, call: &RegisterCall) -> bool {
+        matches!(call, RegisterCall::Read { .. })
+    }
+
+    fn patience(&self) -> Duration {
+        self.patience
+    }
+
+    fn check(&self, history: &[Operation<RegisterCall, RegisterAnswer>], _present: &[u32]) -> Verdict {
+        checkers::registers(history)
+    }
+}
+
+const CLIENTS_PER_KEY: usize = 20;

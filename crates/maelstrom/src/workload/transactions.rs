@@ -1,0 +1,142 @@
+//! `txn-rw-register` and `txn-list-append`: transactions of a few steps on a few keys at a time.
+
+use ovid_agent::rng::Rng;
+use serde_json::{Value, json};
+
+use super::{Answered, Client, Workload, field};
+use crate::checkers;
+use crate::history::{Model, Operation, Step, TransactionKind, Verdict};
+use crate::message::{Body, body};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// Keys in use at a time.
+    pub keys: usize,
+    /// Steps of a transaction.
+    pub steps_max: u64,
+    /// Then another key takes its place.
+    pub writes_per_key: u64,
+}
+
+pub struct Transactions {
+    kind: TransactionKind,
+    model: Model,
+    limits: Limits,
+    /// Keys in use, each with its next value.
+    keys: Vec<(u64, u64)>,
+    next_key: u64,
+}
+
+impl Transactions {
+    pub fn new(kind: TransactionKind, model: Model, limits: Limits) -> Self {
+        let keys: Vec<(u64, u64)> = (0..limits.keys as u64).map(|key| (key, 1)).collect();
+        let next_key = keys.len() as u64;
+        Self { kind, model, limits, keys, next_key }
+    }
+
+    fn step(&mut self, rng: &mut Rng) -> Step {
+        // Each key is used about half as often as the next one.
+        let place = (rng.number() | 1 << 63).trailing_zeros() as usize % self.keys.len();
+        let (key, value) = self.keys[place];
+        if rng.below(2) == 0 {
+            return Step::Read { key, found: Value::Null };
+        }
+        self.keys[place].1 += 1;
+        if value >= self.limits.writes_per_key {
+            self.keys[place] = (self.next_key, 1);
+            self.next_key += 1;
+        }
+        match self.kind {
+            TransactionKind::Register => Step::Write { key, value },
+            TransactionKind::ListAppend => Step::Append { key, value },
+        }
+    }
+}
+
+impl Workload for Transactions {
+    type Call = Vec<Step>;
+    type Answer = Vec<Step>;
+
+    fn call(&mut self, _client: Client, rng: &mut Rng) -> Option<Vec<Step>> {
+        let steps = rng.between(1..=self.limits.steps_max);
+        Some((0..steps).map(|_| self.step(rng)).collect())
+    }
+
+    fn body(&self, call: &Vec<Step>) -> Body {
+        let steps: Vec<Value> = call.iter().map(written).collect();
+        body(json!({"type": "txn", "txn": steps}))
+    }
+
+    fn answer(&self, call: &Vec<Step>, reply: &Answered<'_>) -> Result<Vec<Step>, String> {
+        let steps = field(reply, "txn", "an array of steps", Value::as_array)?;
+        if steps.len() != call.len() {
+            return Err(format!(
+                "the field \"txn\" has {} steps, and the request has {}",
+                steps.len(),
+                call.len()
+            ));
+        }
+        call.iter().zip(steps).map(|(asked, answered)| filled_in(asked, answered)).collect()
+    }
+
+    fn is_read(&self, call: &Vec<Step>) -> bool {
+        call.iter().all(|step| matches!(step, Step::Read { .. }))
+    }
+
+    fn check(&self, history: &[Operation<Vec<Step>, Vec<Step>>], _present: &[u32]) -> Verdict {
+        checkers::transactions(history, self.model, self.kind)
+    }
+}
+
+fn written(step: &Step) -> Value {
+    match step {
+        Step::Read { key, found } => json!(["r", key, found]),
+        Step::Write { key, value } => json!(["w", key, value]),
+        Step::Append { key, value } => json!(["append", key, value]),
+    }
+}
+
+/// The step `asked` as it was answered: only what a read found may differ.
+fn filled_in(asked: &Step, answered: &Value) -> Result<Step, String> {
+    let step = match (asked, answered.get(2)) {
+        (Step::Read { key, .. }, Some(found)) => Step::Read { key: *key, found: found.clone() },
+        _ => asked.clone(),
+    };
+    if written(&step) == *answered {
+        return Ok(step);
+    }
+    Err(format!("the step {} was answered with {answered}", written(asked)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn each_value_is_written_once_a_key() {
+        let limits = Limits { keys: 10, steps_max: 4, writes_per_key: 16 };
+        let mut load = Transactions::new(TransactionKind::Register, Model::Serializable, limits);
+        let (mut rng, mut seen) = (Rng::new(1), BTreeSet::new());
+        let client = Client { name: 0, place: 0, node: 0 };
+        for _ in 0..1000 {
+            for step in load.call(client, &mut rng).expect("there is always one") {
+                if let Step::Write { key, value } = step {
+                    assert!((1..=16).contains(&value) && seen.insert((key, value)), "{key} {value}");
+                }
+            }
+        }
+        assert!(seen.len() > 500);
+    }
+
+    #[test]
+    fn an_answer_repeats_the_request_and_fills_in_reads() {
+        let read = Step::Read { key: 1, found: Value::Null };
+        assert_eq!(filled_in(&read, &json!(["r", 1, [2]])), Ok(Step::Read { key: 1, found: json!([2]) }));
+        for wrong in [json!(["r", 2, 3]), json!(["r", "1", 3]), json!(["r", 1]), json!(7)] {
+            assert!(filled_in(&read, &wrong).is_err(), "{wrong}");
+        }
+        assert!(filled_in(&Step::Write { key: 1, value: 2 }, &json!(["w", 1, 3])).is_err());
+    }
+}

@@ -1,0 +1,347 @@
+//! Reliable broadcast: the messages of each node reach all connected nodes, in the order in which they were sent.
+//!
+//! **Problem.** The tree delivers each message once, but not in order. It loses messages if a link breaks during the
+//! transfer, or if a node is cut off for longer than announcements are repeated.
+//!
+//! **State.** For each *incarnation* (start) of each source: the number of the next message to deliver, later
+//! messages that have come early, and the state of the repair of the gap before them. The tree below caches the
+//! latest messages for nodes that miss them.
+//!
+//! **Messages.** Those of the tree, and:
+//! - *highest* names the latest message of each source that the sender has received. It is sent when a link comes up
+//!   and after a repair.
+//! - *ask* and *answer* transfer missing messages from the cache of a neighbour.
+//! - *direct* is a message to one neighbour.
+//!
+//! **Invariants.**
+//! - The messages of one incarnation of a source are delivered in order, each at most once. No more are delivered
+//!   after the first message of a later incarnation.
+//! - A gap is left to the tree for [`BroadcastOptions::repair_delay`]. Then the neighbours are asked one after the
+//!   other, beginning with the one that is known to have received more. Messages that no neighbour has after
+//!   [`BroadcastOptions::gap_timeout`] are skipped and counted.
+//! - So after a partition, each node gets the messages of the other side that are still in the caches. Nodes notify
+//!   their neighbours when they have caught up.
+//! - A new node does not get messages from before its first link came up. Watermarks and cached messages carry their
+//!   age, and the new node begins after those that are older than itself. It gets all later messages, even of sources
+//!   that it learns of only afterwards.
+//! - A message is never delivered to its own source.
+//!
+//! All queues are bounded. Nodes that may connect are trusted not to lie about others: forged messages of a source
+//! can end its stream here.
+//!
+//! Source: the FIFO broadcast of Hadzilacos and Toueg, "Fault-tolerant broadcasts and related problems", 1993, over a
+//! tree that may lose messages. The repair is our own.
+
+mod message;
+mod options;
+mod repair;
+mod streams;
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use ovid_agent::time::Time;
+use thiserror::Error;
+
+pub use self::message::{BroadcastMessage, CachedMessage, Watermark};
+pub(super) use self::message::{decode_ms, encode_ms, list};
+pub use self::options::BroadcastOptions;
+use self::streams::{Context, Streams};
+use super::{Arrival, Blob, Id, Layer, LayerInput, MessageId, Plumtree, PlumtreeMessage, Reason, Sends};
+
+/// The broadcast protocol of one node.
+#[derive(Debug)]
+pub struct Broadcast<I> {
+    options: BroadcastOptions,
+    tree: Plumtree<I, Blob>,
+    tree_sends: Sends<I, PlumtreeMessage<I, Blob>>,
+    streams: Streams<I>,
+    /// The latest message of this node, and the time when it was sent.
+    own: MessageId<I>,
+    own_sent_at: Time,
+    /// The time at which the first link came up.
+    linked_at: Option<Time>,
+    /// The sources of which this node has delivered more than its neighbours know, and the time at which it will
+    /// notify them.
+    progressed: BTreeSet<I>,
+    progress_at: Option<Time>,
+    events: VecDeque<OverlayEvent<I>>,
+    counts: Counts,
+}
+
+/// An event for the owner of a broadcast.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum OverlayEvent<I> {
+    /// There is a new neighbour.
+    LinkUp(I),
+    /// A node is no longer a neighbour.
+    LinkDown(I, Reason),
+    /// A neighbour has sent a message to this node only.
+    Direct(I, Bytes),
+    /// A broadcast was delivered.
+    Delivered(Delivered<I>),
+}
+
+/// A broadcast from another node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Delivered<I> {
+    /// The node that has sent it.
+    pub source: I,
+    /// The incarnation of the source, which is greater after each restart.
+    pub incarnation: u64,
+    /// The number of the message, counted from 1 within the incarnation. A service uses some numbers for itself, so
+    /// there may be gaps.
+    pub seq: u64,
+    pub payload: Bytes,
+}
+
+/// The reason why a message was not sent. Nothing has changed.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum Refused {
+    #[error("a message has at most {bytes_max} bytes, this one {bytes}")]
+    TooLong {
+        bytes: usize,
+        /// The limit.
+        bytes_max: usize,
+    },
+    /// The receiver is not a neighbour.
+    #[error("{peer} is no neighbour")]
+    NoNeighbour {
+        /// The intended receiver.
+        peer: String,
+    },
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Counts {
+    broadcasts: u64,
+    delivered: u64,
+    asked: u64,
+    repaired: u64,
+    events_dropped: u64,
+}
+
+type Out<I> = Sends<I, BroadcastMessage<I>>;
+
+impl<I: Id> Broadcast<I> {
+    /// The broadcast of node `me`. `incarnation` has to be greater after each restart.
+    pub fn new(me: I, incarnation: u64, options: BroadcastOptions) -> Self {
+        Self {
+            tree: Plumtree::new(me, incarnation, options.tree.clone()),
+            tree_sends: Sends::default(),
+            streams: Streams::new(),
+            own: MessageId { source: me, incarnation, seq: 0 },
+            own_sent_at: Time::ZERO,
+            linked_at: None,
+            progressed: BTreeSet::new(),
+            progress_at: None,
+            events: VecDeque::new(),
+            counts: Counts::default(),
+            options,
+        }
+    }
+
+    /// Broadcasts `payload` to all other nodes.
+    pub fn broadcast(&mut self, now: Time, payload: Bytes, out: &mut Out<I>) -> Result<(), Refused> {
+        let now = now + PAST;
+        self.check_length(&payload)?;
+        if let Some(id) = self.tree.broadcast(now, Blob(payload), &mut self.tree_sends) {
+            (self.own, self.own_sent_at) = (id, now);
+            self.counts.broadcasts += 1;
+        }
+        self.send_trees(out);
+        Ok(())
+    }
+
+    /// Sends `payload` to one neighbour.
+    pub fn direct(&mut self, to: I, payload: Bytes, out: &mut Out<I>) -> Result<(), Refused> {
+        self.check_length(&payload)?;
+        if !self.neighbours().any(|neighbour| neighbour == to) {
+            return Err(Refused::NoNeighbour { peer: to.to_string() });
+        }
+        out.send(to, BroadcastMessage::Direct(payload));
+        Ok(())
+    }
+
+    pub fn neighbours(&self) -> impl Iterator<Item = I> {
+        self.tree.neighbours()
+    }
+
+    /// The tree that carries the broadcasts.
+    pub fn tree(&self) -> &Plumtree<I, Blob> {
+        &self.tree
+    }
+
+    fn check_length(&self, payload: &Bytes) -> Result<(), Refused> {
+        let (bytes, bytes_max) = (payload.len(), self.options.tree.payload_bytes_max);
+        if bytes > bytes_max { Err(Refused::TooLong { bytes, bytes_max }) } else { Ok(()) }
+    }
+
+    fn link_up(&mut self, now: Time, peer: I, out: &mut Out<I>) {
+        self.linked_at.get_or_insert(now);
+        self.tree.link_up(peer);
+        self.push_event(OverlayEvent::LinkUp(peer));
+        // The watermarks are the first messages on a link, so that a new node knows where to begin before it receives
+        // a broadcast.
+        let own =
+            Some(Watermark { id: self.own, age: now.since(self.own_sent_at) }).filter(|own| own.id.seq > 0);
+        let watermarks: Vec<Watermark<I>> = own.into_iter().chain(self.streams.watermarks(now)).collect();
+        for watermarks in watermarks.chunks(message::WATERMARKS_MAX) {
+            out.send(peer, BroadcastMessage::Highest(watermarks.into()));
+        }
+    }
+
+    fn received(&mut self, now: Time, from: I, message: BroadcastMessage<I>, out: &mut Out<I>) {
+        match message {
+            BroadcastMessage::Tree(message) => {
+                if let Some(arrival) = self.tree.receive(now, from, message, &mut self.tree_sends) {
+                    self.on_arrival(now, from, arrival);
+                }
+                if let Some((peer, id)) = self.tree.take_overflow() {
+                    self.on_watermark(now, peer, &Watermark { id, age: Duration::ZERO });
+                }
+                self.send_trees(out);
+            }
+            BroadcastMessage::Highest(watermarks) => {
+                for watermark in &watermarks {
+                    self.on_watermark(now, from, watermark);
+                }
+            }
+            BroadcastMessage::Ask { first, last, age_max } => {
+                self.on_ask(now, from, first, last, age_max, out);
+            }
+            BroadcastMessage::Answer { first, whole, messages } => {
+                self.on_answer(now, from, &first, (whole, messages.into_vec()), out);
+            }
+            BroadcastMessage::Direct(payload) => {
+                if payload.len() <= self.options.tree.payload_bytes_max {
+                    self.push_event(OverlayEvent::Direct(from, payload));
+                }
+            }
+        }
+        self.deliver();
+    }
+
+    fn timeout(&mut self, now: Time, out: &mut Out<I>) {
+        self.tree.timeout(now, &mut self.tree_sends);
+        self.send_trees(out);
+        while let Some(source) = self.streams.overdue(now) {
+            self.repair_gap(now, source, out);
+        }
+        if self.progress_at.is_some_and(|at| at <= now) {
+            self.send_progress(now, out);
+        }
+        self.deliver();
+    }
+
+    fn on_arrival(&mut self, now: Time, from: I, arrival: Arrival<I, Blob>) {
+        let Arrival { id, payload: Blob(payload), fresh } = arrival;
+        // Messages of an earlier incarnation of this node may still be on their way.
+        if id.source == self.own.source {
+            return;
+        }
+        let context = self.context(now, from);
+        let new = self.streams.offer(context, &id, (now, payload), &self.options);
+        // The tree has passed on the messages that it knows to be new. Neighbours have to ask for the others.
+        if new && !fresh {
+            self.note_progress(now, id.source);
+        }
+    }
+
+    fn deliver(&mut self) {
+        for (id, payload) in self.streams.take_ready() {
+            let MessageId { source, incarnation, seq } = id;
+            self.counts.delivered += 1;
+            push(
+                &mut self.events,
+                OverlayEvent::Delivered(Delivered { source, incarnation, seq, payload }),
+                &mut self.counts,
+            );
+        }
+    }
+
+    fn push_event(&mut self, event: OverlayEvent<I>) {
+        push(&mut self.events, event, &mut self.counts);
+    }
+
+    fn context(&self, now: Time, from: I) -> Context<I> {
+        Context { now, from, since: self.linked_at.unwrap_or(now) }
+    }
+
+    fn send_trees(&mut self, out: &mut Out<I>) {
+        for (to, message) in self.tree_sends.drain() {
+            out.send(to, BroadcastMessage::Tree(message));
+        }
+    }
+}
+
+/// Appends an event. If the owner does not take them, the oldest is dropped.
+fn push<I>(queue: &mut VecDeque<OverlayEvent<I>>, event: OverlayEvent<I>, counts: &mut Counts) {
+    if queue.len() >= EVENTS_MAX {
+        queue.pop_front();
+        counts.events_dropped += 1;
+    }
+    queue.push_back(event);
+}
+
+/// Added to all times, so that times before the start of the host can be expressed. Messages and entries of other
+/// nodes may be older than the host. This is longer than any age that can be encoded.
+pub(super) const PAST: Duration = Duration::from_secs(50 * 24 * 60 * 60);
+
+/// The most events that wait for the owner.
+const EVENTS_MAX: usize = 65_536;
+
+/// Command: `broadcast <text>`.
+impl<I: Id> Layer<I> for Broadcast<I> {
+    type Msg = BroadcastMessage<I>;
+
+    fn handle(&mut self, now: Time, input: LayerInput<I, Self::Msg>, out: &mut Sends<I, Self::Msg>) {
+        let now = now + PAST;
+        match input {
+            LayerInput::Message { from, message } => self.received(now, from, message, out),
+            LayerInput::Timeout => self.timeout(now, out),
+            LayerInput::LinkUp(peer) => self.link_up(now, peer, out),
+            LayerInput::LinkDown(peer, reason) => {
+                self.tree.link_down(peer);
+                self.push_event(OverlayEvent::LinkDown(peer, reason));
+            }
+        }
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        let deadlines = [self.tree.next_timeout(), self.streams.deadline(), self.progress_at];
+        deadlines.into_iter().flatten().min().map(|at| at - PAST)
+    }
+
+    fn next_event(&mut self) -> Option<OverlayEvent<I>> {
+        self.events.pop_front()
+    }
+
+    fn command(&mut self, now: Time, line: &str, out: &mut Sends<I, Self::Msg>) -> bool {
+        let Some(Blob(payload)) = super::flood::broadcast_command(line) else { return false };
+        self.broadcast(now, payload, out).is_ok()
+    }
+
+    fn counters(&self) -> Vec<(&'static str, u64)> {
+        let Counts { broadcasts, delivered, asked, repaired, events_dropped } = self.counts;
+        let tree = self.tree.counts();
+        vec![
+            ("broadcasts", broadcasts),
+            ("broadcasts_delivered", delivered),
+            ("payloads_sent", tree.payloads_sent),
+            ("payloads_twice", tree.duplicates),
+            ("announcements_sent", tree.ihaves_sent),
+            ("grafts_sent", tree.grafts_sent),
+            ("prunes_sent", tree.prunes_sent),
+            ("gaps_asked", asked),
+            ("gaps_repaired", repaired),
+            ("gaps_skipped", self.streams.skipped),
+            ("broadcasts_refused", self.streams.refused + tree.refused),
+            ("news_dropped", events_dropped),
+        ]
+    }
+}

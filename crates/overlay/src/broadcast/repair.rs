@@ -1,0 +1,161 @@
+//! Requests missing messages from neighbours.
+
+use std::time::Duration;
+
+use ovid_agent::time::Time;
+
+use super::super::{Blob, Id, MessageId};
+use super::message::{ANSWERS_MAX, CachedMessage, WATERMARKS_MAX, Watermark};
+use super::{Broadcast, BroadcastMessage, Out};
+
+impl<I: Id> Broadcast<I> {
+    /// A neighbour has received a source's messages up to this one.
+    pub(super) fn on_watermark(&mut self, now: Time, from: I, watermark: &Watermark<I>) {
+        if watermark.id.source != self.own.source {
+            let context = self.context(now, from);
+            self.streams.on_watermark(context, watermark, &self.options);
+        } else if (1..INCARNATION_STEP_MAX)
+            .contains(&watermark.id.incarnation.saturating_sub(self.own.incarnation))
+        {
+            // Another node remembers a later incarnation of this node, so its clock was set back. Messages of an
+            // earlier incarnation would be ignored.
+            let incarnation = watermark.id.incarnation + 1;
+            self.own = MessageId { incarnation, seq: 0, ..self.own };
+            self.tree.begin_incarnation(incarnation);
+        }
+    }
+
+    /// The alarm of a source has gone off: requests the missing messages, or gives them up.
+    pub(super) fn repair_gap(&mut self, now: Time, source: I, out: &mut Out<I>) {
+        let context = self.context(now, self.own.source);
+        let Some((first, last)) = self.streams.gap(source) else { return };
+        let neighbours: Vec<I> = self.tree.neighbours().collect();
+        let Some(repair) = self.streams.get_mut(source).and_then(|stream| stream.repair.as_mut()) else {
+            return;
+        };
+        let untried = |peer: &I| neighbours.contains(peer) && !repair.tried.contains(peer);
+        let next = Some(repair.hint).filter(untried).or_else(|| neighbours.iter().copied().find(untried));
+        if neighbours.is_empty() {
+            // A node without neighbours does not give up before it could ask one.
+            repair.give_up = now + self.options.gap_timeout;
+            return self.streams.set_alarm(source, Some(now + self.options.ask_timeout));
+        }
+        if now >= repair.give_up {
+            return self.streams.skip(context, source, &self.options);
+        }
+        let Some(peer) = next else {
+            let give_up = repair.give_up;
+            return self.streams.set_alarm(source, Some(give_up));
+        };
+        repair.tried.push(peer);
+        let again = (now + self.options.ask_timeout).min(repair.give_up);
+        self.streams.set_alarm(source, Some(again));
+        self.counts.asked += 1;
+        out.send(peer, BroadcastMessage::Ask { first, last, age_max: now.since(context.since) });
+    }
+
+    /// Answers with messages from the cache, up to a limit. The receiver asks again for the rest.
+    pub(super) fn on_ask(
+        &self,
+        now: Time,
+        from: I,
+        first: MessageId<I>,
+        last: u64,
+        age_max: Duration,
+        out: &mut Out<I>,
+    ) {
+        let mut bytes = 0;
+        let messages = self.tree.cached_from(now, first).take_while(|(seq, ..)| *seq <= last);
+        let messages = messages.filter(|(_, at, _)| now.since(*at) <= age_max).take(ANSWERS_MAX);
+        let messages: Vec<CachedMessage> = messages
+            .take_while(|(_, _, Blob(contents))| {
+                let first = bytes == 0;
+                bytes += contents.len();
+                first || bytes <= ANSWER_BYTES_MAX
+            })
+            .map(|(seq, at, Blob(contents))| CachedMessage {
+                seq,
+                age: now.since(at),
+                contents: contents.clone(),
+            })
+            .collect();
+        let own = first.source == self.own.source && first.incarnation == self.own.incarnation;
+        let delivered = self.streams.has_delivered(&first, last);
+        let was_there = now.since(self.context(now, from).since) >= age_max;
+        let whole = own || (delivered && was_there);
+        out.send(from, BroadcastMessage::Answer { first, whole, messages: messages.into() });
+    }
+
+    /// Handles an answer, and asks again if messages are still missing.
+    pub(super) fn on_answer(
+        &mut self,
+        now: Time,
+        from: I,
+        first: &MessageId<I>,
+        (whole, messages): (bool, Vec<CachedMessage>),
+        out: &mut Out<I>,
+    ) {
+        let source = first.source;
+        let incarnation = self.streams.get_mut(source).map(|stream| stream.incarnation);
+        if incarnation != Some(first.incarnation) {
+            return;
+        }
+        let context = self.context(now, from);
+        for CachedMessage { seq, age, contents } in messages {
+            let id = MessageId { seq, ..*first };
+            if contents.len() > self.options.tree.payload_bytes_max {
+                continue;
+            }
+            let at = now - age;
+            if self.streams.offer(context, &id, (at, contents.clone()), &self.options) {
+                self.counts.repaired += 1;
+                self.tree.adopt(now, id, Blob(contents), at);
+                self.note_progress(now, source);
+            }
+        }
+        let fresh = self.streams.is_fresh(source);
+        let Some(stream) = self.streams.get_mut(source) else { return };
+        let progress = stream.next > first.seq;
+        let Some(repair) = &mut stream.repair else { return };
+        // Only an answer from a neighbour that was asked leads to another request. Otherwise a neighbour could keep
+        // this node busy with answers.
+        let asked = repair.tried.contains(&from) || progress;
+        if progress {
+            repair.hint = from;
+        }
+        if asked && whole && fresh {
+            // The messages that the neighbour does not have are older than this node.
+            self.streams.skip(context, source, &self.options);
+        } else if asked {
+            self.repair_gap(now, source, out);
+        }
+    }
+
+    /// More messages of a source were delivered than the neighbours know.
+    pub(super) fn note_progress(&mut self, now: Time, source: I) {
+        self.progressed.insert(source);
+        self.progress_at.get_or_insert(now + PROGRESS_DELAY);
+    }
+
+    /// Sends watermarks to all neighbours, so that they can ask for the messages that they miss.
+    pub(super) fn send_progress(&mut self, now: Time, out: &mut Out<I>) {
+        self.progress_at = None;
+        let sources = std::mem::take(&mut self.progressed);
+        let watermarks: Vec<Watermark<I>> =
+            sources.into_iter().filter_map(|source| self.streams.watermark(now, source)).collect();
+        for watermarks in watermarks.chunks(WATERMARKS_MAX) {
+            for peer in self.tree.neighbours() {
+                out.send(peer, BroadcastMessage::Highest(watermarks.into()));
+            }
+        }
+    }
+}
+
+/// The most bytes in an answer, unless its first message is longer.
+const ANSWER_BYTES_MAX: usize = 256 << 10;
+
+/// Incarnations that are later by this much are not believed: no clock was set back so far.
+const INCARNATION_STEP_MAX: u64 = 1 << 40;
+
+/// The time for which watermarks are collected before they are sent.
+const PROGRESS_DELAY: Duration = Duration::from_millis(100);

@@ -1,0 +1,95 @@
+//! How a node ceases to be a neighbour.
+
+use ovid_agent::time::Time;
+
+use super::HyParView;
+use super::links::{Link, Stage};
+use crate::{Control, Effect, Id, Reason};
+
+impl<I: Id> HyParView<I> {
+    /// Makes room in the active view by removing a random neighbour (Algorithm 1, `dropRandomElementFromActiveView`).
+    pub(super) fn make_room(&mut self, now: Time) {
+        while self.active.len() >= self.options.active_size {
+            let index = self.rng.index(self.active.len());
+            self.demote(now, index);
+        }
+    }
+
+    /// Removes a neighbour from the active view. The other end closes the link, so that all messages that it has sent
+    /// before arrive.
+    pub(super) fn demote(&mut self, now: Time, index: usize) {
+        let (peer, epoch) = self.active.remove(index);
+        self.counts.demoted = self.counts.demoted.wrapping_add(1);
+        self.send(peer, Control::Disconnect);
+        self.make_room_for_a_link();
+        self.links.push(Link { peer, epoch, stage: Stage::Draining, deadline: now + self.options.timeout });
+        self.add_passive(peer, false);
+    }
+
+    /// A neighbour has removed this node. It is alive, and moves to the passive view (Algorithm 1, `Disconnect`).
+    pub(super) fn on_disconnect(&mut self, now: Time, index: usize) {
+        let (peer, epoch) = self.active.remove(index);
+        self.counts.demoted = self.counts.demoted.wrapping_add(1);
+        self.effects.push_back(Effect::Down(peer, Reason::Demoted));
+        self.make_room_for_a_link();
+        self.links.push(Link { peer, epoch, stage: Stage::Closing, deadline: now + self.options.timeout });
+        self.effects.push_back(Effect::Unlink(peer));
+        self.add_passive(peer, false);
+        self.on_exchange_neighbour_lost(now, peer);
+        self.neighbour_lost(now);
+    }
+
+    /// The link to a neighbour is down, or the neighbour is silent. The node may be dead or only unreachable, so it
+    /// stays in the memory, but is not asked soon.
+    pub(super) fn lose(&mut self, now: Time, index: usize, reason: Reason) {
+        let (peer, epoch) = self.active.remove(index);
+        self.counts.lost = self.counts.lost.wrapping_add(1);
+        self.effects.push_back(Effect::Down(peer, reason));
+        if reason == Reason::Silent {
+            self.make_room_for_a_link();
+            self.links.push(Link {
+                peer,
+                epoch,
+                stage: Stage::Closing,
+                deadline: now + self.options.timeout,
+            });
+            self.effects.push_back(Effect::Unlink(peer));
+        }
+        self.remember_lost(peer);
+        self.on_exchange_neighbour_lost(now, peer);
+        self.neighbour_lost(now);
+    }
+
+    /// Adds a node to the passive view (Algorithm 1, `addNodePassiveView`). If the view is full, a random entry moves
+    /// to the memory.
+    pub(super) fn add_passive(&mut self, id: I, fresh: bool) {
+        if !self.is_known(id) {
+            self.put_passive(id, fresh);
+        }
+    }
+
+    /// Whether the node is in one of the views or is this node itself.
+    #[inline]
+    pub(super) fn is_known(&self, id: I) -> bool {
+        id == self.me || self.neighbour(id).is_some() || self.passive.contains(id)
+    }
+
+    /// Adds a node that is in neither view to the passive view.
+    pub(super) fn put_passive(&mut self, id: I, fresh: bool) {
+        if let Some(evicted) = self.passive.insert(id, fresh, &mut self.rng) {
+            self.remember(evicted);
+        }
+    }
+
+    /// Adds a node to the memory.
+    pub(super) fn remember(&mut self, id: I) {
+        self.memory.insert(id, true, &mut self.rng);
+    }
+
+    /// Adds a node that is dead or unreachable to the memory. It is not asked before the next round.
+    pub(super) fn remember_lost(&mut self, id: I) {
+        if !self.memory.peers().contains(id) {
+            self.memory.insert(id, false, &mut self.rng);
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! How a new node joins the overlay (Section 4.2).
+
+use ovid_agent::time::Time;
+
+use super::HyParView;
+use super::links::RequestKind;
+use crate::{Control, Id};
+
+impl<I: Id> HyParView<I> {
+    /// Joins the overlay of `contact`. Further calls add further contacts, which are asked in turn until one answers.
+    /// All contacts are kept until the node leaves, in case it becomes isolated.
+    pub fn join(&mut self, now: Time, contact: I) {
+        self.start(now);
+        if contact == self.me {
+            return;
+        }
+        self.counts.joins = self.counts.joins.wrapping_add(1);
+        let contacts = &mut self.requests.contacts;
+        let known = contacts.iter().position(|other| *other == contact);
+        if known.is_none() {
+            if contacts.len() >= CONTACTS_MAX {
+                contacts.remove(0);
+            }
+            contacts.push(contact);
+        }
+        if self.neighbour(contact).is_some() {
+            return;
+        }
+        let contacts = &mut self.requests;
+        if !contacts.joining {
+            contacts.joining = true;
+            contacts.joining_rounds = 0;
+            // The new contact is asked now, even if a round of requests has just ended without success.
+            contacts.contact = known.unwrap_or(contacts.contacts.len() - 1);
+            contacts.contacts_asked = contacts.contacts_asked.min(contacts.contacts.len() - 1);
+        }
+        self.refill(now);
+    }
+
+    /// Removes a node that is known to have stopped from the passive view and the memory. If `contact` is set, it is
+    /// removed from the contacts as well.
+    pub fn forget(&mut self, peer: I, contact: bool) {
+        self.passive.remove(peer);
+        self.memory.peers().remove(peer);
+        if contact {
+            self.requests.contacts.retain(|other| *other != peer);
+        }
+    }
+
+    /// `JOIN`, which is always accepted. The new node becomes a neighbour, in place of another one if the active view
+    /// is full, and is announced to all other neighbours.
+    pub(super) fn on_join(&mut self, now: Time, index: usize) {
+        let joiner = self.links[index].peer;
+        self.admit(now, index);
+        self.acknowledge(joiner);
+        self.notify_up(joiner);
+        let ttl = self.options.arwl;
+        for index in 0..self.active.len() {
+            let peer = self.active.peers()[index];
+            if peer != joiner {
+                self.send_to_neighbour(now, peer, Control::ForwardJoin { joiner, ttl });
+            }
+        }
+    }
+
+    /// `FORWARDJOIN`: the random walk ends here, or continues to a random neighbour.
+    pub(super) fn on_forward_join(&mut self, now: Time, from: I, joiner: I, ttl: u8) {
+        if joiner == self.me {
+            return self.ignore();
+        }
+        let ttl = ttl.min(self.options.arwl);
+        if ttl == 0 || self.active.len() <= 1 {
+            return self.adopt(now, joiner);
+        }
+        if ttl == self.options.prwl {
+            self.add_passive(joiner, true);
+        }
+        match self.random_neighbour([from, joiner]) {
+            Some(next) => {
+                self.send_to_neighbour(now, next, Control::ForwardJoin { joiner, ttl: ttl - 1 });
+            }
+            // The paper leaves open what happens if the joining node is the only other neighbour. It is a neighbour
+            // already, so nothing is left to do.
+            None => self.adopt(now, joiner),
+        }
+    }
+
+    /// The forward join ends here. The joining node is sent a `JOINREPLY`, and becomes a neighbour once it has
+    /// answered.
+    fn adopt(&mut self, now: Time, joiner: I) {
+        if self.neighbour(joiner).is_some() {
+            return;
+        }
+        let adopting =
+            self.links.iter().filter(|link| link.request_kind() == Some(RequestKind::JoinReply)).count();
+        if adopting >= self.options.active_size || !self.request(now, joiner, RequestKind::JoinReply) {
+            self.add_passive(joiner, true);
+        }
+    }
+
+    /// Answers a message that is always accepted, if the wire protocol has an answer for it.
+    pub(super) fn acknowledge(&mut self, peer: I) {
+        if self.own_dialect() {
+            self.send(peer, Control::NeighbourReply { accept: true });
+        }
+    }
+}
+
+/// The most contacts that are kept.
+const CONTACTS_MAX: usize = 10_000;

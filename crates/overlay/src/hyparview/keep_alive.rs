@@ -1,0 +1,81 @@
+//! Keep-alives: a node sends a `KEEPALIVE` on a link that is idle, and removes a neighbour that is silent.
+
+use std::time::Duration;
+
+use ovid_agent::time::Time;
+
+use super::HyParView;
+use super::active::NeighbourState;
+use crate::{Control, Effect, Id, Island, Reason};
+
+impl<I: Id> HyParView<I> {
+    pub(super) fn start_keep_alives(&mut self, now: Time) {
+        if !self.options.keep_alive.is_zero() {
+            self.keep_alive_at = now + self.rng.duration(Duration::ZERO, self.options.keep_alive);
+            self.start_islands(now);
+        }
+    }
+
+    /// `KEEPALIVE`.
+    pub(super) fn on_keep_alive(&mut self, now: Time, index: usize, island: Option<Island<I>>) {
+        self.active.states_mut()[index].sends_keep_alives = true;
+        if let Some(island) = island {
+            self.on_island_name(now, island);
+        }
+    }
+
+    /// All neighbours will get a `KEEPALIVE` soon. The short delay allows further changes to be sent with it.
+    pub(super) fn send_keep_alives_soon(&mut self, now: Time) {
+        self.keep_alive_at = self.keep_alive_at.min(now + self.options.keep_alive / 16);
+    }
+
+    /// If this node did not run for a while, for example because its process was suspended, it extends all time-outs
+    /// by that time. Messages from its neighbours may still be waiting to be read.
+    pub(super) fn extend_deadlines_after_pause(&mut self, now: Time) {
+        let late = self.deadline().map_or(Duration::ZERO, |deadline| now.since(deadline));
+        let usual = self.options.timeout / 16;
+        let usual =
+            if self.options.keep_alive.is_zero() { usual } else { usual.min(self.options.keep_alive / 2) };
+        if late <= usual {
+            return;
+        }
+        for state in self.active.states_mut() {
+            state.last_received = now.min(state.last_received + late);
+        }
+        self.links.postpone(late);
+        self.extend_island_times(late);
+    }
+
+    /// Once in a period: removes silent neighbours and sends keep-alives.
+    pub(super) fn send_keep_alives(&mut self, now: Time) {
+        let period = self.options.keep_alive;
+        self.keep_alive_at = now + period;
+        // Nodes of `gen_hypar` never send a keep-alive, so their silence means nothing.
+        let all_send_keep_alives = self.own_dialect();
+        let silent = |state: &NeighbourState| {
+            now.since(state.last_received) > period * SILENT_PERIODS
+                && (all_send_keep_alives || state.sends_keep_alives)
+        };
+        while let Some(index) = self.active.states().iter().position(silent) {
+            self.lose(now, index, Reason::Silent);
+        }
+        let island = self.renew_island_name(now);
+        // Without islands, each neighbour gets one `KEEPALIVE` in any case. It tells that this node sends them, so
+        // that its silence will mean something. On a link that is never idle, the neighbour would not learn this
+        // otherwise.
+        let has_update = island.is_some() || !all_send_keep_alives;
+        for index in 0..self.active.len() {
+            let peer = self.active.peers()[index];
+            let state = &mut self.active.states_mut()[index];
+            let update = has_update && !state.knows_island;
+            if update || now.since(state.last_sent) >= period {
+                state.knows_island = true;
+                state.last_sent = now;
+                self.effects.push_back(Effect::Send(peer, Control::KeepAlive(island)));
+            }
+        }
+    }
+}
+
+/// The number of silent periods after which a neighbour is removed.
+const SILENT_PERIODS: u32 = 3;

@@ -1,0 +1,129 @@
+//! Shuffles, which refresh the passive views (Section 4.4).
+
+use std::time::Duration;
+
+use ovid_agent::time::Time;
+use smallvec::SmallVec;
+
+use super::HyParView;
+use super::views::sample;
+use crate::{Control, Effect, Id};
+
+/// The shuffles that this node begins.
+#[derive(Debug)]
+pub(super) struct Shuffling<I> {
+    number: u32,
+    /// The number of shuffles so far. It stops counting, as only the first ones come early.
+    times: u8,
+    /// Whether an answer is pending. Only the latest shuffle can be answered.
+    awaiting_reply: bool,
+    /// The ids sent in the latest shuffle.
+    sent: SmallVec<[I; 7]>,
+}
+
+impl<I> Default for Shuffling<I> {
+    fn default() -> Self {
+        Self { number: 0, times: 0, awaiting_reply: false, sent: SmallVec::new() }
+    }
+}
+
+impl<I: Id> HyParView<I> {
+    /// The first shuffle comes after a random part of the period, so that nodes that start together do not shuffle
+    /// together.
+    pub(super) fn start_shuffling(&mut self, now: Time) {
+        self.shuffle_at = now + self.rng.duration(Duration::ZERO, self.shuffle_pause());
+    }
+
+    /// The time until the next shuffle. The first ones come early
+    /// ([`Options::early_shuffles`](crate::Options::early_shuffles)).
+    fn shuffle_pause(&self) -> Duration {
+        let sooner = self.options.early_shuffles.saturating_sub(self.shuffling.times);
+        self.options.shuffle_period / (1 << sooner)
+    }
+
+    /// Sends a sample of both views to a random neighbour.
+    pub(super) fn shuffle(&mut self, now: Time) {
+        self.shuffling.times = self.shuffling.times.saturating_add(1);
+        self.shuffle_at = now + self.shuffle_pause();
+        self.refill(now);
+        let Some(index) = (!self.active.is_empty()).then(|| self.rng.index(self.active.len())) else {
+            return;
+        };
+        let to = self.active.peers()[index];
+        self.counts.shuffles = self.counts.shuffles.wrapping_add(1);
+        let mut ids = Vec::with_capacity(self.options.active_size.max(self.options.shuffle_size()));
+        ids.extend(self.active().filter(|peer| *peer != to));
+        self.rng.shuffle(&mut ids);
+        ids.truncate(self.options.k_active);
+        sample(&mut self.rng, self.passive.ids(), self.options.k_passive, &mut ids);
+        self.shuffling.number = match self.shuffling.number.wrapping_add(1) {
+            _ if !self.own_dialect() => 0,
+            0 => 1,
+            number => number,
+        };
+        self.shuffling.awaiting_reply = true;
+        self.shuffling.sent.clear();
+        self.shuffling.sent.extend(ids.iter().copied());
+        let (origin, number, ttl) = (self.me, self.shuffling.number, self.options.arwl);
+        self.send_to_neighbour(now, to, Control::Shuffle { origin, number, ttl, ids: ids.into() });
+    }
+
+    /// `SHUFFLE`: continues to a random neighbour, or ends here and is answered.
+    pub(super) fn on_shuffle(&mut self, now: Time, from: I, origin: I, number: u32, ttl: u8, ids: Box<[I]>) {
+        let ttl = ttl.min(self.options.arwl).saturating_sub(1);
+        if ttl > 0
+            && self.active.len() > 1
+            && let Some(next) = self.random_neighbour([from, from])
+        {
+            return self.send_to_neighbour(now, next, Control::Shuffle { origin, number, ttl, ids });
+        }
+        if origin == self.me {
+            // The shuffle has come back to its origin, so there is nothing to learn.
+            return;
+        }
+        self.prefetch_ids();
+        let ids = &ids[..ids.len().min(self.options.shuffle_size())];
+        let mut answer = Vec::with_capacity(ids.len() + 1);
+        sample(&mut self.rng, self.passive.ids(), ids.len() + 1, &mut answer);
+        self.integrate(std::iter::once(origin).chain(ids.iter().copied()), &answer);
+        self.effects.push_back(Effect::Post(origin, Control::ShuffleReply { number, ids: answer.into() }));
+        self.refill(now);
+    }
+
+    /// `SHUFFLEREPLY`: accepted only once, and only as the answer to the latest shuffle.
+    pub(super) fn on_shuffle_reply(&mut self, now: Time, number: u32, ids: &[I]) {
+        if !self.shuffling.awaiting_reply || number != self.shuffling.number {
+            return self.ignore();
+        }
+        self.shuffling.awaiting_reply = false;
+        self.prefetch_ids();
+        let sent = std::mem::take(&mut self.shuffling.sent);
+        self.integrate(ids.iter().copied().take(self.options.shuffle_size() + 1), &sent);
+        self.shuffling.sent = sent;
+        self.refill(now);
+    }
+
+    /// Brings the data that [`Self::integrate`] needs into the cache.
+    #[inline]
+    fn prefetch_ids(&self) {
+        self.passive.prefetch();
+        self.memory.prefetch();
+    }
+
+    /// Adds ids to the passive view. If it is full, the ids that were sent to the other node are replaced first, then
+    /// random ones.
+    fn integrate(&mut self, ids: impl Iterator<Item = I>, sent: &[I]) {
+        let mut sent = sent.iter().copied();
+        for id in ids {
+            if self.is_known(id) {
+                continue;
+            }
+            if self.passive.is_full()
+                && let Some(evicted) = sent.find(|id| self.passive.remove(*id))
+            {
+                self.remember(evicted);
+            }
+            self.put_passive(id, true);
+        }
+    }
+}

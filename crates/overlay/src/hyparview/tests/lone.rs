@@ -1,0 +1,122 @@
+//! A single node. The tests play all others.
+
+use std::time::Duration;
+
+use ovid_agent::time::Time;
+use ovid_agent::{Epoch, Peer, Why};
+
+use super::net::{Overlay, check_views};
+use crate::{Control, Effect, Options};
+
+/// Node 0, with its time and the epochs of its links.
+pub(super) struct Lone {
+    pub(super) node: Overlay,
+    pub(super) now: Time,
+    pub(super) epoch: u32,
+}
+
+pub(super) type Effects = Vec<Effect<Peer>>;
+
+pub(super) fn options() -> Options {
+    Options { keep_alive: Duration::ZERO, ..Options::default() }
+}
+
+impl Lone {
+    /// A node with the given active and passive views.
+    pub(super) fn new(options: Options, active: &[u32], passive: &[u32]) -> Self {
+        let mut lone = Self { node: Overlay::new(Peer(0), options, 7), now: Time::ZERO, epoch: 0 };
+        lone.node.start(lone.now);
+        for peer in active {
+            lone.opened(*peer, Control::Neighbour { high: true });
+            assert!(lone.node.is_active(Peer(*peer)));
+        }
+        for peer in passive {
+            lone.node.add_passive(Peer(*peer), true);
+        }
+        lone.effects();
+        lone
+    }
+
+    pub(super) fn effects(&mut self) -> Effects {
+        let effects: Effects = self.node.take_effects().collect();
+        check_views(&self.node, &self.node.options);
+        effects
+    }
+
+    pub(super) fn up(&mut self, peer: u32) -> Effects {
+        self.epoch += 1;
+        self.node.link_up(self.now, Peer(peer), Epoch(self.epoch));
+        self.effects()
+    }
+
+    pub(super) fn down(&mut self, peer: u32, why: Why) -> Effects {
+        let peer = Peer(peer);
+        let epoch = self.node.neighbour(peer).map(|index| self.node.active.states()[index].epoch);
+        let epoch = epoch.or_else(|| self.node.links.find(peer).map(|index| self.node.links[index].epoch));
+        self.node.link_down(self.now, peer, epoch.unwrap_or_default(), why);
+        self.effects()
+    }
+
+    pub(super) fn receive(&mut self, peer: u32, control: Control<Peer>) -> Effects {
+        self.node.received(self.now, Peer(peer), control);
+        self.effects()
+    }
+
+    /// A peer opens a link and sends its first message.
+    pub(super) fn opened(&mut self, peer: u32, control: Control<Peer>) -> Effects {
+        let mut effects = self.up(peer);
+        effects.extend(self.receive(peer, control));
+        effects
+    }
+
+    /// Advances the time to the next deadline and handles it.
+    pub(super) fn wait(&mut self) -> Effects {
+        self.now = self.node.deadline().expect("something is due");
+        self.node.timeout(self.now);
+        self.effects()
+    }
+
+    /// Waits until the node opens a link for a request.
+    pub(super) fn wait_for_link(&mut self) -> Vec<u32> {
+        for _ in 0..1_000 {
+            let links = linked(&self.wait());
+            if !links.is_empty() {
+                return links;
+            }
+        }
+        panic!("the node opens no link");
+    }
+
+    pub(super) fn active(&self) -> Vec<u32> {
+        sorted(self.node.active().map(|peer| peer.0).collect())
+    }
+
+    pub(super) fn passive(&self) -> Vec<u32> {
+        sorted(self.node.passive().map(|peer| peer.0).collect())
+    }
+}
+
+pub(super) fn sorted(mut ids: Vec<u32>) -> Vec<u32> {
+    ids.sort_unstable();
+    ids
+}
+
+pub(super) fn linked(effects: &Effects) -> Vec<u32> {
+    effects
+        .iter()
+        .filter_map(|effect| if let Effect::Link(peer) = effect { Some(peer.0) } else { None })
+        .collect()
+}
+
+pub(super) fn sent(effects: &Effects) -> Vec<(u32, Control<Peer>)> {
+    effects
+        .iter()
+        .filter_map(|effect| match effect {
+            Effect::Send(peer, control) => Some((peer.0, control.clone())),
+            _ => None,
+        })
+        .collect()
+}
+
+pub(super) const ACCEPT: Control<Peer> = Control::NeighbourReply { accept: true };
+pub(super) const DECLINE: Control<Peer> = Control::NeighbourReply { accept: false };

@@ -1,0 +1,310 @@
+//! A node with its links: what members of overlays and servers have in common.
+//!
+//! **How its owner drives it.** The owner passes on the events of its network. After each input it takes all events
+//! ([`LinkedNode::next_event`]) and requests ([`LinkedNode::next_request`]).
+
+use std::collections::VecDeque;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use ovid_agent::grid::BoxAddress;
+use ovid_agent::rng::Rng;
+use ovid_agent::time::Time;
+use ovid_agent::{Conn, NetworkEvent, NetworkRequest, Opening, PortId, Why};
+
+use super::mesh::{LinkEvent, Mesh, MeshRecord, Received};
+use super::wire::{Identity, OneShot, Plain};
+use super::{HyParView, Layer, Node, Options, OverlayEvent, Sends};
+
+/// A node whose links are connections of an agent.
+#[derive(Debug)]
+pub struct LinkedNode<L: Layer<BoxAddress>> {
+    place: Place,
+    mesh: Mesh<L::Msg>,
+    node: Node<BoxAddress, L>,
+    has_left: bool,
+    events: VecDeque<NodeEvent>,
+}
+
+/// The numbers that a node uses towards its host. Several nodes of one agent need different places.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Place(pub u32);
+
+/// What a node is made from, besides its layer.
+#[derive(Clone, Debug)]
+pub struct NodeSetup {
+    /// Its address, by which others know it.
+    pub address: BoxAddress,
+    /// The name of the overlay.
+    pub overlay: String,
+    /// The parameters of the membership, and the protocol.
+    pub options: Options,
+    /// Whether connections are encrypted.
+    pub tls: bool,
+    /// The longest message between neighbours, in bytes.
+    pub message_bytes_max: usize,
+    /// The longest message of a node that is no neighbour.
+    pub one_shot_bytes_max: usize,
+    /// The seed of its random choices. It has to differ between its starts.
+    pub seed: u64,
+}
+
+/// An event of a node for its owner.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NodeEvent {
+    /// An event of the layer, or a one-shot message of the program on the overlay.
+    Layer(OverlayEvent<BoxAddress>),
+    /// A node could not be reached.
+    Unreachable(BoxAddress),
+}
+
+impl Place {
+    /// The port of the node. The agent around it has the smaller numbers for its own ports.
+    pub fn port(self) -> PortId {
+        PortId(u32::MAX - self.0)
+    }
+
+    /// The place of the node with this port, if it is one.
+    pub(super) fn of_port(port: PortId) -> Option<Self> {
+        Some(Self(u32::MAX - port.0)).filter(|place| place.0 < PLACES_MAX)
+    }
+
+    /// The place of the node that has dialled with this token. The agent around it has the smaller tokens.
+    pub(super) fn of_dial(token: u64) -> Option<Self> {
+        let place = token.checked_sub(DIALS_FROM)? / super::mesh::DIALS_MAX;
+        u32::try_from(place).ok().map(Self)
+    }
+
+    fn dials_from(self) -> u64 {
+        DIALS_FROM + u64::from(self.0) * super::mesh::DIALS_MAX
+    }
+}
+
+/// How many nodes one agent can have.
+pub(super) const PLACES_MAX: u32 = 1 << 20;
+/// Tokens of dials begin here.
+const DIALS_FROM: u64 = 1 << 63;
+
+impl<L: Layer<BoxAddress>> LinkedNode<L>
+where
+    L::Msg: Plain + 'static,
+{
+    /// A node that is not started. Its port is open.
+    pub fn new(place: Place, setup: NodeSetup, layer: L) -> Self {
+        let NodeSetup { address, overlay, options, tls, message_bytes_max, one_shot_bytes_max, seed } = setup;
+        let mut rng = Rng::new(seed);
+        let identity =
+            Identity { me: address, life: rng.number(), overlay, message_bytes_max, one_shot_bytes_max };
+        Self {
+            place,
+            mesh: Mesh::new(address, options.dialect.format(identity), tls, place.dials_from()),
+            node: Node::new(address, options, rng.number(), layer),
+            has_left: false,
+            events: VecDeque::new(),
+        }
+    }
+
+    pub fn membership(&self) -> &HyParView<BoxAddress> {
+        self.node.membership()
+    }
+
+    pub fn layer(&self) -> &L {
+        self.node.layer()
+    }
+
+    /// Whether messages can name nodes at this address.
+    pub fn reaches(&self, ip: IpAddr) -> bool {
+        self.mesh.format().reaches(ip)
+    }
+
+    /// Whether nodes pass broadcasts on.
+    pub fn has_broadcasts(&self) -> bool {
+        self.mesh.format().has_broadcasts()
+    }
+
+    /// How long a neighbour may take no bytes although some wait for it, if the owner has to watch that.
+    pub fn stuck_after(&self) -> Option<Duration> {
+        self.mesh.format().stuck_after()
+    }
+
+    /// The connections of the links that are up.
+    pub fn links_up(&self) -> impl Iterator<Item = Conn> {
+        self.mesh.links_up()
+    }
+
+    /// The most bytes that wait for one neighbour, more or less.
+    pub fn waiting_bytes(&self) -> usize {
+        self.mesh.waiting_bytes()
+    }
+
+    /// Whether it has no connection any more.
+    pub fn is_idle(&self) -> bool {
+        self.mesh.is_idle()
+    }
+
+    /// Names and values of the counters.
+    pub fn counters(&self) -> Vec<(&'static str, u64)> {
+        let counts = &self.mesh.counts;
+        let mut counters = vec![
+            ("messages_not_understood", counts.misunderstood),
+            ("connections_refused", counts.refused),
+            ("one_shots_dropped", counts.one_shots_dropped),
+        ];
+        counters.extend(self.node.counters());
+        counters
+    }
+}
+
+/// Inputs.
+impl<L: Layer<BoxAddress>> LinkedNode<L>
+where
+    L::Msg: Plain + 'static,
+{
+    /// Starts the node.
+    pub fn start(&mut self, now: Time) {
+        self.node.start(now, &mut self.mesh);
+        self.settle(now);
+    }
+
+    /// Joins the overlay of `contact`, which may have a host name.
+    pub fn join(&mut self, now: Time, contact: BoxAddress) {
+        self.has_left = false;
+        if contact.is_named() {
+            self.mesh.find(contact);
+        } else {
+            self.node.join(now, contact, &mut self.mesh);
+        }
+        self.settle(now);
+    }
+
+    /// Leaves the overlay. The node has no neighbours until it joins again.
+    pub fn leave(&mut self, now: Time) {
+        self.has_left = true;
+        self.node.leave(now, &mut self.mesh);
+        self.settle(now);
+    }
+
+    /// Forgets a node that is known to have stopped ([`Node::forget`]).
+    pub fn forget(&mut self, peer: BoxAddress, contact: bool) {
+        self.node.forget(peer, contact);
+    }
+
+    /// Calls `act` with the layer, and then sends the messages that it has put into [`Sends`].
+    pub fn act<R>(&mut self, now: Time, act: impl FnOnce(&mut L, &mut Sends<BoxAddress, L::Msg>) -> R) -> R {
+        let result = self.node.act(now, &mut self.mesh, act);
+        self.settle(now);
+        result
+    }
+
+    /// Sends a message of the program to one node, which need not be a neighbour. `false` if too many wait.
+    pub fn send(&mut self, to: BoxAddress, message: &[u8]) -> bool {
+        self.mesh.send_one_shot(to, &OneShot::Application(message))
+    }
+
+    /// Handles an event of the network. Returns it if it does not concern this node.
+    pub fn on_event<'e>(&mut self, now: Time, event: NetworkEvent<'e>) -> Option<NetworkEvent<'e>> {
+        match event {
+            NetworkEvent::Opened { conn, by, .. } if self.is_own(by) => {
+                self.mesh.opened(now, conn, by);
+                self.read(now, conn, &[]);
+            }
+            NetworkEvent::Unreachable { token, .. } if self.is_own(Opening::Dialled(token)) => {
+                self.mesh.unreachable(token);
+            }
+            NetworkEvent::Bytes { conn, bytes } if self.mesh.holds(conn) => self.read(now, conn, bytes),
+            NetworkEvent::Drained { conn } if self.mesh.holds(conn) => self.mesh.drained(conn),
+            NetworkEvent::Closed { conn, why } if self.mesh.holds(conn) => self.mesh.closed(conn, why),
+            event => return Some(event),
+        }
+        self.settle(now);
+        None
+    }
+
+    fn is_own(&self, by: Opening) -> bool {
+        let place = match by {
+            Opening::Accepted(port) => Place::of_port(port),
+            Opening::Dialled(token) => Place::of_dial(token),
+        };
+        place == Some(self.place)
+    }
+
+    /// Does everything that is due. Early or repeated calls are harmless.
+    pub fn timeout(&mut self, now: Time) {
+        self.mesh.timeout(now);
+        self.node.timeout(now, &mut self.mesh);
+        self.settle(now);
+    }
+
+    /// When [`LinkedNode::timeout`] is to be called.
+    pub fn deadline(&self) -> Option<Time> {
+        [self.mesh.deadline(), self.node.deadline()].into_iter().flatten().min()
+    }
+
+    fn read(&mut self, now: Time, conn: Conn, mut bytes: &[u8]) {
+        while let Some(received) = self.mesh.read(conn, &mut bytes) {
+            match received {
+                Received::Links => {}
+                Received::Message(from, message) => self.node.received(now, from, message, &mut self.mesh),
+                Received::Control(control) => self.node.received_one_shot(now, control, &mut self.mesh),
+                Received::Application(from, bytes) => {
+                    self.events.push_back(NodeEvent::Layer(OverlayEvent::Direct(from, bytes)));
+                }
+            }
+            self.settle(now);
+        }
+    }
+
+    /// Passes the events of links to the node and those of the layer to the owner, until there are none.
+    fn settle(&mut self, now: Time) {
+        loop {
+            if let Some(event) = self.mesh.next_event() {
+                self.on_link_event(now, event);
+            } else if let Some(event) = self.node.act(now, &mut self.mesh, |layer, _| layer.next_event()) {
+                self.events.push_back(NodeEvent::Layer(event));
+            } else {
+                return;
+            }
+        }
+    }
+
+    fn on_link_event(&mut self, now: Time, event: LinkEvent) {
+        let Self { mesh, node, .. } = self;
+        match event {
+            LinkEvent::Up(peer, epoch) => node.link_up(now, peer, epoch, mesh),
+            LinkEvent::Down(peer, epoch, why) => {
+                node.link_down(now, peer, epoch, why, mesh);
+                if why == Why::Unreachable {
+                    self.events.push_back(NodeEvent::Unreachable(peer));
+                }
+            }
+            LinkEvent::Found(_) if self.has_left => {}
+            LinkEvent::Found(contact) => node.join(now, contact, mesh),
+        }
+    }
+}
+
+/// Outputs.
+impl<L: Layer<BoxAddress>> LinkedNode<L>
+where
+    L::Msg: Plain + 'static,
+{
+    /// The next request for the host: to dial, to send or to hang up. The owner opens the port.
+    pub fn next_request(&mut self) -> Option<NetworkRequest> {
+        self.mesh.next_request()
+    }
+
+    /// The next event for the owner.
+    pub fn next_event(&mut self) -> Option<NodeEvent> {
+        self.events.pop_front()
+    }
+
+    /// Whether there are records for a trace from now on.
+    pub fn trace(&mut self, on: bool) {
+        self.mesh.trace(on);
+    }
+
+    /// The next record for the trace.
+    pub fn next_record(&mut self) -> Option<MeshRecord> {
+        self.mesh.next_record()
+    }
+}

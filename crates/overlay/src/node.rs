@@ -1,0 +1,253 @@
+//! One node: the membership, and a layer above it.
+
+use std::sync::Arc;
+
+use ovid_agent::time::Time;
+use ovid_agent::{Agent, Dest, Epoch, Input, Outbox, Peer, Port, Why, Wire};
+
+use super::{Control, Effect, HyParView, Id, Layer, LayerInput, Message, Options, Sends};
+
+/// The network as a node uses it. The methods of [`Outbox`] with the same names describe what each does.
+pub trait Net<I, M> {
+    /// Opens a link.
+    fn link(&mut self, peer: I);
+    /// Closes a link.
+    fn unlink(&mut self, peer: I);
+    /// Sends a message over a link.
+    fn send(&mut self, peer: I, message: Message<I, M>);
+    /// Sends a one-shot message, without a link.
+    fn post(&mut self, peer: I, message: Message<I, M>);
+    /// Adds a note to the trace.
+    fn note(&mut self, text: impl FnOnce() -> String);
+}
+
+/// The port for one-shot messages. Messages over links arrive on [`Port::ANSWERS`].
+pub const ONE_SHOT_PORT: Port = Port(1);
+
+/// A node of an overlay.
+#[derive(Debug)]
+#[repr(C)]
+pub struct Node<I, L: Layer<I>>
+where
+    I: Id,
+{
+    membership: HyParView<I>,
+    layer: L,
+    sends: Sends<I, L::Msg>,
+}
+
+impl<I: Id, L: Layer<I>> Node<I, L> {
+    /// A node with the id `me`, whose random numbers come from `seed`.
+    pub fn new(me: I, options: impl Into<Arc<Options>>, seed: u64, layer: L) -> Self {
+        Self { membership: HyParView::new(me, options, seed), layer, sends: Sends::default() }
+    }
+
+    pub fn membership(&self) -> &HyParView<I> {
+        &self.membership
+    }
+
+    pub fn layer(&self) -> &L {
+        &self.layer
+    }
+
+    /// Starts the node.
+    pub fn start(&mut self, now: Time, net: &mut impl Net<I, L::Msg>) {
+        self.membership.start(now);
+        self.carry_out(now, net);
+    }
+
+    /// Joins the overlay of `contact`. The node repeats the request until the contact answers.
+    pub fn join(&mut self, now: Time, contact: I, net: &mut impl Net<I, L::Msg>) {
+        self.membership.join(now, contact);
+        self.carry_out(now, net);
+    }
+
+    /// Removes a node that is known to have stopped from the passive view, until another node names it again. If
+    /// `contact` is set, it is removed from the contacts as well.
+    pub fn forget(&mut self, peer: I, contact: bool) {
+        self.membership.forget(peer, contact);
+    }
+
+    /// Leaves the overlay: disconnects from all neighbours, and does nothing until the node joins again.
+    pub fn leave(&mut self, now: Time, net: &mut impl Net<I, L::Msg>) {
+        self.membership.leave(now);
+        self.carry_out(now, net);
+    }
+
+    /// A link is up ([`Input::LinkUp`]).
+    pub fn link_up(&mut self, now: Time, peer: I, epoch: Epoch, net: &mut impl Net<I, L::Msg>) {
+        self.membership.link_up(now, peer, epoch);
+        self.carry_out(now, net);
+    }
+
+    /// A link is down, or could not be opened ([`Input::LinkDown`]).
+    pub fn link_down(&mut self, now: Time, peer: I, epoch: Epoch, why: Why, net: &mut impl Net<I, L::Msg>) {
+        self.membership.link_down(now, peer, epoch, why);
+        self.carry_out(now, net);
+    }
+
+    /// A message has arrived over a link.
+    pub fn received(
+        &mut self,
+        now: Time,
+        from: I,
+        message: Message<I, L::Msg>,
+        net: &mut impl Net<I, L::Msg>,
+    ) {
+        match message {
+            Message::Control(control) => {
+                self.membership.received(now, from, control);
+                self.carry_out(now, net);
+            }
+            Message::Payload(message) => {
+                if self.membership.accept_payload(now, from) {
+                    self.layer.handle(now, LayerInput::Message { from, message }, &mut self.sends);
+                    self.send_all(now, net);
+                }
+            }
+        }
+    }
+
+    /// A one-shot message has arrived.
+    pub fn received_one_shot(&mut self, now: Time, control: Control<I>, net: &mut impl Net<I, L::Msg>) {
+        self.membership.received_one_shot(now, control);
+        self.carry_out(now, net);
+    }
+
+    /// Does everything that is due. Early or repeated calls are harmless.
+    pub fn timeout(&mut self, now: Time, net: &mut impl Net<I, L::Msg>) {
+        if self.membership.deadline().is_some_and(|deadline| deadline <= now) {
+            self.membership.timeout(now);
+            self.carry_out(now, net);
+        }
+        if self.layer.deadline().is_some_and(|deadline| deadline <= now) {
+            self.layer.handle(now, LayerInput::Timeout, &mut self.sends);
+            self.send_all(now, net);
+        }
+    }
+
+    /// The time at which [`Node::timeout`] has to be called.
+    pub fn deadline(&self) -> Option<Time> {
+        match (self.membership.deadline(), self.layer.deadline()) {
+            (Some(one), Some(other)) => Some(one.min(other)),
+            (one, other) => one.or(other),
+        }
+    }
+
+    /// Names and values of the counters of the membership and the layer.
+    pub fn counters(&self) -> Vec<(&'static str, u64)> {
+        [self.membership.counters(), self.layer.counters()].concat()
+    }
+
+    /// Calls `act` with the layer, and then sends the messages that it has put into [`Sends`].
+    pub fn act<R>(
+        &mut self,
+        now: Time,
+        net: &mut impl Net<I, L::Msg>,
+        act: impl FnOnce(&mut L, &mut Sends<I, L::Msg>) -> R,
+    ) -> R {
+        let result = act(&mut self.layer, &mut self.sends);
+        self.send_all(now, net);
+        result
+    }
+
+    /// Carries out the effects of the membership in order, and passes changes of the active view to the layer.
+    fn carry_out(&mut self, now: Time, net: &mut impl Net<I, L::Msg>) {
+        let mut changed = false;
+        for effect in self.membership.take_effects() {
+            match effect {
+                Effect::Link(peer) => net.link(peer),
+                Effect::Unlink(peer) => net.unlink(peer),
+                Effect::Send(peer, control) => net.send(peer, Message::Control(control)),
+                Effect::Post(peer, control) => net.post(peer, Message::Control(control)),
+                Effect::Up(peer) => {
+                    changed = true;
+                    self.layer.handle(now, LayerInput::LinkUp(peer), &mut self.sends);
+                    self.send_all(now, net);
+                }
+                Effect::Down(peer, reason) => {
+                    changed = true;
+                    self.layer.handle(now, LayerInput::LinkDown(peer, reason), &mut self.sends);
+                    self.send_all(now, net);
+                }
+            }
+        }
+        if changed {
+            net.note(|| {
+                let active: Vec<String> = self.membership.active().map(|peer| peer.to_string()).collect();
+                format!("active {}", active.join(","))
+            });
+        }
+    }
+
+    fn send_all(&mut self, now: Time, net: &mut impl Net<I, L::Msg>) {
+        for (peer, message) in self.sends.messages.drain(..) {
+            if self.membership.may_send(now, peer) {
+                net.send(peer, Message::Payload(message));
+            }
+        }
+    }
+}
+
+/// In the simulator the id of a node is its number. Commands: `join <number>`, `leave`, and those of the layer.
+impl<L: Layer<Peer>> Agent for Node<Peer, L> {
+    type Msg = Message<Peer, L::Msg>;
+
+    fn handle(&mut self, now: Time, input: Input<'_, Self::Msg>, out: &mut Outbox<Self::Msg>) {
+        match input {
+            Input::Message { port: ONE_SHOT_PORT, message: Message::Control(control), .. } => {
+                self.received_one_shot(now, control, out);
+            }
+            Input::Message { port: ONE_SHOT_PORT, .. } => {}
+            Input::Message { from, message, .. } => self.received(now, from, message, out),
+            Input::Timeout => self.timeout(now, out),
+            Input::Start => self.start(now, out),
+            Input::LinkUp { peer, epoch } => self.link_up(now, peer, epoch, out),
+            Input::LinkDown { peer, epoch, why } => self.link_down(now, peer, epoch, why, out),
+            Input::Commands { mut commands } => {
+                while let Some(line) = commands.peek().and_then(|line| std::str::from_utf8(line).ok()) {
+                    let contact = line.strip_prefix("join ").and_then(|contact| contact.parse().ok());
+                    match (contact, line) {
+                        (Some(contact), _) => self.join(now, contact, out),
+                        (None, "leave") => self.leave(now, out),
+                        (None, line)
+                            if self.act(now, out, |layer, sends| layer.command(now, line, sends)) => {}
+                        _ => break,
+                    }
+                    commands.take();
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        Node::deadline(self)
+    }
+
+    fn counters(&self) -> Vec<(&'static str, u64)> {
+        self.layer.counters()
+    }
+}
+
+impl<M: Wire> Net<Peer, M> for Outbox<Message<Peer, M>> {
+    fn link(&mut self, peer: Peer) {
+        Outbox::link(self, peer);
+    }
+
+    fn unlink(&mut self, peer: Peer) {
+        Outbox::unlink(self, peer);
+    }
+
+    fn send(&mut self, peer: Peer, message: Message<Peer, M>) {
+        Outbox::send(self, Dest::from(peer), message);
+    }
+
+    fn post(&mut self, peer: Peer, message: Message<Peer, M>) {
+        Outbox::post(self, (peer, ONE_SHOT_PORT), message);
+    }
+
+    fn note(&mut self, text: impl FnOnce() -> String) {
+        Outbox::note(self, text);
+    }
+}

@@ -1,0 +1,152 @@
+//! The experiments of the two papers, repeated with the agents that real servers run. Reports show the figures of
+//! the authors, of others, and ours side by side.
+//!
+//! An [`Experiment`] consists of independent [`Unit`]s, which can run in any order and in parallel. Each
+//! produces [`Sample`]s, and the samples of all units make one [`Report`]. Nothing here reads a clock or
+//! starts a thread; the command line does that, and also measures the costs.
+
+mod bespoke;
+mod churn;
+mod graph;
+mod healing;
+mod network;
+mod paper;
+mod partition;
+mod plot;
+mod plumtree;
+mod reliability;
+mod report;
+mod samples;
+mod shape;
+
+use std::time::Duration;
+
+use ovid_sim::FailureModel;
+
+pub use self::bespoke::Bespoke;
+use self::graph::Graph;
+use self::network::Network;
+pub use self::plot::{Axis, Plot, Series};
+pub use self::report::{Goal, Report, Table};
+pub use self::samples::{Sample, Samples, float, shown, thousands};
+use crate::{NoLayer, Options};
+
+/// The parameters of an experiment.
+#[derive(Clone, Debug)]
+pub struct Setup {
+    /// The number of nodes.
+    #[doc(hidden)]
+    pub nodes: u32,
+    /// The first seed.
+    #[doc(hidden)]
+    pub seed: u64,
+    /// The number of seeds.
+    #[doc(hidden)]
+    pub seeds: u64,
+    /// How the death of a neighbour is detected.
+    #[doc(hidden)]
+    pub failure_model: FailureModel,
+    /// The overlay's options.
+    #[doc(hidden)]
+    pub options: Options,
+    /// The number of broadcasts after a failure.
+    #[doc(hidden)]
+    pub broadcasts: u32,
+    /// How long each message and each connection attempt takes: the unit of time in the papers' simulator.
+    #[doc(hidden)]
+    pub latency: Duration,
+}
+
+/// An independent part of an experiment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Unit {
+    /// The seed of all its random choices.
+    pub seed: u64,
+    /// The setting that is compared: a percentage of failures, or a variant.
+    pub level: u64,
+}
+
+/// One of the papers' experiments.
+pub trait Experiment: Sync {
+    /// The name by which the command line calls it.
+    fn name(&self) -> &'static str;
+
+    /// Whether it needs keep-alives.
+    fn needs_keep_alive(&self) -> bool {
+        false
+    }
+
+    /// The settings that it compares; by default only one.
+    fn levels(&self) -> Vec<u64> {
+        vec![0]
+    }
+
+    /// Its units: one for each level and seed, grouped by level.
+    fn units(&self, setup: &Setup) -> Vec<Unit> {
+        let seeds = |level: u64| {
+            (0..setup.seeds).map(move |number| Unit { seed: setup.seed.wrapping_add(number), level })
+        };
+        self.levels().into_iter().flat_map(seeds).collect()
+    }
+
+    /// Runs a unit.
+    fn run(&self, setup: &Setup, unit: Unit) -> Vec<Sample>;
+
+    /// Summarises the samples of all units.
+    fn report(&self, setup: &Setup, samples: &Samples) -> Report;
+}
+
+/// All experiments, in the order of the papers.
+pub fn all() -> [&'static dyn Experiment; 7] {
+    [
+        &reliability::Reliability,
+        &healing::Healing,
+        &shape::Degree,
+        &shape::Paths,
+        &plumtree::Trees,
+        &churn::Churn,
+        &partition::Partition,
+    ]
+}
+
+/// Builds an overlay without broadcasts and lets it shuffle, to measure the costs. Returns the number of
+/// messages for joining, and in total.
+pub fn built(setup: &Setup, seed: u64, cycles: u32) -> (u64, u64) {
+    let mut network = Network::joined(setup, seed, |_, _| NoLayer);
+    let joining = network.world.figures().messages;
+    network.cycles(cycles);
+    (joining, network.world.figures().messages)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    pub(super) fn setup(nodes: u32) -> Setup {
+        Setup {
+            nodes,
+            seed: 1,
+            seeds: 2,
+            failure_model: FailureModel::Rst,
+            options: Options { early_shuffles: 0, keep_alive: Duration::ZERO, ..Options::default() },
+            broadcasts: 10,
+            latency: Duration::from_micros(100),
+        }
+    }
+
+    #[test]
+    fn each_level_is_run_with_each_seed() {
+        let units = reliability::Reliability.units(&setup(10));
+        let units: Vec<(u64, u64)> = units.iter().map(|unit| (unit.level, unit.seed)).collect();
+        assert_eq!(units[..4], [(10, 1), (10, 2), (20, 1), (20, 2)]);
+        assert_eq!(units.len(), 2 * reliability::Reliability.levels().len());
+    }
+
+    #[test]
+    fn no_two_experiments_have_one_name() {
+        let mut names: Vec<&str> = all().iter().map(|experiment| experiment.name()).collect();
+        names.sort_unstable();
+        names.dedup();
+        assert_eq!(names.len(), all().len());
+    }
+}

@@ -1,0 +1,165 @@
+//! The service: how servers join, and what their users do.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use ovid_agent::rng::{Probability, Rng};
+use ovid_agent::{Peer, Session};
+use ovid_sim::{Checker, Delay, Plan, Service, Settings, Severity, World};
+
+use super::checkers::{Alive, Connected, Degrees, LayerContract, Links, Order, Reach, Views};
+use super::flaw::Flaw;
+use super::member::{Member, options};
+use crate::Options;
+
+#[derive(Debug)]
+pub(super) struct Overlay {
+    servers: u32,
+    optimise_period: Duration,
+    flaw: Option<Flaw>,
+    /// The incarnation of each server.
+    incarnations: BTreeMap<Peer, u64>,
+    /// The servers that have left and not joined again.
+    left: BTreeSet<Peer>,
+    /// The servers that broadcast repeatedly in the end.
+    speakers: Vec<Peer>,
+    /// Draws the initial contacts and the speakers.
+    rng: Rng,
+}
+
+impl Overlay {
+    pub(super) fn new(plan: &Plan, optimise_period: Duration, flaw: Option<Flaw>) -> Self {
+        let mut rng = Rng::new(plan.seed ^ OVERLAY);
+        let mut speakers: Vec<Peer> = (0..plan.servers).map(Peer).collect();
+        rng.shuffle(&mut speakers);
+        speakers.truncate(SPEAKERS);
+        let (incarnations, left) = (BTreeMap::new(), BTreeSet::new());
+        Self { servers: plan.servers, optimise_period, flaw, incarnations, left, speakers, rng }
+    }
+
+    fn make_member(&mut self, me: Peer, seed: u64, contacts: Vec<Peer>) -> Member {
+        let incarnation = self.incarnations.entry(me).or_default();
+        // A server that others consider dead also increases its incarnation; these numbers stay below that of
+        // the next restart.
+        *incarnation += 1_000_000;
+        let options = Options { optimise_period: self.optimise_period, ..options() };
+        Member::new(me, *incarnation, seed, options, contacts, self.flaw)
+    }
+
+    /// A random other server, and one that all servers use. Without a common contact, two groups could form
+    /// that do not know each other and could never be joined.
+    fn contacts(&self, me: Peer, rng: &mut Rng) -> Vec<Peer> {
+        let picky = self.flaw == Some(Flaw::Picky);
+        let fits = |peer: &Peer| *peer != me && (!picky || peer.0 % 2 == me.0 % 2);
+        let others: Vec<Peer> = (0..self.servers).map(Peer).filter(fits).collect();
+        rng.pick(&others).into_iter().chain(others.first()).copied().collect()
+    }
+
+    /// Lets a server that has left join again.
+    fn join(&self, world: &mut World<Member>, peer: Peer, rng: &mut Rng) {
+        for contact in self.contacts(peer, rng) {
+            world.command(peer, USER, &format!("join {contact}"));
+        }
+    }
+}
+
+impl Service for Overlay {
+    type Agent = Member;
+
+    fn make(&mut self, peer: Peer, seed: u64) -> Member {
+        self.left.remove(&peer);
+        let contacts = self.contacts(peer, &mut Rng::new(seed));
+        // The seed must differ from the one that selected the contact.
+        self.make_member(peer, !seed, contacts)
+    }
+
+    /// All servers join through the first one. In some runs they join one after the other, in others all at
+    /// once, which leaves islands.
+    fn build(&mut self, world: &mut World<Member>, plan: &Plan) {
+        let pause = Duration::from_millis([0, 5, 40][self.rng.index(3)]);
+        for peer in (0..plan.servers).map(Peer) {
+            let picky = self.flaw == Some(Flaw::Picky);
+            let first = if picky { Peer(peer.0 % 2) } else { Peer(0) };
+            let contacts = Some(first).filter(|first| *first != peer).into_iter().collect();
+            let member = self.make_member(peer, world.seed_for(peer), contacts);
+            world.add(member);
+            world.run_until(world.now() + pause);
+        }
+    }
+
+    fn act(&mut self, world: &mut World<Member>, step: u64, rng: &mut Rng) {
+        let Some(&peer) = rng.pick(&world.peers().collect::<Vec<_>>()) else { return };
+        if !world.is_alive(peer) {
+            return;
+        }
+        if self.left.remove(&peer) {
+            self.join(world, peer, rng);
+        } else if rng.chance(LEAVES) && self.servers > 1 {
+            self.left.insert(peer);
+            world.command(peer, USER, "leave");
+        } else {
+            world.command(peer, USER, &format!("broadcast {step}"));
+        }
+    }
+
+    fn checkers(&mut self) -> Vec<Box<dyn Checker<Member>>> {
+        vec![
+            Box::new(Views::default()),
+            Box::new(LayerContract),
+            Box::new(Order::default()),
+            Box::new(Links::default()),
+            Box::new(Connected),
+            Box::new(Degrees),
+            Box::new(Reach::new(&self.speakers)),
+            Box::new(Alive),
+        ]
+    }
+
+    /// The servers that have left join again, and some servers begin to broadcast repeatedly.
+    fn last_act(&mut self, world: &mut World<Member>) {
+        for peer in std::mem::take(&mut self.left) {
+            let mut rng = self.rng.fork();
+            self.join(world, peer, &mut rng);
+        }
+        for &speaker in &self.speakers {
+            world.command(speaker, USER, "speak");
+        }
+    }
+
+    fn pace(&self) -> Delay {
+        Delay::uniform_ms(0, 60)
+    }
+
+    /// Some faults last longer than the silence that a neighbour is allowed, and longer than it takes to
+    /// consider a server unreachable.
+    fn severity(&self, plan: &Plan) -> Severity {
+        let usual = Severity::of(plan);
+        Severity { longest: usual.longest * 5, ..usual }
+    }
+
+    /// Long tails of delays are cut below the keep-alive interval. A neighbour whose keep-alive takes longer
+    /// is dropped, and with a longer tail that would keep happening after all faults have ended.
+    fn settings(&self, plan: &Plan) -> Settings {
+        let mut settings = Settings::of(plan);
+        if let Delay::LongTailed { usual_excess, .. } = &mut settings.delay {
+            *usual_excess = Duration::from_micros(250);
+        }
+        settings.distance = Some(DISTANCE).filter(|_| !self.optimise_period.is_zero());
+        settings
+    }
+
+    fn patience(&self) -> Duration {
+        // Deliberately broken servers are not expected to succeed, so the run ends earlier.
+        Duration::from_secs(if self.flaw.is_none() { 60 } else { 12 })
+    }
+}
+
+/// The probability that a server leaves instead of broadcasting.
+const LEAVES: Probability = Probability::percent(3);
+/// The additional travel time between servers if links are optimised.
+pub(super) const DISTANCE: Delay = Delay::uniform_ms(0, 40);
+/// The number of servers that broadcast repeatedly in the end.
+const SPEAKERS: usize = 5;
+const USER: Session = Session(0);
+/// An arbitrary number that seeds are unlikely to be close to.
+const OVERLAY: u64 = 0x6F76_6572_6C61_7973;

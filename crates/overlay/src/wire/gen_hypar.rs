@@ -1,0 +1,429 @@
+//! The wire format of `gen_hypar`, so that its nodes and ours form one overlay.
+//!
+//! Both follow the rules of the papers. The following have no field in those frames and are left out: answers to
+//! `JOIN` and `JOINREPLY`, numbers of shuffles, names of islands, and probes. The id of a node is an IPv4 address. A
+//! shuffle there lists its origin as the first id as well; here the origin has a field of its own.
+//!
+//! The side that dials sends all that is needed for the link, and the other side does not introduce itself. So a dialled
+//! link is up as soon as it is connected. A link that came in is up with its first frame, which names the peer.
+
+use std::net::{IpAddr, SocketAddr, SocketAddrV4};
+use std::time::Duration;
+
+use bytes::Bytes;
+use ovid_agent::WireError;
+use ovid_agent::grid::BoxAddress;
+use ovid_agent::wire::{HYPAR_OPENER, HyparCutter, HyparFrame};
+
+use super::{Arrival, Channel, Greeting, Identity, OneShot, WireFormat};
+use crate::{BroadcastMessage, Control, Message, ServiceMessage};
+
+/// The format of one node.
+#[derive(Debug)]
+pub(super) struct GenHypar {
+    me: BoxAddress,
+    frame_bytes_max: usize,
+}
+
+/// One connection.
+#[derive(Debug)]
+struct Connection {
+    me: BoxAddress,
+    cutter: HyparCutter,
+    turn: Turn,
+    /// Whether the frame that gives the purpose of the connection is still to come.
+    is_new: bool,
+    /// What is to be reported next.
+    greeting: Option<Greeting>,
+    first: Option<Control<BoxAddress>>,
+}
+
+/// Which side may send what next. The first frame says what the connection is for. If it is a request, the next frame of
+/// the other side is the answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Turn {
+    /// Both sides may send any message that belongs on a link.
+    Free,
+    /// This node has dialled, and has not sent its first frame.
+    Open,
+    /// This node waits for the answer to its request.
+    Asked,
+    /// The peer waits for an answer.
+    Answer,
+}
+
+/// Some nodes send no keep-alives. So a frozen one can only be detected by what it does not read.
+const STUCK_AFTER: Duration = Duration::from_secs(10);
+
+impl GenHypar {
+    pub(super) fn new(identity: &Identity) -> Self {
+        Self { me: identity.me, frame_bytes_max: identity.message_bytes_max }
+    }
+}
+
+impl<M: Plain> WireFormat<M> for GenHypar {
+    fn accept(&self) -> Box<dyn Channel<M>> {
+        let cutter = HyparCutter::accepted(self.frame_bytes_max);
+        let (greeting, first) = (None, None);
+        Box::new(Connection { me: self.me, cutter, turn: Turn::Free, is_new: true, greeting, first })
+    }
+
+    fn dial(&self, peer: BoxAddress) -> (Box<dyn Channel<M>>, Bytes) {
+        let cutter = HyparCutter::dialled(self.frame_bytes_max);
+        let greeting = Some(Greeting::Link { from: peer, life: NO_LIFE });
+        let connection =
+            Connection { me: self.me, cutter, turn: Turn::Open, is_new: false, greeting, first: None };
+        (Box::new(connection), Bytes::from_static(HYPAR_OPENER))
+    }
+
+    fn find(&self) -> Option<(Box<dyn Channel<M>>, Bytes)> {
+        None
+    }
+
+    /// Only answers to shuffles are sent in this way.
+    fn alone(&self, message: &OneShot<'_>) -> Option<Bytes> {
+        let OneShot::Control(control) = message else { return None };
+        let mut bytes = HYPAR_OPENER.to_vec();
+        frame_of(self.me, control)?.encode(&mut bytes);
+        Some(bytes.into())
+    }
+
+    fn reaches(&self, ip: IpAddr) -> bool {
+        ip.is_ipv4()
+    }
+
+    fn has_broadcasts(&self) -> bool {
+        false
+    }
+
+    fn stuck_after(&self) -> Option<Duration> {
+        Some(STUCK_AFTER)
+    }
+}
+
+impl<M: Plain> Channel<M> for Connection {
+    fn read(&mut self, bytes: &mut &[u8]) -> Result<Option<Arrival<M>>, WireError> {
+        if let Some(greeting) = self.greeting.take() {
+            return Ok(Some(Arrival::Greeting(greeting)));
+        }
+        if let Some(control) = self.first.take() {
+            return Ok(Some(match control {
+                Control::ShuffleReply { .. } => Arrival::Control(control),
+                control => Arrival::Message(Message::Control(control)),
+            }));
+        }
+        let frame = self.cutter.cut(bytes).map_err(|error| WireError::new(error.to_string()))?;
+        let Some(frame) = frame else { return Ok(None) };
+        match frame {
+            HyparFrame::Neighbour { .. } => self.turn = Turn::Answer,
+            HyparFrame::Answer { .. } => self.turn = Turn::Free,
+            _ => {}
+        }
+        if !std::mem::take(&mut self.is_new) {
+            return Ok(Some(decode::<M>(frame).map_or_else(Arrival::Garbled, Arrival::Message)));
+        }
+        let greeting = match sender_of(&frame)? {
+            Some(from) => Greeting::Link { from, life: NO_LIFE },
+            None => Greeting::OneShot { from: None },
+        };
+        if let Message::Control(control) = decode::<M>(frame)? {
+            self.first = Some(control);
+        }
+        Ok(Some(Arrival::Greeting(greeting)))
+    }
+
+    fn pending_bytes(&self) -> usize {
+        self.cutter.pending_bytes()
+    }
+
+    fn welcome(&mut self) -> Option<Bytes> {
+        None
+    }
+
+    /// The node in Erlang would read this node's own request after the answer. If the answer were yes, it would have this node
+    /// as a neighbour twice, and crash when it loses one of them.
+    fn refusal(&mut self) -> Option<Bytes> {
+        (self.turn == Turn::Answer).then(|| bytes_of(&HyparFrame::Answer { accept: false }))
+    }
+
+    /// A request may have no place on the link: when two nodes send each other a request at the same time, one link
+    /// remains, and the request on it settles both.
+    fn message(&mut self, message: &Message<BoxAddress, M>) -> Option<Bytes> {
+        let frame = match message {
+            Message::Payload(message) => message.plain().map(HyparFrame::Message),
+            Message::Control(control) => frame_of(self.me, control),
+        }?;
+        self.turn = match (self.turn, &frame) {
+            (Turn::Open, HyparFrame::Neighbour { .. }) => {
+                self.cutter.expect_answer();
+                Turn::Asked
+            }
+            (Turn::Open, HyparFrame::Join(_) | HyparFrame::JoinReply(_))
+            | (Turn::Answer, HyparFrame::Answer { .. }) => Turn::Free,
+            (Turn::Free, frame) if belongs_on_a_link(frame) => Turn::Free,
+            _ => return None,
+        };
+        Some(bytes_of(&frame))
+    }
+
+    fn one_shot(&mut self, _: &OneShot<'_>) -> Option<Bytes> {
+        None
+    }
+
+    fn awaits_answer(&self) -> bool {
+        self.turn == Turn::Asked
+    }
+
+    fn owes_answer(&self) -> bool {
+        self.turn == Turn::Answer
+    }
+}
+
+/// Whether a frame can be sent at any time, rather than to open a connection or to answer.
+fn belongs_on_a_link(frame: &HyparFrame<'_>) -> bool {
+    match frame {
+        HyparFrame::Message(_)
+        | HyparFrame::ForwardJoin { .. }
+        | HyparFrame::Shuffle { .. }
+        | HyparFrame::Disconnect
+        | HyparFrame::KeepAlive => true,
+        HyparFrame::Join(_)
+        | HyparFrame::JoinReply(_)
+        | HyparFrame::Neighbour { .. }
+        | HyparFrame::Answer { .. }
+        | HyparFrame::ShuffleReply { .. } => false,
+    }
+}
+
+fn bytes_of(frame: &HyparFrame<'_>) -> Bytes {
+    let mut bytes = Vec::new();
+    frame.encode(&mut bytes);
+    bytes.into()
+}
+
+/// A message of a layer that can be reduced to bytes for one neighbour. Nodes of `gen_hypar` exchange nothing else.
+pub trait Plain: Sized {
+    /// The bytes, if the message consists of nothing else.
+    fn plain(&self) -> Option<&[u8]>;
+
+    /// The message for bytes that a neighbour has sent.
+    fn from_plain(bytes: &[u8]) -> Self;
+}
+
+/// Nodes of `gen_hypar` understand messages to one neighbour, and no other message of a broadcast.
+impl<I> Plain for BroadcastMessage<I> {
+    fn plain(&self) -> Option<&[u8]> {
+        if let Self::Direct(bytes) = self { Some(bytes) } else { None }
+    }
+
+    fn from_plain(bytes: &[u8]) -> Self {
+        Self::Direct(Bytes::copy_from_slice(bytes))
+    }
+}
+
+impl<I> Plain for ServiceMessage<I> {
+    fn plain(&self) -> Option<&[u8]> {
+        if let Self::Broadcast(message) = self { message.plain() } else { None }
+    }
+
+    fn from_plain(bytes: &[u8]) -> Self {
+        Self::Broadcast(BroadcastMessage::from_plain(bytes))
+    }
+}
+
+/// Decodes a frame. After an error, the peer is at fault.
+fn decode<M: Plain>(frame: HyparFrame<'_>) -> Result<Message<BoxAddress, M>, WireError> {
+    Ok(Message::Control(match frame {
+        HyparFrame::Message(payload) => return Ok(Message::Payload(M::from_plain(payload))),
+        HyparFrame::Join(_) => Control::Join,
+        HyparFrame::JoinReply(_) => Control::JoinReply,
+        HyparFrame::Neighbour { high, .. } => Control::Neighbour { high },
+        HyparFrame::Answer { accept } => Control::NeighbourReply { accept },
+        HyparFrame::ForwardJoin { joiner, ttl } => Control::ForwardJoin { joiner: reachable(joiner)?, ttl },
+        HyparFrame::Shuffle { origin, ttl, ids } => {
+            let origin = reachable(origin)?;
+            let ids = all_reachable(&ids).filter(|id| *id != origin).collect();
+            Control::Shuffle { origin, number: NO_NUMBER, ttl, ids }
+        }
+        HyparFrame::ShuffleReply { ids } => {
+            Control::ShuffleReply { number: NO_NUMBER, ids: all_reachable(&ids).collect() }
+        }
+        HyparFrame::Disconnect => Control::Disconnect,
+        HyparFrame::KeepAlive => Control::KeepAlive(None),
+    }))
+}
+
+/// The sender of a frame, if the frame names it. It does so in the first frame on a connection that becomes a link.
+/// After an error, the peer is at fault.
+fn sender_of(frame: &HyparFrame<'_>) -> Result<Option<BoxAddress>, WireError> {
+    match frame {
+        HyparFrame::Join(sender)
+        | HyparFrame::JoinReply(sender)
+        | HyparFrame::Neighbour { asker: sender, .. } => reachable(*sender).map(Some),
+        _ => Ok(None),
+    }
+}
+
+/// The number of every shuffle, since the frames have no field for it.
+const NO_NUMBER: u32 = 0;
+/// The life of every node: the frames have no field for it.
+const NO_LIFE: u64 = 0;
+
+fn frame_of(me: BoxAddress, control: &Control<BoxAddress>) -> Option<HyparFrame<'static>> {
+    Some(match control {
+        Control::Join => HyparFrame::Join(v4(me)?),
+        Control::ForwardJoin { joiner, ttl } => HyparFrame::ForwardJoin { joiner: v4(*joiner)?, ttl: *ttl },
+        Control::JoinReply => HyparFrame::JoinReply(v4(me)?),
+        Control::Neighbour { high } => HyparFrame::Neighbour { asker: v4(me)?, high: *high },
+        Control::NeighbourReply { accept } => HyparFrame::Answer { accept: *accept },
+        Control::Shuffle { origin, number: _, ttl, ids } => {
+            let origin = v4(*origin)?;
+            // The Erlang node treats its origin like any other id in the list, and answers with the same number of
+            // ids.
+            let ids = std::iter::once(origin).chain(ids.iter().copied().filter_map(v4)).collect();
+            HyparFrame::Shuffle { origin, ttl: *ttl, ids }
+        }
+        Control::ShuffleReply { number: _, ids } => {
+            HyparFrame::ShuffleReply { ids: ids.iter().copied().filter_map(v4).collect() }
+        }
+        Control::Disconnect => HyparFrame::Disconnect,
+        Control::KeepAlive(_) => HyparFrame::KeepAlive,
+        Control::Probe { .. }
+        | Control::Ping { .. }
+        | Control::Pong { .. }
+        | Control::Optimise { .. }
+        | Control::Replace { .. }
+        | Control::ReplaceReply { .. }
+        | Control::Switch { .. } => return None,
+    })
+}
+
+fn v4(id: BoxAddress) -> Option<SocketAddrV4> {
+    match id.socket() {
+        SocketAddr::V4(address) => Some(address),
+        SocketAddr::V6(_) => None,
+    }
+}
+
+fn reachable(id: SocketAddrV4) -> Result<BoxAddress, WireError> {
+    let names_somebody = id.port() != 0 && !id.ip().is_unspecified();
+    names_somebody
+        .then(|| BoxAddress::new(id.into()))
+        .ok_or_else(|| WireError::new(format!("{id} is not the address of a node")))
+}
+
+/// The ids that can be addresses of nodes.
+fn all_reachable(ids: &[SocketAddrV4]) -> impl Iterator<Item = BoxAddress> {
+    ids.iter().filter_map(|id| reachable(*id).ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Island;
+
+    type Msg = Message<BoxAddress, Letters>;
+
+    /// A message that can be reduced to bytes if it consists of letters.
+    #[derive(Debug, PartialEq, Eq)]
+    struct Letters(Vec<u8>);
+
+    impl Plain for Letters {
+        fn plain(&self) -> Option<&[u8]> {
+            self.0.iter().all(u8::is_ascii_alphabetic).then_some(&self.0)
+        }
+
+        fn from_plain(bytes: &[u8]) -> Self {
+            Self(bytes.to_vec())
+        }
+    }
+
+    fn address(port: u16) -> BoxAddress {
+        BoxAddress::new(SocketAddr::from(([10, 0, 0, 1], port)))
+    }
+
+    /// Encodes and decodes `message` as node 7 would send it. Returns the sender, if the frame names it, and the
+    /// received message.
+    fn travel(message: &Msg) -> Option<(Option<BoxAddress>, Msg)> {
+        let frame = match message {
+            Message::Payload(letters) => letters.plain().map(HyparFrame::Message),
+            Message::Control(control) => frame_of(address(7), control),
+        };
+        let mut bytes = bytes_of(&frame?).to_vec();
+        let mut cutter = HyparCutter::dialled(1000);
+        match message {
+            Message::Control(
+                Control::Join | Control::JoinReply | Control::Neighbour { .. } | Control::ShuffleReply { .. },
+            ) => {
+                cutter = HyparCutter::accepted(1000);
+                bytes.splice(..0, *HYPAR_OPENER);
+            }
+            Message::Control(Control::NeighbourReply { .. }) => cutter.expect_answer(),
+            _ => {}
+        }
+        let frame = cutter.cut(&mut &bytes[..]).expect("a frame").expect("a whole one");
+        let sender = sender_of(&frame).expect("reachable");
+        Some((sender, decode(frame).expect("understood")))
+    }
+
+    #[test]
+    fn messages_arrive_unchanged_and_name_their_sender_if_they_open_a_connection() {
+        let opens = [Control::Join, Control::JoinReply, Control::Neighbour { high: true }];
+        for control in opens.into_iter().chain([Control::Neighbour { high: false }]) {
+            let message = Msg::Control(control);
+            assert_eq!(travel(&message), Some((Some(address(7)), message)));
+        }
+        let ids: Box<[BoxAddress]> = [address(1), address(2)].into();
+        for control in [
+            Control::ForwardJoin { joiner: address(3), ttl: 6 },
+            Control::NeighbourReply { accept: true },
+            Control::NeighbourReply { accept: false },
+            Control::Shuffle { origin: address(3), number: 0, ttl: 5, ids: ids.clone() },
+            Control::ShuffleReply { number: 0, ids },
+            Control::Disconnect,
+            Control::KeepAlive(None),
+        ] {
+            let message = Msg::Control(control);
+            assert_eq!(travel(&message), Some((None, message)));
+        }
+        let message = Msg::Payload(Letters(b"hello".to_vec()));
+        assert_eq!(travel(&message), Some((None, message)));
+    }
+
+    #[test]
+    fn data_without_a_field_in_gen_hypar_is_left_out() {
+        assert_eq!(travel(&Msg::Payload(Letters(b"1".to_vec()))), None);
+        let island = Island { root: address(1), beat: 2 };
+        assert_eq!(travel(&Msg::Control(Control::Probe { origin: address(1), island })), None);
+        let alive = travel(&Msg::Control(Control::KeepAlive(Some(island))));
+        assert_eq!(alive, Some((None, Msg::Control(Control::KeepAlive(None)))));
+        let v6: BoxAddress = "[2001:db8::1]:1".parse().expect("valid");
+        assert_eq!(travel(&Msg::Control(Control::ForwardJoin { joiner: v6, ttl: 1 })), None);
+        let ids = [v6, address(1)].into();
+        let reply = travel(&Msg::Control(Control::ShuffleReply { number: 9, ids }));
+        let ids = [address(1)].into();
+        assert_eq!(reply, Some((None, Msg::Control(Control::ShuffleReply { number: 0, ids }))));
+    }
+
+    #[test]
+    fn the_origin_is_the_first_id_of_a_gen_hypar_shuffle() {
+        let me = SocketAddrV4::new([10, 0, 0, 1].into(), 7);
+        let other = SocketAddrV4::new([10, 0, 0, 1].into(), 8);
+        let nobody = SocketAddrV4::new([10, 0, 0, 1].into(), 0);
+        let shuffle = Control::Shuffle { origin: address(7), number: 4, ttl: 5, ids: [address(8)].into() };
+        let frame = frame_of(address(7), &shuffle).expect("there is one");
+        assert_eq!(frame, HyparFrame::Shuffle { origin: me, ttl: 5, ids: vec![me, other] });
+        let frame = HyparFrame::Shuffle { origin: me, ttl: 5, ids: vec![me, nobody, other] };
+        let received: Msg = decode(frame).expect("understood");
+        let ids = [address(8)].into();
+        assert_eq!(received, Msg::Control(Control::Shuffle { origin: address(7), number: 0, ttl: 5, ids }));
+    }
+
+    #[test]
+    fn a_sender_with_an_invalid_address_is_refused() {
+        for text in ["10.0.0.1:0", "0.0.0.0:7"] {
+            let id = text.parse().expect("an address");
+            assert!(sender_of(&HyparFrame::Join(id)).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,221 @@
+//! The names of objects, and what a listing of them says about a history.
+
+use std::fmt;
+
+use super::Bucket;
+use super::objects::{self, Head};
+
+/// A time of the calendar, in milliseconds since 1970 (UTC).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Moment(pub u64);
+
+impl Moment {
+    /// Later than everything.
+    pub const END: Self = Self(u64::MAX);
+
+    /// The milliseconds since `earlier`; 0 if that is later.
+    pub(crate) fn since(self, earlier: Self) -> u64 {
+        self.0.saturating_sub(earlier.0)
+    }
+}
+
+impl fmt::Display for Moment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match i64::try_from(self.0).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok()) {
+            Some(time) => write!(f, "{time:.3}"),
+            None => f.write_str("end"),
+        }
+    }
+}
+
+/// The name of a history, which is that of its folder.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct HistoryId {
+    pub(super) number: u64,
+    /// That of the log which wrote it.
+    pub(super) identity: u64,
+}
+
+/// An object with entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Chunk {
+    pub(super) first: u64,
+    pub(super) last: u64,
+    /// The time of the last entry.
+    pub(super) at: Moment,
+    pub(super) bytes: u64,
+}
+
+/// A snapshot of the rows that cover the entries up to `index`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Snapshot {
+    pub(super) index: u64,
+    /// Tells uploads apart, so that their parts are never mixed.
+    pub(super) nonce: u64,
+    pub(super) parts: u64,
+    /// The first moment that can be restored from it.
+    pub(super) at: Moment,
+}
+
+/// An object with rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Part {
+    /// The index and the nonce of its snapshot.
+    pub(super) of: (u64, u64),
+    pub(super) number: u64,
+    pub(super) bytes: u64,
+}
+
+impl Snapshot {
+    pub(super) fn key(&self) -> (u64, u64) {
+        (self.index, self.nonce)
+    }
+}
+
+impl fmt::Display for HistoryId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{:016x}", self.number, self.identity)
+    }
+}
+
+impl HistoryId {
+    /// All histories of a log, the oldest first.
+    pub(super) fn all(bucket: &Bucket) -> anyhow::Result<Vec<Self>> {
+        let parse = |name: &String| {
+            let (number, identity) = name.split_once('-')?;
+            let id = Self { number: number.parse().ok()?, identity: u64::from_str_radix(identity, 16).ok()? };
+            (id.to_string() == *name).then_some(id)
+        };
+        let mut all: Vec<Self> = bucket.folders()?.iter().filter_map(parse).collect();
+        all.sort();
+        Ok(all)
+    }
+
+    pub(super) fn chunk(self, chunk: &Chunk) -> String {
+        format!("{self}/entries/{:020}-{}-{}", chunk.last, chunk.first, chunk.at.0)
+    }
+
+    pub(super) fn snapshot(self, Snapshot { index, nonce, parts, at }: &Snapshot) -> String {
+        format!("{self}/snapshots/{index:020}-{nonce}-{parts}-{}", at.0)
+    }
+
+    pub(super) fn part(self, (index, nonce): (u64, u64), number: u64) -> String {
+        format!("{self}/rows/{index:020}-{nonce}-{number}")
+    }
+
+    pub(super) fn head(self) -> String {
+        format!("{self}/head")
+    }
+
+    /// The chunks whose last entry is at least `from`, and lies before `before`.
+    pub(super) fn chunks(
+        self,
+        bucket: &Bucket,
+        from: Option<u64>,
+        before: Option<u64>,
+    ) -> anyhow::Result<Vec<Chunk>> {
+        let name = |index: u64| format!("{index:020}");
+        bucket.list(&format!("{self}/entries"), (from.map(name), before.map(name)), |name, bytes| {
+            let [last, first, at] = numbers(name)?;
+            (1..=last).contains(&first).then_some(Chunk { first, last, at: Moment(at), bytes })
+        })
+    }
+}
+
+/// The objects of one history, each kind ascending.
+#[derive(Debug)]
+pub struct History {
+    #[doc(hidden)]
+    pub id: HistoryId,
+    pub(super) snapshots: Vec<Snapshot>,
+    pub(super) parts: Vec<Part>,
+    /// They may overlap: an upload can succeed after its server has given up or lost the leadership.
+    pub(super) chunks: Vec<Chunk>,
+    head: Head,
+}
+
+impl History {
+    /// Lists all histories of a log, the oldest first.
+    #[doc(hidden)]
+    pub fn all(bucket: &Bucket) -> anyhow::Result<Vec<Self>> {
+        HistoryId::all(bucket)?.into_iter().map(|id| Self::list(bucket, id, false)).collect()
+    }
+
+    /// Lists a history. `recent` leaves out the chunks before the newest snapshot, which may be very many.
+    pub(super) fn list(bucket: &Bucket, id: HistoryId, recent: bool) -> anyhow::Result<Self> {
+        // Against the order of writing, so that nothing seems to be missing while a server uploads.
+        let head = objects::decode(&id.head(), bucket.get(&id.head())?).unwrap_or_default();
+        let snapshots = bucket.list(&format!("{id}/snapshots"), (None, None), |name, _| {
+            numbers(name).map(|[index, nonce, parts, at]| Snapshot { index, nonce, parts, at: Moment(at) })
+        })?;
+        let parts = bucket.list(&format!("{id}/rows"), (None, None), |name, bytes| {
+            numbers(name).map(|[index, nonce, number]| Part { of: (index, nonce), number, bytes })
+        })?;
+        let from = snapshots.last().filter(|_| recent).map(|snapshot| snapshot.index);
+        Ok(Self { id, chunks: id.chunks(bucket, from, None)?, snapshots, parts, head })
+    }
+
+    /// The first moment that can be restored; `None` before the first snapshot is complete.
+    #[doc(hidden)]
+    pub fn from(&self) -> Option<Moment> {
+        self.snapshots.iter().map(|snapshot| snapshot.at).min()
+    }
+
+    /// The last moment of which it has all entries.
+    #[doc(hidden)]
+    pub fn until(&self) -> Moment {
+        // A head that is behind may be that of a deposed leader.
+        let head = (self.head.index == self.last()).then_some(Moment(self.head.unix_ms));
+        let snapshot = self.snapshots.last().map(|snapshot| snapshot.at);
+        let chunk = self.chunks.iter().max_by_key(|chunk| chunk.last).map(|chunk| chunk.at);
+        head.max(snapshot).max(chunk).unwrap_or_default()
+    }
+
+    /// The last entry that was uploaded.
+    #[doc(hidden)]
+    pub fn last(&self) -> u64 {
+        let snapshot = self.snapshots.last().map(|snapshot| snapshot.index);
+        self.chunks.iter().map(|chunk| chunk.last).chain(snapshot).fold(self.head.index, u64::max)
+    }
+
+    #[doc(hidden)]
+    pub fn bytes(&self) -> u64 {
+        self.chunks.iter().map(|chunk| chunk.bytes).chain(self.parts.iter().map(|part| part.bytes)).sum()
+    }
+
+    /// Whether an object is missing that some moment needs.
+    #[doc(hidden)]
+    pub fn has_gaps(&self) -> bool {
+        self.snapshots.first().is_some_and(|first| self.reach(first.index) < self.last())
+            || !self.snapshots.iter().all(|snapshot| self.has_parts(snapshot))
+    }
+
+    pub(super) fn parts_of(&self, snapshot: &Snapshot) -> &[Part] {
+        let rest = &self.parts[self.parts.partition_point(|part| part.of < snapshot.key())..];
+        &rest[..rest.partition_point(|part| part.of == snapshot.key())]
+    }
+
+    pub(super) fn has_parts(&self, snapshot: &Snapshot) -> bool {
+        self.parts_of(snapshot).iter().map(|part| part.number).eq(0..snapshot.parts)
+    }
+
+    /// The chunks that follow the entry `index` without a gap.
+    pub(super) fn chunks_after(&self, mut index: u64) -> impl Iterator<Item = &Chunk> {
+        self.chunks.iter().filter(move |chunk| {
+            let follows = (chunk.first - 1..chunk.last).contains(&index);
+            if follows {
+                index = chunk.last;
+            }
+            follows
+        })
+    }
+
+    /// The last entry that follows the entry `index` without a gap.
+    pub(super) fn reach(&self, index: u64) -> u64 {
+        self.chunks_after(index).fold(index, |_, chunk| chunk.last)
+    }
+}
+
+fn numbers<const COUNT: usize>(name: &str) -> Option<[u64; COUNT]> {
+    name.split('-').map(|number| number.parse().ok()).collect::<Option<Vec<u64>>>()?.try_into().ok()
+}

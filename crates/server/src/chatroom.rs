@@ -1,0 +1,232 @@
+//! The chatroom of the lab: every server keeps a log of all messages it has received, including its own.
+//!
+//! **Problem.** A message broadcast at one server enters the logs of all servers that are alive, in the sender's order
+//! (FIFO broadcast). A restarted server begins with an empty log and does not catch up.
+//!
+//! **State.** The log, append-only, with a limit in bytes.
+//!
+//! **Messages.** `msg <sender> <contents>`, one a broadcast, to every linked server.
+//!
+//! **Invariants.** A broadcast is in the sender's own log before the next command is read. Messages of one sender enter
+//! every log in the order in which they were broadcast, each at most once. Both rely on the link: it is one ordered
+//! stream, and each of its lines is delivered exactly once. A message keeps all its bytes, a carriage return at its end
+//! included.
+//!
+//! Source: Cornell CS 5414, "Lab 0: Chat Room". Unlike there, the log has a limit. Beyond it, broadcasts are refused
+//! and messages of other servers are dropped, and both are counted. A chatroom for long runs drops its oldest messages
+//! instead.
+
+mod command;
+mod log;
+
+use ::log::{Level, debug, info, log_enabled, warn};
+use bytes::Bytes;
+use ovid_agent::time::Time;
+use ovid_agent::{Agent, Audience, Commands, Input, NoMessage, Outbox, seldom};
+
+use self::command::{Command, CommandError};
+pub use self::log::{LogFull, MessageLog};
+
+/// The commands of a chatroom, for help texts.
+pub const COMMANDS: &str = "get, broadcast <message>";
+
+/// One server's part of the chatroom.
+#[derive(Debug)]
+pub struct Chatroom {
+    log: MessageLog,
+    /// `msg <own id> `, the prefix of each line to other servers.
+    msg_prefix: Vec<u8>,
+    refused_broadcasts: u64,
+    dropped_messages: u64,
+    bad_broadcasts: u64,
+}
+
+impl Agent for Chatroom {
+    type Msg = NoMessage;
+
+    fn handle(&mut self, _: Time, input: Input<'_, NoMessage>, out: &mut Outbox<NoMessage>) {
+        match input {
+            Input::Lines { from, lines } => {
+                if log_enabled!(Level::Debug) {
+                    self.deliver(lines.inspect(|contents| {
+                        debug!(
+                            "chatroom: message from={from} contents={:?}",
+                            String::from_utf8_lossy(contents)
+                        );
+                    }));
+                } else {
+                    self.deliver(lines);
+                }
+            }
+            Input::Commands { commands } => self.obey(commands, out),
+            _ => {}
+        }
+    }
+
+    fn counters(&self) -> Vec<(&'static str, u64)> {
+        vec![
+            ("messages", self.log.count()),
+            ("log_bytes", self.log.bytes() as u64),
+            ("broadcasts_refused", self.refused_broadcasts),
+            ("messages_dropped", self.dropped_messages),
+            ("messages_forgotten", self.log.forgotten()),
+        ]
+    }
+}
+
+impl Chatroom {
+    /// An empty chatroom. Its lines to other servers begin with `msg_prefix`, and its log holds at most `log_bytes_max`
+    /// bytes.
+    pub fn new(msg_prefix: Vec<u8>, log_bytes_max: usize) -> Self {
+        Self::with_log(msg_prefix, MessageLog::new(log_bytes_max))
+    }
+
+    /// As [`Chatroom::new`], but a full log drops its oldest messages.
+    pub fn dropping_oldest(msg_prefix: Vec<u8>, log_bytes_max: usize) -> Self {
+        Self::with_log(msg_prefix, MessageLog::dropping_oldest(log_bytes_max))
+    }
+
+    fn with_log(msg_prefix: Vec<u8>, log: MessageLog) -> Self {
+        let (refused_broadcasts, dropped_messages, bad_broadcasts) = (0, 0, 0);
+        Self { log, msg_prefix, refused_broadcasts, dropped_messages, bad_broadcasts }
+    }
+
+    pub fn log(&self) -> &MessageLog {
+        &self.log
+    }
+
+    /// Handles the commands for the chatroom, up to the first one that needs an answer.
+    fn obey(&mut self, mut commands: Commands<'_>, out: &mut Outbox<NoMessage>) {
+        let mut lines = Vec::with_capacity(commands.rest_bytes());
+        let request = loop {
+            if !log_enabled!(Level::Debug) {
+                self.broadcast(commands.run(b"broadcast "), &mut lines);
+            }
+            let Some(line) = commands.peek() else { break None };
+            match Command::parse(line) {
+                Ok(Command::Broadcast(contents)) => {
+                    debug!("chatroom: broadcast contents={:?}", String::from_utf8_lossy(contents));
+                    self.broadcast(std::iter::once(contents), &mut lines);
+                }
+                Ok(Command::Get) => {
+                    info!("chatroom: get session={}", commands.session().0);
+                    commands.take();
+                    break Some(commands.will_answer());
+                }
+                Err(CommandError::Broadcast(why)) => {
+                    if seldom::should_log(&mut self.bad_broadcasts) {
+                        let (session, so_far) = (commands.session().0, self.bad_broadcasts);
+                        warn!("chatroom: bad broadcast session={session} why=\"{why}\" so_far={so_far}");
+                    }
+                }
+                Err(CommandError::Unknown) => break None,
+            }
+            commands.take();
+        };
+        if !lines.is_empty() {
+            // Do not reserve memory for all commands if only a few were broadcasts: the lines may wait for a slow
+            // server.
+            if lines.len() < lines.capacity() / 2 {
+                lines.shrink_to_fit();
+            }
+            out.send_lines(Audience::Everyone, Bytes::from(lines));
+        }
+        if let Some(request) = request {
+            out.reply_parts(request, self.get().collect());
+        }
+    }
+
+    /// Appends own messages to the log, and frames them in `lines` for the other servers. A message that a full log
+    /// refuses is not sent either.
+    fn broadcast<'a>(&mut self, messages: impl Iterator<Item = &'a [u8]>, lines: &mut Vec<u8>) {
+        for contents in messages {
+            if self.log.append(contents).is_ok() {
+                lines.extend_from_slice(&self.msg_prefix);
+                lines.extend_from_slice(contents);
+                lines.push(b'\n');
+            } else {
+                note_full(&mut self.refused_broadcasts, "broadcast refused");
+            }
+        }
+    }
+
+    /// Appends messages of another server to the log.
+    fn deliver<'a>(&mut self, messages: impl Iterator<Item = &'a [u8]>) {
+        for contents in messages {
+            if self.log.append(contents).is_err() {
+                note_full(&mut self.dropped_messages, "message dropped");
+            }
+        }
+    }
+
+    /// The answer to `get` without its newline: `messages <m1>,<m2>,...`, in consecutive parts. Nearly all of it is
+    /// shared with the log, not copied.
+    fn get(&self) -> impl Iterator<Item = Bytes> {
+        std::iter::once(Bytes::from_static(b"messages ")).chain(self.log.joined())
+    }
+}
+
+/// Counts and logs a message that did not fit into the log.
+#[cold]
+fn note_full(count: &mut u64, what: &str) {
+    if seldom::should_log(count) {
+        warn!("chatroom: the log is full, {what} so_far={count}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ovid_agent::{Output, Request, Session, Taken};
+
+    use super::*;
+
+    fn answer(chatroom: &Chatroom) -> String {
+        let bytes: Vec<u8> = chatroom.get().flatten().collect();
+        String::from_utf8(bytes).expect("UTF-8")
+    }
+
+    fn messages<'a>(texts: &'a [&'a str]) -> impl Iterator<Item = &'a [u8]> {
+        texts.iter().map(|text| text.as_bytes())
+    }
+
+    #[test]
+    fn an_empty_log_answers_with_nothing_after_the_blank() {
+        assert_eq!(answer(&Chatroom::new(b"msg 0 ".to_vec(), 100)), "messages ");
+    }
+
+    #[test]
+    fn a_broadcast_is_in_the_own_log_and_framed_for_the_others() {
+        let mut chatroom = Chatroom::new(b"msg 7 ".to_vec(), 100);
+        let mut lines = Vec::new();
+        chatroom.broadcast(messages(&["a b", "ü"]), &mut lines);
+        assert_eq!(lines, "msg 7 a b\nmsg 7 ü\n".as_bytes());
+        chatroom.deliver(messages(&["msg 1 x"]));
+        assert_eq!(answer(&chatroom), "messages a b,ü,msg 1 x");
+    }
+
+    #[test]
+    fn lines_that_wait_for_a_slow_server_need_little_extra_memory() {
+        let mut chatroom = Chatroom::new(b"msg 0 ".to_vec(), 100);
+        let region = ["broadcast x\n", &"get\n".repeat(10_000)].concat();
+        let (taken, mut out) = (Taken::default(), Outbox::default());
+        let request = Request { session: Session(1), number: 0 };
+        let commands = Commands::new(region.as_bytes(), true, request, &taken);
+        chatroom.handle(Time::ZERO, Input::Commands { commands }, &mut out);
+        let Some(Output::Lines { lines, .. }) = out.drain().next() else { panic!("nothing was sent") };
+        assert_eq!(lines, "msg 0 x\n");
+        let room_bytes = Vec::from(lines).capacity();
+        assert!(room_bytes < 64, "{room_bytes}");
+    }
+
+    #[test]
+    fn a_full_log_refuses_and_counts_and_sends_nothing() {
+        let mut chatroom = Chatroom::new(b"msg 0 ".to_vec(), 8);
+        let mut lines = Vec::new();
+        chatroom.broadcast(messages(&["aaaa", "bbbb", "cc"]), &mut lines);
+        assert_eq!(lines, b"msg 0 aaaa\nmsg 0 cc\n");
+        assert_eq!(chatroom.refused_broadcasts, 1);
+        chatroom.deliver(messages(&["dd", ""]));
+        assert_eq!(chatroom.dropped_messages, 2);
+        assert_eq!(answer(&chatroom), "messages aaaa,cc");
+    }
+}

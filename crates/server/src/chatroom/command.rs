@@ -1,0 +1,60 @@
+//! The commands that a master sends to a chatroom.
+
+use ovid_agent::wire::is_utf8;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Command<'a> {
+    /// Answers with the log.
+    Get,
+    /// Adds this UTF-8 message to all logs. Not answered.
+    Broadcast(&'a [u8]),
+}
+
+/// A line that is no command of a chatroom.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum CommandError {
+    /// Unknown here. Another part of the server may know the command.
+    Unknown,
+    /// `broadcast` without a message or with invalid UTF-8. It is dropped without an answer, because a master of the
+    /// lab would take that for the answer to its next command.
+    Broadcast(&'static str),
+}
+
+impl<'a> Command<'a> {
+    /// Parses one line without its newline.
+    pub(super) fn parse(line: &'a [u8]) -> Result<Self, CommandError> {
+        let line = line.trim_ascii_start();
+        if let Some(rest) = line.strip_prefix(b"broadcast") {
+            return match rest {
+                [] | [b' '] => Err(CommandError::Broadcast("no message")),
+                [b' ', message @ ..] if is_utf8(message) => Ok(Self::Broadcast(message)),
+                [b' ', ..] => Err(CommandError::Broadcast("not UTF-8")),
+                [first, ..] if !first.is_ascii_whitespace() => Err(CommandError::Unknown),
+                rest if rest.trim_ascii().is_empty() => Err(CommandError::Broadcast("no message")),
+                _ => Err(CommandError::Broadcast("no blank after it")),
+            };
+        }
+        if line.trim_ascii_end() == b"get" { Ok(Self::Get) } else { Err(CommandError::Unknown) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_keeps_every_byte_after_the_blank() {
+        assert_eq!(Command::parse(b" broadcast  a b \r"), Ok(Command::Broadcast(b" a b \r")));
+        assert_eq!(Command::parse(b" get\r"), Ok(Command::Get));
+    }
+
+    #[test]
+    fn invalid_broadcasts_are_distinguished_from_unknown_commands() {
+        let bad = |line: &[u8]| matches!(Command::parse(line), Err(CommandError::Broadcast(_)));
+        assert!(bad(b"broadcast") && bad(b"broadcast ") && bad(b"broadcast\r") && bad(b"broadcast\tx"));
+        assert!(bad(b"broadcast \xff"));
+        for line in [&b"broadcasts x"[..], b"alive", b"", b"get x"] {
+            assert_eq!(Command::parse(line), Err(CommandError::Unknown));
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! `ovid server`, and what every command that runs a server shares: logging, errors, traces and the clock.
+
+pub mod files;
+mod logger;
+pub mod names;
+pub mod overlay;
+pub mod server;
+
+use std::io::IsTerminal;
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context, bail};
+use log::info;
+use ovid_agent::text::printable;
+use ovid_trace::{Event, What, Writer};
+
+use crate::reactor::{End, Reactor};
+use crate::server::Server;
+
+/// Prints an error with all its causes as one line on standard error.
+#[expect(clippy::print_stderr, reason = "the one place that prints errors of the command line")]
+pub fn report(error: &anyhow::Error) {
+    eprintln!("ovid: {}", printable(&format!("{error:#}"), "\n"));
+}
+
+/// Starts logging to standard error. `RUST_LOG` sets the level; if it is unset, the number of `-v` flags does.
+pub fn start_log(verbose: u8) {
+    let level = ["warn", "info", "debug", "trace"][usize::from(verbose.min(3))];
+    let logger = env_logger::Builder::from_env(env_logger::Env::default().default_filter_or(level)).build();
+    logger::start(logger);
+}
+
+/// Whether standard input is a terminal and this process is in its foreground. The terminal stops a background process that reads from it.
+pub fn in_foreground() -> bool {
+    let stdin = std::io::stdin();
+    stdin.is_terminal()
+        && rustix::termios::tcgetpgrp(&stdin).is_ok_and(|group| group == rustix::process::getpgrp())
+}
+
+/// Runs a server until it ends.
+pub fn run_server(reactor: &mut Reactor, server: &mut Server) -> anyhow::Result<ExitCode> {
+    match reactor.run(server)? {
+        End::Signal => info!("server: stopped by a signal"),
+        End::Stop => info!("server: stopped by a command"),
+        End::Crash => {
+            // A real crash: no destructors run, peers get no notice, and there is no exit status.
+            let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
+            bail!("the process outlived its own SIGKILL")
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Makes `reactor` write the trace of `server` to the file `path`. Its first event holds the calendar time at which the server's clock was zero.
+pub fn write_trace(reactor: &mut Reactor, path: &Path, server: &str) -> anyhow::Result<()> {
+    if let Some(folder) = path.parent() {
+        std::fs::create_dir_all(folder).with_context(|| format!("trace folder {}", folder.display()))?;
+    }
+    let file = std::fs::File::create(path).with_context(|| format!("trace {}", path.display()))?;
+    let unix_ns = u64::try_from(since_1970().as_nanos()).unwrap_or(u64::MAX);
+    let unix_ns = unix_ns.saturating_sub(reactor.now().as_nanos());
+    let mut writer = Writer::new(file, TRACE_BYTES_MAX);
+    writer.write(&Event { at_ns: 0, server: server.to_owned(), what: What::Origin { unix_ns } });
+    reactor.write_trace(writer);
+    Ok(())
+}
+
+/// The calendar time. It aligns the traces of several processes and distinguishes the incarnations of a server.
+#[expect(clippy::disallowed_methods, reason = "no timeout depends on it")]
+pub fn since_1970() -> Duration {
+    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
+}
+
+/// The maximum size of one server's trace, in bytes.
+const TRACE_BYTES_MAX: u64 = 1 << 30;

@@ -1,0 +1,44 @@
+//! The limit of open files, and how it is divided between kinds of connections.
+
+use anyhow::bail;
+use log::warn;
+
+use crate::server::Settings;
+
+/// Raises the limit of open files and fits `settings` to it. Links to the `servers` servers of the grid come first, so that idle masters and
+/// unidentified connections cannot use up their share. Those two share what is left, and connections of agents get the rest.
+pub fn fit_limit(mut settings: Settings, servers: usize) -> anyhow::Result<Settings> {
+    let Some(limit) = raise_limit().and_then(|limit| usize::try_from(limit).ok()) else {
+        return Ok(settings);
+    };
+    let left = limit.saturating_sub(servers + OWN_FILES);
+    let share = left / 2;
+    if share == 0 {
+        bail!("a limit of {limit} open files is too low for {servers} servers (ulimit -n)");
+    }
+    if settings.masters_max > share {
+        warn!("server: lowered the limit of masters masters_max={share} open_files_max={limit}");
+        settings.masters_max = share;
+    }
+    settings.links.strangers_max = settings.links.strangers_max.min(share);
+    let left = left.saturating_sub(settings.masters_max + settings.links.strangers_max);
+    settings.connections_max = settings.connections_max.min(left);
+    Ok(settings)
+}
+
+/// Raises the soft limit of open files to the hard limit, and returns it.
+fn raise_limit() -> Option<u64> {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+    let limit = getrlimit(Resource::Nofile);
+    let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
+    match setrlimit(Resource::Nofile, raised) {
+        Ok(()) => limit.maximum,
+        Err(error) => {
+            warn!("server: cannot raise the limit of open files why=\"{error}\"");
+            limit.current
+        }
+    }
+}
+
+/// Descriptors that are not connections (the poll, listeners, pipes, standard streams), with some to spare.
+const OWN_FILES: usize = 32;

@@ -1,0 +1,70 @@
+//! Log lines on standard error. They contain text from peers and clients, so control characters are escaped before they reach a terminal.
+
+use log::{Log, Metadata, Record};
+use ovid_agent::text::printable;
+
+/// Installs `logger`, with control characters in its lines escaped.
+pub(crate) fn start(logger: env_logger::Logger) {
+    let level = logger.filter();
+    // A program that has installed its own logger before keeps it.
+    if log::set_boxed_logger(Box::new(Safe(logger))).is_ok() {
+        log::set_max_level(level);
+    }
+}
+
+struct Safe<L>(L);
+
+impl<L: Log> Log for Safe<L> {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        self.0.enabled(metadata)
+    }
+
+    fn log(&self, record: &Record<'_>) {
+        if self.enabled(record.metadata()) {
+            let text = record.args().to_string();
+            self.0.log(
+                &Record::builder()
+                    .metadata(record.metadata().clone())
+                    .module_path(record.module_path())
+                    .file(record.file())
+                    .line(record.line())
+                    .args(format_args!("{}", printable(&text, "")))
+                    .build(),
+            );
+        }
+    }
+
+    fn flush(&self) {
+        self.0.flush();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Mutex;
+
+    use super::*;
+
+    /// Collects the lines that are logged.
+    #[derive(Default)]
+    struct Kept(Mutex<Vec<String>>);
+
+    impl Log for Kept {
+        fn enabled(&self, _: &Metadata<'_>) -> bool {
+            true
+        }
+
+        fn log(&self, record: &Record<'_>) {
+            self.0.lock().expect("whole").push(format!("{} {}", record.level(), record.args()));
+        }
+
+        fn flush(&self) {}
+    }
+
+    #[test]
+    fn control_characters_of_a_record_are_escaped() {
+        let logger = Safe(Kept::default());
+        logger.log(&Record::builder().level(log::Level::Warn).args(format_args!("a\x1b[2J\nb")).build());
+        assert_eq!(*logger.0.0.lock().expect("whole"), ["WARN a\\u{1b}[2J␤b"]);
+    }
+}

@@ -1,0 +1,60 @@
+//! Host names on the command line.
+
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::time::Duration;
+
+use crossbeam_channel::after;
+use log::{info, warn};
+use ovid_agent::grid::hosts;
+
+use crate::reactor::look_up;
+
+/// The first and the longest pause before a name is looked up again.
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// Parses `host:port`. A name is looked up only when a connection needs it.
+pub(crate) fn parse_address(text: &str) -> Result<SocketAddr, String> {
+    hosts::socket_of(text).ok_or_else(|| format!("expected HOST:PORT, not {text:?}"))
+}
+
+/// The address to listen on for a server that others know as `address`. If its own name cannot be resolved yet, this waits until it can.
+pub fn own_place(address: SocketAddr) -> SocketAddr {
+    let Some(name) = hosts::name_of(address.ip()) else { return address };
+    let mut pause = PAUSE_MIN;
+    loop {
+        let why = match look_up(&name) {
+            Ok(found) => match found.iter().find(|ip| is_of_this_machine(**ip)).or(found.first()) {
+                Some(ip) => return SocketAddr::new(*ip, address.port()),
+                None => "it has no address".to_owned(),
+            },
+            Err(error) => error.to_string(),
+        };
+        if pause == PAUSE_MIN {
+            warn!("server: waits until its own name can be resolved name={name} why=\"{why}\"");
+        } else {
+            info!("server: its own name cannot be resolved yet name={name} why=\"{why}\"");
+        }
+        let _ = after(pause).recv();
+        pause = (pause * 2).min(PAUSE_MAX);
+    }
+}
+
+/// Whether the address belongs to this machine: only then can a socket be bound to it.
+pub fn is_of_this_machine(ip: IpAddr) -> bool {
+    ip.is_loopback() || UdpSocket::bind((ip, 0)).is_ok()
+}
+
+/// Whether one of the addresses of a host belongs to this machine.
+#[cfg(feature = "full")]
+pub fn is_host_here(host: IpAddr) -> bool {
+    places_of(host).into_iter().any(is_of_this_machine)
+}
+
+/// All addresses of a host, or the host itself if it is an address. Empty if the name cannot be resolved now.
+pub fn places_of(host: IpAddr) -> Vec<IpAddr> {
+    match hosts::name_of(host) {
+        Some(name) => look_up(&name).unwrap_or_default(),
+        None => vec![host],
+    }
+}

@@ -1,0 +1,131 @@
+//! The command-line options of an overlay.
+
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use ovid_overlay::{Dialect, Options, OptionsError};
+
+/// The protocol between the servers of an overlay.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+#[value(rename_all = "snake_case")]
+pub(crate) enum Wire {
+    /// The protocol of ovid
+    Own,
+    /// The frames of the Erlang implementation: membership and messages to neighbours, no broadcasts, IPv4 only
+    GenHypar,
+}
+
+impl From<Wire> for Dialect {
+    fn from(wire: Wire) -> Self {
+        match wire {
+            Wire::Own => Self::Own,
+            Wire::GenHypar => Self::GenHypar,
+        }
+    }
+}
+
+// Named as in the paper. (A `///` comment here would replace the description of the command that uses them.)
+#[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "Overlay options, which have to be the same on all servers")]
+pub struct OverlayOptions {
+    /// The size of the active view: how many servers each one is connected to
+    #[arg(long, default_value_t = 5, value_name = "COUNT")]
+    active_size: usize,
+    /// The size of the passive view: how many other servers each one knows as replacements
+    #[arg(long, default_value_t = 30, value_name = "COUNT")]
+    passive_size: usize,
+    /// The active random walk length: how many steps the announcement of a new server travels
+    #[arg(long, default_value_t = 6, value_name = "STEPS")]
+    arwl: u8,
+    /// The passive random walk length: with how many steps left the new server is added to a passive view
+    #[arg(long, default_value_t = 3, value_name = "STEPS")]
+    prwl: u8,
+    /// How many servers of the active view a shuffle contains
+    #[arg(long, default_value_t = 3, value_name = "COUNT")]
+    k_active: usize,
+    /// How many servers of the passive view a shuffle contains
+    #[arg(long, default_value_t = 4, value_name = "COUNT")]
+    k_passive: usize,
+    /// The interval between the shuffles of a server, in milliseconds
+    #[arg(long, default_value_t = 10_000, value_name = "MS")]
+    shuffle_period_ms: u64,
+    /// How many of a server's first shuffles come early, each after half the interval of the next one [default: 6]
+    #[arg(long, value_name = "COUNT")]
+    early_shuffles: Option<u8>,
+    /// The interval between keep-alives, in milliseconds; a neighbour that is silent for three intervals has failed; 0 turns them off [default: 1000]
+    #[arg(long, value_name = "MS")]
+    keep_alive_ms: Option<u64>,
+    /// The time limit of a request before another server is asked, in milliseconds
+    #[arg(long, default_value_t = 10_000, value_name = "MS")]
+    timeout_ms: u64,
+    /// How many more addresses a server remembers, to rejoin when it has lost all others
+    #[arg(long, default_value_t = 256, value_name = "COUNT")]
+    memory_size: usize,
+    /// The interval between a server's searches for servers that a partition has separated from it, in milliseconds; 0 turns them off
+    #[arg(long, default_value_t = 10_000, value_name = "MS")]
+    probe_period_ms: u64,
+    /// The interval between attempts to replace a slow link by a faster one, in milliseconds; 0 turns them off
+    #[arg(long, default_value_t = 0, value_name = "MS")]
+    optimise_period_ms: u64,
+}
+
+impl OverlayOptions {
+    /// The options, or what is wrong with them.
+    pub fn options(&self) -> Result<Options, OptionsError> {
+        let options = Options {
+            active_size: self.active_size,
+            passive_size: self.passive_size,
+            arwl: self.arwl,
+            prwl: self.prwl,
+            k_active: self.k_active,
+            k_passive: self.k_passive,
+            shuffle_period: Duration::from_millis(self.shuffle_period_ms),
+            early_shuffles: self.early_shuffles.unwrap_or(Options::default().early_shuffles),
+            keep_alive: self.keep_alive_ms.map_or(Options::default().keep_alive, Duration::from_millis),
+            timeout: Duration::from_millis(self.timeout_ms),
+            memory_size: self.memory_size,
+            probe_period: Duration::from_millis(self.probe_period_ms),
+            optimise_period: Duration::from_millis(self.optimise_period_ms),
+            dialect: Dialect::Own,
+        };
+        options.check().map(|()| options)
+    }
+
+    /// Whether `--keep-alive-ms` was given.
+    pub fn has_keep_alive(&self) -> bool {
+        self.keep_alive_ms.is_some()
+    }
+
+    /// Whether `--early-shuffles` was given.
+    pub fn has_early_shuffles(&self) -> bool {
+        self.early_shuffles.is_some()
+    }
+
+    /// The value of `--optimise-period-ms`, if all other options have their defaults.
+    pub fn only_optimise_period(&self) -> Option<Duration> {
+        let options = self.options().ok()?;
+        let optimise_period = options.optimise_period;
+        (options == Options { optimise_period, ..Options::default() }).then_some(optimise_period)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Program {
+        #[command(flatten)]
+        overlay: OverlayOptions,
+    }
+
+    #[test]
+    fn the_options_have_the_defaults_of_the_agent() {
+        let options = Program::parse_from(["ovid"]).overlay.options();
+        assert_eq!(options, Ok(Options::default()));
+        let nonsense = Program::parse_from(["ovid", "--k-active", "9"]).overlay.options();
+        assert!(nonsense.is_err());
+    }
+}

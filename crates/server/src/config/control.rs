@@ -1,0 +1,54 @@
+//! Control addresses of boxes, and conflicts between the ports of boxes.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use ovid_agent::grid::{BoxAddress, hosts};
+
+use super::{BoxSettings, Configuration};
+
+impl BoxSettings {
+    /// The address for control connections to the box `on`. If it listens on every address, the box's own address is
+    /// used.
+    pub fn control_of(&self, on: BoxAddress) -> Option<SocketAddr> {
+        let control = self.control?;
+        let ip = if control.ip().is_unspecified() { on.ip() } else { control.ip() };
+        Some(SocketAddr::new(ip, control.port()))
+    }
+}
+
+/// A port of a box whose address is already in use.
+pub(super) struct Clash {
+    pub(super) on: BoxAddress,
+    /// The setting that names the port: `control` or `http`.
+    pub(super) setting: &'static str,
+    /// What is wrong, and what can be done.
+    pub(super) what: String,
+}
+
+/// All control and HTTP ports whose address is already in use.
+pub(super) fn clashes(configuration: &Configuration, boxes: impl Iterator<Item = BoxAddress>) -> Vec<Clash> {
+    let boxes: Vec<BoxAddress> = boxes.collect();
+    let mut taken: BTreeMap<SocketAddr, String> =
+        boxes.iter().map(|on| (on.socket(), format!("the box {on} itself"))).collect();
+    let mut clashes = Vec::new();
+    for on in boxes {
+        let settings = configuration.settings_of(on);
+        let http = settings.http.as_ref().map(|http| http.reached_at(on));
+        for (setting, at) in [("control", settings.control_of(on)), ("http", http)] {
+            let Some(at) = at else { continue };
+            let Some(other) = taken.get(&at) else {
+                taken.insert(at, format!("the {setting} of box {on}"));
+                continue;
+            };
+            let way_out = match setting {
+                "control" => "set another with \"control\" in an entry of type \"box\", or none with false",
+                _ => "choose another",
+            };
+            let at = hosts::shown(at);
+            let what = format!("the {setting} port {at} of box {on} is taken by {other}; {way_out}");
+            clashes.push(Clash { on, setting, what });
+        }
+    }
+    clashes
+}

@@ -1,0 +1,133 @@
+//! A mistake in a configuration, with its position.
+
+use std::fmt;
+
+use ovid_agent::text::{look_alike, printable};
+use thiserror::Error;
+
+/// A mistake in the text of a configuration. Nothing was created from it; the author of the text is at fault.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Error)]
+pub struct Finding {
+    /// The line, counted from 1.
+    pub line: usize,
+    /// The character in that line, counted from 1.
+    pub column: usize,
+    /// The path to the value: an agent's id, then names of fields. Empty if it concerns the text as a whole.
+    pub field: Vec<String>,
+    /// What is wrong, and what is expected.
+    pub what: String,
+}
+
+impl fmt::Display for Finding {
+    /// `line:column: field: what`.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}: ", self.line, self.column)?;
+        // An unchecked id may contain anything, but the output has to stay one line.
+        if !self.field.is_empty() {
+            write!(f, "{}: ", printable(&self.field.join("."), ""))?;
+        }
+        f.write_str(&printable(&self.what, ""))
+    }
+}
+
+/// Converts byte offsets in a text into lines and columns.
+#[derive(Debug)]
+pub(super) struct Places<'a> {
+    text: &'a str,
+    /// Where each line begins.
+    lines: Vec<usize>,
+    /// How many characters begin before each block of [`BLOCK_BYTES`], so that finding a column in a long line does
+    /// not read all of it.
+    characters: Vec<usize>,
+}
+
+const BLOCK_BYTES: usize = 256;
+
+impl<'a> Places<'a> {
+    pub(super) fn new(text: &'a str) -> Self {
+        let lines =
+            std::iter::once(0).chain(memchr::memchr_iter(b'\n', text.as_bytes()).map(|at| at + 1)).collect();
+        let mut characters = vec![0];
+        for block in text.as_bytes().chunks(BLOCK_BYTES) {
+            characters.push(characters.last().copied().unwrap_or_default() + count_characters(block));
+        }
+        Self { text, lines, characters }
+    }
+
+    /// A finding about the value that begins at the offset `at`.
+    pub(super) fn finding(&self, at: usize, field: &[&str], what: impl Into<String>) -> Finding {
+        let field = field.iter().map(|part| (*part).to_owned()).collect();
+        let (line, column) = self.line_and_column(at);
+        Finding { line, column, field, what: what.into() }
+    }
+
+    /// The line of the offset `at`, counted from 1.
+    pub(super) fn line(&self, at: usize) -> usize {
+        self.lines.partition_point(|begin| *begin <= at)
+    }
+
+    /// A hint if the line of the offset `at` has a character that looks like an ASCII one, which may be the mistake.
+    pub(super) fn look_alike(&self, at: usize) -> String {
+        let line = self.line(at);
+        let end = self.lines.get(line).copied().unwrap_or(self.text.len());
+        let Some(found) = look_alike(&self.text[self.lines[line - 1]..end]) else { return String::new() };
+        let seen = if found.is_whitespace() { String::new() } else { format!(" ({found})") };
+        format!("; the line has U+{:04X}{seen}: is a plain character meant?", u32::from(found))
+    }
+
+    /// The offset of the `column`-th byte of a line, both counted from 1.
+    pub(super) fn at(&self, line: usize, column: usize) -> usize {
+        let begin =
+            line.checked_sub(1).and_then(|line| self.lines.get(line)).copied().unwrap_or(self.text.len());
+        begin.saturating_add(column.saturating_sub(1)).min(self.text.len())
+    }
+
+    fn line_and_column(&self, at: usize) -> (usize, usize) {
+        let line = self.line(at);
+        (line, self.characters_before(at) - self.characters_before(self.lines[line - 1]) + 1)
+    }
+
+    fn characters_before(&self, at: usize) -> usize {
+        let at = at.min(self.text.len());
+        let block = at / BLOCK_BYTES;
+        self.characters[block] + count_characters(&self.text.as_bytes()[block * BLOCK_BYTES..at])
+    }
+}
+
+/// How many characters begin in these bytes. Each has one byte that is not a continuation byte.
+fn count_characters(bytes: &[u8]) -> usize {
+    bytes.iter().filter(|byte| **byte & 0xC0 != 0x80).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn columns_count_characters() {
+        let text = "a\näöb\n";
+        let places = Places::new(text);
+        let finding = places.finding(text.find('b').expect("there"), &["x", "attrs"], "wrong");
+        assert_eq!(finding.to_string(), "2:3: x.attrs: wrong");
+        assert_eq!(places.finding(0, &[], "wrong").to_string(), "1:1: wrong");
+        assert_eq!(places.finding(text.len(), &[], "end").to_string(), "3:1: end");
+        assert_eq!(places.at(2, 3), 4);
+        assert_eq!(places.at(9, 9), text.len());
+    }
+
+    #[test]
+    fn columns_of_long_lines_count_characters_too() {
+        let text = format!("ä\n{}", "aä€".repeat(300));
+        let places = Places::new(&text);
+        for (column, (at, _)) in text[3..].char_indices().enumerate() {
+            assert_eq!(places.line_and_column(3 + at), (2, column + 1));
+        }
+        assert_eq!(places.line_and_column(text.len()), (2, 901));
+    }
+
+    #[test]
+    fn a_finding_is_one_line() {
+        let finding = Places::new("").finding(0, &["a\nb"], "wrong");
+        assert_eq!(finding.to_string(), "1:1: a␤b: wrong");
+    }
+}

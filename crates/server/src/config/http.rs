@@ -1,0 +1,234 @@
+//! The HTTP port of a box itself, for its status page and its metrics.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use ovid_agent::HttpAccess;
+use ovid_agent::grid::{BoxAddress, hosts};
+use serde_json::{Value as Json, json};
+
+use super::mistakes::Mistakes;
+use super::tree::{Node, Value};
+use super::{BoxSettings, Configuration};
+
+/// The HTTP port of a box, for its status page and its metrics.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HttpPort {
+    /// The address to listen on. A host name is that of the box.
+    pub at: SocketAddr,
+    /// Whether connections are encrypted, with the box's certificate.
+    pub tls: bool,
+    /// Who may use the port.
+    pub access: HttpAccess,
+}
+
+const NAMES: [&str; 5] = ["at", "users", "tokens", "origins", "tls"];
+const EXPECTED: &str = "expected an address and a port such as \"127.0.0.1:8080\"";
+
+impl BoxSettings {
+    /// The address of the status page of the box `on`, for a browser.
+    pub fn page_of(&self, on: BoxAddress) -> Option<String> {
+        let http = self.http.as_ref()?;
+        let scheme = if http.tls { "https" } else { "http" };
+        Some(format!("{scheme}://{}/", hosts::shown(http.reached_at(on))))
+    }
+}
+
+impl Configuration {
+    /// The address of a box's status page, if it has one.
+    pub fn page_of(&self, on: BoxAddress) -> Option<String> {
+        self.settings.get(&on)?.page_of(on)
+    }
+}
+
+impl HttpPort {
+    /// The address for clients of the box `on`. If it listens on every address, the box's own address is used.
+    pub(super) fn reached_at(&self, on: BoxAddress) -> SocketAddr {
+        let ip = if self.at.ip().is_unspecified() { on.ip() } else { self.at.ip() };
+        SocketAddr::new(ip, self.at.port())
+    }
+
+    /// The form that a configuration file has.
+    pub(super) fn to_json(&self) -> Json {
+        let HttpAccess { users, tokens, origins } = &self.access;
+        json!({
+            "at": hosts::shown(self.at),
+            "users": users,
+            "tokens": tokens,
+            "origins": origins,
+            "tls": self.tls,
+        })
+    }
+}
+
+/// Parses the port of the box `on` for the entry `id`; `None` if it is invalid.
+pub(super) fn read(mistakes: &mut Mistakes<'_>, id: &str, on: BoxAddress, node: &Node) -> Option<HttpPort> {
+    let path = [id, "attrs", "http"];
+    let mut port = HttpPort { at: on.socket(), tls: false, access: HttpAccess::default() };
+    let Some(members) = node.members() else {
+        port.at = address(node, on).map_err(|what| mistakes.report(node.at, &path, what)).ok()?;
+        return Some(port);
+    };
+    let found = mistakes.count();
+    mistakes.unknown_names(members, &path, &NAMES);
+    if node.member("at").is_none() {
+        mistakes.report(node.at, &[id, "attrs", "http", "at"], format!("is missing; {EXPECTED}"));
+    }
+    for member in members {
+        let node = &member.node;
+        let read = match member.name.as_str() {
+            "at" => address(node, on).map(|at| port.at = at),
+            "users" => users(node).map(|users| port.access.users = users),
+            "tokens" => {
+                list(node, is_token, "a token without spaces").map(|tokens| port.access.tokens = tokens)
+            }
+            "origins" => {
+                let expected = "a site such as \"https://example.org\", without a path";
+                list(node, is_origin, expected).map(|origins| port.access.origins = origins)
+            }
+            "tls" => match &node.value {
+                Value::Bool(tls) => {
+                    port.tls = *tls;
+                    Ok(())
+                }
+                _ => Err(format!("expected true or false, found {}", node.sort())),
+            },
+            // Unknown names have been reported already.
+            _ => Ok(()),
+        };
+        if let Err(what) = read {
+            mistakes.report(node.at, &[id, "attrs", "http", &member.name], what);
+        }
+    }
+    (mistakes.count() == found).then_some(port)
+}
+
+fn address(node: &Node, on: BoxAddress) -> Result<SocketAddr, String> {
+    let Value::Text(text) = &node.value else { return Err(format!("{EXPECTED}, found {}", node.sort())) };
+    let at = hosts::socket_of(text).ok_or_else(|| format!("{EXPECTED}, not {text:?}"))?;
+    if at.port() == 0 {
+        return Err(format!("nobody can find port 0 in {text:?}; {EXPECTED}"));
+    }
+    let ip: IpAddr = match hosts::name_of(at.ip()) {
+        None => at.ip().to_canonical(),
+        Some(_) if at.ip() == on.ip() => at.ip(),
+        Some(name) if hosts::is_localhost(&name) => Ipv4Addr::LOCALHOST.into(),
+        Some(name) => return Err(format!("{name:?} is not the name of this box, which is {on}")),
+    };
+    Ok(SocketAddr::new(ip, at.port()))
+}
+
+/// Parses names with their passwords. Mistakes do not repeat a password.
+fn users(node: &Node) -> Result<BTreeMap<String, String>, String> {
+    let expected = "expected names with passwords, such as {\"anna\": \"open sesame\"}";
+    let members = node.members().ok_or_else(|| format!("{expected}, found {}", node.sort()))?;
+    let user = |member: &super::tree::Member| {
+        let name = &member.name;
+        if name.is_empty() || name.contains(|letter: char| letter == ':' || letter.is_control()) {
+            return Err(format!("{name:?} is no name of a user: it is empty, or has a colon"));
+        }
+        match &member.node.value {
+            Value::Text(password) if !password.is_empty() => Ok((name.clone(), password.clone())),
+            Value::Text(_) => Err(format!("{name:?} has an empty password")),
+            _ => Err(format!("expected the password of {name:?} as a string, found {}", member.node.sort())),
+        }
+    };
+    members.iter().map(user).collect()
+}
+
+/// Parses a string, or a list of strings, each of which `is_valid`.
+fn list(node: &Node, is_valid: fn(&str) -> bool, expected: &str) -> Result<Vec<String>, String> {
+    let entries = match &node.value {
+        Value::List(entries) => entries.iter().collect(),
+        _ => vec![node],
+    };
+    let read = |node: &&Node| match &node.value {
+        Value::Text(text) if is_valid(text) => Ok(text.clone()),
+        _ => Err(format!("expected {expected}, or a list of such")),
+    };
+    entries.iter().map(read).collect()
+}
+
+fn is_token(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic())
+}
+
+/// Whether this is an origin as browsers send it: a scheme and a host, perhaps with a port.
+fn is_origin(text: &str) -> bool {
+    let host = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
+    let host = host.map(|host| host.strip_suffix('/').unwrap_or(host));
+    host.is_some_and(|host| !host.is_empty() && !host.contains(['/', '?', '#', '@', ' ', '*']))
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+    use crate::config::{Format, read};
+
+    fn text(on: &str, attrs: &str) -> String {
+        format!(r#"{{"s": {{"type": "box", "box": "{on}", "attrs": {{{attrs}}}}}}}"#)
+    }
+
+    fn read_one(on: &str, attrs: &str) -> Result<(Configuration, BoxAddress), Vec<String>> {
+        let configuration = read(&text(on, attrs), Format::Json, &ovid::agent::Registry::builtin());
+        let on = BoxAddress::read(on).expect("an address");
+        let lines = |findings: Vec<super::super::Finding>| findings.iter().map(ToString::to_string).collect();
+        configuration.map(|configuration| (configuration, on)).map_err(lines)
+    }
+
+    #[test]
+    fn the_port_is_an_address_or_an_object() {
+        for (on, http, page) in [
+            ("127.0.0.1:1", r#""127.0.0.1:80""#, "http://127.0.0.1:80/"),
+            ("127.0.0.1:1", r#""localhost:80""#, "http://127.0.0.1:80/"),
+            ("10.0.0.1:1", r#"{"at": "0.0.0.0:80", "users": {"anna": "a:b"}}"#, "http://10.0.0.1:80/"),
+            (
+                "a.example:1",
+                r#"{"at": "A.example:80", "tokens": "t", "origins": ["https://b.example/"]}"#,
+                "http://a.example:80/",
+            ),
+        ] {
+            let (configuration, on) = read_one(on, &format!(r#""http": {http}"#)).expect("right");
+            assert_eq!(configuration.page_of(on).as_deref(), Some(page));
+            let again = read(&configuration.to_line(), Format::Json, &ovid::agent::Registry::builtin());
+            assert_eq!(again.as_ref(), Ok(&configuration), "a running box gets the same");
+        }
+        let tls = r#""tls": {"certificate": "c", "key": "k", "authority": "a"}, "http": {"at": "[::1]:80", "tls": true}"#;
+        let (configuration, on) = read_one("127.0.0.1:1", tls).expect("right");
+        assert_eq!(configuration.page_of(on).as_deref(), Some("https://[::1]:80/"));
+    }
+
+    #[test]
+    fn mistakes_are_reported_with_their_fields_and_without_passwords() {
+        for (http, field, what) in [
+            ("true", "", "expected an address and a port such as \"127.0.0.1:8080\", found true or false"),
+            (r#""127.0.0.1""#, "", "expected an address"),
+            (r#""127.0.0.1:0""#, "", "nobody can find port 0"),
+            (r#""other.example:80""#, "", "\"other.example\" is not the name of this box"),
+            (r#"{"tls": false}"#, ".at", "is missing"),
+            (r#"{"at": "127.0.0.1:80", "user": {}}"#, ".user", "unknown field (do you mean \"users\"?)"),
+            (r#"{"at": "127.0.0.1:80", "users": {"a:b": "hush"}}"#, ".users", "\"a:b\" is no name of a user"),
+            (r#"{"at": "127.0.0.1:80", "users": ["hush"]}"#, ".users", "expected names with passwords"),
+            (
+                r#"{"at": "127.0.0.1:80", "tokens": ["hush hush"]}"#,
+                ".tokens",
+                "expected a token without spaces",
+            ),
+            (r#"{"at": "127.0.0.1:80", "origins": "example.org"}"#, ".origins", "expected a site"),
+            (r#"{"at": "127.0.0.1:80", "tls": true}"#, ".tls", "needs a certificate"),
+        ] {
+            let mistakes = read_one("127.0.0.1:1", &format!(r#""http": {http}"#)).expect_err(http);
+            assert_eq!(mistakes.len(), 1, "{mistakes:?}");
+            assert!(mistakes[0].contains(&format!(" s.attrs.http{field}: {what}")), "{mistakes:?}");
+            assert!(!mistakes[0].contains("hush"), "{mistakes:?}");
+        }
+    }
+
+    #[test]
+    fn the_port_must_be_free() {
+        let taken = |http: &str| read_one("127.0.0.1:1", &format!(r#""http": "{http}""#)).expect_err("taken");
+        assert!(taken("127.0.0.1:1")[0].contains("is taken by the box 127.0.0.1:1 itself"));
+        assert!(taken("0.0.0.0:10001")[0].contains("is taken by the control of box 127.0.0.1:1"));
+    }
+}

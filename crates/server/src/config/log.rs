@@ -1,0 +1,304 @@
+//! The log of an agent: its attribute `log`, and the rules for the members of one replicated log.
+
+#[cfg(feature = "full")]
+mod jetstream;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use ovid_agent::{Attrs, LogKeeper, Mistake, Port};
+use ovid_log::raft::{Options, Reads};
+use ovid_log::replicated::{LOG_ROUTE, MemberId};
+use serde_json::{Map, Value};
+
+use super::mistakes::Mistakes;
+use super::tree::{Member, Node};
+use super::{AgentId, Configuration, Entry, LOG_ATTR, PART_ATTR, RouteTargets};
+
+/// The log of an agent, which takes its proposals.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LogChoice {
+    /// No log: the agent cannot propose anything.
+    None,
+    /// A log in memory, lost with the process.
+    Memory,
+    /// A log on the disk of the agent's box.
+    Local,
+    /// A log that is replicated among several agents.
+    Replicated(SharedLog),
+}
+
+/// A replicated log.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SharedLog {
+    /// The agents that can be members.
+    pub members: BTreeSet<AgentId>,
+    /// The members that have a vote when the log begins. Later the log itself holds its voters.
+    pub voters: BTreeSet<AgentId>,
+    /// The options of the protocol.
+    pub options: Options,
+}
+
+impl LogChoice {
+    /// The log that an agent's attributes select.
+    pub fn of(attrs: &Attrs) -> Result<Self, Mistake> {
+        match attrs.0.get(LOG_ATTR) {
+            None => Ok(Self::None),
+            Some(Value::String(text)) if text == "memory" => Ok(Self::Memory),
+            Some(Value::String(text)) if text == "local" => Ok(Self::Local),
+            Some(Value::Object(log)) => shared(log).map(Self::Replicated),
+            Some(other) => {
+                let what = format!(
+                    "expected \"local\", \"memory\" or {{\"members\": [\"<agent>\", ...]}}, found {other}"
+                );
+                Err(Mistake::in_attr(LOG_ATTR, what))
+            }
+        }
+    }
+
+    /// Where the log is kept.
+    pub fn keeper(&self) -> LogKeeper {
+        match self {
+            Self::None => LogKeeper::Nothing,
+            Self::Memory => LogKeeper::Memory,
+            Self::Local => LogKeeper::Disk,
+            Self::Replicated(_) => LogKeeper::Members,
+        }
+    }
+}
+
+impl Entry {
+    /// Whether a running agent of this entry can continue under the entry `new`, judged by type, box and attributes.
+    /// The possible members of its log may differ, since they only affect routes.
+    pub fn can_become(&self, new: &Self) -> bool {
+        (self.on, &self.kind) == (new.on, &new.kind) && plain(&self.attrs) == plain(&new.attrs)
+    }
+
+    /// Whether the entry has a replicated log.
+    pub fn is_replicated(&self) -> bool {
+        matches!(self.log, LogChoice::Replicated(_))
+    }
+
+    /// The name of the folder with the log of the agent `id`, if that is on a disk.
+    #[cfg(feature = "full")]
+    #[doc(hidden)]
+    pub fn log_folder(&self, id: &AgentId) -> Option<String> {
+        let end = match self.log {
+            LogChoice::Local => "local",
+            LogChoice::Replicated(_) => "store",
+            LogChoice::None | LogChoice::Memory => return None,
+        };
+        Some(format!("{}.{end}", super::file_name_of(id.as_str())))
+    }
+}
+
+/// The attributes without the members, the leader and the backup of a log.
+fn plain(attrs: &Attrs) -> Attrs {
+    let mut attrs = attrs.clone();
+    attrs.0.remove(super::BACKUP_ATTR);
+    if let Some(Value::Object(log)) = attrs.0.get_mut(LOG_ATTR) {
+        log.remove("members");
+        log.remove("voters");
+    }
+    if let Some(Value::Object(part)) = attrs.0.get_mut(PART_ATTR) {
+        part.remove("leads");
+    }
+    attrs
+}
+
+pub(super) const JETSTREAM: &str = "jetstream";
+const NAMES: [&str; 8] = [
+    "members",
+    "voters",
+    "election_ms",
+    "heartbeat_ms",
+    "reads",
+    "compact_bytes",
+    "keep_after_ms",
+    JETSTREAM,
+];
+
+/// Parses the attribute in its form as an object.
+fn shared(log: &Map<String, Value>) -> Result<SharedLog, Mistake> {
+    if let Some(name) = log.keys().find(|name| !NAMES.contains(&name.as_str())) {
+        return Err(in_log(name, format!("unknown field; known are {}", NAMES.join(", "))));
+    }
+    #[cfg(feature = "full")]
+    jetstream::JetStreamChoice::of(log)?;
+    if log.contains_key(JETSTREAM) && !cfg!(feature = "full") {
+        return Err(in_log(JETSTREAM, "needs a program that is built with the feature `full`"));
+    }
+    // The members of a log on JetStream can be found when all entries are read.
+    let members = ids(log, "members")?.or_else(|| log.contains_key(JETSTREAM).then(BTreeSet::new));
+    let members = members.ok_or_else(|| in_log("members", "is needed and missing"))?;
+    let voters = ids(log, "voters")?.unwrap_or_else(|| members.clone());
+    if let Some(stray) = voters.difference(&members).next() {
+        return Err(in_log("voters", format!("{stray} has a vote and is none of the members")));
+    }
+    let mut numbers = BTreeMap::new();
+    for id in &members {
+        if let Some(other) = numbers.insert(MemberId::of(id.as_str()), id) {
+            let what = format!("{other} and {id} would have one number; give one of them another id");
+            return Err(in_log("members", what));
+        }
+    }
+    let usual = Options::default();
+    let options = Options {
+        election: ms(log, "election_ms")?.unwrap_or(usual.election),
+        heartbeat: ms(log, "heartbeat_ms")?.unwrap_or(usual.heartbeat),
+        reads: reads(log)?,
+        compact_bytes: bytes(log, "compact_bytes")?.unwrap_or(usual.compact_bytes),
+        keep_after: ms(log, "keep_after_ms")?.unwrap_or(usual.keep_after),
+        ..usual
+    };
+    options.check().map_err(|error| Mistake::in_attr(LOG_ATTR, error.to_string()))?;
+    Ok(SharedLog { members, voters, options })
+}
+
+fn in_log(name: &str, what: impl Into<String>) -> Mistake {
+    let mut mistake = Mistake::in_attr(LOG_ATTR, what);
+    mistake.field.push(name.to_owned());
+    mistake
+}
+
+fn ids(log: &Map<String, Value>, name: &str) -> Result<Option<BTreeSet<AgentId>>, Mistake> {
+    let Some(value) = log.get(name) else { return Ok(None) };
+    let wrong = || in_log(name, format!("expected a list of the ids of agents, found {value}"));
+    let list = value.as_array().ok_or_else(wrong)?;
+    if list.is_empty() {
+        return Err(in_log(name, "names nobody; name the agents that belong to the log"));
+    }
+    let mut ids = BTreeSet::new();
+    for id in list {
+        let id: AgentId = id.as_str().ok_or_else(wrong)?.parse().map_err(|_| wrong())?;
+        if let Some(twice) = ids.replace(id) {
+            return Err(in_log(name, format!("names {twice} twice")));
+        }
+    }
+    Ok(Some(ids))
+}
+
+fn ms(log: &Map<String, Value>, name: &str) -> Result<Option<Duration>, Mistake> {
+    let Some(value) = log.get(name) else { return Ok(None) };
+    match value.as_u64() {
+        Some(ms @ 1..=MS_MAX) => Ok(Some(Duration::from_millis(ms))),
+        _ => Err(in_log(name, format!("expected whole milliseconds from 1 to {MS_MAX}, found {value}"))),
+    }
+}
+
+fn bytes(log: &Map<String, Value>, name: &str) -> Result<Option<u64>, Mistake> {
+    let Some(value) = log.get(name) else { return Ok(None) };
+    match value.as_u64() {
+        Some(bytes @ 1..) => Ok(Some(bytes)),
+        _ => Err(in_log(name, format!("expected a whole number of bytes, at least 1, found {value}"))),
+    }
+}
+
+/// A greater value is surely a mistake.
+const MS_MAX: u64 = 600_000;
+
+fn reads(log: &Map<String, Value>) -> Result<Reads, Mistake> {
+    match log.get("reads").map(|reads| reads.as_str()) {
+        None | Some(Some("index")) => Ok(Reads::Index),
+        Some(Some("lease")) => Ok(Reads::Lease),
+        Some(_) => Err(in_log("reads", format!("expected \"index\" or \"lease\", found {}", log["reads"]))),
+    }
+}
+
+/// Checks each replicated log once all entries are read, and gives its members the routes to each other.
+pub(super) fn check_and_connect(mistakes: &mut Mistakes<'_>, configuration: &mut Configuration, root: &Node) {
+    #[cfg(feature = "full")]
+    jetstream::complete(mistakes, configuration, root);
+    let agents = configuration.agents.iter();
+    let shared =
+        agents.filter_map(|(id, entry)| Some((id.clone(), entry.kind.clone(), shared_by(entry)?.clone())));
+    let shared: Vec<(AgentId, String, SharedLog)> = shared.collect();
+    // Grouped by their logs: comparing all pairs of members would compare long lists too many times.
+    let mut logs: BTreeMap<&SharedLog, Vec<(&AgentId, &str)>> = BTreeMap::new();
+    for (id, kind, log) in &shared {
+        logs.entry(log).or_default().push((id, kind));
+    }
+    for (log, agents) in &logs {
+        let kind = agents[0].1;
+        let complete = agents.iter().map(|(id, _)| *id).eq(&log.members);
+        let alike = complete && agents.iter().all(|(_, other)| *other == kind);
+        for (id, _) in agents {
+            let Some(member) = root.member(id.as_str()) else { continue };
+            let before = mistakes.count();
+            check_route(mistakes, member, id);
+            if !alike {
+                check_members(mistakes, configuration, root, member, id, log, agents);
+            }
+            if mistakes.count() > before {
+                continue;
+            }
+            if let Some(entry) = configuration.agents.get_mut(id) {
+                let others = log.members.iter().filter(|other| other != id);
+                let targets = others.map(|other| (other.clone(), Port::LOG)).collect();
+                entry.routes.insert(LOG_ROUTE.to_owned(), RouteTargets(targets));
+            }
+        }
+    }
+}
+
+fn shared_by(entry: &Entry) -> Option<&SharedLog> {
+    match &entry.log {
+        LogChoice::Replicated(log) => Some(log),
+        _ => None,
+    }
+}
+
+/// Reports an explicit route with the name of the implicit one between members.
+fn check_route(mistakes: &mut Mistakes<'_>, member: &Member, id: &AgentId) {
+    if let Some(route) = member.node.member("routes").and_then(|routes| routes.node.member(LOG_ROUTE)) {
+        let what = "is made of the members of the replicated log; take it away";
+        mistakes.report(route.at, &[id.as_str(), "routes", LOG_ROUTE], what);
+    }
+}
+
+/// Checks the attribute of one member against those of the others. `alike` are the agents with the same attribute,
+/// ascending.
+fn check_members(
+    mistakes: &mut Mistakes<'_>,
+    configuration: &Configuration,
+    root: &Node,
+    member: &Member,
+    id: &AgentId,
+    log: &SharedLog,
+    alike: &[(&AgentId, &str)],
+) {
+    let report = |mistakes: &mut Mistakes<'_>, what: String| {
+        mistakes.report_in(member, &in_log("members", what), true);
+    };
+    let kind = configuration.agents.get(id).map(|entry| entry.kind.clone()).unwrap_or_default();
+    if !log.members.contains(id) {
+        report(mistakes, format!("an agent belongs to its own log, and {id} is not among these"));
+    }
+    for other in log.members.iter().filter(|other| *other != id) {
+        let Some(entry) = configuration.agents.get(other) else {
+            // An agent whose own entry has mistakes exists all the same.
+            if root.member(other.as_str()).is_none() {
+                let near = mistakes.near_agent(other.as_str(), root);
+                report(mistakes, format!("there is no agent \"{other}\"{near}"));
+            }
+            continue;
+        };
+        if entry.kind != kind {
+            let what = format!(
+                "{other} is of type {:?}, and all members of a log are of one type, here {kind:?}",
+                entry.kind
+            );
+            report(mistakes, what);
+        } else if alike.binary_search_by_key(&other, |(id, _)| id).is_err() {
+            report(mistakes, format!("{other} has another \"log\": all members of a log have the same"));
+        }
+    }
+}
+
+impl Configuration {
+    /// The members of each replicated log.
+    pub fn shared_logs(&self) -> BTreeSet<BTreeSet<AgentId>> {
+        let logs: BTreeSet<_> = self.agents.values().filter_map(shared_by).map(|log| &log.members).collect();
+        logs.into_iter().cloned().collect()
+    }
+}

@@ -1,0 +1,484 @@
+//! The file of a chat's servers, `nodes.conf`: the servers of one cluster, and how it reaches other clusters.
+//!
+//! **Format**: JSON, or TOML with the same names if the file's name ends in `.toml`:
+//!
+//! ```json
+//! {
+//!   "groupTag": "east",
+//!   "secret": "open sesame",
+//!   "discoveryPort": 8888,
+//!   "nodes": [
+//!     {"id": 1, "host": "127.0.0.1", "internalPort": 4101, "clientPort": 4201},
+//!     {"id": 2, "host": "127.0.0.1", "internalPort": 4102, "clientPort": 4202},
+//!     {"id": 3, "host": "127.0.0.1", "internalPort": 4103, "clientPort": 4203}
+//!   ],
+//!   "clusters": {"west": ["127.0.0.1:4204"]},
+//!   "ask": ["127.0.0.1:8889"],
+//!   "tls": {"certificate": "tls/certificate.pem", "key": "tls/key.pem", "authority": "tls/authority.pem"}
+//! }
+//! ```
+//!
+//! Optional fields are `secret`, `clusterSecret` (a secret for other clusters only, not known to clients),
+//! `discoveryPort` (8888; with `tls` and without `ask` none), `clusters` (client addresses of other clusters'
+//! servers), `ask` (their discovery ports), `archive` (a database), `log` (another engine), `backup` and `tls`.
+//! Case, `-` and `_` do not matter in names, and some have an
+//! alternative (`nodeId`, `address`, `group`, `servers`). `groupTag`, `secret` and `discoveryPort` may also be given
+//! in each node, with the same value everywhere. Then the whole file may be the list of nodes.
+//!
+//! `tls` names the files for encryption: of links between the servers, of client ports, and of connections to other
+//! clusters. A string in its place is the folder of these files, named as `ovid cert` names them. A node may have its
+//! own `tls`, which replaces the common one. Either all nodes have one, or none has.
+
+mod reader;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use log::warn;
+use serde_json::{Map, json};
+
+use self::reader::Reader;
+use super::finding::{Finding, Places};
+use super::{BOX_TYPE, Format, TlsSettings, json, toml};
+
+/// One cluster of the chat, as described by a file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Nodes {
+    /// The name of the cluster.
+    pub group_tag: String,
+    /// The secret shared with clients and other clusters. Without it the cluster knows no others, and cannot be
+    /// discovered.
+    pub secret: Option<String>,
+    /// A secret shared with other clusters only, if clients must not know it.
+    pub cluster_secret: Option<String>,
+    /// The UDP port on which the leader answers clients that look for a server. Datagrams are not encrypted and
+    /// contain the secret. So if all else is encrypted, discovery has to be requested explicitly.
+    pub discovery_port: Option<u16>,
+    /// The servers.
+    pub nodes: Vec<ChatNode>,
+    /// Other clusters: the client addresses of their servers, `host:port`.
+    pub clusters: BTreeMap<String, Vec<String>>,
+    /// Discovery ports of other clusters, `host:port`.
+    pub ask: Vec<String>,
+}
+
+/// Everything in a file of nodes. Programs construct [`Nodes`], so further settings are added here.
+#[derive(Clone)]
+pub struct NodesFile {
+    nodes: Nodes,
+    /// The URL of the archive, which may have a password.
+    archive: Option<String>,
+    /// The options of the servers' log. They are checked with the configuration.
+    log: Map<String, serde_json::Value>,
+    backup: Option<serde_json::Value>,
+}
+
+/// One server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ChatNode {
+    /// Its id, as written in the file.
+    pub id: String,
+    /// Its address or host name.
+    pub host: String,
+    /// The port for the other servers.
+    pub internal_port: u16,
+    /// The port for clients and for servers of other clusters.
+    pub client_port: u16,
+    /// Its certificate and the authority it trusts; without it nothing is encrypted.
+    pub tls: Option<TlsSettings>,
+}
+
+/// Reads and checks a file of nodes. Returns all mistakes, in the order of the text, if there are any.
+pub fn read_nodes(text: &str, format: Format) -> Result<Nodes, Vec<Finding>> {
+    read_nodes_file(text, format).map(|file| file.nodes)
+}
+
+/// Like [`read_nodes`], with all settings of the file.
+pub fn read_nodes_file(text: &str, format: Format) -> Result<NodesFile, Vec<Finding>> {
+    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let places = Places::new(text);
+    let mut root = match format {
+        Format::Json => json::parse(text, &places).map_err(|finding| vec![finding])?,
+        Format::Toml => toml::parse(text, &places)?,
+    };
+    let mut reader = Reader::new(&places);
+    root.drop_repeated(&places, &mut Vec::new(), &mut reader.findings);
+    let nodes = reader.nodes(&root);
+    let archive = reader.archive(&root);
+    let log = reader.log(&root);
+    let backup = reader.backup(&root, &nodes.group_tag);
+    if let Some(warning) = reader.mistakes()? {
+        warn!("config: unknown fields in the file of chat servers: {warning}");
+    }
+    Ok(NodesFile { nodes, archive, log, backup })
+}
+
+impl NodesFile {
+    /// [`Nodes::configuration`] with the further settings.
+    pub fn configuration<E>(
+        &self,
+        quirks: bool,
+        plain: bool,
+        resolve: impl FnMut(&str) -> Result<IpAddr, E>,
+    ) -> Result<serde_json::Value, E> {
+        let mut json = self.nodes.configuration(quirks, plain, resolve)?;
+        if let Some(url) = &self.archive {
+            for node in &self.nodes.nodes {
+                json[Nodes::agent(&node.id)]["attrs"]["archive"] = json!(url);
+            }
+        }
+        for node in &self.nodes.nodes {
+            for (name, value) in &self.log {
+                json[Nodes::agent(&node.id)]["attrs"]["log"][name] = value.clone();
+            }
+        }
+        if let Some(backup) = &self.backup {
+            let entries = json.as_object_mut().into_iter().flat_map(Map::values_mut);
+            for entry in entries.filter(|entry| entry["type"] == "messenger") {
+                entry["attrs"][super::BACKUP_ATTR] = backup.clone();
+            }
+        }
+        Ok(json)
+    }
+}
+
+impl std::ops::Deref for NodesFile {
+    type Target = Nodes;
+
+    fn deref(&self) -> &Nodes {
+        &self.nodes
+    }
+}
+
+impl Nodes {
+    /// The id of the agent for the server `id`.
+    pub fn agent(id: &str) -> String {
+        format!("chat-{id}")
+    }
+
+    /// A name for the server `id` that does not depend on its address; its data folder is named after it. Clusters
+    /// with different tags can share a data folder.
+    pub fn name_of(&self, id: &str) -> String {
+        let mut name = String::new();
+        for letter in format!("{}-{id}", self.group_tag).chars() {
+            if letter.is_alphanumeric() || "-_.@".contains(letter) {
+                name.push(letter);
+            } else {
+                let mut bytes = [0; 4];
+                name.extend(letter.encode_utf8(&mut bytes).bytes().map(|byte| format!("%{byte:02X}")));
+            }
+        }
+        name
+    }
+
+    /// The grid configuration for this file, as JSON. `quirks` selects the frames of the 2017 class's client. `plain`
+    /// confirms that the servers are meant to be unencrypted. `resolve` looks up the address of a host.
+    pub fn configuration<E>(
+        &self,
+        quirks: bool,
+        plain: bool,
+        mut resolve: impl FnMut(&str) -> Result<IpAddr, E>,
+    ) -> Result<serde_json::Value, E> {
+        let members: Vec<String> = self.nodes.iter().map(|node| Self::agent(&node.id)).collect();
+        let mut names = BTreeMap::<IpAddr, BTreeSet<String>>::new();
+        let mut called = |host: &str| -> Result<IpAddr, E> {
+            let ip = resolve(bare(host))?;
+            if bare(host).parse::<IpAddr>().is_err() {
+                names.entry(ip).or_default().insert(host.to_owned());
+            }
+            Ok(ip)
+        };
+        let mut place = |text: &String| -> Result<String, E> {
+            // Checked before: there is a colon.
+            let (host, port) = text.rsplit_once(':').unwrap_or((text, "0"));
+            let ip = called(host)?;
+            Ok(SocketAddr::new(ip, port.parse().unwrap_or_default()).to_string())
+        };
+        let ask: Vec<String> = self.ask.iter().map(&mut place).collect::<Result<_, E>>()?;
+        let mut clusters = Map::new();
+        for (tag, servers) in &self.clusters {
+            let servers: Vec<String> = servers.iter().map(&mut place).collect::<Result<_, E>>()?;
+            clusters.insert(tag.clone(), json!(servers));
+        }
+        let (mut entries, mut boxes) = (Map::new(), Vec::new());
+        for node in &self.nodes {
+            let ip = called(&node.host)?;
+            let at = |port| SocketAddr::new(ip, port).to_string();
+            let mut attrs = json!({
+                "log": {"members": members},
+                "clients": at(node.client_port),
+                "group_tag": self.group_tag,
+                "quirks": quirks,
+                "tls": node.tls.is_some(),
+            });
+            if let Some(secret) = &self.secret {
+                attrs["secret"] = json!(secret);
+            }
+            if let Some(secret) = &self.cluster_secret {
+                attrs["cluster_secret"] = json!(secret);
+            }
+            if let (true, Some(port)) =
+                (self.secret.is_some() || self.cluster_secret.is_some(), self.discovery_port)
+            {
+                // The class's client sends a broadcast, which only reaches a port that is bound to all addresses.
+                let hears_broadcasts = quirks && ip.is_ipv4() && !ip.is_loopback();
+                let ip = if hears_broadcasts { Ipv4Addr::UNSPECIFIED.into() } else { ip };
+                attrs["discovery"] = json!(SocketAddr::new(ip, port).to_string());
+            }
+            if !clusters.is_empty() {
+                attrs["clusters"] = clusters.clone().into();
+            }
+            if !ask.is_empty() {
+                attrs["ask"] = json!(ask);
+            }
+            // A client that got the address would look for it in the certificate, which has the host name.
+            if node.tls.is_some() && bare(&node.host).parse::<IpAddr>().is_err() {
+                attrs["advertise"] = json!(format!("{}:{}", node.host, node.client_port));
+            }
+            let entry = json!({"type": "messenger", "box": at(node.internal_port), "attrs": attrs});
+            entries.insert(Self::agent(&node.id), entry);
+            boxes.push((node, at(node.internal_port)));
+        }
+        for (node, on) in boxes {
+            let mut settings = match &node.tls {
+                Some(tls) => json!({"tls": TlsSettings { names: names.clone(), ..tls.clone() }.to_json()}),
+                None => json!({"plain": plain}),
+            };
+            settings["name"] = json!(self.name_of(&node.id));
+            let entry = json!({"type": BOX_TYPE, "box": on, "attrs": settings});
+            entries.insert(format!("box-{}", node.id), entry);
+        }
+        Ok(entries.into())
+    }
+}
+
+/// Removes the brackets around an IPv6 address that is followed by a port.
+fn bare(host: &str) -> &str {
+    host.trim_start_matches('[').trim_end_matches(']')
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::config::read;
+
+    const EAST: &str = r#"{
+        "groupTag": "east", "secret": "sesame",
+        "nodes": [
+            {"id": 1, "host": "127.0.0.1", "internalPort": 4101, "clientPort": 4201},
+            {"id": "two", "host": "localhost", "internalPort": 4102, "clientPort": 4202}
+        ],
+        "clusters": {"west": ["localhost:4204"]}, "ask": ["[::1]:8889"]
+    }"#;
+
+    fn mistakes(text: &str) -> Vec<String> {
+        let findings = read_nodes(text, Format::Json).expect_err("wrong");
+        findings.iter().map(ToString::to_string).collect()
+    }
+
+    #[expect(clippy::unnecessary_wraps, reason = "where names are looked up that can fail")]
+    fn resolve(host: &str) -> Result<IpAddr, Infallible> {
+        Ok(if host == "localhost" { IpAddr::from([127, 0, 0, 1]) } else { host.parse().expect("an address") })
+    }
+
+    #[test]
+    fn a_file_becomes_a_valid_configuration() {
+        let nodes = read_nodes(EAST, Format::Json).expect("right");
+        assert_eq!((nodes.discovery_port, nodes.nodes.len()), (Some(8888), 2));
+        let Ok(json) = nodes.configuration(true, false, resolve);
+        assert_eq!(json["chat-two"]["box"], "127.0.0.1:4102");
+        assert_eq!(json["chat-two"]["attrs"]["clusters"], json!({"west": ["127.0.0.1:4204"]}));
+        assert_eq!(json["chat-1"]["attrs"]["ask"], json!(["[::1]:8889"]));
+        assert_eq!(json["chat-1"]["attrs"]["discovery"], "127.0.0.1:8888");
+        let apart = EAST.replace("\"secret\": ", "\"clusterSecret\": \"hush\", \"secret\": ");
+        let Ok(apart) = read_nodes(&apart, Format::Json).expect("right").configuration(true, false, resolve);
+        let attrs = &apart["chat-1"]["attrs"];
+        assert_eq!((&attrs["secret"], &attrs["cluster_secret"]), (&json!("sesame"), &json!("hush")));
+        let configuration =
+            read(&json.to_string(), Format::Json, &ovid::agent::Registry::builtin()).expect("right");
+        assert_eq!(configuration.agents.len(), 2);
+        assert_eq!(configuration.shared_logs().len(), 1);
+        let settings = configuration.settings_of("127.0.0.1:4102".parse().expect("an address"));
+        assert_eq!((settings.tls, settings.plain), (None, false));
+    }
+
+    #[test]
+    fn encryption_applies_to_all_servers() {
+        let files = r#"{"certificate": "c.pem", "Private-Key": "k.pem", "CA": "a.pem"}"#;
+        let of_all = EAST.replacen('{', &format!("{{\"tls\": {files},"), 1);
+        let own = of_all.replace("4202}", "4202, \"tls\": \"/etc/chat/\"}");
+        for (text, second) in [(&of_all, "c.pem"), (&own, "/etc/chat/certificate.pem")] {
+            let nodes = read_nodes(text, Format::Json).expect("right");
+            let Ok(json) = nodes.configuration(false, false, resolve);
+            let configuration =
+                read(&json.to_string(), Format::Json, &ovid::agent::Registry::builtin()).expect("right");
+            for (on, certificate) in [("127.0.0.1:4101", "c.pem"), ("127.0.0.1:4102", second)] {
+                let settings = configuration.settings_of(on.parse().expect("an address"));
+                let tls = settings.tls.expect("it is encrypted");
+                assert_eq!((tls.certificate.as_str(), tls.links), (certificate, true));
+                // A server with a host name may have a certificate for that name, and clients get the name.
+                let names = BTreeSet::from(["localhost".to_owned()]);
+                assert_eq!(tls.names, BTreeMap::from([(IpAddr::from([127, 0, 0, 1]), names)]));
+            }
+            assert_eq!(json["chat-two"]["attrs"]["advertise"], "localhost:4202");
+            assert!(["chat-1", "chat-two"].iter().all(|agent| json[agent]["attrs"]["tls"] == true));
+        }
+        // The secret is sent in datagrams only if that is requested, by `ask` or by a discovery port.
+        let silent = of_all.replace("\"ask\": [\"[::1]:8889\"]", "\"Ask\": []");
+        let named = silent.replacen('{', "{\"discoveryPort\": 8889,", 1);
+        for (text, port) in [(of_all, Some(8888)), (silent, None), (named, Some(8889))] {
+            let nodes = read_nodes(&text, Format::Json).expect("right");
+            assert_eq!(nodes.discovery_port, port);
+            let Ok(json) = nodes.configuration(false, false, resolve);
+            let discovery = port.map(|port| format!("127.0.0.1:{port}"));
+            assert_eq!(json["chat-1"]["attrs"]["discovery"].as_str(), discovery.as_deref());
+        }
+        let toml = "groupTag = \"east\"\n[tls]\ncert = \"c.pem\"\nkey = \"k.pem\"\nauthority = \"a.pem\"\n\
+            [[nodes]]\nid = 1\nhost = \"a\"\ninternalPort = 1\nclientPort = 2";
+        let tls =
+            read_nodes(toml, Format::Toml).expect("right").nodes.remove(0).tls.expect("it is encrypted");
+        assert_eq!((&*tls.certificate, &*tls.key, &*tls.authority), ("c.pem", "k.pem", "a.pem"));
+    }
+
+    #[test]
+    fn mistakes_about_encryption_are_reported() {
+        let with = |tls: &str| mistakes(&EAST.replacen('{', &format!("{{\"tls\": {tls},"), 1));
+        let expected = "tls: expected the folder of certificate.pem, key.pem and authority.pem, or {\"certificate\": ..., \"key\": ..., \"authority\": ...}, found";
+        for (tls, found) in [("true", "true or false"), ("\"\"", "a string"), ("7", "a number")] {
+            assert_eq!(with(tls), [format!("1:9: {expected} {found}")]);
+        }
+        assert_eq!(
+            with(r#"{"certificate": "", "authority": "a", "links": true}"#),
+            [
+                "1:9: tls.key: is missing; expected the name of a file in PEM form",
+                "1:25: tls.certificate: expected a text that is not empty, found a string",
+                "1:47: tls.links: unknown name; known are certificate, key, authority (case does not matter)"
+            ]
+        );
+        let one = EAST.replace("4201}", "4201, \"tls\": \"here\"}");
+        let what =
+            "5:13: nodes.1.tls: is missing; other servers have one, and all of a cluster encrypt, or none";
+        assert_eq!(mistakes(&one), [what]);
+    }
+
+    #[test]
+    fn toml_and_other_spellings_mean_the_same() {
+        let toml = r#"
+            group_tag = "east"
+            Secret = "sesame"
+            ask = ["[::1]:8889"]
+            [[servers]]
+            nodeId = 1
+            address = "127.0.0.1"
+            internal_port = 4101
+            client-port = 4201
+            [[servers]]
+            node_id = "two"
+            ip = "localhost"
+            nodePort = 4102
+            publicPort = "4202"
+            [clusters]
+            west = ["localhost:4204"]
+        "#;
+        assert_eq!(read_nodes(toml, Format::Toml), read_nodes(EAST, Format::Json));
+    }
+
+    #[test]
+    fn common_fields_may_be_given_in_each_node() {
+        let list = r#"[
+            {"id": 1, "host": "a", "internalPort": 1, "clientPort": 2, "groupTag": "g", "secret": "s"},
+            {"id": 2, "host": "b", "internalPort": 1, "clientPort": 2, "groupTag": "g", "secret": "t"}
+        ]"#;
+        assert_eq!(
+            mistakes(list),
+            ["3:99: nodes.1.secret: is another one than in line 2; all servers of a cluster have the same"]
+        );
+        let nodes = read_nodes(&list.replace("\"t\"", "\"s\""), Format::Json).expect("right");
+        assert_eq!((nodes.group_tag.as_str(), nodes.secret.as_deref()), ("g", Some("s")));
+    }
+
+    #[test]
+    fn fields_of_other_programs_are_ignored_with_a_warning() {
+        let text = r#"{
+            "routing": [{"path": "/ping", "clazz": "PingResource"}],
+            "nodes": [
+                {"nodeId": 1, "internalNode": true, "host": "127.0.0.1", "heartbeatDt": 3000, "internalPort": 4167, "clientPort": 4168,
+                 "mongoPort": "27017", "networkDiscoveryPort": 8888, "groupTag": "g", "secret": "s", "monitorConnections": []},
+                {"nodeId": 2, "internalNode": true, "host": "127.0.0.1", "heartbeatDt": 3000, "internalPort": 4267, "clientPort": 4268,
+                 "mongoPort": "27018", "networkDiscoveryPort": 8888, "groupTag": "g", "secret": "s", "monitorConnections": [1]}
+            ]
+        }"#;
+        let nodes = read_nodes(text, Format::Json).expect("right");
+        assert_eq!(
+            (nodes.nodes.len(), nodes.discovery_port, nodes.secret.as_deref()),
+            (2, Some(8888), Some("s"))
+        );
+        let places = Places::new(text);
+        let mut reader = Reader::new(&places);
+        reader.nodes(&json::parse(text, &places).expect("JSON"));
+        let warning = reader.mistakes().expect("no mistakes").expect("a warning");
+        let names = "routing (line 2), internalNode (line 4), heartbeatDt (line 4), mongoPort (line 5), monitorConnections (line 5)";
+        assert_eq!(warning, format!("names that are not known are passed over: {names}"));
+    }
+
+    #[test]
+    fn servers_for_the_class_receive_broadcasts_if_others_can_reach_them() {
+        let text = EAST.replace("\"localhost\", \"internal", "\"10.0.0.3\", \"internal");
+        let nodes = read_nodes(&text, Format::Json).expect("right");
+        for (quirks, expected) in [(true, "0.0.0.0:8888"), (false, "10.0.0.3:8888")] {
+            let Ok(json) = nodes.configuration(quirks, true, resolve);
+            assert_eq!(json["chat-two"]["attrs"]["discovery"], expected);
+            assert_eq!(
+                json["chat-1"]["attrs"]["discovery"], "127.0.0.1:8888",
+                "nobody else reaches that one"
+            );
+        }
+    }
+
+    #[test]
+    fn all_mistakes_are_reported_with_their_positions() {
+        let text = r#"{
+            "nodes": [
+                {"id": 1, "host": "a", "internalPort": 70000},
+                {"id": 1, "host": "", "internalPort": 1, "clientPort": 2, "colour": "red"},
+                7
+            ],
+            "clusters": {"west": ["nowhere"]}
+        }"#;
+        let found = mistakes(text);
+        let expected = [
+            "1:1: groupTag: is missing",
+            "1:1: secret: is missing; other clusters have to know one",
+            "3:17: nodes.0.clientPort: is missing",
+            "3:56: nodes.0.internalPort: expected a port, a whole number from 1 to 65535, found 70000",
+            "4:35: nodes.1.host: expected a text that is not empty, found a string",
+            "4:75: nodes.1.colour: unknown name; known are id, host,",
+            "5:17: nodes.2: expected an object with id, host, internalPort and clientPort, found a number",
+            "7:35: clusters.west: expected a text such as \"127.0.0.1:4201\"",
+        ];
+        assert_eq!(found.len(), expected.len(), "{found:#?}");
+        for (found, expected) in found.iter().zip(expected) {
+            assert!(found.starts_with(expected), "{found} instead of {expected}");
+        }
+        assert!(
+            mistakes("{\"nodes\": []}")
+                .contains(&"1:11: nodes: is empty; expected an object for each server".to_owned())
+        );
+        let twice = EAST.replace("4202", "4102").replace("\"two\"", "1");
+        assert!(mistakes(&twice).iter().any(|what| what.contains("nodes.1.id: \"1\" is another server's")));
+        assert!(mistakes(&twice).iter().any(|what| what.contains("somebody else listens at localhost:4102")));
+        assert!(mistakes("{").iter().any(|what| what.contains("no JSON")));
+    }
+
+    proptest! {
+        #[test]
+        fn any_text_is_read_without_a_panic(text in prop_oneof![any::<String>(), "[\\[\\]{}:,\"a1 ]{0,40}"]) {
+            let _ = read_nodes(&text, Format::Json);
+            let _ = read_nodes(&text, Format::Toml);
+        }
+    }
+}

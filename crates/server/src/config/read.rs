@@ -1,0 +1,398 @@
+//! Checks a text and turns it into a configuration, or into a list of all its mistakes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ovid_agent::grid::BoxAddress;
+use ovid_agent::{Attrs, LogKeeper, Mistake, Port, Registry, Setup};
+use ovid_log::types::{knows_any, make_any};
+
+use super::control::Clash;
+use super::finding::{Finding, Places};
+use super::mistakes::Mistakes;
+use super::overlay::OverlayPorts;
+use super::tree::{Member, Node, Value};
+use super::{
+    AgentId, BOX_TYPE, BoxSettings, Configuration, Entry, LOG_ATTR, LogChoice, OVERLAY_ATTR, OverlayChoice,
+    PART_ATTR, Part, RouteTargets, control, json, log, service, settings, toml,
+};
+
+/// The format of a configuration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    /// JSON, in which comments and trailing commas are ignored.
+    Json,
+    /// TOML of the same structure.
+    Toml,
+}
+
+impl Format {
+    /// The format of a file: TOML where its name ends in `.toml`, else JSON.
+    pub fn of_file_name(name: &str) -> Self {
+        let toml = name.rsplit_once('.').is_some_and(|(_, end)| end.eq_ignore_ascii_case("toml"));
+        if toml { Self::Toml } else { Self::Json }
+    }
+
+    /// The format of `text`, independent of its file name. The name only decides about a text that is invalid in both
+    /// formats. `None` if the text is empty or has only comments.
+    pub fn of(text: &str, name: &str) -> Option<Self> {
+        let text = json::without_extras(text);
+        let text = text.trim();
+        let mut letters = text.chars().filter(|letter| !letter.is_whitespace());
+        Some(match (letters.next()?, letters.next()) {
+            ('{', _) | ('[', Some('{' | ']') | None) => Self::Json,
+            // A table header.
+            ('[', _) => Self::Toml,
+            _ if text.lines().next()?.contains('=') => Self::Toml,
+            _ => Self::of_file_name(name),
+        })
+    }
+}
+
+/// Reads and checks a configuration whose agents have types from `registry`. Returns all mistakes, in the order of
+/// the text, if there are any.
+pub fn read(text: &str, format: Format, registry: &Registry) -> Result<Configuration, Vec<Finding>> {
+    // Some editors put an invisible byte order mark in front of every text.
+    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let places = Places::new(text);
+    let mut root = match format {
+        Format::Json => json::parse(text, &places).map_err(|finding| vec![finding])?,
+        Format::Toml => toml::parse(text, &places)?,
+    };
+    let mut reader = Reader::new(&places, registry);
+    root.drop_repeated(&places, &mut Vec::new(), &mut reader.mistakes.findings);
+    let services = service::expand(&mut reader.mistakes, registry, &mut root);
+    reader.entries(&root, &services.wrong);
+    reader.control_ports();
+    let Reader { mut mistakes, mut configuration, .. } = reader;
+    log::check_and_connect(&mut mistakes, &mut configuration, &root);
+    super::backup::check(&mut mistakes, &configuration, &root);
+    let mut findings = mistakes.findings;
+    if findings.is_empty() {
+        return Ok(configuration);
+    }
+    findings.sort();
+    services.bring_together(&mut findings);
+    Err(findings)
+}
+
+/// The fields of an entry.
+const FIELDS: [&str; 4] = ["type", "box", "attrs", "routes"];
+/// The fields of an entry of an agent. The last ones make it a [service].
+const AGENT_FIELDS: [&str; 7] = ["type", "box", "attrs", "routes", "replicas", "shards", "boxes"];
+
+/// The state of a running check.
+struct Reader<'a> {
+    registry: &'a Registry,
+    mistakes: Mistakes<'a>,
+    configuration: Configuration,
+    /// For each box, the position of its control setting, or else of its first mention.
+    boxes: BTreeMap<BoxAddress, (usize, Vec<String>)>,
+    /// The positions of the HTTP settings of boxes.
+    http: BTreeMap<BoxAddress, (usize, Vec<String>)>,
+    overlays: OverlayPorts,
+}
+
+impl<'a> Reader<'a> {
+    fn new(places: &'a Places<'a>, registry: &'a Registry) -> Self {
+        Self {
+            registry,
+            mistakes: Mistakes::new(places),
+            configuration: Configuration::default(),
+            boxes: BTreeMap::new(),
+            http: BTreeMap::new(),
+            overlays: OverlayPorts::default(),
+        }
+    }
+
+    /// Reads all entries. Of those in `wrong`, which are services with mistakes, it reads only the type.
+    fn entries(&mut self, root: &Node, wrong: &BTreeSet<String>) {
+        let Some(members) = root.members() else {
+            let what = format!("expected an object with an entry for each agent, found {}", root.sort());
+            return self.mistakes.report(root.at, &[], what);
+        };
+        let is_box = |member: &Member| {
+            member.node.member("type").is_some_and(|kind| kind.node.value == Value::Text(BOX_TYPE.to_owned()))
+        };
+        let agents: BTreeMap<&str, bool> =
+            members.iter().map(|member| (member.name.as_str(), !is_box(member))).collect();
+        let mut settings_of = BTreeMap::new();
+        for member in members {
+            if wrong.contains(&member.name) {
+                self.kind(member);
+                continue;
+            }
+            if let Err(error) = member.name.parse::<AgentId>() {
+                self.mistakes.report(member.at, &[&member.name], error.to_string());
+            }
+            if member.node.members().is_none() {
+                let what = format!("expected an object with a type and a box, found {}", member.node.sort());
+                self.mistakes.report(member.node.at, &[&member.name], what);
+            } else if is_box(member) {
+                self.settings(member, &mut settings_of);
+            } else {
+                self.agent(member, &agents);
+            }
+        }
+    }
+
+    /// Reads an entry with the settings of a box.
+    fn settings(&mut self, member: &Member, settings_of: &mut BTreeMap<BoxAddress, String>) {
+        let id = member.name.as_str();
+        self.mistakes.unknown_names(member.node.members().unwrap_or_default(), &[id], &FIELDS);
+        if let Some(routes) = member.node.member("routes") {
+            self.mistakes.report(routes.at, &[id, "routes"], "the settings of a box have no routes");
+        }
+        let Some(on) = self.address(member) else { return };
+        let defaults = BoxSettings::default_of(on);
+        let settings = match self.table(member, "attrs") {
+            Some(Some(attrs)) => settings::read(&mut self.mistakes, id, on, attrs, defaults),
+            _ => defaults,
+        };
+        if let Some(before) = settings_of.get(&on) {
+            let what = format!("{on} has its settings in {before:?} already; bring the two together");
+            return self.mistakes.report(member.at, &[id], what);
+        }
+        for (name, places) in [("control", &mut self.boxes), ("http", &mut self.http)] {
+            if let Some(setting) = member.node.member("attrs").and_then(|attrs| attrs.node.member(name)) {
+                places.insert(on, (setting.node.at, [id, "attrs", name].map(str::to_owned).to_vec()));
+            }
+        }
+        settings_of.insert(on, id.to_owned());
+        self.configuration.settings.insert(on, settings);
+    }
+
+    /// Reads an entry of an agent.
+    fn agent(&mut self, member: &Member, agents: &BTreeMap<&str, bool>) {
+        let id = member.name.as_str();
+        self.mistakes.unknown_names(member.node.members().unwrap_or_default(), &[id], &AGENT_FIELDS);
+        let kind = self.kind(member);
+        let on = self.address(member);
+        let attrs = self.attrs(member);
+        let routes = self.routes(member, agents);
+        let (Some(kind), Some(attrs), Some(routes)) = (kind, attrs, routes) else { return };
+        let log = LogChoice::of(&attrs);
+        // An invalid log has no further consequences.
+        let keeper = log.as_ref().map_or(LogKeeper::Members, LogChoice::keeper);
+        let log = log.unwrap_or_else(|mistake| {
+            self.mistakes.report_in(member, &mistake, true);
+            LogChoice::None
+        });
+        self.make(member, kind, &attrs, &routes, keeper);
+        if let (Some(on), Ok(Some(overlay))) = (on, OverlayChoice::of(&attrs))
+            && let Err(mistake) = self.overlays.add(id, on, &overlay)
+        {
+            self.mistakes.report_in(member, &mistake, true);
+        }
+        if let (Ok(id), Some(on)) = (id.parse(), on) {
+            self.configuration.agents.insert(id, Entry { kind: kind.to_owned(), on, attrs, log, routes });
+        }
+    }
+
+    /// Reads the type of an agent.
+    fn kind<'m>(&mut self, member: &'m Member) -> Option<&'m str> {
+        let field = [member.name.as_str(), "type"];
+        let Some(kind) = member.node.member("type") else {
+            self.mistakes.report(member.at, &field, format!("is missing; {}", self.types()));
+            return None;
+        };
+        let Value::Text(name) = &kind.node.value else {
+            let what = format!("expected a string, found {}; {}", kind.node.sort(), self.types());
+            self.mistakes.report(kind.node.at, &field, what);
+            return None;
+        };
+        if knows_any(self.registry, name) {
+            return Some(name);
+        }
+        let near = self.mistakes.near(name, self.registry.current_names().chain([BOX_TYPE]));
+        self.mistakes.report(kind.node.at, &field, format!("unknown type {name:?}{near}; {}", self.types()));
+        None
+    }
+
+    /// A text that lists the known types.
+    fn types(&self) -> String {
+        let names: Vec<&str> = self.registry.current_names().collect();
+        format!("types of agents are {}, and {BOX_TYPE:?} for the settings of a box", names.join(", "))
+    }
+
+    /// Reads the box of an entry.
+    fn address(&mut self, member: &Member) -> Option<BoxAddress> {
+        let field = [member.name.as_str(), "box"];
+        let Some(on) = member.node.member("box") else {
+            self.mistakes.report(
+                member.at,
+                &field,
+                "is missing; name the box on which this is, such as \"127.0.0.1:4000\"",
+            );
+            return None;
+        };
+        let Value::Text(text) = &on.node.value else {
+            let what = format!("expected a string such as \"127.0.0.1:4000\", found {}", on.node.sort());
+            self.mistakes.report(on.node.at, &field, what);
+            return None;
+        };
+        match BoxAddress::read(text) {
+            Ok(address) => {
+                let field = field.map(str::to_owned).to_vec();
+                self.boxes.entry(address).or_insert((on.node.at, field));
+                Some(address)
+            }
+            Err(error) => {
+                self.mistakes.report(on.node.at, &field, error.to_string());
+                None
+            }
+        }
+    }
+
+    /// The table `name` of an entry: `None` if it is something else, `Some(None)` if it is missing.
+    #[expect(clippy::option_option, reason = "a missing table counts as empty, an invalid one does not")]
+    fn table<'m>(&mut self, member: &'m Member, name: &str) -> Option<Option<&'m Node>> {
+        let Some(table) = member.node.member(name) else { return Some(None) };
+        if table.node.members().is_none() {
+            let what = format!("expected an object, found {}", table.node.sort());
+            self.mistakes.report(table.node.at, &[&member.name, name], what);
+            return None;
+        }
+        Some(Some(&table.node))
+    }
+
+    fn attrs(&mut self, member: &Member) -> Option<Attrs> {
+        let Some(table) = self.table(member, "attrs")? else { return Some(Attrs::default()) };
+        let mut field = vec![member.name.clone(), "attrs".to_owned()];
+        let before = self.mistakes.count();
+        let value = self.mistakes.json(table, &mut field);
+        match value {
+            serde_json::Value::Object(map) if self.mistakes.count() == before => Some(Attrs(map)),
+            _ => None,
+        }
+    }
+
+    fn routes(
+        &mut self,
+        member: &Member,
+        agents: &BTreeMap<&str, bool>,
+    ) -> Option<BTreeMap<String, RouteTargets>> {
+        let mut routes = BTreeMap::new();
+        let Some(table) = self.table(member, "routes")? else { return Some(routes) };
+        for route in table.members().unwrap_or_default() {
+            let field = [member.name.as_str(), "routes", route.name.as_str()];
+            if route.name.parse::<AgentId>().is_err() {
+                self.mistakes.report(
+                    route.at,
+                    &field,
+                    "the name of a route has 1 to 64 letters, digits or \"-_.@/\"",
+                );
+            }
+            routes.insert(route.name.clone(), self.targets(route, &field, agents));
+        }
+        Some(routes)
+    }
+
+    /// Reads the agents of one route.
+    fn targets(&mut self, route: &Member, field: &[&str; 3], agents: &BTreeMap<&str, bool>) -> RouteTargets {
+        let mut targets = RouteTargets::default();
+        let Some(members) = route.node.members() else {
+            let what =
+                format!("expected an object such as {{\"<agent>\": <port>}}, found {}", route.node.sort());
+            self.mistakes.report(route.node.at, field, what);
+            return targets;
+        };
+        if members.is_empty() {
+            self.mistakes.report(
+                route.node.at,
+                field,
+                "leads to nobody; name an agent and its port, or take the route away",
+            );
+        }
+        for target in members {
+            let name = target.name.as_str();
+            let field = [field[0], field[1], field[2], name];
+            match agents.get(name) {
+                Some(true) => {}
+                Some(false) => {
+                    self.mistakes.report(
+                        target.at,
+                        &field,
+                        format!("{name:?} holds the settings of a box and is no agent"),
+                    );
+                }
+                None => {
+                    let near = self
+                        .mistakes
+                        .near(name, agents.iter().filter(|(_, agent)| **agent).map(|(name, _)| *name));
+                    self.mistakes.report(target.at, &field, format!("there is no agent {name:?}{near}"));
+                }
+            }
+            let port = target.node.word().filter(|_| matches!(target.node.value, Value::Number(_)));
+            match (name.parse(), port.and_then(|port| port.parse().ok())) {
+                (Ok(_), Some(port)) if Port(port) == Port::LOG => {
+                    let what = format!("port {port} is for the members of replicated logs; choose another");
+                    self.mistakes.report(target.node.at, &field, what);
+                }
+                (Ok(id), Some(port)) => {
+                    targets.0.insert(id, Port(port));
+                }
+                (_, None) => {
+                    let found = port.unwrap_or(target.node.sort());
+                    let what = format!("expected a port, a whole number from 0 to 65535, found {found}");
+                    self.mistakes.report(target.node.at, &field, what);
+                }
+                // The agent does not exist, or its invalid id has been reported.
+                (Err(_), Some(_)) => {}
+            }
+        }
+        targets
+    }
+
+    /// Creates the agent once, to check whether its attributes are valid.
+    fn make(
+        &mut self,
+        member: &Member,
+        kind: &str,
+        attrs: &Attrs,
+        routes: &BTreeMap<String, RouteTargets>,
+        keeper: LogKeeper,
+    ) {
+        let overlay = OverlayChoice::of(attrs).unwrap_or_else(|mistake| {
+            self.mistakes.report_in(member, &mistake, true);
+            None
+        });
+        let mut own = attrs.clone();
+        own.0.remove(LOG_ATTR);
+        own.0.remove(OVERLAY_ATTR);
+        own.0.remove(PART_ATTR);
+        own.0.remove(super::BACKUP_ATTR);
+        let part = Part::of(attrs).unwrap_or_else(|mistake| {
+            self.mistakes.report_in(member, &mistake, true);
+            None
+        });
+        let of_overlay: Vec<String> =
+            overlay.into_iter().flat_map(|choice| choice.routes.into_keys()).collect();
+        if let Some(name) = of_overlay.iter().find(|name| routes.contains_key(*name)) {
+            let what = format!("route {name:?} is one of the agent's own routes as well");
+            self.mistakes.report_in(member, &Mistake::in_attr(OVERLAY_ATTR, what), true);
+        }
+        let mut names: Vec<String> = routes.keys().cloned().chain(of_overlay).collect();
+        names.sort_unstable();
+        let setup = Setup::new(&member.name, &own, &names, 0).with_log(keeper);
+        let mut setup = setup.with_shard(part.map_or(0, |part| part.index()));
+        match make_any(self.registry, kind, &mut setup) {
+            Some(Err(mistake)) => self.mistakes.report_in(member, &mistake, true),
+            Some(Ok(_)) => {
+                for mistake in setup.unused() {
+                    self.mistakes.report_in(member, &mistake, false);
+                }
+            }
+            None => {}
+        }
+    }
+
+    /// Reports boxes that would listen on the same address.
+    fn control_ports(&mut self) {
+        for Clash { on, setting, what } in control::clashes(&self.configuration, self.boxes.keys().copied()) {
+            let places = if setting == "http" { &self.http } else { &self.boxes };
+            let (at, field) = places.get(&on).cloned().unwrap_or_default();
+            let field: Vec<&str> = field.iter().map(String::as_str).collect();
+            self.mistakes.report(at, &field, what);
+        }
+    }
+}

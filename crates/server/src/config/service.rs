@@ -1,0 +1,333 @@
+//! Services: entries that stand for several agents, since they have `replicas`, `shards` or `boxes`.
+//!
+//! Such an entry is replaced by ordinary ones before anything else is checked. Nothing behind this module knows services,
+//! and running boxes get only ordinary agents. For a service `store`:
+//!
+//! - `store-2` is the member on the second of its `boxes`, and `store-2.s3` that of its third shard. Members are named
+//!   after their box's place in the list, which `null` keeps for a box that is gone.
+//! - With `replicas`, every box has an agent for every shard. Those without a vote are **standbys**, and hold nothing. So
+//!   the voters of any earlier configuration still run, and can hand their log over to those of this one.
+//! - `store@2` is the front on that box ([`ovid_log::front`]). Each box with an agent that sends to the service has one,
+//!   and the agent's route leads there.
+//!
+//! Mistakes in the new entries are reported at the entry of the service, once.
+
+mod changes;
+mod expand;
+mod own_fronts;
+mod placement;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ovid_agent::grid::BoxAddress;
+use ovid_agent::{Attrs, Mistake, OwnFronts, Registry};
+use ovid_log::front::SHARDS_MAX;
+use ovid_log::replicated::Goal;
+use serde::{Deserialize, Serialize};
+
+pub use self::changes::{Reported, Shards};
+pub(super) use self::expand::expand;
+use self::placement::placement;
+use super::mistakes::Mistakes;
+use super::tree::{Member, Node, Value};
+use super::{AgentId, BOX_TYPE, Configuration, Entry, LOG_ATTR, LogChoice};
+
+/// The attribute by which an agent is part of a service. The host removes it, and people do not write it.
+pub const PART_ATTR: &str = "ovid.part";
+
+/// The fields that make an entry a service.
+pub(super) const SERVICE_FIELDS: [&str; 4] = ["replicas", "shards", "boxes", "drain"];
+
+/// What an agent is in its service.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Part {
+    /// The id of the entry that stands for the service.
+    pub service: String,
+    /// The shard to which it belongs, counted from 1; `None` for a front.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shard: Option<u32>,
+    /// Whether it should lead its shard.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub leads: bool,
+}
+
+impl Part {
+    /// The part that an agent's attributes describe.
+    pub fn of(attrs: &Attrs) -> Result<Option<Self>, Mistake> {
+        let Some(value) = attrs.0.get(PART_ATTR) else { return Ok(None) };
+        Self::deserialize(value).map(Some).map_err(|error| Mistake::in_attr(PART_ATTR, error.to_string()))
+    }
+
+    /// The shard for [`Setup::with_shard`](ovid_agent::Setup::with_shard), counted from 0.
+    pub(crate) fn index(&self) -> u32 {
+        self.shard.unwrap_or(1).saturating_sub(1)
+    }
+}
+
+/// The id of the member of a shard on the box at `place` in `boxes`, both counted from 1.
+pub fn member_name(service: &str, shard: usize, place: usize) -> String {
+    if shard == 1 { format!("{service}-{place}") } else { format!("{service}-{place}.s{shard}") }
+}
+
+impl Entry {
+    /// What the agent is in its service, if it is part of one.
+    pub fn part(&self) -> Option<Part> {
+        Part::of(&self.attrs).ok().flatten()
+    }
+
+    /// The members that the agent's log should have, if it is the replicated log of a service.
+    pub fn goal(&self) -> Option<Goal> {
+        let LogChoice::Replicated(log) = &self.log else { return None };
+        let leads = self.part()?.leads;
+        let voters = log.voters.iter().map(ToString::to_string).collect();
+        let standbys = log.members.difference(&log.voters).map(ToString::to_string).collect();
+        Some(Goal { voters, standbys, leads })
+    }
+
+    #[doc(hidden)]
+    pub fn is_on_jetstream(&self) -> bool {
+        self.attrs.0.get(LOG_ATTR).is_some_and(|log| log.get(super::log::JETSTREAM).is_some())
+    }
+
+    /// Whether the agent `id` with this entry belongs to a service and should have none of its data.
+    pub fn is_standby(&self, id: &AgentId) -> bool {
+        self.goal().is_some_and(|goal| !goal.is_voter(id.as_str()))
+    }
+}
+
+impl Configuration {
+    /// The agents at which people can use the service `service`: its fronts, or if it has none, the members of its shards.
+    pub fn parts_of(&self, service: &str) -> Vec<(&AgentId, &Entry)> {
+        let part = |entry: &Entry| entry.part().filter(|part| part.service == service);
+        let parts = self.agents.iter().filter_map(|(id, entry)| Some((id, entry, part(entry)?)));
+        let (fronts, members): (Vec<_>, Vec<_>) = parts.partition(|(_, _, part)| part.shard.is_none());
+        let usable = if fronts.is_empty() { members } else { fronts };
+        usable
+            .into_iter()
+            .map(|(id, entry, _)| (id, entry))
+            .filter(|(id, entry)| !entry.is_standby(id))
+            .collect()
+    }
+}
+
+/// A service as its entry describes it.
+struct Service<'a> {
+    entry: &'a Member,
+    kind: &'a str,
+    /// `None` for a box that is gone.
+    boxes: Vec<Option<BoxAddress>>,
+    /// For each shard the places of its voters in `boxes`, first that of the one that should lead.
+    shards: Vec<Vec<usize>>,
+    /// Whether the members of a shard share a log.
+    is_replicated: bool,
+    /// Whether other agents can send to the service.
+    has_fronts: bool,
+    own_fronts: Option<OwnFronts>,
+}
+
+/// The services among the entries of a configuration, by their ids, and the ids of those with mistakes.
+type Services<'a> = (BTreeMap<&'a str, Service<'a>>, BTreeSet<String>);
+
+/// Whether an entry stands for a service.
+fn is_service(member: &Member) -> bool {
+    let is_box = member.node.member("type").is_some_and(|kind| text(&kind.node) == Some(BOX_TYPE));
+    !is_box && SERVICE_FIELDS.iter().any(|name| member.node.member(name).is_some())
+}
+
+fn text(node: &Node) -> Option<&str> {
+    match &node.value {
+        Value::Text(text) => Some(text),
+        _ => None,
+    }
+}
+
+fn read_all<'a>(mistakes: &mut Mistakes<'_>, registry: &Registry, root: &'a Node) -> Services<'a> {
+    let (mut services, mut wrong) = (BTreeMap::new(), BTreeSet::new());
+    for entry in root.members().unwrap_or_default().iter().filter(|member| is_service(member)) {
+        let before = mistakes.count();
+        let service = read(mistakes, registry, entry).inspect(|service| service.check_addresses(mistakes));
+        match service.filter(|_| mistakes.count() == before) {
+            Some(service) => drop(services.insert(entry.name.as_str(), service)),
+            None => drop(wrong.insert(entry.name.clone())),
+        }
+    }
+    (services, wrong)
+}
+
+/// Reads one service. It is complete only if there are no new mistakes.
+fn read<'a>(mistakes: &mut Mistakes<'_>, registry: &Registry, entry: &'a Member) -> Option<Service<'a>> {
+    let id = entry.name.as_str();
+    let boxes = read_boxes(mistakes, entry);
+    let replicas = read_count(mistakes, entry, "replicas", u32::MAX);
+    let shards = read_count(mistakes, entry, "shards", SHARDS_MAX);
+    // A wrong type is reported when the entries are read.
+    let kind = entry.node.member("type").and_then(|kind| text(&kind.node));
+    let kind = kind.filter(|kind| registry.knows(kind))?;
+    let (boxes, replicas, shards) = (boxes?, replicas?, shards?);
+    let usable = read_drain(mistakes, entry, &boxes, replicas.is_some());
+    let usable_count = usable.iter().filter(|usable| **usable).count();
+    if let Some((at, count)) = replicas.filter(|(_, count)| *count as usize > usable_count) {
+        let which = if usable_count < boxes.len() { " that are not drained or gone" } else { "" };
+        let what = format!(
+            "{count} replicas need as many boxes, and \"boxes\" has {usable_count}{which}: if two were on one, both would be lost with it"
+        );
+        mistakes.report(at, &[id, "replicas"], what);
+    }
+    let has_fronts = registry.division(kind).is_some();
+    let own_fronts = registry.own_fronts(kind);
+    if let Some((at, _)) = shards.filter(|(_, count)| *count > 1 && !has_fronts && own_fronts.is_none()) {
+        let what = format!("the messages of type {kind:?} name no key by which it could be divided");
+        mistakes.report(at, &[id, "shards"], what);
+    }
+    let before = mistakes.count();
+    check_log(mistakes, entry, replicas.is_some());
+    let members = replicas.map_or(1, |(_, count)| count as usize);
+    let shards = shards.map_or(1, |(_, count)| count);
+    if replicas.is_none() && boxes.len() != shards as usize {
+        // A shard with a local log would lose its records if it came to another box because there is one more.
+        let what = format!(
+            "{shards} shards need as many boxes, and here are {}: without \"replicas\" each has a box of its own",
+            boxes.len()
+        );
+        let at = entry.node.member("boxes").map_or(entry.at, |boxes| boxes.node.at);
+        mistakes.report(at, &[id, "boxes"], what);
+    }
+    if mistakes.count() > before || members > usable_count {
+        return None;
+    }
+    let shards = placement(shards, members, &usable);
+    Some(Service { entry, kind, boxes, shards, is_replicated: replicas.is_some(), has_fronts, own_fronts })
+}
+
+/// Reads a count with its place: `None` if it is wrong, `Some(None)` if it is missing.
+#[expect(clippy::option_option, reason = "a missing count has a default, a wrong one is a mistake")]
+fn read_count(
+    mistakes: &mut Mistakes<'_>,
+    entry: &Member,
+    name: &str,
+    max: u32,
+) -> Option<Option<(usize, u32)>> {
+    let Some(count) = entry.node.member(name) else { return Some(None) };
+    let number = match &count.node.value {
+        Value::Number(text) => text.parse().ok().filter(|number| (1..=max).contains(number)),
+        _ => None,
+    };
+    if number.is_none() {
+        let found = match &count.node.value {
+            Value::Number(text) => text,
+            _ => count.node.sort(),
+        };
+        let range = if max == u32::MAX { "of at least 1".to_owned() } else { format!("from 1 to {max}") };
+        let what = format!("expected a whole number {range}, found {found}");
+        mistakes.report(count.node.at, &[&entry.name, name], what);
+    }
+    Some(Some((count.node.at, number?)))
+}
+
+fn read_boxes(mistakes: &mut Mistakes<'_>, entry: &Member) -> Option<Vec<Option<BoxAddress>>> {
+    let id = entry.name.as_str();
+    let before = mistakes.count();
+    let (name, nodes) = match (entry.node.member("boxes"), entry.node.member("box")) {
+        (Some(boxes), one) => {
+            if let Some(one) = one {
+                mistakes.report(one.at, &[id, "box"], "the entry has \"boxes\"; take one of the two away");
+            }
+            let Value::List(nodes) = &boxes.node.value else {
+                let what =
+                    format!("expected a list such as [\"127.0.0.1:4000\"], found {}", boxes.node.sort());
+                mistakes.report(boxes.node.at, &[id, "boxes"], what);
+                return None;
+            };
+            if nodes.is_empty() {
+                mistakes.report(boxes.node.at, &[id, "boxes"], "names no box");
+            }
+            ("boxes", nodes.as_slice())
+        }
+        (None, Some(one)) => ("box", std::slice::from_ref(&one.node)),
+        (None, None) => {
+            let what = "is missing; list the boxes for it, such as [\"127.0.0.1:4000\", \"127.0.0.1:4001\"]";
+            mistakes.report(entry.at, &[id, "boxes"], what);
+            return None;
+        }
+    };
+    let mut boxes = Vec::new();
+    for node in nodes {
+        // TOML has no null.
+        let read = text(node).filter(|text| !text.is_empty()).map(BoxAddress::read);
+        match read {
+            Some(Ok(on)) if boxes.contains(&Some(on)) => {
+                mistakes.report(node.at, &[id, name], format!("names {on} twice"));
+            }
+            Some(Ok(on)) => boxes.push(Some(on)),
+            None if matches!(node.value, Value::Null) || text(node) == Some("") => boxes.push(None),
+            Some(Err(error)) => mistakes.report(node.at, &[id, name], error.to_string()),
+            None => {
+                let what = format!("expected a string such as \"127.0.0.1:4000\", found {}", node.sort());
+                mistakes.report(node.at, &[id, name], what);
+            }
+        }
+    }
+    (mistakes.count() == before).then_some(boxes)
+}
+
+/// Reads `drain`, and returns for each box whether it may hold data.
+fn read_drain(
+    mistakes: &mut Mistakes<'_>,
+    entry: &Member,
+    boxes: &[Option<BoxAddress>],
+    is_replicated: bool,
+) -> Vec<bool> {
+    let mut usable: Vec<bool> = boxes.iter().map(Option::is_some).collect();
+    let field = [entry.name.as_str(), "drain"];
+    let nodes = match entry.node.member("drain").map(|drain| &drain.node) {
+        None => &[],
+        Some(Node { value: Value::List(nodes), .. }) => nodes.as_slice(),
+        Some(one) => std::slice::from_ref(one),
+    };
+    for node in nodes {
+        let on = text(node).and_then(|text| BoxAddress::read(text).ok());
+        match boxes.iter().position(|other| on.is_some() && *other == on) {
+            Some(place) => usable[place] = false,
+            None => mistakes.report(
+                node.at,
+                &field,
+                "expected one of \"boxes\": a box stays there until it is drained",
+            ),
+        }
+    }
+    if !is_replicated && usable.contains(&false) {
+        mistakes.report(entry.at, &field[..1], "only a service with \"replicas\" can give up a box");
+    }
+    usable
+}
+
+/// Checks the attribute `log`. Of a replicated service it may have the options of a shared log.
+fn check_log(mistakes: &mut Mistakes<'_>, entry: &Member, is_replicated: bool) {
+    let id = entry.name.as_str();
+    let log = entry.node.member("attrs").and_then(|attrs| attrs.node.member(LOG_ATTR));
+    let field = [id, "attrs", LOG_ATTR];
+    match log {
+        None if !is_replicated => {
+            let what = "a service on several boxes needs a log: say how many \"replicas\" agree on it, or \"log\": \"local\"";
+            mistakes.report(entry.at, &[id], what);
+        }
+        None => {}
+        Some(log) if log.node.members().is_some() != is_replicated => {
+            let what = if is_replicated {
+                "the replicas share a log; take this away, or give its options, such as {\"reads\": \"lease\"}"
+            } else {
+                "say how many \"replicas\" share the log, or write \"local\""
+            };
+            mistakes.report(log.node.at, &field, what);
+        }
+        Some(log) => {
+            for name in ["members", "voters"] {
+                if let Some(stray) = log.node.member(name) {
+                    let what = "follows from \"replicas\" and \"boxes\"; take it away";
+                    mistakes.report(stray.at, &[id, "attrs", LOG_ATTR, name], what);
+                }
+            }
+        }
+    }
+}

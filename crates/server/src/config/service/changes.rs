@@ -1,0 +1,205 @@
+//! Changes of running services: which ones would lose data, and what has not happened yet.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ovid_agent::LogStatus;
+use ovid_agent::grid::BoxAddress;
+
+use crate::config::{AgentId, Configuration, Entry, LogChoice, Part};
+
+/// What a running agent reports about itself.
+#[derive(Clone, Copy, Debug)]
+pub struct Reported<'a> {
+    pub counters: &'a BTreeMap<String, u64>,
+    pub log: Option<&'a LogStatus>,
+}
+
+/// The agents of each shard of a service, standbys included, by the shard's number.
+pub type Shards<'c> = BTreeMap<u32, Vec<(&'c AgentId, &'c Entry)>>;
+
+impl Configuration {
+    /// The shards of each service.
+    pub fn services(&self) -> BTreeMap<String, Shards<'_>> {
+        let mut services: BTreeMap<String, Shards<'_>> = BTreeMap::new();
+        for (id, entry) in &self.agents {
+            if let Some(Part { service, shard: Some(shard), .. }) = entry.part() {
+                services.entry(service).or_default().entry(shard).or_default().push((id, entry));
+            }
+        }
+        services
+    }
+
+    /// Fails if a service would lose sight of its data under the configuration `new`. `log_of` gives the state of a
+    /// running member's log, as far as it is known, and `runs` whether a box is known to run.
+    pub fn check_change(
+        &self,
+        new: &Self,
+        log_of: impl Fn(&AgentId) -> Option<LogStatus>,
+        runs: impl Fn(BoxAddress) -> bool,
+    ) -> Result<(), String> {
+        let mut before = self.services();
+        if let Some(service) = before.keys().find(|service| new.has_local_log(service)) {
+            return Err(format!("{service}: {OTHER_LOG}"));
+        }
+        for (service, after) in new.services() {
+            if self.has_local_log(&service) {
+                return Err(format!("{service}: {LOCAL_LOG}"));
+            }
+            // Members that were written by hand have the names of those of the first shard.
+            let by_hand = || {
+                let members = after.values().take(1).flatten();
+                Shards::from([(1, members.filter_map(|(id, _)| self.agents.get_key_value(*id)).collect())])
+            };
+            let before = before.remove(&service).unwrap_or_else(by_hand);
+            if after.len() < before.len() {
+                let count = before.len();
+                return Err(format!(
+                    "{service} has {count} shards, and cannot have fewer: data moves only to new ones"
+                ));
+            }
+            for ((shard, before), after) in before.iter().zip(after.values()) {
+                check_places(before, after)
+                    .and_then(|()| check_holders(before, after, &log_of, &runs))
+                    .map_err(|what| format!("{service}, shard {shard}: {what}"))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn has_local_log(&self, agent: &str) -> bool {
+        self.agents.iter().any(|(id, entry)| id.as_str() == agent && entry.log == LogChoice::Local)
+    }
+
+    /// One line for each service with shards of which no member is among `reports`.
+    pub fn unseen_shards(&self, reports: &BTreeMap<&str, Reported<'_>>) -> Vec<String> {
+        let is_seen =
+            |(id, entry): &(&AgentId, &Entry)| !entry.is_standby(id) && reports.contains_key(id.as_str());
+        let line = |(service, shards): (String, Shards<'_>)| {
+            let unseen = shards.iter().filter(|(_, members)| !members.iter().any(is_seen));
+            let unseen: Vec<String> = unseen.map(|(shard, _)| shard.to_string()).collect();
+            (!unseen.is_empty())
+                .then(|| format!("{service}: no box that answers has shard {}", unseen.join(", ")))
+        };
+        self.services().into_iter().filter_map(line).collect()
+    }
+
+    /// One line for each thing that the running services still have to do until they are as configured. `reports` has
+    /// the agents that could be asked, by id.
+    pub fn pending_moves(&self, reports: &BTreeMap<&str, Reported<'_>>) -> Vec<String> {
+        let mut lines = Vec::new();
+        for (service, shards) in self.services() {
+            let counter = |id: &AgentId, name: &str| reports.get(id.as_str())?.counters.get(name).copied();
+            let divided =
+                self.parts_of(&service).into_iter().filter_map(|(id, _)| counter(id, "shards")).max();
+            if let Some(divided) = divided.filter(|divided| *divided < shards.len() as u64) {
+                let moved = shards.values().filter_map(|members| {
+                    members.iter().filter_map(|(id, _)| counter(id, "keys_moved")).max()
+                });
+                let (all, moved) = (shards.len(), moved.reduce(u64::saturating_add));
+                let moved = moved.map(|keys| format!("; {keys} keys have moved")).unwrap_or_default();
+                lines.push(format!("{service}: grows from {divided} to {all} shards{moved}"));
+            }
+            for (shard, members) in &shards {
+                lines.extend(
+                    pending_voters(members, reports).map(|what| format!("{service}, shard {shard}: {what}")),
+                );
+            }
+        }
+        lines
+    }
+}
+
+fn check_places(before: &[(&AgentId, &Entry)], after: &[(&AgentId, &Entry)]) -> Result<(), String> {
+    let kind = |entry: &Entry| (entry.log.keeper(), entry.is_on_jetstream());
+    for (id, entry) in before {
+        if let Some((_, new)) = after.iter().find(|(_, new)| kind(new) != kind(entry)) {
+            let gets_replicas =
+                entry.log == LogChoice::Local && new.is_replicated() && !new.is_on_jetstream();
+            return Err(if gets_replicas { LOCAL_LOG } else { OTHER_LOG }.to_owned());
+        }
+        if after.iter().any(|(other, new)| new.on == entry.on && other != id) {
+            return Err(format!(
+                "{} has another place in \"boxes\", and agents are named after their place; add boxes at the end, and write null for one that is gone",
+                entry.on
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Fails unless enough of the members that have the data of a shard keep it.
+fn check_holders(
+    before: &[(&AgentId, &Entry)],
+    after: &[(&AgentId, &Entry)],
+    log_of: impl Fn(&AgentId) -> Option<LogStatus>,
+    runs: impl Fn(BoxAddress) -> bool,
+) -> Result<(), String> {
+    let Some((first_id, first)) = before.first() else { return Ok(()) };
+    let log = before.iter().find_map(|(id, _)| log_of(id));
+    let goal = if let LogChoice::Replicated(log) = &first.log { Some(&log.voters) } else { None };
+    let is_on_jetstream = first.is_on_jetstream();
+    let holders: BTreeSet<&str> = match (&log, &goal) {
+        _ if first.log == LogChoice::Local => BTreeSet::from([first_id.as_str()]),
+        (_, Some(goal)) if is_on_jetstream || log.is_none() => goal.iter().map(AgentId::as_str).collect(),
+        (Some(log), Some(_)) if log.leader.is_some() => voters_of(log),
+        _ => return Ok(()),
+    };
+    // A box with a standby knows only what was configured, and a voter whose box does not run may never have got the log.
+    let is_guessed = goal.is_some() && log.is_none() && !is_on_jetstream;
+    let box_of = |members: &[(&AgentId, &Entry)], name: &str| {
+        members.iter().find(|(id, _)| id.as_str() == name).map(|(_, entry)| entry.on)
+    };
+    // This box may have missed a configuration, and then `before` lacks some voters.
+    let stays = |name: &&&str| match (box_of(before, name), box_of(after, name)) {
+        // A box that was stopped may have taken its data folder to the new address.
+        (old, Some(new)) => old.is_none_or(|old| old == new || !runs(old)),
+        (old, None) => is_guessed && !old.is_some_and(&runs),
+    };
+    let left = holders.iter().filter(stays).count();
+    let (needed, what) = match goal {
+        _ if is_on_jetstream => (
+            1,
+            "none of them would be left, while the stream may have dropped old messages; raise \"replicas\" first",
+        ),
+        Some(_) => (holders.len() / 2 + 1, "no majority of them would be left; \"drain\" their boxes first"),
+        None => (1, "it would stay there; stop its box, and take the data folder along"),
+    };
+    if holders.is_empty() || left >= needed {
+        return Ok(());
+    }
+    Err(format!("its data is at {}, and {what}", Vec::from_iter(holders).join(", ")))
+}
+
+fn pending_voters(members: &[(&AgentId, &Entry)], reports: &BTreeMap<&str, Reported<'_>>) -> Option<String> {
+    let goal = members.first()?.1.goal()?;
+    let mut logs = members.iter().filter_map(|(id, _)| Some((id.as_str(), reports.get(id.as_str())?.log?)));
+    if logs.clone().any(|(_, log)| log.role == "waiting") && logs.clone().all(|(_, log)| log.term == 0) {
+        return Some("its log begins when all boxes of the service run".to_owned());
+    }
+    let newest = logs.clone().map(|(_, log)| log).max_by_key(|log| (log.committed, log.leader.is_some()))?;
+    if newest.leader.is_none() {
+        return Some("has no leader".to_owned());
+    }
+    let voters = voters_of(newest);
+    if newest.changing || !voters.iter().eq(&goal.voters) {
+        return Some(format!(
+            "moves from {} to {}",
+            Vec::from_iter(voters).join(", "),
+            goal.voters.join(", ")
+        ));
+    }
+    // Members on JetStream count before they have read the stream.
+    let is_behind = |log: &LogStatus| ["waiting", "repairing"].contains(&log.role.as_str());
+    if let Some((id, _)) = logs.clone().find(|(id, log)| goal.is_voter(id) && is_behind(log)) {
+        return Some(format!("{id} does not have the log yet"));
+    }
+    logs.find(|(id, _)| !goal.is_voter(id)).map(|(id, _)| format!("{id} has not deleted its copy yet"))
+}
+
+fn voters_of(log: &LogStatus) -> BTreeSet<&str> {
+    log.members.iter().filter(|member| member.votes).map(|member| member.name.as_str()).collect()
+}
+
+const LOCAL_LOG: &str = "a local log is taken over only at the start of its box: stop the boxes, and start them with the new file";
+const OTHER_LOG: &str = "records do not move to this kind of log, so it would begin empty; \
+                         stop its boxes and start them with the new file if that is meant";

@@ -1,0 +1,136 @@
+//! Expands a service that has its own fronts ([`OwnFronts`]).
+//!
+//! Its addresses for clients can be lists, with one for each box. With several shards, its members have only the log, and
+//! the clients of each box connect to a front there.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use ovid_agent::grid::BoxAddress;
+use ovid_agent::{FRONT, OwnFronts, Port, SHARD};
+use ovid_log::front::route;
+
+use super::expand::front_name;
+use super::{PART_ATTR, Part, Service, text};
+use crate::config::mistakes::Mistakes;
+use crate::config::tree::{Member, Node, Value};
+use crate::config::{BACKUP_ATTR, LOG_ATTR};
+
+impl Service<'_> {
+    /// Checks the addresses for clients.
+    pub(super) fn check_addresses(&self, mistakes: &mut Mistakes<'_>) {
+        let Some(sharding) = self.own_fronts else { return };
+        let boxes = self.boxes.len();
+        let hosts: BTreeSet<_> = self.boxes.iter().flatten().map(|on| on.ip()).collect();
+        for attr in attrs(self.entry).filter(|attr| sharding.addresses.contains(&attr.name.as_str())) {
+            let has_port = |text: &str| text.parse::<SocketAddr>().is_ok_and(|at| at.port() != 0);
+            let what = match &attr.node.value {
+                Value::List(all) if all.len() != boxes => {
+                    format!("expected one address for each of the {boxes} boxes, found {}", all.len())
+                }
+                Value::Text(one)
+                    if self.shards.len() > 1
+                        && hosts.len() < self.boxes.iter().flatten().count()
+                        && attr.name != sharding.advertised
+                        && has_port(one) =>
+                {
+                    "boxes on one machine cannot share a port; give a list with one address for each box"
+                        .to_owned()
+                }
+                _ => continue,
+            };
+            mistakes.report(attr.node.at, &[&self.entry.name, "attrs", &attr.name], what);
+        }
+    }
+
+    /// The entries of the service, given those of its members. Without its own fronts they stay as they are.
+    pub(super) fn with_own_fronts(&self, members: Vec<Member>) -> Vec<Member> {
+        let Some(sharding) = &self.own_fronts else { return members };
+        let is_divided = self.shards.len() > 1;
+        let fronts = (0..self.boxes.len())
+            .filter(|_| is_divided)
+            .filter_map(|place| Some(self.own_front(sharding, place, self.boxes[place]?, &members)));
+        let member = |member: &Member| {
+            let place = self.place_of(member).unwrap_or_default();
+            let is_kept =
+                |name: &str| !is_divided || sharding.shared.contains(&name) || OF_LOG.contains(&name);
+            let own: Vec<Member> = attrs(member)
+                .filter(|attr| is_kept(&attr.name))
+                .map(|attr| on_box(sharding, attr, place))
+                .collect();
+            let fields =
+                member.node.members().unwrap_or_default().iter().map(|field| match field.name.as_str() {
+                    "type" if is_divided => with_value(field, Value::Text(format!("{}{SHARD}", self.kind))),
+                    "attrs" if field.node.members().is_some() => with_value(field, Value::Table(own.clone())),
+                    _ => field.clone(),
+                });
+            with_value(member, Value::Table(fields.collect()))
+        };
+        members.iter().map(member).chain(fronts).collect()
+    }
+
+    fn own_front(&self, sharding: &OwnFronts, place: usize, on: BoxAddress, members: &[Member]) -> Member {
+        let target = |name: &str| self.new_member(name, Value::Number(PORT.to_string()));
+        let others = (0..self.boxes.len()).filter(|other| *other != place && self.boxes[*other].is_some());
+        let others: Vec<Member> = others.map(|other| target(&front_name(&self.entry.name, other))).collect();
+        let mut routes = vec![self.new_member("fronts", Value::Table(others))];
+        for shard in 0..self.shards.len() {
+            let mut of_shard: Vec<&Member> =
+                members.iter().filter(|it| shard_of(it) == Some(shard + 1)).collect();
+            // A voter on the same box comes first: it does not fail without the front.
+            of_shard.sort_by_key(|member| {
+                self.place_of(member) != Some(place) || !self.shards[shard].contains(&place)
+            });
+            for (rank, member) in (0..).zip(of_shard) {
+                routes.push(
+                    self.new_member(&route(PORT, shard, rank), Value::Table(vec![target(&member.name)])),
+                );
+            }
+        }
+        let part = self.part(&Part { service: self.entry.name.clone(), shard: None, leads: false });
+        let own = attrs(self.entry).filter(|attr| !OF_LOG.contains(&attr.name.as_str()));
+        let fields = vec![
+            self.new_member("type", Value::Text(format!("{}{FRONT}", self.kind))),
+            self.new_member("box", Value::Text(on.to_string())),
+            self.new_member(
+                "attrs",
+                Value::Table(own.map(|attr| on_box(sharding, attr, place)).chain([part]).collect()),
+            ),
+            self.new_member("routes", Value::Table(routes)),
+        ];
+        self.new_member(&front_name(&self.entry.name, place), Value::Table(fields))
+    }
+
+    /// The place of a member's box in `boxes`.
+    fn place_of(&self, member: &Member) -> Option<usize> {
+        let on = text(&member.node.member("box")?.node)?;
+        self.boxes.iter().position(|other| other.is_some_and(|other| other.to_string() == on))
+    }
+}
+
+fn attrs(entry: &Member) -> impl Iterator<Item = &Member> {
+    entry.node.member("attrs").and_then(|attrs| attrs.node.members()).into_iter().flatten()
+}
+
+/// The shard of a member, counted from 1.
+fn shard_of(member: &Member) -> Option<usize> {
+    attrs(member).find(|attr| attr.name == PART_ATTR)?.node.member("shard")?.node.word()?.parse().ok()
+}
+
+/// An attribute as the agent on one box has it.
+fn on_box(sharding: &OwnFronts, attr: &Member, place: usize) -> Member {
+    match &attr.node.value {
+        Value::List(all) if sharding.addresses.contains(&attr.name.as_str()) => {
+            Member { node: all[place].clone(), ..attr.clone() }
+        }
+        _ => attr.clone(),
+    }
+}
+
+fn with_value(member: &Member, value: Value) -> Member {
+    Member { at: member.at, name: member.name.clone(), node: Node::new(member.node.at, value) }
+}
+
+/// The attributes that only members have.
+const OF_LOG: [&str; 3] = [BACKUP_ATTR, LOG_ATTR, PART_ATTR];
+const PORT: Port = Port(1);

@@ -1,0 +1,80 @@
+//! Writes a configuration as one line of JSON, the form in which it is sent to running boxes.
+
+use ovid_log::replicated::LOG_ROUTE;
+use serde_json::{Map, Value, json};
+
+use super::{BOX_TYPE, BoxSettings, Configuration, Entry, TlsSettings};
+
+impl Configuration {
+    /// The configuration as one line of JSON, which [`super::read`] accepts.
+    pub fn to_line(&self) -> String {
+        let mut entries: Map<String, Value> =
+            self.agents.iter().map(|(id, entry)| (id.to_string(), agent(entry))).collect();
+        let mut number = 0;
+        for (on, settings) in &self.settings {
+            // The original id of the settings is not stored; any one that no agent has will do.
+            let id = loop {
+                number += 1;
+                let id = format!("{BOX_TYPE}{number}");
+                if !entries.contains_key(&id) {
+                    break id;
+                }
+            };
+            entries.insert(id, json!({"type": BOX_TYPE, "box": on.to_string(), "attrs": attrs(settings)}));
+        }
+        Value::Object(entries).to_string()
+    }
+}
+
+fn agent(entry: &Entry) -> Value {
+    let targets = |(name, targets): (&String, &super::RouteTargets)| {
+        let ports = targets.0.iter().map(|(id, port)| (id.to_string(), Value::from(port.0)));
+        (name.clone(), Value::Object(ports.collect()))
+    };
+    // The route between the members of a log is implicit.
+    let written = entry.routes.iter().filter(|(name, _)| !(entry.is_replicated() && *name == LOG_ROUTE));
+    let routes: Map<String, Value> = written.map(targets).collect();
+    json!({"type": entry.kind, "box": entry.on.to_string(), "attrs": entry.attrs, "routes": routes})
+}
+
+impl TlsSettings {
+    /// The form that a configuration file has.
+    pub(super) fn to_json(&self) -> Value {
+        let mut tls = json!({
+            "certificate": self.certificate,
+            "key": self.key,
+            "authority": self.authority,
+            "links": self.links,
+        });
+        if !self.names.is_empty() {
+            tls["names"] = json!(self.names);
+        }
+        tls
+    }
+}
+
+fn attrs(settings: &BoxSettings) -> Value {
+    let mut attrs = json!({
+        "control": settings.control.map_or(Value::Bool(false), |control| Value::String(control.to_string())),
+        "data": settings.data,
+        "loss": settings.loss.to_string(),
+        "duplicate": settings.duplicate.to_string(),
+        "delay_ms": u64::try_from(settings.delay.as_millis()).unwrap_or(u64::MAX),
+    });
+    if let Some(seed) = settings.seed {
+        attrs["seed"] = seed.into();
+    }
+    if let Some(tls) = &settings.tls {
+        attrs["tls"] = tls.to_json();
+    }
+    if settings.plain {
+        attrs["plain"] = Value::Bool(true);
+    }
+    if let Some(http) = &settings.http {
+        attrs["http"] = http.to_json();
+    }
+    if let Some(name) = &settings.name {
+        attrs["name"] = name.as_str().into();
+    }
+    attrs
+}

@@ -1,0 +1,119 @@
+//! One agent as a part of another program. It runs on a thread of its own, with sockets and a clock.
+//!
+//! The program calls the agent by closures ([`Embedded::call`]), so it needs no protocol to talk to it.
+
+use std::fmt;
+use std::thread::{self, JoinHandle};
+
+use anyhow::Context;
+use crossbeam_channel::{Receiver, Sender, bounded};
+use ovid_agent::time::Time;
+use ovid_agent::{Agent, ErasedAgent, Input, Outbox, Output};
+use thiserror::Error;
+
+use crate::reactor::{Handle, Reactor};
+use crate::server::Server;
+
+/// A running agent.
+pub struct Embedded<A: Agent> {
+    calls: Sender<Call<A>>,
+    handle: Handle,
+    thread: Option<JoinHandle<()>>,
+}
+
+/// A call of the program, with the time.
+type Call<A> = Box<dyn FnOnce(&mut A, Time) + Send>;
+
+/// The agent has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[error("the agent has ended")]
+pub struct Ended;
+
+/// How many calls may wait. Further callers wait until there is room.
+const CALLS_MAX: usize = 1024;
+/// How many connections the agent may have.
+const CONNECTIONS_MAX: usize = 10_000;
+
+impl<A: Agent> fmt::Debug for Embedded<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Embedded").finish_non_exhaustive()
+    }
+}
+
+impl<A: Agent + Send + 'static> Embedded<A>
+where
+    A::Msg: Send,
+{
+    /// Starts `agent` on a thread. `on_line` gets each line that the agent shows ([`Output::Say`]). It must not block.
+    pub fn start(agent: A, on_line: impl FnMut(&[u8]) + Send + 'static) -> anyhow::Result<Self> {
+        let mut reactor = Reactor::embedded()?;
+        let handle = reactor.handle()?;
+        let (calls, waiting) = bounded(CALLS_MAX);
+        let agent = <dyn ErasedAgent>::of(Called { agent, calls: waiting, on_line });
+        let run = move || {
+            let mut server = Server::of_agent(agent, CONNECTIONS_MAX, reactor.now());
+            if let Err(error) = reactor.run(&mut server) {
+                log::error!("embed: the agent has ended why=\"{error:#}\"");
+            }
+        };
+        let thread =
+            thread::Builder::new().name("ovid".into()).spawn(run).context("no thread for the agent")?;
+        Ok(Self { calls, handle, thread: Some(thread) })
+    }
+
+    /// Calls `act` with the agent, between two of its inputs, and returns the result. The agent gets a timeout
+    /// afterwards, so that it can send what the call has caused.
+    ///
+    /// This waits for the agent's thread. It must not be called on that thread.
+    pub fn call<T: Send + 'static>(
+        &self,
+        act: impl FnOnce(&mut A, Time) -> T + Send + 'static,
+    ) -> Result<T, Ended> {
+        let (result, answer) = bounded(1);
+        let call = Box::new(move |agent: &mut A, now: Time| drop(result.send(act(agent, now))));
+        self.calls.send(call).map_err(|_| Ended)?;
+        self.handle.wake();
+        answer.recv().map_err(|_| Ended)
+    }
+}
+
+impl<A: Agent> Drop for Embedded<A> {
+    /// Ends the agent. What it has still to send leaves, as far as its connections take it at once.
+    fn drop(&mut self) {
+        self.handle.end();
+        if let Some(thread) = self.thread.take() {
+            // A panic of the agent has been reported on its thread.
+            let _ = thread.join();
+        }
+    }
+}
+
+/// An agent that carries out the calls of the program around it.
+struct Called<A: Agent, F> {
+    agent: A,
+    calls: Receiver<Call<A>>,
+    on_line: F,
+}
+
+impl<A: Agent, F: FnMut(&[u8])> Agent for Called<A, F> {
+    type Msg = A::Msg;
+
+    fn handle(&mut self, now: Time, input: Input<'_, A::Msg>, out: &mut Outbox<A::Msg>) {
+        // Later calls wake the loop again, so that it serves the network in between.
+        for call in self.calls.try_iter().take(self.calls.len()) {
+            call(&mut self.agent, now);
+        }
+        let mut outputs = Outbox::new(out.tracing());
+        self.agent.handle(now, input, &mut outputs);
+        for output in outputs.drain() {
+            match output {
+                Output::Say { line } => (self.on_line)(&line),
+                output => out.push(output),
+            }
+        }
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        self.agent.deadline()
+    }
+}

@@ -1,0 +1,18 @@
+//! The server. [`server`] has the core, the link manager and the links, without sockets or a clock; [`reactor`] is the
+//! event loop that drives them; [`config`] reads the configurations of boxes.
+
+#![cfg_attr(
+    not(feature = "full"),
+    allow(dead_code, unreachable_pub, reason = "a lab uses only a part of some modules")
+)]
+
+#[cfg(feature = "full")]
+pub mod backup;
+pub mod chatroom;
+pub mod cli;
+pub mod config;
+pub mod embed;
+#[warn(missing_docs)]
+pub mod member;
+pub mod reactor;
+pub mod server;

@@ -1,0 +1,260 @@
+//! The threads that upload backups: one for each log that this server leads.
+//!
+//! The loop notes after each turn how far each log is committed. A thread reads the entries from the disk when the store
+//! is ready for them, so nothing waits in memory and the loop never waits for the store.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::anyhow;
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError, after, bounded, select};
+use log::{info, warn};
+use ovid_agent::seldom;
+use ovid_store::{LogStore, StoreError};
+
+use super::disk::{Disk, DiskAccess};
+use super::http::ObjectConnector;
+use crate::backup::{Bucket, CommitTimes, LogType, Moment, Position, Source, Upload, UploadSettings};
+use crate::config::{Backup, BackupPlace};
+use crate::server::{BackedUp, BackupStatus, LogId, LogIndexes, Server};
+
+/// The objects of a log, with the credentials in the environment. Sends no request.
+pub fn open_backup(backup: &Backup) -> anyhow::Result<Bucket> {
+    Bucket::open(&backup.to, &backup.log(), |name| std::env::var(name).ok(), ObjectConnector)
+}
+
+/// Fails if the environment lacks what this backup needs. A store or a folder that is away may come back; this cannot.
+pub fn check_backup(backup: &Backup) -> anyhow::Result<()> {
+    if matches!(backup.to, BackupPlace::S3 { .. }) { open_backup(backup).map(drop) } else { Ok(()) }
+}
+
+/// The loop's side. Dropping it waits a short time for the last entries to be uploaded.
+#[derive(Debug, Default)]
+pub(super) struct Backups {
+    logs: BTreeMap<LogId, Watched>,
+}
+
+#[derive(Debug, Default)]
+struct Watched {
+    shared: Arc<Mutex<Shared>>,
+    thread: Option<UploadThread>,
+    /// Whether the server has named the log in this turn.
+    is_named: bool,
+}
+
+#[derive(Debug, Default)]
+struct Shared {
+    position: Position,
+    /// The commit index, which may be ahead of this server's disk.
+    committed: u64,
+    /// Followers note them, too: the next leader uploads what the last one has not.
+    times: CommitTimes,
+    /// When the thread was started. The lag counts from then until the end of the backup is known.
+    started: Moment,
+    status: BackupStatus,
+}
+
+#[derive(Debug)]
+struct UploadThread {
+    of: BackedUp,
+    term: u64,
+    /// A message makes the thread upload the rest and end. Without the sender it ends after its step.
+    finish: Option<Sender<()>>,
+    /// Disconnected once the thread has ended.
+    ended: Receiver<()>,
+}
+
+impl Backups {
+    /// How long the loop may sleep: the threads know the time only from its turns.
+    pub(super) fn sleep_max(&self) -> Duration {
+        if self.logs.is_empty() { Duration::MAX } else { Duration::from_millis(100) }
+    }
+
+    /// Ends a turn that began at `now`. Whatever a commit of this turn causes in another log is committed in a turn
+    /// that begins later, so the times keep the order of cause and effect.
+    pub(super) fn watch(&mut self, server: &mut Server, disk: &Disk, now: Moment) {
+        server.visit_backups(|log, indexes| {
+            self.logs.entry(log.log).or_default().watch(log, indexes, disk, now)
+        });
+        self.logs.retain(|_, watched| std::mem::take(&mut watched.is_named) || !watched.end_thread());
+    }
+}
+
+impl Drop for Backups {
+    fn drop(&mut self) {
+        let threads = || self.logs.values().filter_map(|watched| Some((watched, watched.thread.as_ref()?)));
+        for finish in threads().filter_map(|(_, thread)| thread.finish.as_ref()) {
+            let _ = finish.try_send(());
+        }
+        let (too_late, mut is_late) = (after(FINISH_MAX), false);
+        for (watched, thread) in threads().filter(|(_, thread)| thread.finish.is_some()) {
+            is_late = is_late || select! { recv(thread.ended) -> _ => false, recv(too_late) -> _ => true };
+            let entries = lock(&watched.shared).status().lag_entries;
+            if entries > 0 {
+                warn!(
+                    "backup: stops before all is uploaded log={} entries={entries}",
+                    thread.of.backup.log()
+                );
+            }
+        }
+    }
+}
+
+impl Watched {
+    fn watch(
+        &mut self,
+        log: &BackedUp,
+        indexes: LogIndexes,
+        disk: &Disk,
+        now: Moment,
+    ) -> Option<BackupStatus> {
+        self.is_named = true;
+        let is_current = |thread: &UploadThread| {
+            thread.finish.is_some() && Some(thread.term) == indexes.leads && thread.of == *log
+        };
+        // One thread at a time, since they share the hold on the log and the reader of its rows.
+        let may_start = !self.thread.as_ref().is_some_and(is_current) && self.end_thread();
+        let mut shared = lock(&self.shared);
+        shared.times.note(indexes.committed, now);
+        let term = indexes.leads?;
+        shared.committed = indexes.committed;
+        shared.position = Position { now, committed: indexes.committed.min(indexes.stored) };
+        if may_start {
+            let ((finish, finished), (alive, ended)) = (bounded(1), bounded(0));
+            let uploader =
+                Uploader { of: log.clone(), shared: Arc::clone(&self.shared), disk: disk.access(log.log) };
+            let started = thread::Builder::new().name("backup".into()).spawn(move || {
+                uploader.run(indexes.last, &finished);
+                drop::<Sender<()>>(alive);
+            });
+            (shared.status.entry, shared.started) = (None, now);
+            shared.status.trouble = started.as_ref().err().map(|error| format!("no thread: {error}"));
+            self.thread =
+                started.ok().map(|_| UploadThread { of: log.clone(), term, finish: Some(finish), ended });
+        }
+        Some(shared.status())
+    }
+
+    /// Tells the thread to end. Returns whether it has.
+    fn end_thread(&mut self) -> bool {
+        self.thread.take_if(|thread| {
+            thread.finish = None;
+            thread.ended.try_recv() == Err(TryRecvError::Disconnected)
+        });
+        self.thread.is_none()
+    }
+}
+
+impl Shared {
+    fn status(&self) -> BackupStatus {
+        let (now, entry) = (self.position.now, self.status.entry.unwrap_or(0));
+        let oldest = if self.status.entry.is_some() { self.times.of(entry + 1) } else { Some(self.started) };
+        let lag_ms = oldest.map_or(0, |at| now.since(at));
+        BackupStatus { lag_entries: self.committed.saturating_sub(entry), lag_ms, ..self.status.clone() }
+    }
+}
+
+/// The thread's side.
+struct Uploader {
+    of: BackedUp,
+    shared: Arc<Mutex<Shared>>,
+    disk: DiskAccess,
+}
+
+impl Uploader {
+    fn run(&self, last: u64, finish: &Receiver<()>) {
+        let (mut state, mut failures, mut is_finishing) = (None, 0, false);
+        loop {
+            let step = std::panic::AssertUnwindSafe(|| self.step(&mut state, last));
+            // A thread that died silently would leave a status that says all is well.
+            let result =
+                std::panic::catch_unwind(step).unwrap_or_else(|_| Err(anyhow!("the upload has panicked")));
+            let restorable = state.as_ref().and_then(|(_, upload)| upload.restorable());
+            self.report(restorable, result.as_ref().err(), &mut failures);
+            let pause = match result {
+                Ok(true) => Duration::ZERO,
+                _ if is_finishing => break,
+                Ok(false) if restorable.is_none() => FIRST_PAUSE,
+                Ok(false) => self.of.backup.every,
+                Err(_) => Duration::from_secs(failures).min(RETRY_MAX),
+            };
+            match finish.recv_timeout(pause) {
+                Ok(()) => is_finishing = true,
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => break,
+            }
+        }
+        // A log that is closed holds nothing.
+        let _ = Upload::release(self);
+    }
+
+    fn step(&self, state: &mut Option<(Bucket, Upload)>, last: u64) -> anyhow::Result<bool> {
+        if let Some((bucket, upload)) = state {
+            return upload.step(bucket, self);
+        }
+        let BackedUp { backup, kind, is_replicated, is_shard, .. } = &self.of;
+        let settings = UploadSettings {
+            log: backup.log(),
+            log_type: LogType { agent: kind.clone(), is_replicated: *is_replicated },
+            keep_ms: backup.keep.as_secs() * 1000,
+            // Shards are restored to the last moment that all of them have, so an idle one must not fall behind.
+            head_every_ms: if *is_shard { 1 } else { 60_000 },
+            object_bytes: OBJECT_BYTES,
+        };
+        let seed = ring::rand::generate(&ring::rand::SystemRandom::new());
+        let seed =
+            u64::from_le_bytes(seed.map_err(|_| anyhow!("the system provides no random bytes"))?.expose());
+        Bucket::prepare(&backup.to)?;
+        *state = Some((open_backup(backup)?, Upload::new(settings, last, seed)));
+        Ok(true)
+    }
+
+    /// `failures` counts those in a row.
+    fn report(&self, restorable: Option<u64>, error: Option<&anyhow::Error>, failures: &mut u64) {
+        let (log, to) = (self.of.backup.log(), &self.of.backup.to);
+        match error {
+            Some(error) if seldom::should_log(failures) => {
+                warn!("backup: cannot upload log={log} to={to} why=\"{error:#}\" so_far={failures}");
+            }
+            None if std::mem::take(failures) > 0 => info!("backup: uploads again log={log}"),
+            _ => {}
+        }
+        let mut shared = lock(&self.shared);
+        shared.status.trouble = error.map(|error| format!("{error:#}"));
+        shared.status.failures += u64::from(error.is_some());
+        if let Some(entry) = restorable {
+            shared.status.entry = Some(entry);
+            shared.times.forget_before(entry);
+        }
+    }
+}
+
+impl Source for Uploader {
+    fn position(&self) -> Position {
+        lock(&self.shared).position
+    }
+
+    fn time_of(&self, index: u64) -> Option<Moment> {
+        lock(&self.shared).times.of(index)
+    }
+
+    fn on_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut LogStore) -> Result<T, StoreError> + Send + 'static,
+    ) -> anyhow::Result<T> {
+        self.disk.run(work).ok_or_else(|| anyhow!("the log is closed, or its disk has failed"))
+    }
+}
+
+fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+const OBJECT_BYTES: usize = 4 << 20;
+/// The pause while a new leader waits for its first commit.
+const FIRST_PAUSE: Duration = Duration::from_millis(50);
+const RETRY_MAX: Duration = Duration::from_secs(15);
+/// How long the last uploads may take when the process ends.
+const FINISH_MAX: Duration = Duration::from_secs(2);

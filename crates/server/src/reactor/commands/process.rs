@@ -1,0 +1,209 @@
+//! One process with its input, its output and its time limit.
+//!
+//! The thread that serves it waits for three things at once: room for input, output, and the end of the process, which a second thread reports. That one does not
+//! reap the process. So the number of its group cannot belong to other processes when the group is killed.
+
+use std::io::{self, ErrorKind, PipeReader, PipeWriter, Read, Write};
+use std::os::fd::AsFd;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use ovid_agent::{CommandExit, CommandResult, HostCommand};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::{Errno, ioctl_fionbio};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
+
+use crate::reactor::start_clock;
+
+/// How long the output of a process that is gone is waited for. Processes that it has left in the background may keep it open.
+const LAST_OUTPUT: Duration = Duration::from_secs(1);
+/// One read takes at most this much.
+const READ_BYTES: usize = 16 * 1024;
+
+/// A started process.
+#[derive(Debug)]
+pub(super) struct Process {
+    started: Instant,
+    child: Child,
+    group: Pid,
+    input: Option<ChildStdin>,
+    output: Option<PipeReader>,
+    /// Becomes readable at the end of the process.
+    end: PipeReader,
+    /// The status of the process, once it is gone.
+    status: Option<ExitStatus>,
+}
+
+/// The end of an output.
+#[derive(Debug)]
+struct Tail {
+    bytes: Vec<u8>,
+    bytes_max: usize,
+    /// All that was written.
+    written: u64,
+}
+
+impl Process {
+    /// Starts a command in a process group of its own.
+    pub(super) fn start(command: &HostCommand) -> io::Result<Self> {
+        let Some((program, arguments)) = command.words.split_first() else {
+            return Err(io::Error::new(ErrorKind::InvalidInput, "there is no command"));
+        };
+        let (output, written) = io::pipe()?;
+        let (end, ended) = io::pipe()?;
+        let mut child = Command::new(program)
+            .args(arguments)
+            .envs(&command.environment)
+            .stdin(Stdio::piped())
+            .stdout(written.try_clone()?)
+            .stderr(written)
+            .process_group(0)
+            .spawn()?;
+        let (group, input) = (Pid::from_child(&child), child.stdin.take());
+        let process =
+            Self { started: start_clock(), child, group, input, output: Some(output), end, status: None };
+        if let Err(error) = process.watch(ended) {
+            process.kill();
+            process.reap();
+            return Err(error);
+        }
+        if let Some(input) = &process.input {
+            ioctl_fionbio(input, true)?;
+        }
+        Ok(process)
+    }
+
+    /// Starts the thread that waits for the end of the process, and writes to `ended` then.
+    fn watch(&self, mut ended: PipeWriter) -> io::Result<()> {
+        let pid = self.group;
+        let wait = move || {
+            let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+            while let Err(Errno::INTR) = waitid(WaitId::Pid(pid), options) {}
+            let _ = ended.write_all(b"\n");
+        };
+        thread::Builder::new().name("command-end".into()).spawn(wait).map(drop)
+    }
+
+    /// Feeds the process and reads its output until it has ended or its time is over.
+    pub(super) fn serve(&mut self, command: &HostCommand) -> io::Result<CommandResult> {
+        let mut unsent = &command.input[..];
+        let mut tail = Tail { bytes: Vec::new(), bytes_max: command.output_bytes_max, written: 0 };
+        let mut limit = command.time_max;
+        let mut timed_out = false;
+        while self.status.is_none() || self.output.is_some() {
+            if unsent.is_empty() {
+                self.input = None;
+            }
+            let left = limit.map(|limit| limit.saturating_sub(self.started.elapsed()));
+            if left == Some(Duration::ZERO) {
+                if timed_out || self.status.is_some() {
+                    break;
+                }
+                self.kill();
+                timed_out = true;
+                limit = Some(self.started.elapsed() + LAST_OUTPUT);
+                continue;
+            }
+            let [can_write, can_read, has_ended] = self.wait(left)?;
+            if can_write {
+                self.feed(&mut unsent);
+            }
+            if can_read {
+                self.read(&mut tail)?;
+            }
+            if has_ended && self.status.is_none() {
+                self.status = Some(self.child.wait()?);
+                limit = Some(self.started.elapsed() + LAST_OUTPUT);
+            }
+        }
+        let exit = match self.status {
+            Some(status) if !timed_out => exit_of(status),
+            _ => CommandExit::TimedOut,
+        };
+        let output_bytes = tail.written;
+        Ok(CommandResult { exit, output: tail.into_bytes().into(), output_bytes })
+    }
+
+    /// Waits until there is room for input, or output, or the process has ended, for at most `limit`. Returns which of the three it is.
+    fn wait(&self, limit: Option<Duration>) -> io::Result<[bool; 3]> {
+        let sources = [
+            self.input.as_ref().map(|input| (input.as_fd(), PollFlags::OUT)),
+            self.output.as_ref().map(|output| (output.as_fd(), PollFlags::IN)),
+            self.status.is_none().then(|| (self.end.as_fd(), PollFlags::IN)),
+        ];
+        let mut polled: Vec<PollFd<'_>> =
+            sources.iter().flatten().map(|(fd, flags)| PollFd::from_borrowed_fd(*fd, *flags)).collect();
+        let limit = limit.and_then(|limit| Timespec::try_from(limit).ok());
+        match poll(&mut polled, limit.as_ref()) {
+            Ok(_) | Err(Errno::INTR) => {}
+            Err(error) => return Err(error.into()),
+        }
+        // An error or a closed end is noticed by reading or writing.
+        let mut ready = polled.iter().map(|fd| !fd.revents().is_empty());
+        Ok(sources.map(|source| source.is_some() && ready.next().unwrap_or(false)))
+    }
+
+    /// Writes as much input as there is room for. A process may close its input without reading it.
+    fn feed(&mut self, unsent: &mut &[u8]) {
+        let Some(input) = &mut self.input else { return };
+        match input.write(unsent) {
+            Ok(count) => *unsent = &unsent[count..],
+            Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
+            Err(_) => *unsent = &[],
+        }
+    }
+
+    fn read(&mut self, tail: &mut Tail) -> io::Result<()> {
+        let Some(output) = &mut self.output else { return Ok(()) };
+        let mut buffer = [0; READ_BYTES];
+        match output.read(&mut buffer) {
+            Ok(0) => self.output = None,
+            Ok(count) => tail.push(&buffer[..count]),
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Kills the process and its children, unless the process has ended before.
+    pub(super) fn kill(&self) {
+        if self.status.is_none() {
+            // It fails if all of them have ended just now.
+            let _ = kill_process_group(self.group, Signal::KILL);
+        }
+    }
+
+    /// Waits until the process is gone, which may take long if it waits for a disk.
+    pub(super) fn reap(mut self) {
+        let _ = self.child.wait();
+    }
+}
+
+impl Tail {
+    fn push(&mut self, bytes: &[u8]) {
+        self.written += bytes.len() as u64;
+        self.bytes.extend_from_slice(bytes);
+        // Not with each read: moving the rest to the front costs as much as it is long.
+        if self.bytes.len() > 2 * self.bytes_max + READ_BYTES {
+            self.cut();
+        }
+    }
+
+    fn cut(&mut self) {
+        self.bytes.drain(..self.bytes.len().saturating_sub(self.bytes_max));
+    }
+
+    fn into_bytes(mut self) -> Vec<u8> {
+        self.cut();
+        self.bytes
+    }
+}
+
+fn exit_of(status: ExitStatus) -> CommandExit {
+    match (status.code(), status.signal()) {
+        (Some(code), _) => CommandExit::Status(code),
+        (None, signal) => CommandExit::Signal(signal.unwrap_or_default()),
+    }
+}

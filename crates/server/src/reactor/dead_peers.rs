@@ -1,0 +1,237 @@
+//! Detects connections whose other end has disappeared while data was in flight: its machine has lost power, or a cable was pulled. By itself the system
+//! retransmits for 13 to 30 minutes before it reports an error, and sends no keepalive probes meanwhile.
+//!
+//! `TCP_USER_TIMEOUT` would shorten that, but it also closes connections to live processes that do not read. A stopped process must still get its data, and its
+//! system still answers (tcp(7): "or buffered data may remain untransmitted (due to zero window size)"). So this module reads the state of the connection from the
+//! system: when the other end last answered, and how often the system has retransmitted since then. On Linux `sock_diag(7)` provides that. Elsewhere only the
+//! system's own time-out applies.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use ovid_agent::time::Time;
+#[cfg(target_os = "linux")]
+use rustix::fd::OwnedFd;
+
+use super::Reactor;
+use crate::server::{ConnId, Server};
+
+/// A peer is dead if its system has not answered for this long, despite several retransmissions.
+const SILENT_MAX: Duration = Duration::from_secs(60);
+/// How many retransmissions or window probes without an answer this takes. One may be lost, and a peer with a full buffer gets them at growing intervals, up to two
+/// minutes.
+const PROBES_MIN: u8 = 3;
+/// How often connections are checked.
+const CHECK_EVERY: Duration = Duration::from_secs(10);
+
+/// The state of the other end of a connection, as the system knows it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only Linux provides it"))]
+enum PeerHealth {
+    /// It has received everything.
+    HasAll,
+    /// It has not received everything, but its system seems to be alive.
+    IsBehind,
+    /// Its system has not answered for too long.
+    Dead,
+}
+
+/// Reads the state of connections from the system.
+#[derive(Debug, Default)]
+pub(super) struct PeerProbe {
+    check_at: Time,
+    #[cfg(target_os = "linux")]
+    system: Option<OwnedFd>,
+}
+
+impl Reactor {
+    /// Closes the connections whose other end is dead. To be called in each turn; heartbeats make turns frequent enough.
+    pub(super) fn close_dead_connections(&mut self, server: &mut Server) {
+        let now = self.now();
+        if now < self.peer_probe.check_at {
+            return;
+        }
+        self.peer_probe.check_at = now + CHECK_EVERY;
+        let mut dead: Vec<ConnId> = Vec::new();
+        for (conn, socket) in &mut self.sockets {
+            if socket.unanswered_since().is_none_or(|since| now.since(since) < SILENT_MAX) {
+                continue;
+            }
+            match socket.ends().and_then(|(own, peer)| self.peer_probe.ask(own, peer)) {
+                Some(PeerHealth::HasAll) => socket.note_answered(),
+                Some(PeerHealth::Dead) => dead.push(*conn),
+                Some(PeerHealth::IsBehind) | None => {}
+            }
+        }
+        for conn in dead {
+            self.fail(conn, &rustix::io::Errno::TIMEDOUT.into(), server);
+            self.settle(server);
+        }
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+impl PeerProbe {
+    #[expect(clippy::unused_self, reason = "the same signature on all systems")]
+    fn ask(&mut self, _own: SocketAddr, _peer: SocketAddr) -> Option<PeerHealth> {
+        None
+    }
+}
+
+#[cfg(target_os = "linux")]
+impl PeerProbe {
+    /// The state of the other end of the connection between `own` and `peer`, if the system provides it.
+    fn ask(&mut self, own: SocketAddr, peer: SocketAddr) -> Option<PeerHealth> {
+        use rustix::net::{
+            AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with,
+        };
+
+        if self.system.is_none() {
+            let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+            self.system =
+                socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, Some(netlink::SOCK_DIAG)).ok();
+        }
+        let system = self.system.as_ref()?;
+        send(system, &request(own, peer), SendFlags::empty()).ok()?;
+        let mut answer = [0; 1024];
+        // The system answers before `send` returns.
+        let (_, length) = recv(system, &mut answer[..], RecvFlags::empty()).ok()?;
+        health_in(answer.get(..length)?)
+    }
+}
+
+/// `struct nlmsghdr` and `struct inet_diag_req_v2` of Linux.
+#[cfg(target_os = "linux")]
+fn request(own: SocketAddr, peer: SocketAddr) -> Vec<u8> {
+    const LENGTH: u32 = 72;
+    const REQUEST: u16 = 1;
+    const TCP: u8 = 6;
+    let mut bytes = Vec::with_capacity(LENGTH as usize);
+    bytes.extend(LENGTH.to_ne_bytes());
+    bytes.extend(BY_FAMILY.to_ne_bytes());
+    bytes.extend(REQUEST.to_ne_bytes());
+    bytes.extend([0; 8]);
+    let family = if own.is_ipv4() { 2 } else { 10 };
+    // With TCP_INFO, for connections in any state.
+    bytes.extend([family, TCP, 1 << (INFO - 1), 0, 0xff, 0xff, 0xff, 0xff]);
+    bytes.extend(own.port().to_be_bytes());
+    bytes.extend(peer.port().to_be_bytes());
+    for end in [own, peer] {
+        let mut address = [0; 16];
+        match end {
+            SocketAddr::V4(end) => address[..4].copy_from_slice(&end.ip().octets()),
+            SocketAddr::V6(end) => address = end.ip().octets(),
+        }
+        bytes.extend(address);
+    }
+    let device = if let SocketAddr::V6(own) = own { own.scope_id() } else { 0 };
+    bytes.extend(device.to_ne_bytes());
+    // Any cookie: the addresses identify the socket.
+    bytes.extend([0xff; 8]);
+    bytes
+}
+
+/// `SOCK_DIAG_BY_FAMILY`: the type of the request, and of an answer without an error.
+#[cfg(target_os = "linux")]
+const BY_FAMILY: u16 = 20;
+
+/// The attribute that holds a `struct tcp_info`.
+#[cfg(target_os = "linux")]
+const INFO: u8 = 2;
+
+/// Reads `struct nlmsghdr`, `struct inet_diag_msg` and the attributes behind them.
+#[cfg(target_os = "linux")]
+fn health_in(answer: &[u8]) -> Option<PeerHealth> {
+    const HEADER_BYTES: usize = 16;
+    const MESSAGE_BYTES: usize = 72;
+    let number = |bytes: &[u8], at: usize| Some(u32::from_ne_bytes(bytes.get(at..at + 4)?.try_into().ok()?));
+    let short = |bytes: &[u8], at: usize| Some(u16::from_ne_bytes(bytes.get(at..at + 2)?.try_into().ok()?));
+    let message = answer.get(HEADER_BYTES..number(answer, 0)? as usize)?;
+    if short(answer, 4)? != BY_FAMILY {
+        return None;
+    }
+    let unacknowledged_bytes = number(message, 60)?;
+    if unacknowledged_bytes == 0 {
+        return Some(PeerHealth::HasAll);
+    }
+    let mut attributes = message.get(MESSAGE_BYTES..)?;
+    loop {
+        let length = usize::from(short(attributes, 0)?);
+        if short(attributes, 2)? == u16::from(INFO) {
+            let info = attributes.get(4..length)?;
+            let probes = (*info.get(2)?).max(*info.get(3)?);
+            let silent_ms = number(info, 52)?.min(number(info, 56)?);
+            let dead = probes >= PROBES_MIN && u128::from(silent_ms) >= SILENT_MAX.as_millis();
+            return Some(if dead { PeerHealth::Dead } else { PeerHealth::IsBehind });
+        }
+        attributes = attributes.get(length.max(4).next_multiple_of(4)..)?;
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::io::{Read as _, Write as _};
+    use std::net::{Ipv6Addr, TcpListener, TcpStream};
+
+    use super::*;
+
+    #[test]
+    fn a_peer_that_does_not_read_is_behind_and_not_dead() {
+        for address in ["127.0.0.1:0".parse().expect("valid"), SocketAddr::from((Ipv6Addr::LOCALHOST, 0))] {
+            let Ok(listener) = TcpListener::bind(address) else { continue };
+            let mut client = TcpStream::connect(listener.local_addr().expect("bound")).expect("connected");
+            let (mut other, _) = listener.accept().expect("it has come");
+            let mut peer_probe = PeerProbe::default();
+            let (own, peer) = (client.local_addr().expect("open"), client.peer_addr().expect("open"));
+            let Some(health) = peer_probe.ask(own, peer) else {
+                // A kernel without sock_diag.
+                return;
+            };
+            assert_eq!(health, PeerHealth::HasAll);
+            client.set_nonblocking(true).expect("a socket");
+            let mut sent = 0;
+            while let Ok(count) = client.write(&[0; 10_000]) {
+                sent += count;
+            }
+            assert_eq!(peer_probe.ask(own, peer), Some(PeerHealth::IsBehind));
+            other.read_exact(&mut vec![0; sent]).expect("it comes");
+            while peer_probe.ask(own, peer) != Some(PeerHealth::HasAll) {}
+        }
+    }
+
+    /// An answer of the system: the unacknowledged bytes, the number of retransmissions and window probes without an answer, and the time since the other end last
+    /// answered.
+    fn answer(waiting_bytes: u32, probes: [u8; 2], silent_ms: u32) -> Vec<u8> {
+        let mut info = vec![0; 232];
+        info[2..4].copy_from_slice(&probes);
+        for at in [52, 56] {
+            info[at..at + 4].copy_from_slice(&silent_ms.to_ne_bytes());
+        }
+        let mut message = vec![0; 72];
+        message[60..64].copy_from_slice(&waiting_bytes.to_ne_bytes());
+        // Another attribute, whose length is no multiple of 4.
+        message.extend([5, 0, 8, 0, 1, 0, 0, 0]);
+        message.extend([236, 0, INFO, 0]);
+        message.extend(info);
+        let length = u32::try_from(message.len() + 16).expect("short");
+        [&length.to_ne_bytes()[..], &BY_FAMILY.to_ne_bytes(), &[0; 10], &message].concat()
+    }
+
+    #[test]
+    fn a_peer_is_dead_after_several_probes_and_a_long_silence() {
+        let expected = [
+            (answer(0, [0, 0], 900_000), PeerHealth::HasAll),
+            (answer(10, [9, 0], 59_000), PeerHealth::IsBehind),
+            (answer(10, [9, 0], 60_000), PeerHealth::Dead),
+            // Few probes in a long time: that is the system's interval for a peer with a full buffer.
+            (answer(10, [0, 1], 110_000), PeerHealth::IsBehind),
+            (answer(10, [0, 3], 360_000), PeerHealth::Dead),
+        ];
+        for (bytes, expected_health) in expected {
+            assert_eq!(health_in(&bytes), Some(expected_health));
+            for length in 0..bytes.len() {
+                assert_eq!(health_in(&bytes[..length]), None, "cut at {length}");
+            }
+        }
+    }
+}

@@ -1,0 +1,271 @@
+//! The disk threads, which read and write the logs of agents. Each log has its own thread, so that one shard does not wait for the sync of another.
+//!
+//! The requests of one turn of the loop are one batch for each thread, sent through a bounded channel. The loop never blocks on a channel, so the
+//! threads can always deliver their answers. A folder always has the same thread: a log is closed before the next one opens its folder.
+
+mod logs;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
+use std::thread::{self, JoinHandle};
+use std::{fmt, io};
+
+use crossbeam_channel::{Receiver, Select, Sender, TrySendError, bounded};
+use log::warn;
+use mio::Waker;
+use ovid_agent::{Found, Lsn, Read, Recovered, Write};
+use ovid_store::{LogStore, StoreError};
+
+use self::logs::Logs;
+use crate::server::LogId;
+
+/// How many batches of requests may wait in the channel.
+const CHANNEL_BATCHES: usize = 64;
+/// How many answers may wait in the channel.
+const CHANNEL_ANSWERS: usize = 4096;
+/// With more logs than this, threads are shared.
+const THREADS_MAX: usize = 8;
+
+/// A request to the thread of a log.
+#[derive(Debug)]
+pub(super) enum Request {
+    /// Open the folder of a log, and move the records of the single file of older versions into it. The answer is `Opened`.
+    Open { log: LogId, path: PathBuf, former: Option<PathBuf> },
+    /// Write to a log. Writes are numbered from 1 after each opening.
+    Write { log: LogId, write: Write },
+    /// Read from a log, after all earlier writes.
+    Read { log: LogId, read: Read },
+    /// Close a log. There is no answer.
+    Close(LogId),
+    /// Close a log and delete its folder. There is no answer.
+    Delete(LogId),
+    /// Do the work of another thread. The loop gets an answer only if the log fails.
+    Run { log: LogId, job: Job },
+}
+
+pub(super) struct Job(Box<Work>);
+
+type Work = dyn FnOnce(&mut LogStore) -> Result<(), StoreError> + Send;
+
+impl fmt::Debug for Job {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Job")
+    }
+}
+
+/// Lets another thread use a log. It does not keep the disk thread alive.
+#[derive(Debug)]
+pub(super) struct DiskAccess(LogId, Weak<Sender<Vec<Request>>>);
+
+impl DiskAccess {
+    /// Waits for the result of `work`; `None` if the log is closed or has failed.
+    pub(super) fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut LogStore) -> Result<T, StoreError> + Send + 'static,
+    ) -> Option<T> {
+        let (answer, result) = bounded(1);
+        let job = Job(Box::new(move |store| work(store).map(|done| drop(answer.send(done)))));
+        self.1.upgrade()?.send(vec![Request::Run { log: self.0, job }]).ok()?;
+        result.recv().ok()
+    }
+}
+
+/// An answer of a thread.
+#[derive(Debug)]
+pub(super) enum Answer {
+    Opened {
+        log: LogId,
+        recovered: Recovered,
+    },
+    Stored {
+        log: LogId,
+        upto: Lsn,
+    },
+    Found {
+        log: LogId,
+        found: Found,
+    },
+    /// The log could not be opened, or accepts no more writes.
+    Failed {
+        log: LogId,
+        why: String,
+    },
+}
+
+/// The loop's ends of the channels.
+#[derive(Debug)]
+pub(super) struct Disk {
+    threads: Vec<DiskThread>,
+    /// The place in `threads` for each folder that was ever opened, and for each open log.
+    by_folder: BTreeMap<PathBuf, usize>,
+    by_log: BTreeMap<LogId, usize>,
+    answers: Receiver<Answer>,
+    /// For further threads; `None` while the threads end.
+    answer_sender: Option<Sender<Answer>>,
+    waker: Arc<Waker>,
+}
+
+#[derive(Debug)]
+struct DiskThread {
+    requests: Arc<Sender<Vec<Request>>>,
+    /// Requests that have not been sent to the thread. The agents limit how many there can be.
+    backlog: Vec<Request>,
+    handle: JoinHandle<()>,
+}
+
+impl Disk {
+    pub(super) fn start(waker: Arc<Waker>) -> io::Result<Self> {
+        let (sender, answers) = bounded(CHANNEL_ANSWERS);
+        let threads = vec![DiskThread::start(sender.clone(), Arc::clone(&waker))?];
+        let (by_folder, by_log) = (BTreeMap::new(), BTreeMap::new());
+        Ok(Self { threads, by_folder, by_log, answers, answer_sender: Some(sender), waker })
+    }
+
+    pub(super) fn access(&self, log: LogId) -> DiskAccess {
+        let requests = self.by_log.get(&log).map(|place| Arc::downgrade(&self.threads[*place].requests));
+        DiskAccess(log, requests.unwrap_or_default())
+    }
+
+    /// Adds a request. It is carried out after all earlier ones for its folder, once [`Self::flush`] has sent it.
+    pub(super) fn ask(&mut self, request: Request) {
+        let place = match &request {
+            Request::Open { log, path, .. } => {
+                let place = self.by_folder.get(path).copied().unwrap_or_else(|| self.thread_for_new_folder());
+                self.by_folder.insert(path.clone(), place);
+                self.by_log.insert(*log, place);
+                Some(place)
+            }
+            Request::Close(log) | Request::Delete(log) => self.by_log.remove(log),
+            Request::Write { log, .. } | Request::Read { log, .. } | Request::Run { log, .. } => {
+                self.by_log.get(log).copied()
+            }
+        };
+        if let Some(place) = place {
+            self.threads[place].backlog.push(request);
+        }
+    }
+
+    /// Sends each thread its requests as one batch, so that they need one sync. If its channel is full, they wait for the next call, which the thread's
+    /// next answer causes.
+    pub(super) fn flush(&mut self) {
+        for thread in self.threads.iter_mut().filter(|thread| !thread.backlog.is_empty()) {
+            match thread.requests.try_send(std::mem::take(&mut thread.backlog)) {
+                Err(TrySendError::Full(batch)) => thread.backlog = batch,
+                // A thread ends only with the process, or by a panic that has been reported.
+                Ok(()) | Err(TrySendError::Disconnected(_)) => {}
+            }
+        }
+    }
+
+    /// The next answer, if there is one now.
+    pub(super) fn next_answer(&mut self) -> Option<Answer> {
+        self.answers.try_recv().ok()
+    }
+
+    fn thread_for_new_folder(&mut self) -> usize {
+        let place = self.by_folder.len() % THREADS_MAX;
+        if let Some(answers) = self.answer_sender.clone().filter(|_| place == self.threads.len()) {
+            match DiskThread::start(answers, Arc::clone(&self.waker)) {
+                Ok(thread) => self.threads.push(thread),
+                Err(error) => warn!("disk: logs share a thread why=\"{error}\""),
+            }
+        }
+        place % self.threads.len()
+    }
+}
+
+impl Drop for Disk {
+    /// Carries out all requests before the process ends in order.
+    fn drop(&mut self) {
+        let threads = std::mem::take(&mut self.threads).into_iter();
+        let handles: Vec<JoinHandle<()>> = threads.map(|thread| thread.finish(&self.answers)).collect();
+        self.answer_sender = None;
+        while self.answers.recv().is_ok() {}
+        for handle in handles {
+            let _ = handle.join();
+        }
+    }
+}
+
+impl DiskThread {
+    fn start(answers: Sender<Answer>, waker: Arc<Waker>) -> io::Result<Self> {
+        let (requests, receiver) = bounded(CHANNEL_BATCHES);
+        let thread = thread::Builder::new().name("disk".into());
+        let handle = thread.spawn(move || Logs::default().serve(&receiver, &answers, &waker))?;
+        Ok(Self { requests: Arc::new(requests), backlog: Vec::new(), handle })
+    }
+
+    /// Sends the last batch, after which the thread ends. It may be blocked on the channel of answers, so answers are dropped meanwhile.
+    fn finish(self, answers: &Receiver<Answer>) -> JoinHandle<()> {
+        loop {
+            let mut choice = Select::new();
+            let sending = choice.send(&self.requests);
+            choice.recv(answers);
+            let chosen = choice.select();
+            if chosen.index() == sending {
+                let _ = chosen.send(&self.requests, self.backlog);
+                return self.handle;
+            }
+            let _ = chosen.recv(answers);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    fn disk() -> (Disk, mio::Poll) {
+        let poll = mio::Poll::new().expect("a poll");
+        let waker = Arc::new(Waker::new(poll.registry(), mio::Token(0)).expect("a waker"));
+        (Disk::start(waker).expect("a thread"), poll)
+    }
+
+    fn open(disk: &mut Disk, log: u64, path: PathBuf) {
+        disk.ask(Request::Open { log: LogId(log), path, former: None });
+        disk.flush();
+    }
+
+    fn opened(disk: &Disk) -> u64 {
+        match disk.answers.recv_timeout(Duration::from_secs(60)).expect("an answer") {
+            Answer::Opened { log, .. } => log.0,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn a_slow_log_delays_only_the_next_log_of_its_folder() {
+        let (folder, (mut disk, _poll)) = (tempfile::tempdir().expect("a folder"), disk());
+        open(&mut disk, 1, folder.path().join("a"));
+        assert_eq!(opened(&disk), 1);
+        let (release, released) = bounded::<()>(0);
+        let job = Job(Box::new(move |_| {
+            let _ = released.recv();
+            Ok(())
+        }));
+        disk.ask(Request::Run { log: LogId(1), job });
+        disk.ask(Request::Close(LogId(1)));
+        open(&mut disk, 2, folder.path().join("a"));
+        open(&mut disk, 3, folder.path().join("b"));
+        assert_eq!(opened(&disk), 3);
+        drop(release);
+        assert_eq!(opened(&disk), 2);
+    }
+
+    #[test]
+    fn the_threads_end_even_if_many_answers_were_not_taken() {
+        let (mut disk, _poll) = disk();
+        for number in 0..20 * CHANNEL_ANSWERS as u64 {
+            // A file is no folder, so each of them is answered.
+            open(&mut disk, number, format!("/dev/null/box/{}.store", number % 20).into());
+        }
+        assert_eq!(disk.threads.len(), THREADS_MAX);
+        for number in 0..2 * CHANNEL_ANSWERS as u64 {
+            disk.ask(Request::Close(LogId(number)));
+        }
+        drop(disk);
+    }
+}

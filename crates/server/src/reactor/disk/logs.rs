@@ -1,0 +1,186 @@
+//! The logs of one disk thread. It carries out all requests that wait, and then syncs each log once.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use crossbeam_channel::{Receiver, Sender, TrySendError};
+use log::{error, info, warn};
+use mio::Waker;
+use ovid_agent::{Read, Write};
+use ovid_store::{LogStore, Opened, StoreError};
+
+use super::{Answer, Job, Request};
+use crate::server::LogId;
+
+#[derive(Debug, Default)]
+pub(super) struct Logs {
+    open: BTreeMap<LogId, LogStore>,
+    /// Logs that were written since they were last synced.
+    unsynced: BTreeSet<LogId>,
+}
+
+impl Logs {
+    pub(super) fn serve(
+        mut self,
+        requests: &Receiver<Vec<Request>>,
+        answers: &Sender<Answer>,
+        waker: &Waker,
+    ) {
+        while let Ok(first) = requests.recv() {
+            let batch: Vec<Request> = first.into_iter().chain(requests.try_iter().flatten()).collect();
+            for answer in self.carry_out(batch) {
+                if let Err(TrySendError::Full(answer)) = answers.try_send(answer) {
+                    let _ = waker.wake();
+                    if answers.send(answer).is_err() {
+                        return;
+                    }
+                }
+            }
+            if waker.wake().is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Carries out requests in order. Each log is synced once, at the end.
+    fn carry_out(&mut self, batch: Vec<Request>) -> Vec<Answer> {
+        let mut answers = Vec::new();
+        for request in batch {
+            match request {
+                Request::Write { log, write } => self.write(log, &write, &mut answers),
+                Request::Read { log, read } => self.read(log, &read, &mut answers),
+                Request::Open { log, path, former } => answers.push(self.open(log, &path, former.as_deref())),
+                Request::Delete(log) => self.delete(log),
+                Request::Run { log, job: Job(work) } => {
+                    if let Some(Err(error)) = self.open.get_mut(&log).map(work) {
+                        self.fail(log, &error, &mut answers);
+                    }
+                }
+                Request::Close(log) => {
+                    self.sync(&mut answers);
+                    self.open.remove(&log);
+                }
+            }
+        }
+        self.sync(&mut answers);
+        answers
+    }
+
+    fn delete(&mut self, log: LogId) {
+        let Some(path) = self.open.remove(&log).map(|store| store.path().to_owned()) else { return };
+        // The folder is renamed first, so that a crash leaves the whole log or none.
+        let aside = path.with_extension("deleted");
+        let _ = std::fs::remove_dir_all(&aside);
+        if let Err(error) = std::fs::rename(&path, &aside).and_then(|()| std::fs::remove_dir_all(&aside)) {
+            warn!("disk: cannot delete path={} why=\"{error}\"", path.display());
+        }
+    }
+
+    /// Makes all writes durable.
+    fn sync(&mut self, answers: &mut Vec<Answer>) {
+        for log in std::mem::take(&mut self.unsynced) {
+            let Some(store) = self.open.get_mut(&log) else { continue };
+            match store.sync() {
+                Ok(upto) => answers.push(Answer::Stored { log, upto }),
+                Err(error) => self.fail(log, &error, answers),
+            }
+        }
+    }
+
+    fn write(&mut self, log: LogId, write: &Write, answers: &mut Vec<Answer>) {
+        // A log that could not be opened has been reported.
+        let Some(store) = self.open.get_mut(&log) else { return };
+        match store.write(write) {
+            Ok(()) => drop(self.unsynced.insert(log)),
+            Err(error) => self.fail(log, &error, answers),
+        }
+    }
+
+    fn read(&mut self, log: LogId, read: &Read, answers: &mut Vec<Answer>) {
+        let Some(store) = self.open.get_mut(&log) else { return };
+        match store.read(read) {
+            Ok(Some(found)) => answers.push(Answer::Found { log, found }),
+            Ok(None) if matches!(read, Read::EndRows { .. }) => {}
+            Ok(None) => {
+                warn!("disk: request for a part of rows out of order path={}", store.path().display());
+            }
+            Err(error) => self.fail(log, &error, answers),
+        }
+    }
+
+    /// The store has failed. It stays open, since its folder is locked until the log is closed.
+    fn fail(&mut self, log: LogId, error: &StoreError, answers: &mut Vec<Answer>) {
+        self.unsynced.remove(&log);
+        if !matches!(error, StoreError::Failed { .. }) {
+            error!("disk: failed why=\"{error}\"");
+            answers.push(Answer::Failed { log, why: error.to_string() });
+        }
+    }
+
+    fn open(&mut self, log: LogId, path: &Path, former: Option<&Path>) -> Answer {
+        let opened = match former {
+            Some(former) => LogStore::open_importing_old_log(path, former),
+            None => LogStore::open(path),
+        };
+        match opened {
+            Ok(Opened { store, recovered, torn_bytes, faults }) => {
+                let (first, last) = (recovered.first, recovered.last);
+                info!(
+                    "disk: opened path={} first={first} last={last} torn_bytes={torn_bytes}",
+                    path.display()
+                );
+                for fault in &faults {
+                    warn!("disk: damaged path={} what=\"{fault}\"", path.display());
+                }
+                self.open.insert(log, store);
+                Answer::Opened { log, recovered }
+            }
+            Err(error) => Answer::Failed { log, why: error.to_string() },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ovid_agent::{Entry, Found, Index, Lsn, Term};
+
+    use super::*;
+
+    #[test]
+    fn a_store_answers_writes_with_one_sync_and_reads_what_was_written_before() {
+        let folder = tempfile::tempdir().expect("a scratch folder");
+        let (log, path) = (LogId(1), folder.path().join("box/a.store"));
+        let append = |number: u64| {
+            let entry = Entry { index: Index(number), term: Term(1), record: vec![1; 3].into() };
+            Request::Write { log, write: Write::Append { entry } }
+        };
+        let read =
+            Request::Read { log, read: Read::Entries { from: Index(1), upto: Index(9), bytes_max: 1000 } };
+        let mut logs = Logs::default();
+        let answers = logs.carry_out(vec![
+            Request::Open { log, path: path.clone(), former: None },
+            append(1),
+            read,
+            append(2),
+        ]);
+        let [Answer::Opened { recovered, .. }, Answer::Found { found, .. }, Answer::Stored { upto, .. }] =
+            &answers[..]
+        else {
+            panic!("{answers:?}")
+        };
+        assert_eq!((recovered.last, *upto), (Index(0), Lsn(2)));
+        assert!(matches!(found, Found::Entries { entries, .. } if entries.len() == 1));
+        // An invalid write is the last request with an answer.
+        let answers = logs.carry_out(vec![append(7), append(3)]);
+        assert!(
+            matches!(&answers[..], [Answer::Failed { why, .. }] if why.contains("entry 7")),
+            "{answers:?}"
+        );
+        let busy = logs.carry_out(vec![Request::Open { log: LogId(2), path: path.clone(), former: None }]);
+        assert!(matches!(&busy[..], [Answer::Failed { why, .. }] if why.contains("in use")), "{busy:?}");
+        let again =
+            logs.carry_out(vec![Request::Close(log), Request::Open { log: LogId(3), path, former: None }]);
+        let [Answer::Opened { recovered, .. }] = &again[..] else { panic!("{again:?}") };
+        assert_eq!((recovered.first, recovered.last), (Index(1), Index(2)));
+    }
+}

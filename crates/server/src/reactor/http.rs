@@ -1,0 +1,324 @@
+//! HTTP for agents: their ports, and the requests that they send themselves ([`fetch`]).
+//!
+//! The loop opens the ports and accepts connections. A thread of its own has the connections from then on ([`thread`]). It starts when an agent
+//! first opens such a port, so that other servers pay no memory for it.
+//!
+//! **The path of a request.** The thread reads and checks it ([`request`]) and sends it to the loop, which passes it to the agent. The response goes back through a
+//! channel of that request alone. If more of its body follows, the loop appends to a queue that both threads share ([`feed`]).
+//!
+//! **Invariants.**
+//! - The loop never waits for the thread, except for a short time when the process ends.
+//! - The thread reports at most two events for each request. Each port has a limit for open requests and a channel with room for the events of all, so none is lost.
+//! - An agent is notified if its response was not sent to the end.
+
+mod client;
+mod feed;
+mod fetch;
+mod objects;
+mod port;
+mod request;
+mod response;
+mod thread;
+mod wire;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use crossbeam_channel::{Receiver, TryRecvError, bounded};
+use log::{debug, warn};
+use mio::{Registry, Token, Waker};
+use ovid_agent::time::Time;
+use ovid_agent::{Exchange, HttpResponse, HttpSettings, seldom};
+use tokio::sync::{oneshot, watch};
+
+use self::feed::FeedWriter;
+pub(super) use self::fetch::{Fetches, client_tls};
+pub(super) use self::objects::ObjectConnector;
+use self::port::Port;
+use self::request::{Answer, Event, Passed};
+use self::thread::HttpThread;
+use super::listener::Listener;
+use super::network::NO_CREDENTIALS;
+use super::{ACCEPTS_PER_TURN, Credentials, Reactor, Threads};
+use crate::server::{Action, ListenerId, Server};
+
+/// How many events of one port are handled in a turn.
+const EVENTS_PER_TURN: usize = 256;
+/// How much may wait of all responses together. It is only added up if at least this much waits of one.
+const HELD_BYTES_MAX: usize = 256 * 1024 * 1024;
+const HELD_BYTES_SLOW: usize = 1024 * 1024;
+
+/// The loop's side of all HTTP ports.
+#[derive(Debug)]
+pub(super) struct Http {
+    // Dropped first: a request without an answer gets an error, and a response that goes on breaks off. Then the thread can end.
+    ports: BTreeMap<ListenerId, HttpPort>,
+    replies: BTreeMap<Exchange, Reply>,
+    thread: HttpThread,
+    /// How many responses were cut off because their client did not read.
+    cut_off: u64,
+}
+
+#[derive(Debug)]
+struct HttpPort {
+    /// `None` once the agent has closed the port. Its last requests may still have events.
+    open: Option<OpenPort>,
+    events: Receiver<Event>,
+}
+
+#[derive(Debug)]
+struct OpenPort {
+    listener: Listener<ListenerId>,
+    port: Arc<Port>,
+    /// Connections end in order when this is dropped.
+    closing: watch::Sender<()>,
+}
+
+/// The response that an agent owes.
+#[derive(Debug)]
+enum Reply {
+    Awaited(oneshot::Sender<Answer>),
+    /// It has begun, and more of its body follows.
+    Open(FeedWriter),
+}
+
+impl Reactor {
+    /// Opens an HTTP port, or sends a response.
+    pub(super) fn carry_out_http(&mut self, action: Action, server: &mut Server) {
+        match action {
+            Action::Serve { listener, at, http } => match self.open_http(listener, at, *http) {
+                Ok(at) => server.listening(listener, at, self.now()),
+                Err(error) => server.not_listening(listener, &format!("{error:#}"), self.now()),
+            },
+            Action::Respond { to, response } => {
+                if let Some(http) = &mut self.threads.http {
+                    http.respond(to, response);
+                }
+            }
+            Action::HttpBody { to, bytes, last } => {
+                let http = self.threads.http.as_mut();
+                if let Some(cut_off) = http.and_then(|http| http.continue_response(to, bytes, last)) {
+                    server.http_closed(cut_off, self.now());
+                }
+            }
+            _ => unreachable!("the loop carries out all other orders itself"),
+        }
+    }
+
+    fn open_http(
+        &mut self,
+        listener: ListenerId,
+        at: SocketAddr,
+        settings: HttpSettings,
+    ) -> anyhow::Result<SocketAddr> {
+        let tls = match &self.credentials {
+            _ if !settings.tls => None,
+            Some(credentials) => Some(Credentials::for_http(credentials)),
+            None => return Err(io::Error::other(NO_CREDENTIALS).into()),
+        };
+        let waker = self.waker()?;
+        let http = self.threads.start_http()?;
+        let (sender, events) = bounded(Port::events_max(&settings));
+        let port = Arc::new(Port::new(settings, tls, sender, waker));
+        let at = http.open(listener, at, port, events, self.poll.registry())?;
+        Ok(at)
+    }
+
+    /// Accepts connections at HTTP ports, and passes requests to the agents.
+    pub(super) fn serve_http(&mut self, server: &mut Server) {
+        let now = self.now();
+        let Some(http) = &mut self.threads.http else { return };
+        http.accept(now);
+        for listener in http.ports.keys().copied().collect::<Vec<_>>() {
+            for _ in 0..EVENTS_PER_TURN {
+                if !server.may_take_requests(self.now()) {
+                    return;
+                }
+                let Some(event) = self.threads.http.as_mut().and_then(|http| http.next_event(listener))
+                else {
+                    break;
+                };
+                self.on_http_event(listener, event, server);
+                self.settle(server);
+            }
+        }
+    }
+
+    /// When to call [`Reactor::serve_http`] again, if connections or requests may still be waiting.
+    pub(super) fn http_retry_at(&self, server: &Server) -> Option<Time> {
+        let http = self.threads.http.as_ref()?;
+        if http.has_events() && server.may_take_requests(self.now()) {
+            return Some(Time::ZERO);
+        }
+        http.retry_at()
+    }
+
+    fn on_http_event(&mut self, listener: ListenerId, event: Event, server: &mut Server) {
+        let now = self.now();
+        let Some(http) = &mut self.threads.http else { return };
+        match event {
+            Event::Request(passed) => {
+                let Passed { request, ticket, answer } = *passed;
+                // Without an answer the client gets an error.
+                if let Some(exchange) = server.http_request(listener, &request, now) {
+                    debug!(
+                        "http: request exchange={} method={} path={:?}",
+                        exchange.0, request.method, request.path
+                    );
+                    ticket.set_exchange(exchange);
+                    http.replies.insert(exchange, Reply::Awaited(answer));
+                }
+            }
+            Event::Closed(ticket) => {
+                if let Some(exchange) = ticket.exchange() {
+                    http.replies.remove(&exchange);
+                    server.http_closed(exchange, now);
+                }
+            }
+        }
+    }
+}
+
+impl Threads {
+    fn start_http(&mut self) -> anyhow::Result<&mut Http> {
+        Ok(match &mut self.http {
+            Some(http) => http,
+            none => none.insert(Http::start()?),
+        })
+    }
+
+    /// Starts to carry out the requests of agents.
+    pub(super) fn start_fetches(&mut self, waker: Arc<Waker>) -> anyhow::Result<Fetches> {
+        Ok(Fetches::new(self.start_http()?.thread.runtime(), waker))
+    }
+
+    /// Notes that connections wait at a port. `false` if `listener` is no HTTP port.
+    pub(super) fn note_ready_http(&mut self, listener: ListenerId) -> bool {
+        self.http.as_mut().is_some_and(|http| http.note_ready(listener))
+    }
+
+    /// Closes an HTTP port. Requests that have arrived are still answered.
+    pub(super) fn shut_http(&mut self, listener: ListenerId) {
+        if let Some(port) = self.http.as_mut().and_then(|http| http.ports.get_mut(&listener)) {
+            port.open = None;
+        }
+    }
+}
+
+impl Http {
+    fn start() -> anyhow::Result<Self> {
+        let thread = HttpThread::start()?;
+        Ok(Self { ports: BTreeMap::new(), replies: BTreeMap::new(), thread, cut_off: 0 })
+    }
+
+    fn open(
+        &mut self,
+        id: ListenerId,
+        at: SocketAddr,
+        port: Arc<Port>,
+        events: Receiver<Event>,
+        registry: &Registry,
+    ) -> io::Result<SocketAddr> {
+        let listener = Listener::open(at, id, Token(id.0), registry)?;
+        let at = listener.address()?;
+        let open = Some(OpenPort { listener, port, closing: watch::Sender::new(()) });
+        self.ports.insert(id, HttpPort { open, events });
+        Ok(at)
+    }
+
+    fn note_ready(&mut self, listener: ListenerId) -> bool {
+        let open = self.ports.get_mut(&listener).and_then(|port| port.open.as_mut());
+        open.map(|open| open.listener.note_ready()).is_some()
+    }
+
+    /// When to accept again, if connections may still be waiting and there is room for them.
+    fn retry_at(&self) -> Option<Time> {
+        let open = self.ports.values().filter_map(|port| port.open.as_ref());
+        open.filter(|open| !open.port.is_full()).filter_map(|open| open.listener.retry_at()).min()
+    }
+
+    /// Whether requests wait for the loop.
+    fn has_events(&self) -> bool {
+        self.ports.values().any(|port| !port.events.is_empty())
+    }
+
+    fn accept(&mut self, now: Time) {
+        let open = self.ports.values_mut().filter_map(|port| port.open.as_mut());
+        for OpenPort { listener, port, closing } in open {
+            for _ in 0..ACCEPTS_PER_TURN {
+                if listener.retry_at().is_none_or(|at| at > now) {
+                    break;
+                }
+                let Some(place) = port.place() else { break };
+                let Some((stream, peer)) = listener.accept(now) else { break };
+                let (port, closing) = (Arc::clone(port), closing.subscribe());
+                self.thread.spawn(async move {
+                    client::serve(Arc::clone(&port), stream, peer, closing).await;
+                    port.release(place);
+                });
+            }
+        }
+    }
+
+    fn next_event(&mut self, listener: ListenerId) -> Option<Event> {
+        let port = self.ports.get(&listener)?;
+        match port.events.try_recv() {
+            Ok(event) => Some(event),
+            Err(TryRecvError::Empty) => None,
+            // The port is closed, and its last connection has ended.
+            Err(TryRecvError::Disconnected) => {
+                self.ports.remove(&listener);
+                None
+            }
+        }
+    }
+
+    /// Sends a response. If its client has gone, the thread reports that.
+    fn respond(&mut self, to: Exchange, response: HttpResponse) {
+        // A second response breaks an open one off, since its writer is dropped.
+        let Some(Reply::Awaited(answer)) = self.replies.remove(&to) else { return };
+        let rest = response.open.then(|| {
+            let (writer, reader) = feed::open();
+            self.replies.insert(to, Reply::Open(writer));
+            reader
+        });
+        let _ = answer.send(Answer { response, rest });
+    }
+
+    /// Sends more of a response. Returns the response that was cut off, if too much waits for clients that do not read.
+    fn continue_response(&mut self, to: Exchange, bytes: Bytes, last: bool) -> Option<Exchange> {
+        let Some(Reply::Open(writer)) = self.replies.get_mut(&to) else { return None };
+        let too_slow = match writer.push(bytes) {
+            None => Some(to),
+            Some(held) if held > HELD_BYTES_SLOW => self.heaviest(),
+            Some(_) => None,
+        };
+        if let Some(exchange) = too_slow {
+            self.replies.remove(&exchange);
+            if seldom::should_log(&mut self.cut_off) {
+                warn!("http: response cut off, its client does not read so_far={}", self.cut_off);
+            }
+        }
+        if last && let Some(Reply::Open(writer)) = self.replies.remove(&to) {
+            writer.finish();
+        }
+        too_slow
+    }
+
+    /// The response of which the most waits, if too much waits of all together.
+    fn heaviest(&self) -> Option<Exchange> {
+        let held = self.replies.iter().map(|(exchange, reply)| match reply {
+            Reply::Awaited(_) => (0, *exchange),
+            Reply::Open(writer) => (writer.held_bytes(), *exchange),
+        });
+        let (sum, heaviest) =
+            held.fold((0, None), |(sum, heaviest), held| (sum + held.0, heaviest.max(Some(held))));
+        heaviest.filter(|_| sum > HELD_BYTES_MAX).map(|(_, exchange)| exchange)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,155 @@
+//! The connection of a client, from the handshake to its end.
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use axum::Router;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto::Builder;
+use hyper_util::service::TowerToHyperService;
+use log::{debug, warn};
+use ovid_agent::seldom;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::time::{Instant, interval_at, timeout};
+use tokio_rustls::TlsAcceptor;
+
+use super::port::Port;
+use super::request;
+use super::wire::Wire;
+use crate::reactor::socket::enable_keepalive;
+
+/// How long a client may take for the TLS handshake.
+const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
+/// How long a client may take for the head of a request, counted from the last response. So an idle connection stays open for this long.
+const HEAD_MAX: Duration = Duration::from_secs(30);
+/// A connection with HTTP/2 ends after one to two times this long without a request.
+const IDLE_MAX: Duration = Duration::from_secs(60);
+/// If a client takes no data for this long, either its machine has gone or its program does not read.
+#[cfg(target_os = "linux")]
+const STALL_MS_MAX: u32 = 60_000;
+/// The longest head of a request, and how much of a response the connection holds besides the body's parts.
+const BUFFER_BYTES: usize = 64 * 1024;
+
+/// A connection, as its requests know it.
+#[derive(Debug)]
+pub(super) struct Client {
+    pub(super) port: Arc<Port>,
+    /// The address of this machine to which it was made.
+    pub(super) at: SocketAddr,
+    pub(super) peer: SocketAddr,
+    /// How many requests have begun and ended.
+    pub(super) begun: AtomicU64,
+    pub(super) ended: AtomicU64,
+    /// Whether a part of a request's body was not read.
+    pub(super) has_unread: Arc<AtomicBool>,
+}
+
+/// Serves a connection until it ends. It ends in order when the sender of `closing` is dropped.
+pub(super) async fn serve(
+    port: Arc<Port>,
+    stream: mio::net::TcpStream,
+    peer: SocketAddr,
+    closing: watch::Receiver<()>,
+) {
+    let served = match set_up(stream) {
+        Ok((stream, at)) => {
+            let client = Client::new(port, at, peer);
+            let wire = Wire::new(stream, Arc::clone(&client.has_unread));
+            client.agree(wire, peer, closing).await
+        }
+        Err(error) => Err(error),
+    };
+    if let Err(error) = served {
+        debug!("http: connection ended peer={peer} why=\"{error}\"");
+    }
+}
+
+/// Passes a connection to the runtime. Returns it with the address of this machine to which it was made.
+fn set_up(stream: mio::net::TcpStream) -> io::Result<(TcpStream, SocketAddr)> {
+    stream.set_nodelay(true)?;
+    enable_keepalive(&stream)?;
+    #[cfg(target_os = "linux")]
+    rustix::net::sockopt::set_tcp_user_timeout(&stream, STALL_MS_MAX)?;
+    let at = stream.local_addr()?;
+    Ok((TcpStream::from_std(stream.into())?, at))
+}
+
+impl Client {
+    pub(super) fn new(port: Arc<Port>, at: SocketAddr, peer: SocketAddr) -> Arc<Self> {
+        let (begun, ended, has_unread) = (AtomicU64::new(0), AtomicU64::new(0), Arc::default());
+        Arc::new(Self { port, at, peer, begun, ended, has_unread })
+    }
+
+    /// Agrees with the client on how to encrypt, if the port is encrypted, and serves it.
+    async fn agree(
+        self: Arc<Self>,
+        stream: Wire,
+        peer: SocketAddr,
+        closing: watch::Receiver<()>,
+    ) -> io::Result<()> {
+        let Some(tls) = self.port.tls.clone() else { return self.serve(stream, closing).await };
+        let agreed = timeout(HANDSHAKE_MAX, TlsAcceptor::from(tls).accept(stream)).await;
+        match agreed.unwrap_or_else(|late| Err(late.into())) {
+            Ok(stream) => self.serve(stream, closing).await,
+            Err(error) => {
+                let mut so_far = self.port.handshakes_failed.fetch_add(1, Ordering::Relaxed);
+                if seldom::should_log(&mut so_far) {
+                    warn!("http: encryption failed peer={peer} why=\"{error}\" so_far={so_far}");
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// Serves the requests of the client.
+    pub(super) async fn serve(
+        self: Arc<Self>,
+        stream: impl AsyncRead + AsyncWrite + Unpin + 'static,
+        mut closing: watch::Receiver<()>,
+    ) -> io::Result<()> {
+        let app = Router::new().fallback(request::answer).with_state(Arc::clone(&self));
+        let app = match &self.port.cors {
+            Some(cors) => app.layer(cors.clone()),
+            None => app,
+        };
+        let mut builder = Builder::new(TokioExecutor::new());
+        builder
+            .http1()
+            .timer(TokioTimer::new())
+            .header_read_timeout(HEAD_MAX)
+            .max_buf_size(BUFFER_BYTES)
+            .http2()
+            .timer(TokioTimer::new())
+            .keep_alive_interval(HEAD_MAX)
+            .keep_alive_timeout(HEAD_MAX)
+            .max_send_buf_size(BUFFER_BYTES);
+        let connection = builder.serve_connection(TokioIo::new(stream), TowerToHyperService::new(app));
+        let mut connection = pin!(connection);
+        let mut check = interval_at(Instant::now() + IDLE_MAX, IDLE_MAX);
+        let (mut seen, mut is_ending) = (0, false);
+        loop {
+            tokio::select! {
+                ended = connection.as_mut() => return ended.map_err(io::Error::other),
+                _ = closing.changed(), if !is_ending => is_ending = true,
+                _ = check.tick(), if !is_ending => is_ending = self.is_idle_since(&mut seen),
+            }
+            if is_ending {
+                // The requests that it has are still answered.
+                connection.as_mut().graceful_shutdown();
+            }
+        }
+    }
+
+    /// Whether there is no request now, and there was none since the last call.
+    fn is_idle_since(&self, seen: &mut u64) -> bool {
+        let begun = self.begun.load(Ordering::Relaxed);
+        let before = std::mem::replace(seen, begun);
+        begun == before && begun == self.ended.load(Ordering::Relaxed)
+    }
+}

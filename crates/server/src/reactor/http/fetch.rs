@@ -1,0 +1,167 @@
+//! Requests of agents to HTTP servers. The thread of the HTTP ports carries them out.
+//!
+//! **Invariants.** Each request has exactly one result. A bounded number is on its way at a time, and further ones wait; their time begins when they are sent.
+
+use std::error::Error;
+use std::io;
+use std::sync::{Arc, OnceLock};
+
+use anyhow::{Context, anyhow};
+use bytes::{Bytes, BytesMut};
+use crossbeam_channel::{Receiver, Sender, bounded};
+use http_body_util::{BodyExt as _, Full};
+use hyper::body::Incoming;
+use hyper::{Request, Response};
+use hyper_rustls::{ConfigBuilderExt as _, FixedServerNameResolver, HttpsConnectorBuilder};
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioExecutor;
+use mio::Waker;
+use ovid_agent::{Done, Fetch, HttpResponse, ServerCertificate};
+use rustls::ClientConfig;
+use rustls::crypto::ring;
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout_at};
+
+use crate::reactor::tls::AnyCertificate;
+use crate::server::WorkId;
+
+/// How many requests are on their way at a time.
+const SENT_MAX: usize = 256;
+/// How many have no result yet.
+const OPEN_MAX: usize = 8192;
+
+/// The requests of all agents.
+#[derive(Debug)]
+pub(in crate::reactor) struct Fetches {
+    runtime: Handle,
+    waker: Arc<Waker>,
+    results: (Sender<Fetched>, Receiver<Fetched>),
+    open: usize,
+    permits: Arc<Semaphore>,
+}
+
+type Fetched = (WorkId, Done);
+
+impl Fetches {
+    pub(super) fn new(runtime: Handle, waker: Arc<Waker>) -> Self {
+        // There is room for the results of all open requests, so that the thread never waits.
+        let (results, permits) = (bounded(OPEN_MAX), Arc::new(Semaphore::new(SENT_MAX)));
+        Self { runtime, waker, results, open: 0, permits }
+    }
+
+    /// Sends a request now or later. Returns the result at once if too many are open already.
+    pub(in crate::reactor) fn send(&mut self, id: WorkId, request: Fetch) -> Option<Done> {
+        if self.open >= OPEN_MAX {
+            return Some(Done::Failed("too many requests are open".into()));
+        }
+        self.open += 1;
+        let (permits, waker, results) =
+            (Arc::clone(&self.permits), Arc::clone(&self.waker), self.results.0.clone());
+        self.runtime.spawn(async move {
+            let permit = permits.acquire_owned().await;
+            let result = fetch(request).await;
+            drop(permit);
+            let done = result.map_or_else(|error| Done::Failed(format!("{error:#}")), Done::Fetched);
+            // The loop may have ended meanwhile.
+            let _ = results.send((id, done));
+            let _ = waker.wake();
+        });
+        None
+    }
+
+    /// The next result, if there is one now.
+    pub(in crate::reactor) fn next_result(&mut self) -> Option<Fetched> {
+        let result = self.results.1.try_recv().ok()?;
+        self.open -= 1;
+        Some(result)
+    }
+}
+
+async fn fetch(request: Fetch) -> anyhow::Result<HttpResponse> {
+    let (time_max, until) = (request.time_max, Instant::now() + request.time_max);
+    // Requests without encryption do not need the certificates of the system, which may have none.
+    let is_plain = request.url.get(..5).is_some_and(|scheme| scheme.eq_ignore_ascii_case("http:"));
+    let certificate = if is_plain { &ServerCertificate::Any } else { &request.certificate };
+    let mut connector = HttpConnector::new();
+    connector.enforce_http(false);
+    connector.set_nodelay(true);
+    let tls = HttpsConnectorBuilder::new().with_tls_config(client_tls(certificate)?).https_or_http();
+    let tls = match &request.certificate {
+        ServerCertificate::OfName(name) => {
+            let name = name.clone().try_into().with_context(|| format!("{name:?} is no name of a server"))?;
+            tls.with_server_name_resolver(FixedServerNameResolver::new(name))
+        }
+        ServerCertificate::OfHost | ServerCertificate::Any => tls,
+    };
+    let connector = if request.http2 {
+        tls.enable_http2().wrap_connector(connector)
+    } else {
+        tls.enable_all_versions().wrap_connector(connector)
+    };
+    let client = Client::builder(TokioExecutor::new())
+        .http2_only(request.http2)
+        .pool_max_idle_per_host(0)
+        .build(connector);
+    let body_bytes_max = request.body_bytes_max;
+    let mut message = Request::builder().method(request.method.as_str()).uri(request.url);
+    for (name, value) in request.headers {
+        message = message.header(name, value);
+    }
+    let message = message.body(Full::new(request.body))?;
+    let response = timeout_at(until, client.request(message)).await;
+    let response = response.map_err(|_| anyhow!("no answer within {time_max:?}"))?;
+    let response = response.map_err(|error| anyhow!("{}", reason(&error)))?;
+    Ok(read(response, body_bytes_max, until).await)
+}
+
+/// Reads a response up to the end of its trailers, or as much of its body as is wanted and arrives in time. The status counts, and servers
+/// end connections in many ways.
+async fn read(mut response: Response<Incoming>, body_bytes_max: usize, until: Instant) -> HttpResponse {
+    let mut body = BytesMut::new();
+    let mut headers = response.headers().clone();
+    while body.len() < body_bytes_max
+        && let Ok(Some(Ok(frame))) = timeout_at(until, response.frame()).await
+    {
+        match frame.into_data() {
+            Ok(data) => body.extend_from_slice(&data[..data.len().min(body_bytes_max - body.len())]),
+            Err(frame) => headers.extend(frame.into_trailers().unwrap_or_default()),
+        }
+    }
+    let text = |value: &http::HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
+    let headers = headers.iter().map(|(name, value)| (name.to_string(), text(value))).collect();
+    HttpResponse { status: response.status().as_u16(), headers, body: Bytes::from(body), open: false }
+}
+
+/// The settings of encrypted connections. They are made once, since that reads the certificates of the system.
+pub(in crate::reactor) fn client_tls(certificate: &ServerCertificate) -> io::Result<ClientConfig> {
+    static TRUSTED: OnceLock<ClientConfig> = OnceLock::new();
+    static ANY: OnceLock<ClientConfig> = OnceLock::new();
+    let accepts_any = *certificate == ServerCertificate::Any;
+    let made = if accepts_any { &ANY } else { &TRUSTED };
+    if let Some(config) = made.get() {
+        return Ok(config.clone());
+    }
+    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .map_err(io::Error::other)?;
+    let builder = if accepts_any {
+        builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyCertificate::default()))
+    } else {
+        builder.with_native_roots()?
+    };
+    Ok(made.get_or_init(|| builder.with_no_client_auth()).clone())
+}
+
+/// The first cause of an error. The others say only which part of the client has failed.
+fn reason(error: &dyn Error) -> String {
+    let mut error = error;
+    while let Some(cause) = error.source() {
+        error = cause;
+    }
+    error.to_string()
+}
+
+#[cfg(test)]
+mod tests;

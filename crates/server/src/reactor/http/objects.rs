@@ -1,0 +1,70 @@
+//! The HTTP client of `object_store`.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use http_body_util::{BodyExt as _, Limited};
+use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::client::legacy::{Client, connect};
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse,
+    HttpService,
+};
+use object_store::{ClientConfigKey, ClientOptions};
+use ovid_agent::ServerCertificate;
+use tokio::time::timeout;
+
+use super::client_tls;
+
+/// Makes clients that trust the certificates of the system. They follow no redirects.
+#[derive(Debug)]
+pub(in crate::reactor) struct ObjectConnector;
+
+impl HttpConnector for ObjectConnector {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        // Set only for an address with `http:`, which needs no certificates. The system may have none.
+        let is_plain = options.get_config_value(&ClientConfigKey::AllowHttp).as_deref() == Some("true");
+        let tls = client_tls(if is_plain { &ServerCertificate::Any } else { &ServerCertificate::OfHost })
+            .map_err(|error| object_store::Error::Generic { store: "S3", source: error.into() })?;
+        let mut tcp = connect::HttpConnector::new();
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        tcp.set_connect_timeout(Some(CONNECT_MAX));
+        let connector = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1();
+        let client = Client::builder(TokioExecutor::new())
+            .pool_timer(TokioTimer::new())
+            .pool_idle_timeout(IDLE_MAX)
+            .build(connector.wrap_connector(tcp));
+        Ok(HttpClient::new(ObjectClient(client)))
+    }
+}
+
+#[derive(Debug)]
+struct ObjectClient(Client<HttpsConnector<connect::HttpConnector>, HttpRequestBody>);
+
+#[async_trait]
+impl HttpService for ObjectClient {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let late = |_| HttpError::new_boxed(HttpErrorKind::Timeout, "the store does not answer".into());
+        let sending = Duration::from_secs(request.body().content_length() as u64 / BYTES_PER_S_MIN);
+        let response = timeout(SILENCE_MAX + sending, self.0.request(request)).await.map_err(late)?;
+        // The library repeats a request after this kind of error, and all of ours can be repeated.
+        let (head, body) =
+            response.map_err(|error| HttpError::new(HttpErrorKind::Request, error))?.into_parts();
+        let (mut body, mut bytes) = (Limited::new(body, BODY_BYTES_MAX), Vec::new());
+        while let Some(frame) = timeout(SILENCE_MAX, body.frame()).await.map_err(late)? {
+            let frame = frame.map_err(|error| HttpError::new_boxed(HttpErrorKind::Interrupted, error))?;
+            bytes.extend_from_slice(&frame.into_data().unwrap_or_default());
+        }
+        Ok(HttpResponse::from_parts(head, bytes.into()))
+    }
+}
+
+const CONNECT_MAX: Duration = Duration::from_secs(5);
+const IDLE_MAX: Duration = Duration::from_secs(15);
+const SILENCE_MAX: Duration = Duration::from_secs(20);
+/// An upload that is slower counts as failed.
+const BYTES_PER_S_MIN: u64 = 32 * 1024;
+/// No longer row can be written to the disk of a log.
+const BODY_BYTES_MAX: usize = 256 << 20;

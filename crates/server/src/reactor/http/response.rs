@@ -1,0 +1,130 @@
+//! A response on its way to the client.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use axum::body::{Body, Bytes, HttpBody};
+use axum::http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, TRANSFER_ENCODING, UPGRADE};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use axum::response::Response;
+use http_body::{Frame, SizeHint};
+use log::warn;
+use ovid_agent::{EVENT_STREAM, seldom};
+use tokio::time::{Instant, Sleep, sleep};
+
+use super::feed::FeedReader;
+use super::request::{Answer, Call};
+
+/// A stream of events gets a comment after this long without an event, so that proxies keep the connection open.
+const COMMENT_EVERY: Duration = Duration::from_secs(15);
+const COMMENT: &[u8] = b":\n";
+
+/// Headers that the host sets itself.
+const OF_THE_CONNECTION: [HeaderName; 4] = [CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING, UPGRADE];
+
+/// How many headers and status codes of agents were invalid.
+static INVALID: AtomicU64 = AtomicU64::new(0);
+
+/// Makes the response of an agent one for the network. What is invalid in it is left out.
+pub(super) fn build(answer: Answer, call: Call) -> Response {
+    let Answer { response, rest } = answer;
+    let mut headers = HeaderMap::with_capacity(response.headers.len());
+    for (name, value) in &response.headers {
+        match (HeaderName::from_bytes(name.as_bytes()), HeaderValue::from_bytes(value.as_bytes())) {
+            (Ok(name), _) if OF_THE_CONNECTION.contains(&name) => {}
+            (Ok(name), Ok(value)) => drop(headers.append(name, value)),
+            _ => warn_invalid(&format!("header {name:?}")),
+        }
+    }
+    // Informational codes are no answer.
+    let status = StatusCode::from_u16(response.status).ok().filter(|status| !status.is_informational());
+    let status = status.unwrap_or_else(|| {
+        warn_invalid(&format!("status {}", response.status));
+        StatusCode::INTERNAL_SERVER_ERROR
+    });
+    let is_event_stream = rest.is_some()
+        && headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(EVENT_STREAM.as_bytes()));
+    let comments = is_event_stream.then(|| Box::pin(sleep(COMMENT_EVERY)));
+    let body = ResponseBody { first: response.body, rest, comments, is_at_line_start: true, call };
+    let mut response = Response::new(Body::new(body));
+    *response.status_mut() = status;
+    *response.headers_mut() = headers;
+    response
+}
+
+fn warn_invalid(what: &str) {
+    let mut so_far = INVALID.fetch_add(1, Ordering::Relaxed);
+    if seldom::should_log(&mut so_far) {
+        warn!("http: an agent's response has an invalid {what} so_far={so_far}");
+    }
+}
+
+/// The body of a response. When it is dropped, the request has ended.
+#[derive(Debug)]
+struct ResponseBody {
+    first: Bytes,
+    rest: Option<FeedReader>,
+    /// The time of the next comment, in a stream of events.
+    comments: Option<Pin<Box<Sleep>>>,
+    /// A comment within a line would be a part of it.
+    is_at_line_start: bool,
+    call: Call,
+}
+
+impl ResponseBody {
+    fn frame(&mut self, bytes: Bytes) -> Frame<Bytes> {
+        if let Some(comments) = &mut self.comments {
+            comments.as_mut().reset(Instant::now() + COMMENT_EVERY);
+            self.is_at_line_start = bytes.ends_with(b"\n");
+        }
+        Frame::data(bytes)
+    }
+}
+
+impl HttpBody for ResponseBody {
+    type Data = Bytes;
+    type Error = io::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        if !self.first.is_empty() {
+            let first = std::mem::take(&mut self.first);
+            return Poll::Ready(Some(Ok(self.frame(first))));
+        }
+        let Some(rest) = &mut self.rest else { return Poll::Ready(None) };
+        if let Poll::Ready(next) = rest.poll_next(context) {
+            return Poll::Ready(match next {
+                Some(Ok(bytes)) => Some(Ok(self.frame(bytes))),
+                end => {
+                    self.call.finish();
+                    end.map(|end| end.map(Frame::data))
+                }
+            });
+        }
+        let is_at_line_start = self.is_at_line_start;
+        loop {
+            let Some(comments) = &mut self.comments else { return Poll::Pending };
+            ready!(comments.as_mut().poll(context));
+            comments.as_mut().reset(Instant::now() + COMMENT_EVERY);
+            if is_at_line_start {
+                return Poll::Ready(Some(Ok(Frame::data(Bytes::from_static(COMMENT)))));
+            }
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.first.is_empty() && self.rest.is_none()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self.rest {
+            Some(_) => SizeHint::default(),
+            None => SizeHint::with_exact(self.first.len() as u64),
+        }
+    }
+}

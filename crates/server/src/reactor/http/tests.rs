@@ -1,0 +1,148 @@
+//! Tests time limits of connections. The test is the loop and the client, and the time passes at once whenever all wait.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use crossbeam_channel::{Receiver, bounded};
+use mio::{Poll, Token, Waker};
+use ovid_agent::{HttpResponse, HttpSettings};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::client::Client;
+use super::feed::{self, FeedWriter};
+use super::port::Port;
+use super::request::{Answer, Event, Passed};
+
+/// A connection with its client, and the loop's end of its port.
+struct Connection {
+    client: DuplexStream,
+    events: Receiver<Event>,
+    _closing: watch::Sender<()>,
+}
+
+impl Connection {
+    fn open() -> Self {
+        let settings = HttpSettings::default();
+        let (sender, events) = bounded(Port::events_max(&settings));
+        let poll = Poll::new().expect("a poll");
+        let waker = Arc::new(Waker::new(poll.registry(), Token(0)).expect("a waker"));
+        let port = Arc::new(Port::new(settings, None, sender, waker));
+        let (client, stream) = duplex(1 << 16);
+        let closing = watch::Sender::new(());
+        tokio::spawn(
+            Client::new(port, ([127, 0, 0, 1], 80).into(), ([127, 0, 0, 1], 1).into())
+                .serve(stream, closing.subscribe()),
+        );
+        Self { client, events, _closing: closing }
+    }
+
+    /// The connection may have ended. Then nothing is received.
+    async fn send(&mut self, text: &str) {
+        let _ = self.client.write_all(text.as_bytes()).await;
+    }
+
+    /// What the client receives until `end`, or until the connection ends.
+    async fn receive(&mut self, end: &str) -> String {
+        let mut received = Vec::new();
+        while !received.ends_with(end.as_bytes()) || end.is_empty() {
+            match self.client.read_u8().await {
+                Ok(byte) => received.push(byte),
+                Err(_) => break,
+            }
+        }
+        String::from_utf8(received).expect("UTF-8")
+    }
+
+    async fn next_request(&self) -> Passed {
+        loop {
+            match self.events.try_recv() {
+                Ok(Event::Request(passed)) => return *passed,
+                Ok(Event::Closed(_)) => panic!("nothing was asked"),
+                Err(_) => sleep(Duration::from_millis(1)).await,
+            }
+        }
+    }
+
+    /// Begins a stream of events.
+    async fn open_events(&mut self) -> FeedWriter {
+        self.send("GET / HTTP/1.1\r\nhost: localhost\r\n\r\n").await;
+        let (writer, reader) = feed::open();
+        let answer = Answer { response: HttpResponse::events(), rest: Some(reader) };
+        self.next_request().await.answer.send(answer).expect("the client waits");
+        self.receive("\r\n\r\n").await;
+        writer
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_does_not_finish_its_head_is_dropped() {
+    for part in ["", "GET / HTTP/1.1\r\nhost: local"] {
+        let (mut connection, begun) = (Connection::open(), Instant::now());
+        connection.send(part).await;
+        connection.receive("").await;
+        assert_eq!(begun.elapsed().as_secs(), 30, "{part:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_body_may_take_long_if_it_is_long() {
+    for (bytes_each_second, is_refused) in [(2000, false), (500, true)] {
+        let mut connection = Connection::open();
+        connection.send("POST / HTTP/1.1\r\nhost: localhost\r\ncontent-length: 200000\r\n\r\n").await;
+        let part = "x".repeat(bytes_each_second);
+        for _ in 0..100 {
+            connection.send(&part).await;
+            sleep(Duration::from_secs(1)).await;
+        }
+        if is_refused {
+            let response = connection.receive("\r\n\r\n").await;
+            assert!(response.starts_with("HTTP/1.1 408 "), "{response}");
+        } else {
+            assert_eq!(connection.next_request().await.request.body.len(), 200_000);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_of_events_gets_comments_but_never_within_a_line() {
+    let mut connection = Connection::open();
+    let writer = connection.open_events().await;
+    let begun = Instant::now();
+    // Chunks of one line each.
+    assert_eq!(connection.receive(":\n\r\n").await, "2\r\n:\n\r\n");
+    assert_eq!(connection.receive(":\n\r\n").await, "2\r\n:\n\r\n");
+    assert_eq!(begun.elapsed().as_secs(), 30);
+    writer.push(Bytes::from_static(b"data: half")).expect("there is room");
+    sleep(Duration::from_secs(100)).await;
+    writer.push(Bytes::from_static(b" a line\n")).expect("there is room");
+    writer.finish();
+    assert_eq!(connection.receive("0\r\n\r\n").await, "A\r\ndata: half\r\n8\r\n a line\n\r\n0\r\n\r\n");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_connection_with_http_2_ends_some_time_after_its_last_request() {
+    let (mut connection, begun) = (Connection::open(), Instant::now());
+    // The preface, and empty settings.
+    connection.send("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await;
+    let mut said_goodbye = false;
+    let mut head = [0; 9];
+    while connection.client.read_exact(&mut head).await.is_ok() {
+        let mut payload = vec![0; usize::from(head[1]) << 8 | usize::from(head[2])];
+        connection.client.read_exact(&mut payload).await.expect("a whole frame");
+        let (kind, flags) = (head[3], head[4]);
+        said_goodbye |= kind == GOAWAY;
+        if kind == PING && flags == 0 {
+            head[4] = 1;
+            let answer = [&head[..], &payload].concat();
+            let _ = connection.client.write_all(&answer).await;
+        }
+    }
+    assert!(said_goodbye);
+    assert_eq!(begun.elapsed().as_secs(), 60);
+}
+
+const PING: u8 = 6;
+const GOAWAY: u8 = 7;

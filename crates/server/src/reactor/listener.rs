@@ -1,0 +1,87 @@
+//! A TCP port that accepts connections.
+
+use std::fmt::Debug;
+use std::io::{self, ErrorKind};
+use std::net::{SocketAddr, TcpListener as StdTcpListener};
+use std::time::Duration;
+
+use log::warn;
+use mio::net::{TcpListener, TcpStream};
+use mio::{Interest, Registry, Token};
+use ovid_agent::seldom;
+use ovid_agent::time::Time;
+use socket2::{Domain, Protocol, Socket, Type};
+
+/// After a failed `accept` (usually: no file descriptors left) the next one waits for this long.
+const PAUSE: Duration = Duration::from_millis(100);
+/// How many connections may wait for `accept`: with the usual 128, a thousand at once would lose some for a second.
+const BACKLOG: i32 = 4096;
+
+/// One listening port, and what it is for.
+#[derive(Debug)]
+pub(super) struct Listener<D> {
+    listener: TcpListener,
+    door: D,
+    /// There may be more to accept.
+    ready: bool,
+    /// When to accept again after an error.
+    pause_until: Time,
+    /// How often `accept` has failed.
+    failures: u64,
+}
+
+impl<D: Copy + Debug> Listener<D> {
+    /// Listens on `address`.
+    pub(super) fn open(address: SocketAddr, door: D, token: Token, registry: &Registry) -> io::Result<Self> {
+        let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+        // A restarted server finds its port usable at once.
+        socket.set_reuse_address(true)?;
+        socket.set_nonblocking(true)?;
+        socket.bind(&address.into())?;
+        socket.listen(BACKLOG)?;
+        let mut listener = TcpListener::from_std(StdTcpListener::from(socket));
+        registry.register(&mut listener, token, Interest::READABLE)?;
+        Ok(Self { listener, door, ready: false, pause_until: Time::ZERO, failures: 0 })
+    }
+
+    /// What the port is for.
+    pub(super) fn door(&self) -> D {
+        self.door
+    }
+
+    pub(super) fn address(&self) -> io::Result<SocketAddr> {
+        self.listener.local_addr()
+    }
+
+    /// Connections wait.
+    pub(super) fn note_ready(&mut self) {
+        self.ready = true;
+    }
+
+    /// When to accept again, if connections may still be waiting.
+    pub(super) fn retry_at(&self) -> Option<Time> {
+        self.ready.then_some(self.pause_until)
+    }
+
+    /// Accepts the next connection. Returns it with the peer's address.
+    pub(super) fn accept(&mut self, now: Time) -> Option<(TcpStream, SocketAddr)> {
+        while self.ready && now >= self.pause_until {
+            match self.listener.accept() {
+                Ok(accepted) => return Some(accepted),
+                Err(error) => match error.kind() {
+                    ErrorKind::WouldBlock => self.ready = false,
+                    ErrorKind::Interrupted | ErrorKind::ConnectionAborted => {}
+                    _ => {
+                        // This can happen ten times a second.
+                        if seldom::should_log(&mut self.failures) {
+                            let (door, so_far) = (self.door, self.failures);
+                            warn!("reactor: cannot accept door={door:?} why=\"{error}\" so_far={so_far}");
+                        }
+                        self.pause_until = now + PAUSE;
+                    }
+                },
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,259 @@
+//! Looking up host names. Each look-up has a thread of its own, so that the loop never waits for an answer.
+//!
+//! **Invariants.** A name that cannot be found is logged once. It is looked up again at growing intervals, as long as the server wants to connect to it. A name that was
+//! found is looked up again with each new connection, since machines move. Until the answer arrives, the known addresses are tried in turn, IPv4 first.
+//!
+//! A name such as `_gossip._tcp.example.org` is that of a service (RFC 2782): DNS has its hosts and their ports, which count instead of the port that was given.
+
+#[cfg(feature = "full")]
+mod services;
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{io, thread};
+
+use crossbeam_channel::{Receiver, Sender, bounded};
+use log::{info, warn};
+use mio::Waker;
+use ovid_agent::grid::hosts;
+use ovid_agent::time::Time;
+
+use super::Reactor;
+use crate::server::{ConnId, Server};
+
+/// A function that looks up the addresses of a host. It may block.
+pub type LookUp = fn(&str) -> io::Result<Vec<IpAddr>>;
+
+/// How many names may be looked up at a time.
+const LOOK_UPS_MAX: usize = 16;
+/// The shortest and the longest interval between two look-ups of one name. It grows with each look-up.
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// Asks the system for the addresses of a host: those of IPv4 first, each once.
+pub fn look_up(name: &str) -> io::Result<Vec<IpAddr>> {
+    let found = (name, 0).to_socket_addrs()?;
+    let mut addresses: Vec<IpAddr> = Vec::new();
+    for ip in found.map(|address| address.ip().to_canonical()) {
+        if !addresses.contains(&ip) {
+            addresses.push(ip);
+        }
+    }
+    addresses.sort_by_key(IpAddr::is_ipv6);
+    Ok(addresses)
+}
+
+/// Looks up a host or a service.
+fn find(name: &str, look_up: LookUp) -> io::Result<Vec<SocketAddr>> {
+    #[cfg(feature = "full")]
+    if let Some(found) = services::look_up(name, look_up) {
+        return found;
+    }
+    Ok(look_up(name)?.into_iter().map(|ip| SocketAddr::new(ip, 0)).collect())
+}
+
+fn shown(at: &SocketAddr) -> String {
+    if at.port() == 0 { at.ip().to_string() } else { at.to_string() }
+}
+
+/// All host names that the server has connected to.
+#[derive(Debug)]
+pub(super) struct Names {
+    look_up: LookUp,
+    hosts: BTreeMap<IpAddr, Host>,
+    answers: (Sender<Answer>, Receiver<Answer>),
+    running: usize,
+}
+
+/// The result of a look-up.
+type Answer = (IpAddr, io::Result<Vec<SocketAddr>>);
+
+#[derive(Debug)]
+struct Host {
+    name: Arc<str>,
+    /// With port 0 unless the name is that of a service.
+    at: Vec<SocketAddr>,
+    /// The index of the address to try next.
+    next: usize,
+    is_looked_up: bool,
+    looked_up_at: Option<Time>,
+    pause: Duration,
+    /// The error of the last look-up.
+    why: Option<String>,
+    waiting: Vec<Call>,
+}
+
+/// A connection that waits for a look-up.
+#[derive(Clone, Copy, Debug)]
+struct Call {
+    conn: ConnId,
+    port: u16,
+    encrypted: bool,
+}
+
+impl Default for Names {
+    fn default() -> Self {
+        Self { look_up, hosts: BTreeMap::new(), answers: bounded(LOOK_UPS_MAX), running: 0 }
+    }
+}
+
+impl Host {
+    fn new(name: Arc<str>) -> Self {
+        let (at, next, waiting) = (Vec::new(), 0, Vec::new());
+        let (is_looked_up, looked_up_at, pause, why) = (false, None, Duration::ZERO, None);
+        Self { name, at, next, is_looked_up, looked_up_at, pause, why, waiting }
+    }
+
+    /// The next address to try.
+    fn take(&mut self, port: u16) -> Option<SocketAddr> {
+        let at = self.at.get(self.next % self.at.len().max(1)).copied();
+        self.next = self.next.wrapping_add(1);
+        at.map(|at| if at.port() == 0 { SocketAddr::new(at.ip(), port) } else { at })
+    }
+
+    fn ips(&self) -> Vec<IpAddr> {
+        self.at.iter().map(SocketAddr::ip).collect()
+    }
+
+    /// Whether it is to be looked up now. If so, the interval until the next look-up starts.
+    fn is_due(&mut self, now: Time) -> bool {
+        let rested = self.looked_up_at.map(|at| now.since(at));
+        if self.is_looked_up || rested.is_some_and(|rested| rested < self.pause) {
+            return false;
+        }
+        let long_ago = rested.is_none_or(|rested| rested > PAUSE_MAX * 2);
+        self.pause = if long_ago { PAUSE_MIN } else { (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX) };
+        self.looked_up_at = Some(now);
+        true
+    }
+
+    /// Stores the result of a look-up. `true` if the addresses have changed.
+    fn found(&mut self, found: io::Result<Vec<SocketAddr>>) -> bool {
+        self.is_looked_up = false;
+        let why = match found {
+            Ok(at) if !at.is_empty() => {
+                if self.why.take().is_some() || at != self.at {
+                    let all: Vec<String> = at.iter().map(shown).collect();
+                    info!("reactor: a host was looked up name={} at={}", self.name, all.join(","));
+                }
+                let moved = at != self.at;
+                if moved {
+                    (self.at, self.next) = (at, 0);
+                }
+                return moved;
+            }
+            Ok(_) => "it has no address".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        if self.why.is_none() {
+            let name = &self.name;
+            warn!("reactor: cannot look up a host, trying again from time to time name={name} why=\"{why}\"");
+        }
+        self.why = Some(why);
+        false
+    }
+}
+
+impl Names {
+    /// Starts to look up a host, unless that was done recently.
+    fn refresh(&mut self, ip: IpAddr, name: Arc<str>, now: Time, waker: &Arc<Waker>) -> &mut Host {
+        let host = self.hosts.entry(ip).or_insert_with(|| Host::new(name));
+        if self.running < LOOK_UPS_MAX && host.is_due(now) {
+            let (look_up, name) = (self.look_up, Arc::clone(&host.name));
+            let (answers, waker) = (self.answers.0.clone(), Arc::clone(waker));
+            let thread = thread::Builder::new().name("names".into()).spawn(move || {
+                // The channel has room for the answers of all threads.
+                let _ = answers.send((ip, find(&name, look_up)));
+                let _ = waker.wake();
+            });
+            match thread {
+                Ok(_) => {
+                    host.is_looked_up = true;
+                    self.running += 1;
+                }
+                Err(error) => drop(host.found(Err(error))),
+            }
+        }
+        host
+    }
+}
+
+impl Reactor {
+    /// Uses `look_up` to look up hosts, instead of the system.
+    pub fn look_up_by(&mut self, look_up: LookUp) {
+        self.names.look_up = look_up;
+    }
+
+    /// Starts to connect. A host name is looked up first.
+    pub(super) fn dial(&mut self, conn: ConnId, address: SocketAddr, encrypted: bool, server: &mut Server) {
+        let Some(name) = hosts::name_of(address.ip()) else {
+            return self.connect(conn, address, encrypted, server);
+        };
+        let now = self.now();
+        let waker = match self.waker() {
+            Ok(waker) => waker,
+            Err(error) => return server.failed(conn, &format!("{error:#}"), now),
+        };
+        let host = self.names.refresh(address.ip(), name, now, &waker);
+        if let Some(at) = host.take(address.port()) {
+            return self.connect(conn, at, encrypted, server);
+        }
+        if host.is_looked_up {
+            return host.waiting.push(Call { conn, port: address.port(), encrypted });
+        }
+        let why =
+            format!("cannot find {}: {}", host.name, host.why.as_deref().unwrap_or("too many look-ups"));
+        server.failed(conn, &why, now);
+    }
+
+    /// Looks up a host for the server.
+    pub(super) fn look_up(&mut self, host: IpAddr, server: &mut Server) {
+        let (Some(name), Ok(waker)) = (hosts::name_of(host), self.waker()) else { return };
+        let now = self.now();
+        let at = self.names.refresh(host, name, now, &waker).ips();
+        if !at.is_empty() {
+            server.located(host, &at, now);
+        }
+    }
+
+    /// The address to which a datagram is sent; `None` until the host has been found.
+    pub(super) fn place_of(&mut self, to: SocketAddr) -> Option<SocketAddr> {
+        let Some(name) = hosts::name_of(to.ip()) else { return Some(to) };
+        let (now, waker) = (self.now(), self.waker().ok()?);
+        let host = self.names.refresh(to.ip(), name, now, &waker);
+        host.take(to.port())
+    }
+
+    /// Takes the results of look-ups, and starts the connections that have waited for them.
+    pub(super) fn take_look_ups(&mut self, server: &mut Server) {
+        while let Ok((ip, found)) = self.names.answers.1.try_recv() {
+            self.names.running -= 1;
+            let Some(host) = self.names.hosts.get_mut(&ip) else { continue };
+            let moved = host.found(found);
+            let (name, at) = (Arc::clone(&host.name), host.ips());
+            if moved {
+                if let Some(credentials) = &self.credentials {
+                    credentials.learn(&name, &at);
+                }
+                server.located(ip, &at, self.now());
+            }
+            let Some(host) = self.names.hosts.get_mut(&ip) else { continue };
+            for Call { conn, port, encrypted } in std::mem::take(&mut host.waiting) {
+                // The server may have given up the connection meanwhile.
+                if server.outgoing(conn).is_none() {
+                    continue;
+                }
+                match self.names.hosts.get_mut(&ip).and_then(|host| host.take(port)) {
+                    Some(at) => self.connect(conn, at, encrypted, server),
+                    None => server.failed(conn, &format!("cannot find {name}"), self.now()),
+                }
+            }
+            self.settle(server);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

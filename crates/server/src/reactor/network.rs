@@ -1,0 +1,119 @@
+//! The ports and connections of agents, and how connections are encrypted.
+
+use std::io;
+use std::net::SocketAddr;
+
+use mio::Token;
+use ovid_agent::Carries;
+
+use super::ports::DATAGRAMS_PER_TURN;
+use super::socket::Socket;
+use super::tls::Session;
+use super::{ACCEPTS_PER_TURN, Credentials, Reactor};
+use crate::server::{ConnId, ListenerId, PortKind, Server};
+
+impl Reactor {
+    /// Accepts connections and receives datagrams at the ports of agents.
+    pub(super) fn serve_ports(&mut self, server: &mut Server) {
+        for listener in self.ports.ready_listeners() {
+            for _ in 0..ACCEPTS_PER_TURN {
+                let now = self.now();
+                let Some((stream, peer)) = self.ports.accept(listener, now) else { break };
+                if let Some(conn) = server.accepted_for_agent(listener, peer, now) {
+                    let socket = self
+                        .session_for_port(listener)
+                        .and_then(|tls| Socket::accepted(stream, tls, Token(conn.0), self.poll.registry()));
+                    match socket {
+                        Ok(socket) => {
+                            self.sockets.insert(conn, socket);
+                        }
+                        Err(error) => server.failed(conn, &error.to_string(), now),
+                    }
+                }
+                self.settle(server);
+            }
+        }
+        for listener in self.ports.ready_datagram_ports() {
+            for _ in 0..DATAGRAMS_PER_TURN {
+                let Some((count, from)) = self.ports.receive(listener, &mut self.buffer) else { break };
+                server.datagram(listener, from, &self.buffer[..count], self.now());
+                self.settle(server);
+            }
+        }
+    }
+
+    /// Writes the queues of agents' connections once, with everything that this turn has added. What the server adds in response waits for the next turn.
+    pub(super) fn flush_outside(&mut self, server: &mut Server) {
+        for _ in 0..server.touched_outside() {
+            if let Some(conn) = server.next_touched_outside() {
+                self.flush(conn, server);
+            }
+        }
+        self.settle(server);
+    }
+
+    /// Closes a port of an agent.
+    pub(super) fn shut(&mut self, listener: ListenerId) {
+        self.ports.shut(listener);
+        self.threads.shut_http(listener);
+    }
+
+    /// Opens a port for an agent.
+    pub(super) fn listen(
+        &mut self,
+        listener: ListenerId,
+        at: SocketAddr,
+        carries: Carries,
+        server: &mut Server,
+    ) {
+        let opened = if carries.stream().is_some_and(|stream| stream.tls) && self.credentials.is_none() {
+            Err(io::Error::other(NO_CREDENTIALS))
+        } else {
+            self.ports.open(listener, at, carries, self.poll.registry())
+        };
+        match opened {
+            Ok(at) => server.listening(listener, at, self.now()),
+            Err(error) => server.not_listening(listener, &error.to_string(), self.now()),
+        }
+    }
+
+    /// Starts to connect to an address.
+    pub(super) fn connect(
+        &mut self,
+        conn: ConnId,
+        address: SocketAddr,
+        encrypted: bool,
+        server: &mut Server,
+    ) {
+        let session = match &self.credentials {
+            _ if !encrypted => Ok(None),
+            Some(credentials) => credentials.dial(address.ip()).map(Some),
+            None => Err(io::Error::other(NO_CREDENTIALS)),
+        };
+        let (token, registry) = (Token(conn.0), self.poll.registry());
+        match session.and_then(|session| Socket::dial(address, session, token, registry)) {
+            Ok(socket) => {
+                self.sockets.insert(conn, socket);
+            }
+            Err(error) => server.failed(conn, &error.to_string(), self.now()),
+        }
+    }
+
+    /// The TLS session of a connection from another server; `None` for masters, and if links are not encrypted.
+    pub(super) fn session_for_link(&self, door: PortKind) -> io::Result<Option<Session>> {
+        let credentials = self
+            .credentials
+            .as_ref()
+            .filter(|credentials| door == PortKind::Links && credentials.for_links());
+        credentials.map(Credentials::accept_link).transpose()
+    }
+
+    /// The TLS session of a connection to an agent's port; `None` if the port does not use TLS.
+    fn session_for_port(&self, listener: ListenerId) -> io::Result<Option<Session>> {
+        let credentials = self.credentials.as_ref().filter(|_| self.ports.is_encrypted(listener));
+        credentials.map(Credentials::accept).transpose()
+    }
+}
+
+/// The error if the box has no certificate.
+pub(super) const NO_CREDENTIALS: &str = "this box has no certificate: its settings have no \"tls\"";

@@ -1,0 +1,115 @@
+//! The open ports of agents, for connections and for datagrams.
+
+mod datagrams;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::SocketAddr;
+
+use mio::net::TcpStream;
+use mio::{Registry, Token};
+use ovid_agent::time::Time;
+use ovid_agent::{Carries, Stream};
+
+pub(super) use self::datagrams::DATAGRAMS_PER_TURN;
+use self::datagrams::{Datagrams, Group};
+use super::listener::Listener;
+use crate::server::ListenerId;
+
+/// All ports of agents.
+#[derive(Debug, Default)]
+pub(super) struct Ports {
+    connections: BTreeMap<ListenerId, Listener<ListenerId>>,
+    /// The ports whose connections use TLS.
+    encrypted: BTreeSet<ListenerId>,
+    datagrams: BTreeMap<ListenerId, Datagrams>,
+}
+
+impl Ports {
+    /// Opens a port. Returns its address.
+    pub(super) fn open(
+        &mut self,
+        listener: ListenerId,
+        at: SocketAddr,
+        carries: Carries,
+        registry: &Registry,
+    ) -> io::Result<SocketAddr> {
+        let token = Token(listener.0);
+        let group = match carries {
+            Carries::Frames { tls, .. }
+            | Carries::Stream(Stream { tls, .. })
+            | Carries::Shared { stream: Stream { tls, .. }, .. } => {
+                let port = Listener::open(at, listener, token, registry)?;
+                let at = port.address()?;
+                self.connections.insert(listener, port);
+                if tls {
+                    self.encrypted.insert(listener);
+                }
+                return Ok(at);
+            }
+            Carries::Datagrams => None,
+            Carries::Multicast { group, interface, ttl } => Some(Group { address: group, interface, ttl }),
+        };
+        let port = Datagrams::open(at, group, token, registry)?;
+        let at = port.address()?;
+        self.datagrams.insert(listener, port);
+        Ok(at)
+    }
+
+    /// Closes a port. Connections that wait there are refused.
+    pub(super) fn shut(&mut self, listener: ListenerId) {
+        self.connections.remove(&listener);
+        self.encrypted.remove(&listener);
+        self.datagrams.remove(&listener);
+    }
+
+    /// Whether connections to this port use TLS.
+    pub(super) fn is_encrypted(&self, listener: ListenerId) -> bool {
+        self.encrypted.contains(&listener)
+    }
+
+    /// Notes that a port is readable. `false` if `listener` is no port.
+    pub(super) fn note_ready(&mut self, listener: ListenerId) -> bool {
+        if let Some(port) = self.connections.get_mut(&listener) {
+            port.note_ready();
+            return true;
+        }
+        let port = self.datagrams.get_mut(&listener);
+        port.map(Datagrams::note_ready).is_some()
+    }
+
+    /// When to read again, if connections or datagrams may still be waiting.
+    pub(super) fn retry_at(&self) -> Option<Time> {
+        let connections = self.connections.values().filter_map(Listener::retry_at);
+        let datagrams = self.datagrams.values().filter(|port| port.is_ready()).map(|_| Time::ZERO);
+        connections.chain(datagrams).min()
+    }
+
+    /// All ports where connections may wait.
+    pub(super) fn ready_listeners(&self) -> Vec<ListenerId> {
+        let waits = |(_, port): &(&ListenerId, &Listener<ListenerId>)| port.retry_at().is_some();
+        self.connections.iter().filter(waits).map(|(listener, _)| *listener).collect()
+    }
+
+    /// Accepts the next connection of a port.
+    pub(super) fn accept(&mut self, listener: ListenerId, now: Time) -> Option<(TcpStream, SocketAddr)> {
+        self.connections.get_mut(&listener)?.accept(now)
+    }
+
+    /// All ports where datagrams may wait.
+    pub(super) fn ready_datagram_ports(&self) -> Vec<ListenerId> {
+        self.datagrams.iter().filter(|(_, port)| port.is_ready()).map(|(listener, _)| *listener).collect()
+    }
+
+    /// Reads the next datagram into `buffer`. Returns its length and its sender.
+    pub(super) fn receive(&mut self, listener: ListenerId, buffer: &mut [u8]) -> Option<(usize, SocketAddr)> {
+        self.datagrams.get_mut(&listener)?.receive(buffer)
+    }
+
+    /// Sends a datagram, or drops it if that is not possible now.
+    pub(super) fn send(&mut self, listener: ListenerId, to: SocketAddr, bytes: &[u8]) {
+        if let Some(port) = self.datagrams.get_mut(&listener) {
+            port.send(to, bytes);
+        }
+    }
+}

@@ -1,0 +1,421 @@
+//! One TCP connection of the reactor: its stream and its readiness.
+//!
+//! Events are edge-triggered, so a socket has to remember them: whether it is readable, whether it is writable, and whether the other side has closed.
+//!
+//! A connection may use TLS. Then it is open after the handshake, and its bytes go through a [`Session`].
+
+use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::net::{Shutdown, SocketAddr};
+use std::time::Duration;
+
+use mio::event::Event;
+use mio::net::TcpStream;
+use mio::{Interest, Registry, Token};
+use ovid_agent::time::Time;
+use socket2::{SockRef, TcpKeepalive};
+
+use super::tls::Session;
+use crate::server::OutQueue;
+
+/// The result of one read.
+#[derive(Debug)]
+pub(super) enum Read {
+    /// This many bytes; `more` if there may be more.
+    Bytes {
+        count: usize,
+        /// Whether the connection may have more to read.
+        more: bool,
+    },
+    /// Nothing now.
+    Nothing,
+    /// The other side sends no more.
+    End,
+    /// The connection is broken.
+    Failed(io::Error),
+}
+
+/// The result of trying to open a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Progress {
+    /// It is not open.
+    NotYet,
+    /// It is open, and this side has dialled.
+    Dialled,
+    /// It is open, and the other side has dialled.
+    Accepted,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    Connecting,
+    /// Connected, but the TLS handshake is not finished.
+    Handshaking {
+        /// This side has dialled.
+        dialled: bool,
+    },
+    Open,
+    /// The other side sends no more. This side may still write.
+    Ended,
+}
+
+/// One connection.
+#[derive(Debug)]
+pub(super) struct Socket {
+    stream: TcpStream,
+    peer: Option<SocketAddr>,
+    phase: Phase,
+    tls: Option<Box<Session>>,
+    /// Whether it is in the ready list.
+    ready: bool,
+    /// The other side has closed, so there is an end to be read after a short read.
+    read_closed: bool,
+    /// Whether it can be written, as far as is known.
+    writable: bool,
+    broken: Option<io::Error>,
+    /// Since when the other side has sent nothing, although something was sent to it.
+    unanswered_since: Option<Time>,
+}
+
+impl Socket {
+    /// Starts to connect to `address`, with TLS if there is a session.
+    pub(super) fn dial(
+        address: SocketAddr,
+        tls: Option<Session>,
+        token: Token,
+        registry: &Registry,
+    ) -> io::Result<Self> {
+        let mut socket =
+            Self::register(TcpStream::connect(address)?, Phase::Connecting, tls, token, registry)?;
+        socket.peer = Some(address);
+        Ok(socket)
+    }
+
+    /// Takes over an accepted stream.
+    pub(super) fn accepted(
+        stream: TcpStream,
+        tls: Option<Session>,
+        token: Token,
+        registry: &Registry,
+    ) -> io::Result<Self> {
+        refuse_self(&stream)?;
+        stream.set_nodelay(true)?;
+        let phase = if tls.is_some() { Phase::Handshaking { dialled: false } } else { Phase::Open };
+        Self::register(stream, phase, tls, token, registry)
+    }
+
+    fn register(
+        mut stream: TcpStream,
+        phase: Phase,
+        tls: Option<Session>,
+        token: Token,
+        registry: &Registry,
+    ) -> io::Result<Self> {
+        // Both interests from the start. With edge triggers a writable socket causes no wake-ups, and registering again after each full buffer would cost a
+        // system call.
+        registry.register(&mut stream, token, Interest::READABLE | Interest::WRITABLE)?;
+        enable_keepalive(&stream)?;
+        let writable = phase != Phase::Connecting;
+        Ok(Self {
+            peer: stream.peer_addr().ok(),
+            stream,
+            phase,
+            tls: tls.map(Box::new),
+            ready: false,
+            read_closed: false,
+            writable,
+            broken: None,
+            unanswered_since: None,
+        })
+    }
+
+    /// The addresses of both ends.
+    pub(super) fn ends(&self) -> Option<(SocketAddr, SocketAddr)> {
+        Some((self.stream.local_addr().ok()?, self.peer?))
+    }
+
+    /// Since when the other side has sent nothing, although something was sent to it.
+    pub(super) fn unanswered_since(&self) -> Option<Time> {
+        self.unanswered_since
+    }
+
+    /// Something was sent.
+    pub(super) fn note_sent(&mut self, now: Time) {
+        self.unanswered_since.get_or_insert(now);
+    }
+
+    /// The other side has sent something, or has received everything.
+    pub(super) fn note_answered(&mut self) {
+        self.unanswered_since = None;
+    }
+
+    /// The name of the connection in traces, the same at both ends: the address that dialled, and the one that was dialled.
+    pub(super) fn label(&self, dialled: bool) -> String {
+        let name = |address: io::Result<SocketAddr>| address.map_or_else(|_| "?".into(), |at| at.to_string());
+        let (own, other) = (name(self.stream.local_addr()), name(self.stream.peer_addr()));
+        if dialled { format!("{own}>{other}") } else { format!("{other}>{own}") }
+    }
+
+    /// Whether it uses TLS.
+    pub(super) fn is_encrypted(&self) -> bool {
+        self.tls.is_some()
+    }
+
+    /// The address of the other end, if it is known. It is kept because the system forgets it when the connection breaks.
+    pub(super) fn peer(&self) -> Option<SocketAddr> {
+        self.peer
+    }
+
+    /// Whether it is not open yet.
+    pub(super) fn is_connecting(&self) -> bool {
+        matches!(self.phase, Phase::Connecting | Phase::Handshaking { .. })
+    }
+
+    /// Continues to open the connection. `has_room` means that it can be written now.
+    pub(super) fn finish_connecting(&mut self, has_room: bool) -> io::Result<Progress> {
+        // The handshake may have filled the send buffer.
+        self.writable |= has_room && self.phase != Phase::Connecting;
+        if self.phase == Phase::Connecting {
+            if let Some(error) = self.stream.take_error()? {
+                return Err(error);
+            }
+            match self.stream.peer_addr() {
+                Ok(_) => {}
+                Err(error) if error.kind() == ErrorKind::NotConnected => return Ok(Progress::NotYet),
+                Err(error) => return Err(error),
+            }
+            refuse_self(&self.stream)?;
+            self.stream.set_nodelay(true)?;
+            self.writable = true;
+            self.phase = Phase::Handshaking { dialled: true };
+        }
+        if self.tls.is_some() && !self.continue_handshake()? {
+            return Ok(Progress::NotYet);
+        }
+        let before = std::mem::replace(&mut self.phase, Phase::Open);
+        let dialled = before == Phase::Handshaking { dialled: true };
+        Ok(if dialled { Progress::Dialled } else { Progress::Accepted })
+    }
+
+    /// Continues the TLS handshake with the bytes that have arrived. `true` once it is finished.
+    fn continue_handshake(&mut self) -> io::Result<bool> {
+        let mut buffer = [0; HANDSHAKE_READ_BYTES];
+        loop {
+            self.push();
+            if let Some(error) = self.broken.take() {
+                return Err(error);
+            }
+            let Some(session) = self.tls.as_mut().filter(|session| session.is_handshaking()) else {
+                return Ok(true);
+            };
+            let dialled = self.phase == Phase::Handshaking { dialled: true };
+            match self.stream.read(&mut buffer) {
+                Ok(0) => return Err(handshake_ended(dialled)),
+                Ok(count) => {
+                    if let Err(error) = session.feed(&buffer[..count]) {
+                        // This sends the reason to the other side, if possible.
+                        self.push();
+                        return Err(error);
+                    }
+                }
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(false),
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) if error.kind() == ErrorKind::ConnectionReset => {
+                    return Err(handshake_ended(dialled));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Notes an event. `true` if the connection has to be added to the ready list.
+    pub(super) fn note(&mut self, event: &Event) -> bool {
+        self.read_closed |= event.is_read_closed() || event.is_error();
+        self.writable |= event.is_writable();
+        (event.is_readable() || self.read_closed) && self.note_ready()
+    }
+
+    /// Notes that the connection is readable. `true` if it has to be added to the ready list.
+    pub(super) fn note_ready(&mut self) -> bool {
+        self.phase == Phase::Open && !std::mem::replace(&mut self.ready, true)
+    }
+
+    /// There is nothing more to read now.
+    pub(super) fn note_empty(&mut self) {
+        self.ready = false;
+    }
+
+    /// The other side sends no more.
+    pub(super) fn note_end(&mut self) {
+        self.ready = false;
+        self.phase = Phase::Ended;
+    }
+
+    /// Reads once.
+    pub(super) fn read(&mut self, buffer: &mut [u8]) -> Read {
+        loop {
+            if let Some(session) = &mut self.tls {
+                let count = session.take(buffer);
+                if count > 0 {
+                    return Read::Bytes { count, more: true };
+                }
+                if session.has_ended() {
+                    return Read::End;
+                }
+            }
+            match self.stream.read(buffer) {
+                // A failed write has taken the error from the socket, which now looks as if it was closed in order.
+                Ok(0) => return self.broken.take().map_or(Read::End, Read::Failed),
+                Ok(count) if self.tls.is_some() => {
+                    if let Err(error) = self.decrypt(&buffer[..count]) {
+                        return Read::Failed(error);
+                    }
+                }
+                // A read that did not fill the buffer has emptied the socket. Later bytes cause a new event.
+                Ok(count) => return Read::Bytes { count, more: count == buffer.len() || self.read_closed },
+                Err(error) => match error.kind() {
+                    ErrorKind::Interrupted => {}
+                    ErrorKind::WouldBlock => {
+                        return self.broken.take().map_or(Read::Nothing, Read::Failed);
+                    }
+                    _ => return Read::Failed(error),
+                },
+            }
+        }
+    }
+
+    /// Decrypts received bytes. Sends the response of TLS, which after an error is the reason.
+    fn decrypt(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let fed = self.tls.as_mut().map_or(Ok(()), |session| session.feed(bytes));
+        self.push();
+        fed
+    }
+
+    /// Sends encrypted bytes, as many as the connection takes.
+    fn push(&mut self) {
+        let Some(session) = self.tls.as_mut().filter(|_| self.writable) else { return };
+        match session.push(&mut self.stream) {
+            Ok(()) => {
+                if session.is_finished() {
+                    let _ = self.stream.shutdown(Shutdown::Write);
+                    self.writable = false;
+                }
+            }
+            Err(error) => {
+                self.writable = false;
+                if error.kind() != ErrorKind::WouldBlock {
+                    self.broken = Some(error);
+                }
+            }
+        }
+    }
+
+    /// As [`Socket::write`], with TLS. Encrypted bytes that cannot be sent at once wait in the session, less than 100 KiB.
+    fn write_encrypted(&mut self, queue: &OutQueue) -> usize {
+        self.push();
+        let open = self.writable && !self.is_connecting();
+        let Some(session) = self.tls.as_mut().filter(|session| open && !session.wants_write()) else {
+            return 0;
+        };
+        let count = session.encrypt(queue);
+        self.push();
+        count
+    }
+
+    /// Writes the front of `queue` once. Returns how many bytes were taken: 0 if the queue is empty or the connection takes none.
+    pub(super) fn write(&mut self, queue: &OutQueue) -> usize {
+        if self.tls.is_some() {
+            return self.write_encrypted(queue);
+        }
+        while self.writable && !queue.is_empty() {
+            let written = match queue.only_part() {
+                Some(part) => self.stream.write(part),
+                None => self.stream.write_vectored(&queue.slices()),
+            };
+            match written {
+                Ok(count) => return count,
+                Err(error) => match error.kind() {
+                    ErrorKind::Interrupted => {}
+                    ErrorKind::WouldBlock => self.writable = false,
+                    _ => {
+                        self.writable = false;
+                        self.broken = Some(error);
+                    }
+                },
+            }
+        }
+        0
+    }
+
+    /// Shuts down the sending half. Errors are ignored: the next read reports them.
+    pub(super) fn finish(&mut self) {
+        if let Some(session) = &mut self.tls {
+            session.finish();
+            return self.push();
+        }
+        let _ = self.stream.shutdown(Shutdown::Write);
+        self.writable = false;
+    }
+
+    /// Whether the other side sends no more.
+    pub(super) fn has_ended(&self) -> bool {
+        self.phase == Phase::Ended
+    }
+
+    /// Whether a write has failed permanently.
+    pub(super) fn is_broken(&self) -> bool {
+        self.broken.is_some()
+    }
+}
+
+/// The system sends a keepalive probe after this long without bytes, and further ones at this interval. It closes the connection after the default number of probes
+/// without an answer (nine, on Linux).
+const KEEPALIVE_AFTER: Duration = Duration::from_secs(30);
+const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
+/// How many bytes are read at a time during the handshake.
+const HANDSHAKE_READ_BYTES: usize = 4096;
+
+/// Lets the system detect that the other side has disappeared without closing: its machine has lost power, or a router has forgotten the connection. Otherwise an
+/// idle connection would stay open forever. The system sends probes only while no data is in flight; `dead_peers` covers the other case.
+pub(super) fn enable_keepalive(stream: &TcpStream) -> io::Result<()> {
+    let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_AFTER).with_interval(KEEPALIVE_EVERY);
+    SockRef::from(stream).set_tcp_keepalive(&keepalive)
+}
+
+/// The error if the other side closes during the handshake.
+fn handshake_ended(dialled: bool) -> io::Error {
+    let guess = if dialled { "does it encrypt at all?" } else { "does it not believe the certificate?" };
+    let why = format!("the other side has closed before both had agreed on how to encrypt; {guess}");
+    io::Error::new(ErrorKind::UnexpectedEof, why)
+}
+
+/// Refuses a connection to itself, which can result from dialling a local port on which nothing listens.
+fn refuse_self(stream: &TcpStream) -> io::Result<()> {
+    if stream.local_addr()? == stream.peer_addr()? {
+        return Err(io::Error::new(ErrorKind::ConnectionRefused, "connected to itself"));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{Ipv4Addr, TcpListener};
+
+    use super::*;
+
+    #[test]
+    fn keepalive_is_enabled_for_accepted_and_dialled_connections() {
+        let poll = mio::Poll::new().expect("a poll");
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("some port is free");
+        let client = std::net::TcpStream::connect(listener.local_addr().expect("bound")).expect("connected");
+        let (stream, _) = listener.accept().expect("it has come");
+        stream.set_nonblocking(true).expect("a socket");
+        let stream = TcpStream::from_std(stream);
+        let accepted = Socket::accepted(stream, None, Token(1), poll.registry()).expect("a socket");
+        let address = listener.local_addr().expect("bound");
+        let dialled = Socket::dial(address, None, Token(2), poll.registry()).expect("a socket");
+        for socket in [accepted, dialled] {
+            assert!(SockRef::from(&socket.stream).keepalive().expect("a socket"));
+        }
+        drop(client);
+    }
+}

@@ -1,0 +1,103 @@
+//! The threads that carry out transactions of agents in Postgres, each with one connection.
+//!
+//! **Invariants.** A transaction has at most one result. A frozen database holds a bounded number of threads and
+//! transactions, and delays no other database.
+
+#![expect(clippy::disallowed_methods, reason = "transactions wait in real time")]
+
+mod connection;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, anyhow, ensure};
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use mio::Waker;
+use ovid_agent::{Database, Done, SqlTransaction};
+
+pub use self::connection::SqlConnection;
+use crate::server::WorkId;
+
+/// For each database, one pool that reads and one that writes.
+#[derive(Debug, Default)]
+pub(super) struct SqlPools(BTreeMap<(Database, bool), Pool>);
+
+/// When a pool is dropped, its threads end.
+#[derive(Debug)]
+struct Pool {
+    jobs: (Sender<Job>, Receiver<Job>),
+    results: (Sender<Finished>, Receiver<Finished>),
+    threads: usize,
+    /// How many transactions have no result yet.
+    open: usize,
+    used_at: Instant,
+}
+
+type Job = (WorkId, SqlTransaction, Instant);
+type Finished = (WorkId, Done);
+
+impl SqlPools {
+    /// Begins a transaction now or later.
+    pub(super) fn send(
+        &mut self,
+        id: WorkId,
+        transaction: SqlTransaction,
+        waker: Arc<Waker>,
+    ) -> anyhow::Result<()> {
+        let now = Instant::now();
+        self.0.retain(|_, pool| pool.open > 0 || now < pool.used_at + IDLE_MAX);
+        // There is room for all open transactions and their results, so that no sender waits.
+        let new = || Pool {
+            jobs: bounded(OPEN_MAX),
+            results: bounded(OPEN_MAX),
+            threads: 0,
+            open: 0,
+            used_at: now,
+        };
+        let pool = self.0.entry((transaction.database.clone(), transaction.read_only)).or_insert_with(new);
+        ensure!(pool.open < OPEN_MAX, "too many transactions wait for the database");
+        if pool.threads <= pool.open && pool.threads < THREADS_MAX {
+            let (jobs, results) = (pool.jobs.1.clone(), pool.results.0.clone());
+            let thread = thread::Builder::new().name("postgres".into());
+            thread.spawn(move || serve(&jobs, &results, &waker)).context("no thread for the database")?;
+            pool.threads += 1;
+        }
+        pool.jobs.0.try_send((id, transaction, now))?;
+        pool.open += 1;
+        pool.used_at = now;
+        Ok(())
+    }
+
+    /// The next result, if there is one now.
+    pub(super) fn next_result(&mut self) -> Option<Finished> {
+        self.0.values_mut().find_map(|pool| pool.results.1.try_recv().ok().inspect(|_| pool.open -= 1))
+    }
+}
+
+fn serve(jobs: &Receiver<Job>, results: &Sender<Finished>, waker: &Waker) {
+    let mut connection = SqlConnection::default();
+    loop {
+        match jobs.recv_timeout(IDLE_MAX) {
+            Ok((id, transaction, since)) => {
+                let result = if since.elapsed() < transaction.time_max {
+                    connection.run(&transaction)
+                } else {
+                    Err(anyhow!("all connections to the database are busy"))
+                };
+                let done = result.map_or_else(|error| Done::Failed(format!("{error:#}")), Done::Selected);
+                if results.send((id, done)).is_err() || waker.wake().is_err() {
+                    return;
+                }
+            }
+            Err(RecvTimeoutError::Timeout) => connection = SqlConnection::default(),
+            Err(RecvTimeoutError::Disconnected) => return,
+        }
+    }
+}
+
+const THREADS_MAX: usize = 4;
+const OPEN_MAX: usize = 128;
+/// An unused connection is closed after this time.
+const IDLE_MAX: Duration = Duration::from_secs(60);

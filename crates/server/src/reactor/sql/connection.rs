@@ -1,0 +1,113 @@
+//! One blocking connection to Postgres.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{env, panic};
+
+use anyhow::{anyhow, bail};
+use ovid_agent::{Database, ServerCertificate, SqlTransaction, SqlValue};
+use postgres::types::{ToSql, Type};
+use postgres::{Client, Row};
+use tokio_postgres_rustls::MakeRustlsConnect;
+
+use crate::config::database::{self, Verification};
+use crate::reactor::Trust;
+use crate::reactor::http::client_tls;
+
+/// A connection to Postgres, which is made when it is needed, and again after an error.
+#[derive(Default)]
+pub struct SqlConnection(Option<(Database, Client)>);
+
+impl SqlConnection {
+    /// Carries out a transaction, and returns the rows of all its statements.
+    pub fn run(&mut self, transaction: &SqlTransaction) -> anyhow::Result<Vec<Vec<SqlValue>>> {
+        self.try_run(transaction).map_err(|error| {
+            // The details of an error quote rows, which are data of users.
+            let refusal = error.downcast_ref().and_then(postgres::Error::as_db_error);
+            refusal.map(|refusal| anyhow!("{}", refusal.message())).unwrap_or(error)
+        })
+    }
+
+    /// An error drops the connection, and with it the transaction.
+    fn try_run(&mut self, transaction: &SqlTransaction) -> anyhow::Result<Vec<Vec<SqlValue>>> {
+        let mut client = self.begin(transaction)?;
+        let mut all = Vec::new();
+        for statement in &transaction.statements {
+            let parameters: Vec<_> = statement.parameters.iter().map(parameter).collect();
+            let rows = client.query(statement.text, &parameters)?;
+            if let (Some(error), true) = (statement.error_if_empty, rows.is_empty()) {
+                bail!(error);
+            }
+            for row in &rows {
+                all.push(values(row)?);
+            }
+        }
+        client.batch_execute("COMMIT")?;
+        self.0 = Some((transaction.database.clone(), client));
+        Ok(all)
+    }
+
+    fn begin(&mut self, transaction: &SqlTransaction) -> anyhow::Result<Client> {
+        // A server that freezes in a transaction must not keep its locks.
+        let begin = format!(
+            "BEGIN ISOLATION LEVEL READ COMMITTED {}; SET LOCAL statement_timeout = {}; \
+             SET LOCAL idle_in_transaction_session_timeout = '5s'; SET LOCAL jit = off",
+            if transaction.read_only { "READ ONLY" } else { "READ WRITE" },
+            transaction.time_max.as_millis().max(1),
+        );
+        // The database may have closed the connection since it was used.
+        if let Some((database, mut client)) = self.0.take()
+            && database == transaction.database
+            && client.batch_execute(&begin).is_ok()
+        {
+            return Ok(client);
+        }
+        let mut client = connect(&transaction.database)?;
+        client.batch_execute(&begin)?;
+        Ok(client)
+    }
+}
+
+fn connect(database: &Database) -> anyhow::Result<Client> {
+    let (mut config, verification) = database::settings(database).map_err(anyhow::Error::msg)?;
+    if let (None, Ok(password)) = (config.get_password(), env::var("PGPASSWORD")) {
+        config.password(password);
+    }
+    if config.get_application_name().is_none() {
+        config.application_name("ovid");
+    }
+    if config.get_connect_timeout().is_none() {
+        config.connect_timeout(SILENCE);
+    }
+    // Without these a thread would wait for hours for a machine that is gone.
+    config.keepalives_idle(SILENCE).keepalives_interval(SILENCE).keepalives_retries(3);
+    config.tcp_user_timeout(4 * SILENCE).notice_callback(drop);
+    let tls = MakeRustlsConnect::new(match verification {
+        Verification::None => client_tls(&ServerCertificate::Any)?,
+        Verification::System => client_tls(&ServerCertificate::OfHost)?,
+        Verification::Authority(file) => Arc::unwrap_or_clone(Trust::load(Path::new(&file))?.config()),
+    });
+    // The crate panics if it gets no file descriptors for its runtime.
+    let connected = panic::catch_unwind(panic::AssertUnwindSafe(|| config.connect(tls)));
+    Ok(connected.map_err(|_| anyhow!("no resources for a connection to the database"))??)
+}
+
+fn parameter(value: &SqlValue) -> &(dyn ToSql + Sync) {
+    match value {
+        SqlValue::Number(number) => number,
+        SqlValue::Numbers(numbers) => numbers,
+        SqlValue::Text(text) => text,
+    }
+}
+
+fn values(row: &Row) -> Result<Vec<SqlValue>, postgres::Error> {
+    let values = row.columns().iter().enumerate().map(|(index, column)| match *column.type_() {
+        Type::INT8 => row.try_get(index).map(SqlValue::Number),
+        Type::INT8_ARRAY => row.try_get(index).map(SqlValue::Numbers),
+        _ => row.try_get(index).map(SqlValue::Text),
+    });
+    values.collect()
+}
+
+const SILENCE: Duration = Duration::from_secs(5);

@@ -1,0 +1,358 @@
+//! TLS between a socket and the server: it decrypts bytes from the network and encrypts bytes for it. It has no socket and never blocks.
+
+mod any;
+mod credentials;
+mod names;
+mod trust;
+
+use std::io::{self, BufRead as _, Write};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use bytes::{Buf, BytesMut};
+use rustls::pki_types::ServerName;
+use rustls::{
+    CertificateError, ClientConfig, ClientConnection, Connection, Error, ServerConfig, ServerConnection,
+};
+
+pub(super) use self::any::AnyCertificate;
+pub use self::credentials::Credentials;
+pub use self::trust::Trust;
+use crate::server::OutQueue;
+
+/// One encrypted connection.
+#[derive(Debug)]
+pub(super) struct Session {
+    connection: Connection,
+    /// Decrypted bytes that the server has not taken.
+    plain: BytesMut,
+    /// The other side has sent `close_notify`.
+    ended: bool,
+    /// This side has sent `close_notify`.
+    finished: bool,
+}
+
+impl Session {
+    /// The session of the side that accepts.
+    pub(super) fn accept(config: Arc<ServerConfig>) -> io::Result<Self> {
+        Ok(Self::of(ServerConnection::new(config).map_err(|error| io_error(&error))?.into()))
+    }
+
+    /// The session of the side that dials. The certificate of `peer` has to name that address.
+    pub(super) fn dial(config: Arc<ClientConfig>, peer: IpAddr) -> io::Result<Self> {
+        let name = ServerName::IpAddress(peer.to_canonical().into());
+        Ok(Self::of(ClientConnection::new(config, name).map_err(|error| io_error(&error))?.into()))
+    }
+
+    fn of(connection: Connection) -> Self {
+        Self { connection, plain: BytesMut::new(), ended: false, finished: false }
+    }
+
+    /// Whether the handshake is not finished.
+    pub(super) fn is_handshaking(&self) -> bool {
+        self.connection.is_handshaking()
+    }
+
+    /// Whether the other side sends no more, and all its bytes have been taken.
+    pub(super) fn has_ended(&self) -> bool {
+        self.ended && self.plain.is_empty()
+    }
+
+    /// Whether encrypted bytes wait to be sent.
+    pub(super) fn wants_write(&self) -> bool {
+        self.connection.wants_write()
+    }
+
+    /// Decrypts bytes from the network. An error ends the connection; [`Session::push`] then sends the reason to the other side.
+    pub(super) fn feed(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+        while !bytes.is_empty() && !self.ended {
+            // Bytes after `close_notify` are ignored.
+            if self.connection.read_tls(&mut bytes)? == 0 {
+                break;
+            }
+            let state = self.connection.process_new_packets().map_err(|error| io_error(&error))?;
+            self.ended = state.peer_has_closed();
+            self.decrypt();
+        }
+        Ok(())
+    }
+
+    /// Moves decrypted bytes out of the connection, which accepts no more before that.
+    fn decrypt(&mut self) {
+        let mut reader = self.connection.reader();
+        while let Ok(part) = reader.fill_buf()
+            && !part.is_empty()
+        {
+            self.plain.extend_from_slice(part);
+            let taken = part.len();
+            reader.consume(taken);
+        }
+    }
+
+    /// Moves decrypted bytes into `buffer`. Returns how many.
+    pub(super) fn take(&mut self, buffer: &mut [u8]) -> usize {
+        let count = self.plain.len().min(buffer.len());
+        self.plain.copy_to_slice(&mut buffer[..count]);
+        if self.plain.is_empty() {
+            // An idle connection keeps no memory.
+            self.plain = BytesMut::new();
+        }
+        count
+    }
+
+    /// Encrypts the front of `queue`. Returns how many bytes were taken.
+    pub(super) fn encrypt(&mut self, queue: &OutQueue) -> usize {
+        let mut taken = 0;
+        for part in queue.slices() {
+            let count = self.connection.writer().write(&part).unwrap_or(0);
+            taken += count;
+            if count < part.len() {
+                break;
+            }
+        }
+        taken
+    }
+
+    /// Sends `close_notify`.
+    pub(super) fn finish(&mut self) {
+        self.connection.send_close_notify();
+        self.finished = true;
+    }
+
+    /// Whether [`Session::finish`] was called.
+    pub(super) fn is_finished(&self) -> bool {
+        self.finished
+    }
+
+    /// Sends encrypted bytes, as many as the network takes.
+    pub(super) fn push(&mut self, network: &mut impl Write) -> io::Result<()> {
+        while self.connection.wants_write() {
+            match self.connection.write_tls(network) {
+                Ok(_) => {}
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// An error of TLS with a text for people.
+fn io_error(error: &Error) -> io::Error {
+    let text = match error {
+        Error::InvalidMessage(_) => {
+            format!("what comes is not TLS ({error}); does the other side speak without it?")
+        }
+        Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
+            format!("{error}: it comes from another authority than the one that is believed here")
+        }
+        Error::NoCertificatesPresented => "the other side shows no certificate".to_owned(),
+        Error::AlertReceived(_) => format!("the other side has refused: {error}"),
+        _ => error.to_string(),
+    };
+    io::Error::other(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::io::Read as _;
+    use std::net::{Ipv4Addr, TcpListener, TcpStream};
+    use std::sync::OnceLock;
+    use std::time::Duration;
+
+    use bytes::Bytes;
+    use mio::{Events, Interest, Poll, Token};
+    use ovid_agent::grid::{Grid, ServerId};
+    use ovid_agent::rng::Rng;
+    use proptest::prelude::*;
+    use rcgen::{CertificateParams, KeyPair};
+
+    use super::*;
+    use crate::config::TlsSettings;
+    use crate::reactor::{ListenAddresses, Reactor};
+    use crate::server::{LinkSettings, ReplyFraming, Roster, Server, Settings};
+
+    fn credentials() -> &'static Credentials {
+        static CREDENTIALS: OnceLock<Credentials> = OnceLock::new();
+        CREDENTIALS.get_or_init(|| {
+            let key = KeyPair::generate().expect("a key");
+            let params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).expect("an address");
+            let certificate = params.self_signed(&key).expect("a certificate").pem();
+            let folder = tempfile::tempdir().expect("a scratch folder");
+            std::fs::write(folder.path().join("certificate"), certificate).expect("written");
+            std::fs::write(folder.path().join("key"), key.serialize_pem()).expect("written");
+            let settings = TlsSettings {
+                certificate: "certificate".into(),
+                key: "key".into(),
+                authority: "certificate".into(),
+                links: true,
+                names: BTreeMap::new(),
+            };
+            Credentials::load(&settings, folder.path()).expect("they fit")
+        })
+    }
+
+    fn pair() -> (Session, Session) {
+        let dialled = credentials().dial(IpAddr::from([127, 0, 0, 1])).expect("it fits");
+        (dialled, credentials().accept_link().expect("it fits"))
+    }
+
+    /// A network that takes a limited number of bytes.
+    struct Network<'a> {
+        taken: &'a mut Vec<u8>,
+        room: usize,
+    }
+
+    impl Write for Network<'_> {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            if self.room == 0 {
+                return Err(io::ErrorKind::WouldBlock.into());
+            }
+            let count = bytes.len().min(self.room);
+            self.room -= count;
+            self.taken.extend_from_slice(&bytes[..count]);
+            Ok(count)
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    /// Sends bytes of `from`, and delivers a part of them to `to`.
+    fn carry(from: &mut Session, to: &mut Session, way: &mut Vec<u8>, rng: &mut Rng) {
+        let room = rng.index(40_000);
+        let _ = from.push(&mut Network { taken: way, room });
+        let arrived = rng.index(way.len() + 1);
+        to.feed(&way[..arrived]).expect("it is whole");
+        way.drain(..arrived);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(24))]
+
+        #[test]
+        fn what_is_sent_arrives_however_the_network_cuts_it(
+            parts in proptest::collection::vec(1..70_000_usize, 1..6),
+            seed: u64,
+        ) {
+            let ((mut one, mut other), mut rng) = (pair(), Rng::new(seed));
+            let mut queue = OutQueue::default();
+            let mut sent = Vec::new();
+            for (number, length) in parts.into_iter().enumerate() {
+                let part = vec![u8::try_from(number).expect("few"); length];
+                sent.extend_from_slice(&part);
+                queue.push(Bytes::from(part));
+            }
+            let (mut there, mut back) = (Vec::new(), Vec::new());
+            let (mut buffer, mut arrived) = (vec![0; 10_000], Vec::new());
+            for _ in 0..10_000 {
+                if !one.is_handshaking() && !one.wants_write() {
+                    let taken = one.encrypt(&queue);
+                    queue.advance(taken);
+                    if queue.is_empty() && taken > 0 {
+                        one.finish();
+                    }
+                }
+                carry(&mut one, &mut other, &mut there, &mut rng);
+                carry(&mut other, &mut one, &mut back, &mut rng);
+                let count = other.take(&mut buffer);
+                arrived.extend_from_slice(&buffer[..count]);
+                if other.has_ended() {
+                    break;
+                }
+            }
+            prop_assert!(arrived == sent, "{} of {} bytes", arrived.len(), sent.len());
+            prop_assert!(other.has_ended());
+        }
+
+        #[test]
+        fn any_bytes_are_taken_or_refused(bytes: Vec<u8>) {
+            let (mut one, mut other) = pair();
+            let _ = one.feed(&bytes);
+            let _ = other.feed(&bytes);
+        }
+    }
+
+    /// Server 0 of two, with encrypted links, and its reactor.
+    fn encrypted_server() -> (Reactor, Server) {
+        let doors = ListenAddresses { links: (Ipv4Addr::LOCALHOST, 0).into(), masters: None };
+        let mut reactor = Reactor::new(&doors).expect("some port is free");
+        reactor.use_tls(credentials().clone());
+        let links = LinkSettings {
+            roster: Roster::lab(Grid::new(0, 2, 3000).expect("valid"), BTreeMap::new()),
+            heartbeat: Duration::from_millis(240),
+            silence_max: Duration::from_millis(800),
+            line_bytes_max: 1 << 20,
+            queue_bytes_max: 1 << 26,
+            strangers_max: 8,
+        };
+        let settings = Settings {
+            links,
+            reply_framing: ReplyFraming::Newline,
+            masters_max: 1,
+            connections_max: 1,
+            tracing: false,
+        };
+        let server = Server::lab(settings, 1000, reactor.now());
+        (reactor, server)
+    }
+
+    /// The event of a socket that is writable and not readable.
+    fn only_writable() -> Events {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("some port is free");
+        let stream = TcpStream::connect(listener.local_addr().expect("bound")).expect("connected");
+        stream.set_nonblocking(true).expect("a socket");
+        let (mut poll, mut events) = (Poll::new().expect("a poll"), Events::with_capacity(1));
+        let mut stream = mio::net::TcpStream::from_std(stream);
+        poll.registry().register(&mut stream, Token(0), Interest::WRITABLE).expect("a socket");
+        poll.poll(&mut events, None).expect("it can be written");
+        events
+    }
+
+    #[test]
+    fn a_request_that_arrives_with_the_end_of_the_handshake_is_read_at_once() {
+        let (mut reactor, mut server) = encrypted_server();
+        let mut stream =
+            TcpStream::connect(reactor.listeners[0].address().expect("bound")).expect("it listens");
+        let mut client = credentials().dial(IpAddr::from([127, 0, 0, 1])).expect("it fits");
+        let writable = only_writable();
+        let event = writable.iter().next().expect("one");
+        client.push(&mut stream).expect("there is room");
+        while reactor.sockets.is_empty() {
+            reactor.listeners[0].note_ready();
+            reactor.accept(&mut server);
+        }
+        let conn = *reactor.sockets.keys().next().expect("one");
+        stream.set_read_timeout(Some(Duration::from_millis(1))).expect("a socket");
+        let mut buffer = [0; 4096];
+        while client.is_handshaking() {
+            reactor.on_event(conn, event, &mut server);
+            if let Ok(count) = stream.read(&mut buffer) {
+                client.feed(&buffer[..count]).expect("it is whole");
+            }
+        }
+        let mut queue = OutQueue::default();
+        queue.push(Bytes::from_static(b"ping 1\n"));
+        client.encrypt(&queue);
+        let mut last = Vec::new();
+        client.push(&mut last).expect("there is room");
+        stream.write_all(&last).expect("there is room");
+        // The bytes arrive while the loop handles an earlier event, which does not report them.
+        while reactor.sockets[&conn].is_connecting() {
+            reactor.on_event(conn, event, &mut server);
+        }
+        for conn in std::mem::take(&mut reactor.ready) {
+            reactor.read(conn, &mut server);
+        }
+        assert_eq!(server.links_up().into_iter().map(|(peer, _)| peer).collect::<Vec<_>>(), [ServerId(1)]);
+    }
+
+    #[test]
+    fn bytes_without_tls_give_a_helpful_error() {
+        let (_, mut server) = pair();
+        let error = server.feed(b"hello, is anybody there?").expect_err("no TLS");
+        assert!(error.to_string().contains("does the other side speak without it?"), "{error}");
+    }
+}

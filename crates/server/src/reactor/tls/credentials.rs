@@ -1,0 +1,175 @@
+//! The certificate of a server and the authority that it trusts. The files are read once, at the start.
+
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context, bail};
+use ovid_agent::text::Utf8Reader;
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::crypto::ring;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
+
+use super::Session;
+use super::names::NameVerifier;
+use crate::config::TlsSettings;
+
+/// A server's certificate with its key, and the authority that has to have signed the certificates of other servers.
+#[derive(Clone, Debug)]
+pub struct Credentials {
+    /// For ports of agents: clients have no certificate.
+    ports: Arc<ServerConfig>,
+    /// For accepted links: the other box has to have a certificate of the authority.
+    links_in: Arc<ServerConfig>,
+    /// For all connections that are dialled.
+    out: Arc<ClientConfig>,
+    links: bool,
+    own: Own,
+}
+
+/// This server's certificate, with the verifiers that other servers use for it.
+#[derive(Clone, Debug)]
+struct Own {
+    path: PathBuf,
+    chain: Vec<CertificateDer<'static>>,
+    as_dialled: Arc<NameVerifier>,
+    as_dialling: Arc<dyn ClientCertVerifier>,
+}
+
+impl Credentials {
+    /// Reads the files that `settings` names, relative to `folder`. An error names the file that is wrong.
+    pub fn load(settings: &TlsSettings, folder: &Path) -> anyhow::Result<Self> {
+        let path = folder.join(&settings.certificate);
+        let chain = certificates(&path).context("tls.certificate")?;
+        let key = private_key(&folder.join(&settings.key)).context("tls.key")?;
+        let mut authority = RootCertStore::empty();
+        for certificate in certificates(&folder.join(&settings.authority)).context("tls.authority")? {
+            authority.add(certificate).context("tls.authority")?;
+        }
+        let (authority, provider) = (Arc::new(authority), Arc::new(ring::default_provider()));
+        let server = || {
+            ServerConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions()
+        };
+        let boxes =
+            WebPkiClientVerifier::builder_with_provider(Arc::clone(&authority), Arc::clone(&provider))
+                .build()
+                .context("tls.authority")?;
+        let servers =
+            WebPkiServerVerifier::builder_with_provider(Arc::clone(&authority), Arc::clone(&provider))
+                .build()
+                .context("tls.authority")?;
+        let servers = Arc::new(NameVerifier::new(servers, &settings.names)?);
+        let as_dialling = Arc::clone(&boxes);
+        let own_chain = chain.clone();
+        let own = "tls.certificate and tls.key";
+        let ports = server()?.with_no_client_auth().with_single_cert(chain.clone(), key.clone_key());
+        let links_in =
+            server()?.with_client_cert_verifier(boxes).with_single_cert(chain.clone(), key.clone_key());
+        let out = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::<NameVerifier>::clone(&servers))
+            .with_client_auth_cert(chain, key);
+        Ok(Self {
+            ports: Arc::new(ports.context(own)?),
+            links_in: Arc::new(links_in.context(own)?),
+            out: Arc::new(out.context(own)?),
+            links: settings.links,
+            own: Own { path, chain: own_chain, as_dialled: servers, as_dialling },
+        })
+    }
+
+    /// Checks that other servers will accept this server's certificate now. An error says why not. For links the certificate has to be signed by the authority, which
+    /// both ends share, and has to name `at`, the address that is dialled. Clients may trust another authority and use another name, so for them only the period of
+    /// validity counts.
+    pub fn check(&self, at: IpAddr) -> anyhow::Result<()> {
+        let Own { path, chain, as_dialled, as_dialling } = &self.own;
+        let Some((first, between)) = chain.split_first() else { return Ok(()) };
+        let (name, now) = (ServerName::IpAddress(at.to_canonical().into()), UnixTime::now());
+        let judged = as_dialled.verify_server_cert(first, between, &name, &[], now).map(|_| ());
+        let judged = judged.and_then(|()| as_dialling.verify_client_cert(first, between, now).map(|_| ()));
+        let Err(Error::InvalidCertificate(why)) = judged else { return Ok(()) };
+        let what_to_do = match &why {
+            CertificateError::Expired
+            | CertificateError::ExpiredContext { .. }
+            | CertificateError::NotValidYet
+            | CertificateError::NotValidYetContext { .. } => "renew it, or correct the clock".to_owned(),
+            _ if !self.links => return Ok(()),
+            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
+                format!(
+                    "other servers reach this one at {at}; `ovid cert --name {at}` makes one that names it, \
+                     and \"names\" says what else it may name"
+                )
+            }
+            CertificateError::UnknownIssuer => {
+                "tls.authority has to be the one that it comes from".to_owned()
+            }
+            _ => "it has to be valid both for the side that dials and for the side that accepts".to_owned(),
+        };
+        bail!("tls.certificate: nobody would believe {}: {why}; {what_to_do}", path.display())
+    }
+
+    /// The host `name` is at these addresses now. Servers there may have a certificate for the name.
+    pub fn learn(&self, name: &str, at: &[IpAddr]) {
+        self.own.as_dialled.learn(name, at);
+    }
+
+    /// Whether links between boxes are encrypted.
+    pub(in crate::reactor) fn for_links(&self) -> bool {
+        self.links
+    }
+
+    /// A session for a connection that came in at an agent's port.
+    pub(in crate::reactor) fn accept(&self) -> io::Result<Session> {
+        Session::accept(Arc::clone(&self.ports))
+    }
+
+    /// The TLS settings of an HTTP port: those of other ports, with the versions of HTTP to choose from.
+    pub(in crate::reactor) fn for_http(&self) -> Arc<ServerConfig> {
+        let mut config = ServerConfig::clone(&self.ports);
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        Arc::new(config)
+    }
+
+    /// A session for a connection that came in at the port for links.
+    pub(in crate::reactor) fn accept_link(&self) -> io::Result<Session> {
+        Session::accept(Arc::clone(&self.links_in))
+    }
+
+    /// A session for a connection that is dialled.
+    pub(in crate::reactor) fn dial(&self, peer: IpAddr) -> io::Result<Session> {
+        Session::dial(Arc::clone(&self.out), peer)
+    }
+}
+
+fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
+    let mut text = Vec::new();
+    File::open(path).and_then(|file| Utf8Reader::new(file).read_to_end(&mut text)).with_context(|| {
+        format!("cannot read {}; `ovid cert` makes certificates for tests", path.display())
+    })?;
+    Ok(text)
+}
+
+/// The certificates in a file.
+pub(super) fn certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
+    let text = read(path)?;
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
+    let found = found.with_context(|| format!("{} is not in PEM form", path.display()))?;
+    if found.is_empty() {
+        bail!("{} holds no certificate in PEM form", path.display());
+    }
+    Ok(found)
+}
+
+fn private_key(path: &Path) -> anyhow::Result<PrivateKeyDer<'static>> {
+    let text = read(path)?;
+    PrivateKeyDer::from_pem_slice(&text)
+        .with_context(|| format!("{} holds no private key in PEM form", path.display()))
+}

@@ -1,0 +1,214 @@
+//! Reading, writing and accepting: what the loop does after an event of a socket.
+
+use std::io;
+
+use log::{trace, warn};
+use mio::Token;
+use mio::event::Event;
+use ovid_agent::seldom;
+use ovid_agent::time::Time;
+
+use super::console::Console;
+use super::socket::{Progress, Read, Socket};
+use super::{ACCEPTS_PER_TURN, Reactor};
+use crate::server::{ConnId, Server};
+
+impl Reactor {
+    /// Handles an event of a connection: a dial has ended, or the connection is readable or writable.
+    pub(super) fn on_event(&mut self, conn: ConnId, event: &Event, server: &mut Server) {
+        let Some(socket) = self.sockets.get_mut(&conn) else { return };
+        let mut perhaps_read_ahead = false;
+        if socket.is_connecting() {
+            match socket.finish_connecting(event.is_writable()) {
+                Ok(Progress::NotYet) => return,
+                Ok(progress) => {
+                    perhaps_read_ahead = socket.is_encrypted();
+                    if progress == Progress::Dialled {
+                        if self.trace.is_some() {
+                            server.label(conn, socket.label(true));
+                        }
+                        server.connected(conn, self.now());
+                    } else {
+                        server.agreed(conn, self.now());
+                    }
+                    // The system sends no further event for the bytes that have waited for the connection to open.
+                    self.flush(conn, server);
+                }
+                Err(error) => self.fail(conn, &error, server),
+            }
+            self.settle(server);
+        }
+        let Some(socket) = self.sockets.get_mut(&conn) else { return };
+        // The last read of a handshake may include the first request. The system reports bytes once, so no event would follow.
+        if socket.note(event) || (perhaps_read_ahead && socket.note_ready()) {
+            self.ready.push_back(conn);
+        }
+        if event.is_writable() {
+            self.flush(conn, server);
+        }
+    }
+
+    /// Reads from a ready connection, up to its budget.
+    pub(super) fn read(&mut self, conn: ConnId, server: &mut Server) {
+        if self.console.as_ref().is_some_and(|console| console.conn() == conn) {
+            return self.serve_console(server);
+        }
+        for _ in 0..READS_PER_TURN {
+            let now = self.now();
+            let Some(socket) = self.sockets.get_mut(&conn) else { return };
+            if !server.may_read(conn, now) {
+                self.waiting.push(conn);
+                return;
+            }
+            match socket.read(&mut self.buffer) {
+                Read::Bytes { count, more } => {
+                    socket.note_answered();
+                    trace!("reactor: read conn={} bytes={count}", conn.0);
+                    server.received(conn, &self.buffer[..count], now);
+                    self.settle(server);
+                    if !more {
+                        return self.note_read_empty(conn);
+                    }
+                }
+                Read::Nothing => return self.note_read_empty(conn),
+                Read::End => {
+                    socket.note_end();
+                    server.ended(conn, now);
+                    return self.settle(server);
+                }
+                Read::Failed(error) => {
+                    self.fail(conn, &error, server);
+                    return self.settle(server);
+                }
+            }
+        }
+        self.ready.push_back(conn);
+    }
+
+    /// A connection broke, or could not be made.
+    pub(super) fn fail(&mut self, conn: ConnId, error: &io::Error, server: &mut Server) {
+        let socket = self.sockets.remove(&conn);
+        let failed_by_tls = |socket: &Socket| socket.is_encrypted() && error.raw_os_error().is_none();
+        if let Some(socket) = socket.filter(failed_by_tls)
+            && seldom::should_log(&mut self.tls_failures)
+        {
+            let peer = socket.peer().map_or_else(|| "?".to_owned(), |peer| peer.to_string());
+            warn!("reactor: encryption failed peer={peer} why=\"{error}\" so_far={}", self.tls_failures);
+        }
+        if error.kind() == io::ErrorKind::ConnectionRefused {
+            server.refused(conn, &error.to_string(), self.now());
+        } else {
+            server.failed(conn, &error.to_string(), self.now());
+        }
+    }
+
+    /// A connection has no more bytes to read: it leaves the ready list.
+    fn note_read_empty(&mut self, conn: ConnId) {
+        if let Some(socket) = self.sockets.get_mut(&conn) {
+            socket.note_empty();
+        }
+    }
+
+    /// Reads a connection that is being given up to its end.
+    pub(super) fn drain(&mut self, conn: ConnId, server: &mut Server) {
+        let mut drained = 0;
+        while let Some(socket) = self.sockets.get_mut(&conn)
+            && drained < DRAIN_BYTES_MAX
+            && let Read::Bytes { count, .. } = socket.read(&mut self.buffer)
+        {
+            drained += count;
+            server.received(conn, &self.buffer[..count], self.now());
+        }
+        server.drained(conn, self.now());
+    }
+
+    /// Writes the queue of `conn`, as much as the connection takes now.
+    pub(super) fn flush(&mut self, conn: ConnId, server: &mut Server) {
+        if let Some(console) = self.console.as_mut().filter(|console| console.conn() == conn) {
+            let now = Time::since_start(self.started.elapsed());
+            while let Some(written) = server.outgoing(conn).and_then(|queue| console.write(queue)) {
+                server.wrote(conn, written, now);
+            }
+            return;
+        }
+        loop {
+            let (Some(socket), Some(queue)) = (self.sockets.get_mut(&conn), server.outgoing(conn)) else {
+                return;
+            };
+            let written = socket.write(queue);
+            if written == 0 {
+                if !queue.is_empty() {
+                    server.write_blocked(conn);
+                }
+                self.handle_broken(conn, server);
+                return;
+            }
+            trace!("reactor: wrote conn={} bytes={written}", conn.0);
+            let now = Time::since_start(self.started.elapsed());
+            socket.note_sent(now);
+            server.wrote(conn, written, now);
+        }
+    }
+
+    /// A connection that cannot be written any more is read to its end before it is closed.
+    fn handle_broken(&mut self, conn: ConnId, server: &mut Server) {
+        let Some(socket) = self.sockets.get_mut(&conn).filter(|socket| socket.is_broken()) else { return };
+        // A master is not read while it has unread answers, and this one can never take them.
+        let now = Time::since_start(self.started.elapsed());
+        if socket.has_ended() || !server.may_read(conn, now) {
+            self.sockets.remove(&conn);
+            server.failed(conn, "it was closed before it had read its answers", now);
+        } else if socket.note_ready() {
+            self.ready.push_back(conn);
+        }
+    }
+
+    /// Accepts connections of masters and other servers.
+    pub(super) fn accept(&mut self, server: &mut Server) {
+        let now = self.now();
+        for index in 0..self.listeners.len() {
+            for _ in 0..ACCEPTS_PER_TURN {
+                let Some((stream, _)) = self.listeners[index].accept(now) else { break };
+                let conn = server.accepted(self.listeners[index].door(), now);
+                let socket = self
+                    .session_for_link(self.listeners[index].door())
+                    .and_then(|tls| Socket::accepted(stream, tls, Token(conn.0), self.poll.registry()));
+                match socket {
+                    Ok(socket) => {
+                        if self.trace.is_some() {
+                            server.label(conn, socket.label(false));
+                        }
+                        self.sockets.insert(conn, socket);
+                    }
+                    Err(error) => server.failed(conn, &error.to_string(), now),
+                }
+                self.settle(server);
+            }
+        }
+    }
+
+    /// Handles standard input, and writes answers to standard output.
+    pub(super) fn serve_console(&mut self, server: &mut Server) {
+        let Some(conn) = self.console.as_ref().map(Console::conn) else { return };
+        loop {
+            let now = self.now();
+            let Some(console) = &mut self.console else { return };
+            if !server.may_read(conn, now) {
+                // It is checked again after every turn, like the other masters that wait.
+                if !self.waiting.contains(&conn) {
+                    self.waiting.push(conn);
+                }
+                break;
+            }
+            let Some(bytes) = console.read() else { break };
+            server.received(conn, &bytes, now);
+            self.settle(server);
+        }
+        self.flush(conn, server);
+    }
+}
+
+/// How many reads one connection gets in a turn.
+const READS_PER_TURN: usize = 4;
+/// How much is read from a connection that is being given up. The bytes that have arrived cannot be more than the socket's buffers.
+const DRAIN_BYTES_MAX: usize = 64 * 1024 * 1024;

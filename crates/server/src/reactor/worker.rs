@@ -1,0 +1,89 @@
+//! The thread for long computations, so that they do not block the loop. It does one after the other. Few may wait; further ones fail with "busy".
+
+use std::sync::Arc;
+use std::{io, thread};
+
+use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
+use mio::Waker;
+use ovid_agent::compute::compute;
+use ovid_agent::{Done, Work};
+
+use crate::server::WorkId;
+
+/// How many computations may wait. Each takes some hundredths of a second, so the last one waits for a few seconds.
+const COMPUTATIONS_MAX: usize = 64;
+
+/// The loop's ends of the channels. When they are dropped, the thread ends after its current computation.
+#[derive(Debug)]
+pub(super) struct Worker {
+    computations: Sender<(WorkId, Work)>,
+    results: Receiver<(WorkId, Done)>,
+}
+
+impl Worker {
+    pub(super) fn start(waker: Arc<Waker>) -> io::Result<Self> {
+        let (computations, waiting) = bounded(COMPUTATIONS_MAX);
+        let (done, results) = bounded(COMPUTATIONS_MAX);
+        thread::Builder::new().name("worker".into()).spawn(move || serve(&waiting, &done, &waker))?;
+        Ok(Self { computations, results })
+    }
+
+    /// Starts a computation. Returns the result at once if it cannot be started.
+    pub(super) fn ask(&mut self, id: WorkId, work: Work) -> Option<Done> {
+        match self.computations.try_send((id, work)) {
+            Ok(()) => None,
+            Err(TrySendError::Full(_)) => Some(Done::Failed("busy".into())),
+            Err(TrySendError::Disconnected(_)) => Some(Done::Failed("the worker thread has ended".into())),
+        }
+    }
+
+    /// The next result, if there is one now.
+    pub(super) fn next_result(&mut self) -> Option<(WorkId, Done)> {
+        self.results.try_recv().ok()
+    }
+}
+
+fn serve(computations: &Receiver<(WorkId, Work)>, done: &Sender<(WorkId, Done)>, waker: &Waker) {
+    while let Ok((id, work)) = computations.recv() {
+        let result = compute(&work);
+        // This cannot block forever: the loop takes results and never waits for this thread.
+        if done.send((id, result)).is_err() || waker.wake().is_err() {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use ovid_agent::{PasswordCost, Secret};
+
+    use super::*;
+
+    #[test]
+    fn every_accepted_computation_has_a_result_and_others_are_refused_at_once() {
+        let poll = mio::Poll::new().expect("a poll");
+        let waker = Arc::new(Waker::new(poll.registry(), mio::Token(0)).expect("a waker"));
+        let mut worker = Worker::start(waker).expect("a thread");
+        let work = Work::HashPassword {
+            password: Secret(Bytes::from_static(b"secret")),
+            salt: [1; 16],
+            cost: PasswordCost { memory_kib: 1024, passes: 1 },
+        };
+        // No results are taken meanwhile, so this ends however fast the thread is.
+        let mut refused = 0;
+        let mut asked = 0;
+        while refused == 0 {
+            asked += 1;
+            if let Some(done) = worker.ask(WorkId(asked), work.clone()) {
+                assert_eq!(done, Done::Failed("busy".into()));
+                refused += 1;
+            }
+        }
+        assert!(asked > COMPUTATIONS_MAX as u64);
+        let Worker { computations, results } = worker;
+        drop(computations);
+        let done: Vec<u64> = results.iter().map(|(id, _)| id.0).collect();
+        assert_eq!(done, (1..asked).collect::<Vec<_>>());
+    }
+}

@@ -1,0 +1,381 @@
+//! The role of a box: it hosts the agents that a configuration puts there. They send frames to agents on other boxes, keep logs on disk and serve clients.
+//!
+//! This file has the state and what the core asks of the role. The rest is by subject: `configuration` (which agents and boxes there are), `messages`
+//! (frames between agents), `network` (clients and other servers), `stores` (logs), `control` (commands), `status_port` (the status page).
+
+pub(super) mod backups;
+mod configuration;
+mod control;
+mod directory;
+mod experiment;
+mod http;
+#[cfg(feature = "full")]
+mod jetstream;
+mod lab;
+mod local_log;
+mod logs;
+mod making;
+mod messages;
+mod metrics;
+mod network;
+#[cfg(feature = "full")]
+mod openapi;
+mod status_port;
+mod stores;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use log::{debug, info, warn};
+use ovid_agent::grid::{BoxAddress, ServerId};
+use ovid_agent::rng::{Probability, Rng};
+use ovid_agent::time::{Calendar, Time};
+use ovid_agent::{AgentBytes, Epoch, ErasedAgent, Input, Output, Peer, Registry, Secret, Why, seldom};
+use ovid_trace::What;
+
+use self::backups::{BackedUp, BackupStatus};
+use self::directory::{Directory, Home};
+use self::experiment::Experiment;
+use self::lab::LabMasters;
+use self::logs::Logs;
+use self::status_port::StatusPort;
+use super::core::{Core, Role, SessionOutput};
+use super::hosting::Waiting;
+use super::link::Piece;
+use super::master::{Batch, session};
+use super::outputs::{Action, ConnId};
+use super::settings::Settings;
+use crate::config::{AgentId, Configuration};
+
+/// What a box is made from. `R` lets the root package use its own wrapper of the registry.
+#[derive(Debug)]
+pub struct BoxSetup<R = Registry> {
+    /// The address of the box in the configuration.
+    pub address: BoxAddress,
+    /// All boxes and agents, read with the same registry.
+    pub configuration: Configuration,
+    /// The types of agents.
+    pub registry: R,
+    /// The seed of all random choices of this box, except for keys.
+    pub seed: u64,
+    /// The secret from which the keys of its agents are derived: 32 random bytes from the system. `None` where everything has to depend on the seed.
+    pub secret: Option<Secret>,
+    /// The time of day at [`Time::ZERO`], in milliseconds since 1970 (UTC).
+    pub unix_ms_at_start: u64,
+    /// Settings for experiments that override the configuration.
+    pub experiment: ExperimentSetup,
+}
+
+/// How frames are lost, duplicated and delayed on purpose. What is `None` is as the configuration says.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ExperimentSetup {
+    /// The probability that a frame is lost.
+    pub loss: Option<Probability>,
+    /// The probability that a frame is sent twice.
+    pub duplicate: Option<Probability>,
+    /// The longest delay of a frame.
+    pub delay: Option<Duration>,
+}
+
+/// The state of a box.
+#[derive(Debug)]
+pub(super) struct BoxRole {
+    address: BoxAddress,
+    /// Where that is, if the address is a name.
+    place: BoxAddress,
+    /// The folder of its agents' logs, which stays the same for as long as the box runs.
+    folder: String,
+    registry: Registry,
+    configuration: Configuration,
+    directory: Directory,
+    /// The other boxes and their numbers.
+    boxes: BTreeMap<BoxAddress, ServerId>,
+    /// The agent that each attached session drives.
+    attached: BTreeMap<ConnId, Peer>,
+    /// What all masters are attached to, on a lab's server.
+    lab: Option<LabMasters>,
+    logs: Logs,
+    /// The logs that are backed up, each with its progress if this box uploads it.
+    backups: BTreeMap<Peer, (BackedUp, Option<BackupStatus>)>,
+    status_port: StatusPort,
+    experiment: Experiment,
+    /// Settings of the experiment that override the configuration.
+    experiment_setup: ExperimentSetup,
+    /// What the agents' own seeds are drawn from.
+    seeds: Rng,
+    secret: Option<Secret>,
+    calendar: Calendar,
+    frames_dropped: u64,
+    /// Further frames that were dropped before their agent, or the box of a member of the same log, had started.
+    frames_early: u64,
+    /// How many range scans asked for rows that the agent's log does not keep.
+    scans_without_rows: u64,
+}
+
+impl<R: Into<Registry>> BoxSetup<R> {
+    pub(super) fn unwrapped(self) -> BoxSetup {
+        let Self { address, configuration, registry, seed, secret, unix_ms_at_start, experiment } = self;
+        let registry = registry.into();
+        BoxSetup { address, configuration, registry, seed, secret, unix_ms_at_start, experiment }
+    }
+}
+
+impl BoxSetup {
+    /// A box without a configuration.
+    pub(super) fn empty(address: BoxAddress) -> Self {
+        Self {
+            address,
+            configuration: Configuration::default(),
+            registry: Registry::empty(),
+            seed: 0,
+            secret: None,
+            unix_ms_at_start: 0,
+            experiment: ExperimentSetup::default(),
+        }
+    }
+
+    fn into_role(self, place: BoxAddress) -> (BoxRole, Configuration) {
+        let Self { address, configuration, registry, seed, secret, unix_ms_at_start, experiment } = self;
+        let mut seeds = Rng::new(seed);
+        let role = BoxRole {
+            address,
+            place,
+            folder: configuration.settings_of(address).folder_of(address),
+            registry,
+            configuration: Configuration::default(),
+            directory: Directory::default(),
+            boxes: BTreeMap::new(),
+            attached: BTreeMap::new(),
+            lab: None,
+            logs: Logs::default(),
+            backups: BTreeMap::new(),
+            status_port: StatusPort::default(),
+            experiment: Experiment::new(seeds.number()),
+            experiment_setup: experiment,
+            seeds,
+            secret,
+            calendar: Calendar::new(unix_ms_at_start),
+            frames_dropped: 0,
+            frames_early: 0,
+            scans_without_rows: 0,
+        };
+        (role, configuration)
+    }
+}
+
+impl BoxRole {
+    /// The calendar that its agents use.
+    pub(super) fn calendar(&self) -> &Calendar {
+        &self.calendar
+    }
+
+    /// Whether the settings of this box allow connections without encryption to other machines.
+    fn allows_plain(&self) -> bool {
+        self.configuration.settings_of(self.address).plain
+    }
+
+    /// An agent asks for something that boxes do not do.
+    fn refuse(&mut self, from: Peer, why: &str) {
+        let from = self.directory.name(from).to_owned();
+        self.drop_frame(why, &from, "");
+    }
+
+    fn drop_frame(&mut self, why: &str, from: &str, to: &str) {
+        if [NOT_STARTED, NOT_REACHED].contains(&why) {
+            // Normal at each start: boxes start one after the other, and an agent reads its log first. Members of a shared log send such messages again.
+            self.frames_early += 1;
+            debug!("server: message dropped from={from} to={to} why=\"{why}\"");
+        } else if seldom::should_log(&mut self.frames_dropped) {
+            let so_far = self.frames_dropped;
+            warn!("server: message dropped from={from} to={to} why=\"{why}\" so_far={so_far}");
+        }
+    }
+}
+
+/// Reasons for dropping a message that are normal while boxes start. `NOT_REACHED` is also for messages between members of one log, which send them again.
+const NOT_STARTED: &str = "the agent has not started yet";
+const NOT_REACHED: &str = "no link at the moment";
+
+impl Core<BoxRole> {
+    pub(super) fn of_box(settings: Settings, setup: BoxSetup, now: Time) -> Self {
+        let place = settings.links.roster.place_of(setup.address);
+        // Replicas and earlier runs number their HTTP requests from elsewhere, even with the same seed.
+        let BoxSetup { address, seed, unix_ms_at_start, .. } = &setup;
+        let mut exchanges = Rng::new(!seed ^ unix_ms_at_start.rotate_left(16) ^ u64::from(address.port()));
+        let (role, configuration) = setup.into_role(place);
+        let mut core = Self::new(settings, role, now);
+        core.connections.number_exchanges_from(exchanges.number());
+        core.adopt(configuration, now);
+        core.work(now);
+        core
+    }
+
+    /// Hosts an agent that no configuration names. It has no routes and no log.
+    pub(super) fn host(&mut self, id: &AgentId, agent: Box<dyn ErasedAgent>, now: Time) {
+        let peer = self.role.directory.place(id, Home::Here);
+        self.role.directory.start(peer);
+        self.agents.insert(peer, agent);
+        self.agents.post(peer, Waiting::Start);
+        self.work(now);
+    }
+
+    /// Gives an input to all agents that have started.
+    pub(super) fn deliver_to_all(&mut self, input: impl Fn() -> Input<'static, AgentBytes>, now: Time) {
+        for agent in self.agents.peers() {
+            if self.agents.get(agent).is_some_and(|hosted| hosted.started) {
+                self.deliver(agent, input(), now);
+            }
+        }
+    }
+
+    /// Attaches the session on `conn` to the agent called `name`. `false` if this box has no such agent.
+    pub(super) fn attach(&mut self, conn: ConnId, name: &str) -> bool {
+        let directory = &self.role.directory;
+        let agent = directory.find(name).filter(|peer| directory.home(*peer) == Home::Here);
+        if let Some(agent) = agent {
+            info!("server: attached conn={} agent={name}", conn.0);
+            self.role.attached.insert(conn, agent);
+        }
+        agent.is_some()
+    }
+
+    /// Sends a line to all sessions that are attached to an agent.
+    fn say(&mut self, agent: Peer, line: &Bytes) {
+        if self.role.attached.is_empty()
+            && let Some(lab) = &mut self.role.lab
+        {
+            return lab.keep(line);
+        }
+        let theirs = self.role.attached.iter().filter(|(_, attached)| **attached == agent);
+        self.session_outputs.extend(theirs.map(|(conn, _)| SessionOutput::Line(*conn, line.clone())));
+    }
+}
+
+impl Role for BoxRole {
+    fn agent_of_session(&self, conn: ConnId) -> Option<Peer> {
+        self.attached.get(&conn).copied()
+    }
+
+    fn agent_name(&self, agent: Peer) -> &str {
+        self.directory.name(agent)
+    }
+
+    fn command_text(&self, agent: Peer, line: String) -> String {
+        format!("{}: {line}", self.agent_name(agent))
+    }
+
+    fn own_command(&self) -> Option<&'static [u8]> {
+        self.lab.is_some().then_some(lab::CRASH)
+    }
+
+    fn command(core: &mut Core<Self>, batch: &mut Batch<'_>, line: &[u8], agent: Option<Peer>, now: Time) {
+        match agent {
+            Some(_) if core.role.own_command() == Some(line.trim_ascii()) => core.end(Action::Crash, now),
+            Some(agent) => core.refuse_command(batch, line, agent),
+            None => core.control_command(batch, line, now),
+        }
+    }
+
+    fn session_opened(core: &mut Core<Self>, conn: ConnId) {
+        core.attach_to_lab(conn);
+    }
+
+    fn session_closed(core: &mut Core<Self>, conn: ConnId) {
+        if let Some(agent) = core.role.attached.remove(&conn) {
+            core.agents.forgive_all(agent, session(conn));
+        }
+    }
+
+    fn holds_back(core: &Core<Self>, conn: ConnId, now: Time) -> bool {
+        // Control sessions are never throttled: an operator must always be able to stop a box.
+        let is_attached = core.role.agent_of_session(conn).is_some();
+        is_attached && (core.links.congested(now) || core.agents.is_crowded() || core.lab_is_starting())
+    }
+
+    fn link_up(core: &mut Core<Self>, _: ServerId, _: Epoch, now: Time) {
+        core.refresh_links(None, now);
+    }
+
+    fn link_down(core: &mut Core<Self>, _: ServerId, _: Epoch, why: Why, now: Time) {
+        core.refresh_links(Some(why), now);
+    }
+
+    fn received(core: &mut Core<Self>, conn: ConnId, from: ServerId, piece: Piece<'_>, now: Time) {
+        if let Piece::Frame(frame) = piece {
+            core.received_frame(conn, from, frame, now);
+        }
+    }
+
+    fn carry_out(core: &mut Core<Self>, agent: Peer, output: Output<AgentBytes>, now: Time) {
+        match output {
+            Output::Send { to, message } => core.send_message(agent, &to, &message, now),
+            Output::Say { line } => core.say(agent, &line),
+            Output::Propose { record } => core.propose(agent, record),
+            Output::Barrier { token } => {
+                if !core.role.logs.is_unread(agent) {
+                    core.agents.post(agent, Waiting::Barrier { token });
+                }
+            }
+            Output::Look(scan) => core.scan_rows(agent, scan),
+            Output::Write(write) => core.write_to_store(agent, write),
+            Output::Read(read) => core.role.logs.read(agent, read, &mut core.outputs),
+            Output::Outside(request) => core.network_request(agent, request, now),
+            Output::Compute { token, work } => core.compute(agent, token, work),
+            Output::Lines { .. } => core.role.refuse(agent, "lines are for a lab's servers"),
+            Output::Link { .. } | Output::Unlink { .. } | Output::Post { .. } => {
+                core.role.refuse(agent, "links between boxes are the configuration's");
+            }
+            Output::Discard => drop(core.agents.post(agent, Waiting::Discard)),
+            // A lab's agent stops to act out a crash. Its last messages must still leave, which takes a clean stop.
+            Output::Stop if core.role.lab.is_some() => core.end_as(Action::Stop, What::Crash, now),
+            Output::Stop => core.end(Action::Stop, now),
+            Output::Reply { .. } | Output::Note { .. } => unreachable!("the core carries these out"),
+        }
+    }
+
+    fn deliver_waiting(core: &mut Core<Self>, agent: Peer, waiting: Waiting, now: Time) {
+        let Some(hosted) = core.agents.get_mut(agent) else { return };
+        match waiting {
+            Waiting::Start => {
+                core.start_agent(agent, now);
+                // Each refresh goes over all agents, so agents that start one after the other share one.
+                if !core.agents.starts_next() {
+                    core.refresh_links(None, now);
+                }
+            }
+            Waiting::Rerouted(routes) if !hosted.started => hosted.rerouted = Some(routes),
+            Waiting::Rerouted(routes) => core.deliver(agent, Input::Rerouted { routes: &routes }, now),
+            Waiting::Message { from, .. } if !hosted.started => core.drop_early(from, agent),
+            Waiting::Message { from, port, bytes } => {
+                let message = AgentBytes { kind: "", bytes };
+                core.deliver(agent, Input::Message { from, port, message }, now);
+            }
+            Waiting::Committed { index, record } => core.deliver_record(agent, index, &record, now),
+            Waiting::NotCommitted { record, why } => {
+                core.deliver(agent, Input::NotCommitted { record: &record, why: &why }, now);
+            }
+            // Requested while its log was being read. An agent that still needs the answer asks again.
+            Waiting::Barrier { .. } | Waiting::Rows { .. } if !hosted.started => {}
+            Waiting::Barrier { token } => core.deliver(agent, Input::Barrier { token }, now),
+            Waiting::Rows { looked } => core.deliver(agent, Input::Looked { looked }, now),
+            Waiting::StoreFailed { why } => core.deliver(agent, Input::StoreFailed { why: &why }, now),
+            Waiting::Discard => core.discard(agent, now),
+            Waiting::Network(outcome) => core.deliver_outcome(agent, outcome, now),
+        }
+    }
+
+    fn may_read(core: &Core<Self>, conn: ConnId, now: Time) -> bool {
+        core.may_read_client(conn, now)
+    }
+
+    fn timeout(core: &mut Core<Self>, now: Time) {
+        core.send_delayed(now);
+        core.status_port_timeout(now);
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        let all = [self.experiment.deadline(), self.status_port.deadline()];
+        all.into_iter().flatten().min()
+    }
+}

@@ -1,0 +1,200 @@
+//! What a configuration makes of a box: which agents it hosts, which boxes it links to, and which neighbours each agent can reach.
+//!
+//! **Invariants.** Commands that a removed agent has not answered get an error. When an agent moves to another box, its neighbours get a `LinkDown` for the old
+//! place, and a `LinkUp` once they can reach it at the new one. Boxes reload one after the other, so for a moment they may have different configurations.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use log::{info, warn};
+use ovid_agent::grid::BoxAddress;
+use ovid_agent::time::Time;
+use ovid_agent::{Epoch, Input, Peer, Why};
+use ovid_log::replicated::Goal;
+
+use super::directory::Home;
+use super::{BoxRole, ExperimentSetup, making};
+use crate::config::{AgentId, Configuration, Entry};
+use crate::server::core::{Core, SessionOutput};
+use crate::server::hosting::Waiting;
+use crate::server::outputs::Action;
+
+/// The agents of this box that a new configuration has changed.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Changes {
+    pub(super) added: Vec<AgentId>,
+    pub(super) removed: Vec<AgentId>,
+    pub(super) rerouted: Vec<AgentId>,
+    pub(super) restarted: Vec<AgentId>,
+}
+
+impl Core<BoxRole> {
+    /// Makes this box what `configuration` says it is.
+    pub(super) fn adopt(&mut self, configuration: Configuration, now: Time) -> Changes {
+        self.adopt_boxes(&configuration, now);
+        let role = &mut *self.role;
+        let settings = configuration.settings_of(role.address);
+        let ExperimentSetup { loss, duplicate, delay } = role.experiment_setup;
+        role.experiment.set(
+            loss.unwrap_or(settings.loss),
+            duplicate.unwrap_or(settings.duplicate),
+            delay.unwrap_or(settings.delay),
+        );
+        let old = std::mem::take(&mut role.configuration);
+        for peer in role.directory.peers().collect::<Vec<_>>() {
+            if let Some(id) =
+                role.directory.id(peer).filter(|id| !configuration.agents.contains_key(*id)).cloned()
+            {
+                role.directory.place(&id, Home::Nowhere);
+            }
+        }
+        for (id, entry) in &configuration.agents {
+            let home = match role.boxes.get(&entry.on) {
+                _ if entry.on == role.address => Home::Here,
+                Some(number) => Home::Box(*number),
+                None => Home::Nowhere,
+            };
+            role.directory.place(id, home);
+        }
+        let changes = self.adopt_agents(&old, &configuration, now);
+        self.role.configuration = configuration;
+        self.role.adopt_backups();
+        self.adopt_status_port();
+        changes
+    }
+
+    fn adopt_boxes(&mut self, configuration: &Configuration, now: Time) {
+        let Self { links, outputs, role, .. } = self;
+        let wanted = configuration.boxes();
+        let gone: Vec<BoxAddress> = role.boxes.keys().filter(|on| !wanted.contains(on)).copied().collect();
+        for address in gone {
+            if let Some(number) = role.boxes.remove(&address) {
+                links.expel(number, now, outputs);
+            }
+        }
+        for address in wanted.into_iter().filter(|address| *address != role.address) {
+            if role.boxes.contains_key(&address) {
+                continue;
+            }
+            match links.admit(address, now) {
+                Some(number) => {
+                    role.boxes.insert(address, number);
+                }
+                None => warn!("server: too many boxes left_out={address}"),
+            }
+        }
+    }
+
+    fn adopt_agents(&mut self, old: &Configuration, new: &Configuration, now: Time) -> Changes {
+        let mut changes = Changes::default();
+        let own = self.role.address;
+        let stays = |id: &AgentId, entry: &Entry| new.agents.get(id).is_some_and(|now| entry.can_become(now));
+        for (id, _) in old.agents_on(own).filter(|(id, entry)| !stays(id, entry)) {
+            let Some(peer) = self.role.directory.find(id.as_str()) else { continue };
+            self.role.directory.unroute(peer);
+            let again = new.agents.get(id).is_some_and(|entry| entry.on == own);
+            self.remove_agent(peer, id, again);
+            if again { changes.restarted.push(id.clone()) } else { changes.removed.push(id.clone()) }
+        }
+        for (id, entry) in new.agents_on(own) {
+            let Some(peer) = self.role.directory.find(id.as_str()) else { continue };
+            let before = old.agents.get(id).filter(|before| before.on == own && stays(id, before));
+            self.role.directory.route(peer, entry);
+            if let Some(before) = before {
+                let goal = entry.goal();
+                if before.routes != entry.routes || before.goal() != goal {
+                    changes.rerouted.push(id.clone());
+                    let mut routes = self.role.directory.route_names(peer);
+                    routes.extend(goal.iter().flat_map(Goal::routes));
+                    self.agents.post(peer, Waiting::Rerouted(routes));
+                }
+            } else if self.add_agent(peer, id, entry) && !changes.restarted.contains(id) {
+                changes.added.push(id.clone());
+            }
+        }
+        self.refresh_links(Some(Why::Removed), now);
+        changes
+    }
+
+    /// Deletes the store of an agent that has asked for it, and starts the agent anew.
+    pub(super) fn discard(&mut self, peer: Peer, now: Time) {
+        let Some(id) = self.role.directory.id(peer).cloned() else { return };
+        let Some(entry) = self.role.configuration.agents.get(&id).cloned() else { return };
+        let Some(log) = self.role.logs.own(peer) else {
+            return self.role.refuse(peer, "this agent has no disk of its own");
+        };
+        info!("server: deleting the copy of a log that has moved to other boxes agent={id}");
+        self.outputs.act(Action::DeleteStore(log));
+        self.remove_agent(peer, &id, true);
+        self.add_agent(peer, &id, &entry);
+        self.role.adopt_backups();
+        self.refresh_links(Some(Why::Closed), now);
+    }
+
+    /// Ends an agent of this box. `again` says whether another one takes its place.
+    fn remove_agent(&mut self, peer: Peer, id: &AgentId, again: bool) {
+        let why = if again { "was restarted before it answered" } else { "is gone, and has not answered" };
+        let answer = Bytes::from(format!("error agent {id} {why}"));
+        let owed = self.agents.remove(peer).into_iter();
+        self.session_outputs.extend(owed.map(|request| SessionOutput::Answer(request, vec![answer.clone()])));
+        self.role.logs.close(peer, &mut self.outputs);
+        self.connections.forget(peer, &mut self.outputs);
+    }
+
+    /// Makes an agent of this box and opens its log. `false` if it cannot be made.
+    fn add_agent(&mut self, peer: Peer, id: &AgentId, entry: &Entry) -> bool {
+        let role = &mut *self.role;
+        let Some(agent) = role.make(id, entry) else { return false };
+        role.directory.start(peer);
+        self.agents.insert(peer, agent);
+        let (kind, name) = making::log_of(&role.folder, id, entry);
+        if role.logs.open(peer, kind, &name, &mut self.outputs) {
+            self.agents.post(peer, Waiting::Start);
+        }
+        true
+    }
+
+    /// Notifies every agent of the neighbours that it can now reach, and of those that it can no longer reach; `why` says why not.
+    pub(super) fn refresh_links(&mut self, why: Option<Why>, now: Time) {
+        let role = &mut *self.role;
+        for peer in role.directory.peers() {
+            let home = role.directory.home(peer);
+            let epoch = match home {
+                Home::Here => {
+                    let has_started = self.agents.get(peer).is_some_and(|hosted| hosted.started);
+                    has_started.then(|| role.directory.starts(peer))
+                }
+                Home::Box(number) => self.links.epoch(number),
+                Home::Nowhere => None,
+            };
+            role.directory.set_path(peer, epoch.map(|epoch| (home, epoch)));
+        }
+        for agent in self.agents.peers() {
+            let role = &*self.role;
+            let Some(hosted) = self.agents.get(agent).filter(|hosted| hosted.started) else { continue };
+            let neighbours = role.directory.neighbours(agent);
+            let wanted: BTreeMap<Peer, Epoch> =
+                neighbours.into_iter().filter_map(|peer| Some((peer, role.directory.link(peer)?))).collect();
+            if wanted == hosted.up {
+                continue;
+            }
+            let why = why.unwrap_or(Why::Broken);
+            let lost: Vec<(Peer, Epoch)> = difference(&hosted.up, &wanted);
+            let found: Vec<(Peer, Epoch)> = difference(&wanted, &hosted.up);
+            if let Some(hosted) = self.agents.get_mut(agent) {
+                hosted.up = wanted;
+            }
+            for (peer, epoch) in lost {
+                self.deliver(agent, Input::LinkDown { peer, epoch, why }, now);
+            }
+            for (peer, epoch) in found {
+                self.deliver(agent, Input::LinkUp { peer, epoch }, now);
+            }
+        }
+    }
+}
+
+/// The links in `of` that are not in `without`.
+fn difference(of: &BTreeMap<Peer, Epoch>, without: &BTreeMap<Peer, Epoch>) -> Vec<(Peer, Epoch)> {
+    of.iter().filter(|(peer, epoch)| without.get(peer) != Some(*epoch)).map(|(p, e)| (*p, *e)).collect()
+}

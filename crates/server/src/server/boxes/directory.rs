@@ -1,0 +1,143 @@
+//! The agents of a configuration, as one box knows them: their numbers, the boxes that host them, and the routes of the agents of this box.
+
+use std::collections::BTreeMap;
+
+use ovid_agent::grid::ServerId;
+use ovid_agent::{Dest, Epoch, Peer, Port};
+use smallvec::{SmallVec, smallvec};
+
+use crate::config::{AgentId, Entry};
+
+/// The box that hosts an agent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Home {
+    /// On this box.
+    Here,
+    /// On another box.
+    Box(ServerId),
+    /// None: the configuration no longer has the agent.
+    Nowhere,
+}
+
+#[derive(Debug)]
+struct Known {
+    id: AgentId,
+    home: Home,
+    /// How often an agent of this name has started on this box. This is the epoch of the links that agents on the same box have to it.
+    starts: Epoch,
+    /// How messages reach it now: its box, and the epoch of the link to that box.
+    path: Option<(Home, Epoch)>,
+    /// How many such paths there have been. This is the epoch of the links to it, as agents know it.
+    paths: Epoch,
+}
+
+/// All agents by name and number, and the routes of the agents of this box.
+#[derive(Debug, Default)]
+pub(super) struct Directory {
+    known: Vec<Known>,
+    by_name: BTreeMap<String, Peer>,
+    routes: BTreeMap<Peer, BTreeMap<String, Vec<(Peer, Port)>>>,
+}
+
+impl Directory {
+    /// Sets the box that hosts an agent. Returns the agent's number, which never changes.
+    pub(super) fn place(&mut self, id: &AgentId, home: Home) -> Peer {
+        let next = Peer(u32::try_from(self.known.len()).expect("fewer agents than numbers"));
+        let peer = *self.by_name.entry(id.to_string()).or_insert(next);
+        if peer == next {
+            let (starts, path, paths) = (Epoch(0), None, Epoch(0));
+            self.known.push(Known { id: id.clone(), home, starts, path, paths });
+        } else {
+            self.known[peer.index()].home = home;
+        }
+        peer
+    }
+
+    /// An agent starts on this box.
+    pub(super) fn start(&mut self, peer: Peer) {
+        self.known[peer.index()].starts.0 += 1;
+    }
+
+    /// Sets the routes of an agent of this box. Unknown targets are left out.
+    pub(super) fn route(&mut self, peer: Peer, entry: &Entry) {
+        let lead = |targets: &BTreeMap<AgentId, Port>| {
+            targets.iter().filter_map(|(id, port)| Some((self.find(id.as_str())?, *port))).collect()
+        };
+        let routes = entry.routes.iter().map(|(name, targets)| (name.clone(), lead(&targets.0))).collect();
+        self.routes.insert(peer, routes);
+    }
+
+    /// Removes the routes of an agent of this box.
+    pub(super) fn unroute(&mut self, peer: Peer) {
+        self.routes.remove(&peer);
+    }
+
+    pub(super) fn find(&self, name: &str) -> Option<Peer> {
+        self.by_name.get(name).copied()
+    }
+
+    pub(super) fn id(&self, peer: Peer) -> Option<&AgentId> {
+        self.known.get(peer.index()).map(|known| &known.id)
+    }
+
+    /// The name of an agent, for log lines.
+    pub(super) fn name(&self, peer: Peer) -> &str {
+        self.id(peer).map_or("?", AgentId::as_str)
+    }
+
+    /// The box that hosts an agent.
+    pub(super) fn home(&self, peer: Peer) -> Home {
+        self.known.get(peer.index()).map_or(Home::Nowhere, |known| known.home)
+    }
+
+    /// How often an agent has started on this box.
+    pub(super) fn starts(&self, peer: Peer) -> Epoch {
+        self.known.get(peer.index()).map_or(Epoch(0), |known| known.starts)
+    }
+
+    /// Sets how messages reach an agent.
+    pub(super) fn set_path(&mut self, peer: Peer, path: Option<(Home, Epoch)>) {
+        let Some(known) = self.known.get_mut(peer.index()) else { return };
+        if path.is_some() && path != known.path {
+            known.paths.0 += 1;
+        }
+        known.path = path;
+    }
+
+    /// The epoch of the link to an agent, if messages can reach it. An agent that has moved to another box has a new epoch, even if the link to its old box is
+    /// still up.
+    pub(super) fn link(&self, peer: Peer) -> Option<Epoch> {
+        let known = self.known.get(peer.index())?;
+        known.path.map(|_| known.paths)
+    }
+
+    /// All agents, ascending by number.
+    pub(super) fn peers(&self) -> impl Iterator<Item = Peer> + use<> {
+        (0..u32::try_from(self.known.len()).unwrap_or(u32::MAX)).map(Peer)
+    }
+
+    /// The names of the routes of an agent of this box, ascending.
+    pub(super) fn route_names(&self, peer: Peer) -> Vec<String> {
+        self.routes.get(&peer).map(|routes| routes.keys().cloned().collect()).unwrap_or_default()
+    }
+
+    /// The targets of all routes of an agent of this box except itself, each once, ascending.
+    pub(super) fn neighbours(&self, peer: Peer) -> Vec<Peer> {
+        let routes = self.routes.get(&peer).into_iter().flat_map(BTreeMap::values);
+        let mut neighbours: Vec<Peer> =
+            routes.flatten().map(|(to, _)| *to).filter(|to| *to != peer).collect();
+        neighbours.sort_unstable();
+        neighbours.dedup();
+        neighbours
+    }
+
+    /// The receivers of a message that the agent `from` of this box sends to `dest`. `None` if it has no such route.
+    pub(super) fn resolve(&self, from: Peer, dest: &Dest) -> Option<SmallVec<[(Peer, Port); 2]>> {
+        match dest {
+            Dest::Peer(peer, port) => Some(smallvec![(*peer, *port)]),
+            Dest::Route(name) => {
+                self.routes.get(&from)?.get(name.as_ref()).map(|to| SmallVec::from_slice(to))
+            }
+        }
+    }
+}

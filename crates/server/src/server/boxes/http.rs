@@ -1,0 +1,60 @@
+//! HTTP requests to the agents of a box. The host has the connections: it parses and checks requests, and sends the responses.
+//!
+//! **Invariant.** An agent can answer each request once. Later answers, and answers to requests that a client has given up, are dropped.
+
+use bytes::Bytes;
+use ovid_agent::time::Time;
+use ovid_agent::{Exchange, HttpRequest, HttpResponse, NetworkEvent, Peer};
+
+use super::BoxRole;
+use crate::server::connections::{Arriving, Port};
+use crate::server::core::Core;
+use crate::server::outputs::{Action, ListenerId};
+
+impl Core<BoxRole> {
+    /// An agent answers a request.
+    pub(super) fn respond(&mut self, agent: Peer, to: Exchange, response: HttpResponse) {
+        if self.connections.owes(agent, to) {
+            if !response.open {
+                self.connections.finish_exchange(to);
+            }
+            self.outputs.act(Action::Respond { to, response });
+        }
+    }
+
+    /// An agent continues an open response.
+    pub(super) fn continue_response(&mut self, agent: Peer, to: Exchange, bytes: Bytes, last: bool) {
+        if self.connections.owes(agent, to) {
+            if last {
+                self.connections.finish_exchange(to);
+            }
+            self.outputs.act(Action::HttpBody { to, bytes, last });
+        }
+    }
+
+    /// A port has received a request. Returns its number, or `None` if the port is closed.
+    pub(in crate::server) fn http_request(
+        &mut self,
+        listener: ListenerId,
+        request: &HttpRequest,
+        now: Time,
+    ) -> Option<Exchange> {
+        if self.role.status_port.is(listener) && !self.ending {
+            return Some(self.serve_status(request, now));
+        }
+        let arriving = self.connections.ports.arriving(listener).filter(|_| !self.ending)?;
+        let Arriving::At(Port { agent, id: port, .. }) = arriving else { return None };
+        let exchange = self.connections.start_exchange(agent);
+        self.deliver_event(agent, NetworkEvent::HttpRequest { port, exchange, request }, now);
+        Some(exchange)
+    }
+
+    /// The client of a request has gone, or has waited for too long.
+    pub(in crate::server) fn http_closed(&mut self, exchange: Exchange, now: Time) {
+        if !self.role.status_port.forget(exchange)
+            && let Some(agent) = self.connections.finish_exchange(exchange)
+        {
+            self.deliver_event(agent, NetworkEvent::HttpClosed { exchange }, now);
+        }
+    }
+}

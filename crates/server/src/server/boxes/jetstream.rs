@@ -1,0 +1,25 @@
+//! Making the member of a log on JetStream.
+
+use ovid_log::jetstream::JetStream;
+use sha2::{Digest, Sha256};
+
+use super::BoxRole;
+use super::making::secret_of;
+use crate::config::{AgentId, Entry, SharedLog};
+
+impl BoxRole {
+    /// `None` if the entry's log is not on JetStream.
+    pub(super) fn jetstream(&mut self, id: &AgentId, entry: &Entry, log: &SharedLog) -> Option<JetStream> {
+        let mut choice = entry.jetstream()?;
+        let login = choice.login(|name| std::env::var(name).ok()).map(|login| choice.settings.login = login);
+        // The seeds repeat at each start if the box has a `seed` in its settings. Its secret does not.
+        let chance = self.secret.as_ref().map(|secret| Sha256::digest(secret_of(secret, id)));
+        let chance = chance.and_then(|bytes| bytes.first_chunk().copied()).map_or(0, u64::from_be_bytes);
+        let members = log.members.iter().map(AgentId::to_string).collect();
+        let member = JetStream::new(choice.settings, id.as_str(), members, self.seeds.number() ^ chance);
+        Some(match login {
+            Ok(()) => member,
+            Err(why) => member.failed(why),
+        })
+    }
+}

@@ -1,0 +1,288 @@
+//! The logs of a box's agents. A service keeps its records in a log in memory or on disk. An agent that is a log itself (a member of a replicated log) reads and
+//! writes its own store. The host reads and writes files; this module requests this and tracks which writes are not durable yet.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use ovid_agent::{Index, Lsn, Peer, RECORD_BYTES_MAX, Read, Refusal, Row, Write};
+
+use super::local_log::LocalLog;
+use crate::server::hosting::Waiting;
+use crate::server::outputs::{Action, LogId, Outputs};
+
+/// How many bytes of writes that are not durable an agent with its own store may have. Such agents have a limit of their own, far below this one.
+const STORE_PENDING_BYTES_MAX: usize = 256 * 1024 * 1024;
+
+/// The kind of log that the configuration gives to an agent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LogKind {
+    /// None: the agent cannot propose records.
+    None,
+    /// In memory: it lasts as long as the process.
+    Memory,
+    /// On disk, in a folder of this box.
+    Local,
+    /// The agent is a log itself, and has its own store in a folder of this box.
+    Own,
+}
+
+#[derive(Debug)]
+enum Log {
+    Memory { next: u64 },
+    Local(LocalLog),
+    Own { id: LogId, last: Lsn, pending: VecDeque<(Lsn, usize)>, pending_bytes: usize },
+    OwnFailed { id: LogId },
+}
+
+impl Log {
+    /// The id by which the host knows it.
+    fn id(&self) -> Option<LogId> {
+        match self {
+            Self::Memory { .. } => None,
+            Self::Local(log) => Some(log.id()),
+            Self::Own { id, .. } | Self::OwnFailed { id } => Some(*id),
+        }
+    }
+}
+
+/// The logs of all agents of one server.
+#[derive(Debug, Default)]
+pub(super) struct Logs {
+    by_agent: BTreeMap<Peer, Log>,
+    ids_used: u64,
+}
+
+impl Logs {
+    /// Opens the log of a new agent. `true` if the agent can start at once, `false` if the log has to be read first.
+    pub(super) fn open(&mut self, peer: Peer, kind: LogKind, name: &str, out: &mut Outputs) -> bool {
+        match kind {
+            LogKind::None => true,
+            LogKind::Memory => {
+                self.by_agent.insert(peer, Log::Memory { next: 1 });
+                true
+            }
+            LogKind::Local => {
+                self.ids_used += 1;
+                let log = LocalLog::open(LogId(self.ids_used), name, out);
+                self.by_agent.insert(peer, Log::Local(log));
+                false
+            }
+            LogKind::Own => {
+                self.ids_used += 1;
+                let id = LogId(self.ids_used);
+                let own = Log::Own { id, last: Lsn(0), pending: VecDeque::new(), pending_bytes: 0 };
+                self.by_agent.insert(peer, own);
+                out.act(Action::OpenStore { log: id, name: format!("{name}.store"), former: None });
+                false
+            }
+        }
+    }
+
+    /// Closes the log of a removed agent. Records that it has proposed are still written.
+    pub(super) fn close(&mut self, peer: Peer, out: &mut Outputs) {
+        if let Some(id) = self.by_agent.remove(&peer).and_then(|log| log.id()) {
+            out.act(Action::CloseLog(id));
+        }
+    }
+
+    /// The agent that has this log; `None` if it was removed.
+    pub(super) fn agent_of(&self, log: LogId) -> Option<Peer> {
+        self.by_agent.iter().find(|(_, state)| state.id() == Some(log)).map(|(peer, _)| *peer)
+    }
+
+    /// The id by which the host knows the log of an agent.
+    pub(super) fn id_of(&self, peer: Peer) -> Option<LogId> {
+        self.by_agent.get(&peer)?.id()
+    }
+
+    /// The log on disk of an agent that is no log itself.
+    pub(super) fn local(&mut self, peer: Peer) -> Option<&mut LocalLog> {
+        match self.by_agent.get_mut(&peer) {
+            Some(Log::Local(log)) => Some(log),
+            _ => None,
+        }
+    }
+
+    /// Whether an agent has not got all records of its log, so that its state is incomplete.
+    pub(super) fn is_unread(&self, peer: Peer) -> bool {
+        matches!(self.by_agent.get(&peer), Some(Log::Local(log)) if log.is_unread())
+    }
+
+    /// The error of an agent's log on disk, for `status`.
+    pub(super) fn trouble(&self, peer: Peer) -> Option<String> {
+        match self.by_agent.get(&peer) {
+            Some(Log::Local(log)) => log.trouble().map(|why| why.to_string()),
+            _ => None,
+        }
+    }
+
+    /// The log can no longer be written. Returns the inputs for its agent.
+    pub(super) fn failed(&mut self, peer: Peer, why: &str) -> Vec<Waiting> {
+        match self.by_agent.get_mut(&peer) {
+            Some(Log::Local(log)) => log.fail(why),
+            Some(state @ (Log::Own { .. } | Log::OwnFailed { .. })) => {
+                if let Some(id) = state.id() {
+                    *state = Log::OwnFailed { id };
+                }
+                vec![Waiting::StoreFailed { why: why.to_owned() }]
+            }
+            Some(Log::Memory { .. }) | None => Vec::new(),
+        }
+    }
+
+    /// An agent proposes a record. Returns an input for it, if the result is known at once.
+    pub(super) fn propose(&mut self, peer: Peer, record: Bytes, out: &mut Outputs) -> Option<Waiting> {
+        let (record, why) = match self.by_agent.get_mut(&peer) {
+            None | Some(Log::Own { .. } | Log::OwnFailed { .. }) => (record, Refusal::NoLog),
+            Some(Log::Memory { .. }) if record.len() > RECORD_BYTES_MAX => {
+                let bytes = record.len();
+                (record, Refusal::TooLong { bytes, bytes_max: RECORD_BYTES_MAX })
+            }
+            Some(Log::Memory { next }) => {
+                let index = Index(*next);
+                *next += 1;
+                return Some(Waiting::Committed { index, record });
+            }
+            Some(Log::Local(log)) => log.propose(record, out).err()?,
+        };
+        Some(Waiting::NotCommitted { record, why })
+    }
+}
+
+/// The stores of agents that are a log themselves.
+impl Logs {
+    /// Whether an agent has such a store.
+    pub(super) fn is_own(&self, peer: Peer) -> bool {
+        matches!(self.by_agent.get(&peer), Some(Log::Own { .. } | Log::OwnFailed { .. }))
+    }
+
+    /// The store of such an agent.
+    pub(super) fn own(&self, peer: Peer) -> Option<LogId> {
+        self.id_of(peer).filter(|_| self.is_own(peer))
+    }
+
+    /// Such an agent writes to its store. Returns an input for it if too many writes wait.
+    pub(super) fn write(&mut self, peer: Peer, write: Write, out: &mut Outputs) -> Option<Waiting> {
+        let Some(Log::Own { id, last, pending, pending_bytes }) = self.by_agent.get_mut(&peer) else {
+            return None;
+        };
+        *last = last.next();
+        let bytes = footprint_bytes(&write);
+        pending.push_back((*last, bytes));
+        *pending_bytes += bytes;
+        if *pending_bytes > STORE_PENDING_BYTES_MAX {
+            let (id, why) = (*id, format!("more than {STORE_PENDING_BYTES_MAX} bytes wait for the disk"));
+            self.by_agent.insert(peer, Log::OwnFailed { id });
+            return Some(Waiting::StoreFailed { why });
+        }
+        out.act(Action::Write { log: *id, write });
+        None
+    }
+
+    /// Such an agent reads from its store.
+    pub(super) fn read(&mut self, peer: Peer, read: Read, out: &mut Outputs) {
+        if let Some(Log::Own { id, .. }) = self.by_agent.get(&peer) {
+            out.act(Action::Read { log: *id, read });
+        }
+    }
+
+    /// The writes up to `upto` are durable. `false` if the store has failed before.
+    pub(super) fn store_stored(&mut self, peer: Peer, upto: Lsn) -> bool {
+        let Some(Log::Own { pending, pending_bytes, .. }) = self.by_agent.get_mut(&peer) else {
+            return false;
+        };
+        while pending.front().is_some_and(|(lsn, _)| *lsn <= upto)
+            && let Some((_, bytes)) = pending.pop_front()
+        {
+            *pending_bytes -= bytes;
+        }
+        true
+    }
+}
+
+/// The approximate memory of a write, in bytes.
+fn footprint_bytes(write: &Write) -> usize {
+    const WRITE_BYTES: usize = 64;
+    let of_rows = |rows: &[Row]| -> usize {
+        let of_row = |row: &Row| WRITE_BYTES + row.key.len() + row.value.as_ref().map_or(0, Bytes::len);
+        rows.iter().map(of_row).sum()
+    };
+    let bytes = match write {
+        Write::State { state } => state.len(),
+        Write::Append { entry } => entry.record.len(),
+        Write::Apply { applied, rows } => applied.meta.len() + of_rows(rows),
+        Write::Receive { rows, .. } => of_rows(rows),
+        Write::Truncate { .. } | Write::Install { .. } | Write::Compact { .. } => 0,
+    };
+    WRITE_BYTES + bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const AGENT: Peer = Peer(3);
+
+    fn actions(out: &mut Outputs) -> Vec<Action> {
+        std::iter::from_fn(|| out.next_action()).collect()
+    }
+
+    #[test]
+    fn a_log_in_memory_commits_at_once_and_refuses_what_a_disk_would() {
+        let (mut logs, mut out) = (Logs::default(), Outputs::default());
+        assert!(logs.open(AGENT, LogKind::Memory, "a", &mut out));
+        let endless = logs.propose(AGENT, Bytes::from(vec![0; RECORD_BYTES_MAX + 1]), &mut out);
+        assert!(matches!(endless, Some(Waiting::NotCommitted { why: Refusal::TooLong { .. }, .. })));
+        let first = logs.propose(AGENT, Bytes::from_static(b"r"), &mut out);
+        assert!(matches!(first, Some(Waiting::Committed { index: Index(1), .. })));
+        logs.close(AGENT, &mut out);
+        assert_eq!(actions(&mut out), []);
+    }
+
+    #[test]
+    fn an_answer_about_a_closed_log_belongs_to_no_agent() {
+        let (mut logs, mut out) = (Logs::default(), Outputs::default());
+        assert!(!logs.open(AGENT, LogKind::Local, "a", &mut out));
+        let log = LogId(1);
+        assert_eq!(logs.agent_of(log), Some(AGENT));
+        actions(&mut out);
+        logs.close(AGENT, &mut out);
+        assert_eq!((actions(&mut out), logs.agent_of(log)), (vec![Action::CloseLog(log)], None));
+        assert!(logs.local(AGENT).is_none());
+    }
+
+    #[test]
+    fn a_store_takes_writes_in_order_until_it_fails() {
+        let (mut logs, mut out) = (Logs::default(), Outputs::default());
+        assert!(!logs.open(AGENT, LogKind::Own, "a", &mut out));
+        let log = LogId(1);
+        assert_eq!(actions(&mut out), [Action::OpenStore { log, name: "a.store".into(), former: None }]);
+        assert_eq!((logs.is_own(AGENT), logs.agent_of(log)), (true, Some(AGENT)));
+        let write = Write::Truncate { from: Index(1) };
+        assert!(logs.write(AGENT, write.clone(), &mut out).is_none());
+        let read = Read::EndRows { token: 1 };
+        logs.read(AGENT, read.clone(), &mut out);
+        assert_eq!(
+            actions(&mut out),
+            [Action::Write { log, write: write.clone() }, Action::Read { log, read }]
+        );
+        assert!(logs.store_stored(AGENT, Lsn(1)));
+        let failed = logs.failed(AGENT, "no space");
+        assert!(matches!(failed[..], [Waiting::StoreFailed { .. }]));
+        assert!(logs.write(AGENT, write, &mut out).is_none());
+        assert!(!logs.store_stored(AGENT, Lsn(2)), "the store has failed");
+        assert_eq!(actions(&mut out), []);
+        logs.close(AGENT, &mut out);
+        assert_eq!(actions(&mut out), [Action::CloseLog(log)]);
+    }
+
+    #[test]
+    fn a_store_whose_disk_is_too_slow_fails_before_memory_runs_out() {
+        let (mut logs, mut out) = (Logs::default(), Outputs::default());
+        logs.open(AGENT, LogKind::Own, "a", &mut out);
+        let state = Bytes::from(vec![0; STORE_PENDING_BYTES_MAX / 4]);
+        let mut write = || logs.write(AGENT, Write::State { state: state.clone() }, &mut out);
+        assert!((0..3).all(|_| write().is_none()));
+        assert!(matches!(write(), Some(Waiting::StoreFailed { why }) if why.contains("wait for the disk")));
+    }
+}

@@ -1,0 +1,132 @@
+//! Making agents from their entries in the configuration, each with the log that its entry chooses.
+
+use std::net::SocketAddr;
+
+use hmac::{Hmac, KeyInit, Mac};
+use log::warn;
+use ovid_agent::{AnyAgent, ErasedAgent, Secret, Setup};
+use ovid_log::raft::Raft;
+use ovid_log::replicated::{Goal, Identity, LOG_ROUTE, Replicated, ReplicatedLog};
+use ovid_log::types::make_any;
+use ovid_overlay::overlaid::Overlaid;
+use serde_json::Value;
+use sha2::Sha256;
+
+use super::BoxRole;
+use super::logs::LogKind;
+use crate::config::{
+    AgentId, Entry, LOG_ATTR, LogChoice, OVERLAY_ATTR, OverlayChoice, PART_ATTR, SharedLog, file_name_of,
+};
+
+impl BoxRole {
+    /// Makes an agent of this box.
+    pub(super) fn make(&mut self, id: &AgentId, entry: &Entry) -> Option<Box<dyn ErasedAgent>> {
+        let is_own = |name: &&String| !(entry.is_replicated() && **name == LOG_ROUTE);
+        // Reading the configuration has checked it.
+        let overlay = OverlayChoice::of(&entry.attrs).ok().flatten();
+        let of_overlay = overlay.iter().flat_map(|choice| choice.routes.keys());
+        let mut routes: Vec<String> = entry.routes.keys().filter(is_own).chain(of_overlay).cloned().collect();
+        routes.sort_unstable();
+        let mut attrs = entry.attrs.clone();
+        attrs.0.remove(LOG_ATTR);
+        attrs.0.remove(OVERLAY_ATTR);
+        attrs.0.remove(PART_ATTR);
+        attrs.0.remove(crate::config::BACKUP_ATTR);
+        let part = entry.part();
+        attrs.0.values_mut().for_each(|value| self.put_place(value));
+        let setup = Setup::new(id.as_str(), &attrs, &routes, self.seeds.number());
+        let secret = self.secret.as_ref().map(|secret| secret_of(secret, id));
+        let setup = setup.with_secret(secret).with_calendar(self.calendar.clone());
+        let setup = setup.with_log(entry.log.keeper());
+        let mut setup = match &part {
+            Some(part) => setup.with_shard(part.index()),
+            None => setup,
+        };
+        // Reading the configuration has made the agent once already, to check its attributes.
+        let agent = match make_any(&self.registry, &entry.kind, &mut setup) {
+            Some(Ok(agent)) => agent,
+            Some(Err(mistake)) => {
+                warn!("server: cannot make agent={id} why=\"{mistake}\"");
+                return None;
+            }
+            None => {
+                warn!("server: cannot make agent={id} why=\"no type {:?}\"", entry.kind);
+                return None;
+            }
+        };
+        let agent = match overlay {
+            Some(OverlayChoice { settings, routes }) => {
+                let (agent, calendar) = (AnyAgent::new(agent), self.calendar.clone());
+                <dyn ErasedAgent>::of(Overlaid::new(agent, settings, routes, self.seeds.number(), calendar))
+            }
+            None => agent,
+        };
+        Some(match &entry.log {
+            LogChoice::Replicated(log) => self.replicated(id, entry, log, agent),
+            _ => agent,
+        })
+    }
+
+    /// Replaces the host name of this box in an attribute by its address: an agent that listens there cannot look up names.
+    fn put_place(&self, value: &mut Value) {
+        let Value::String(text) = value else { return };
+        if self.place == self.address {
+            return;
+        }
+        if let Ok(address) = text.parse::<SocketAddr>()
+            && address.ip() == self.address.ip()
+        {
+            *text = SocketAddr::new(self.place.ip(), address.port()).to_string();
+        }
+    }
+
+    /// Puts a service on a replicated log.
+    fn replicated(
+        &mut self,
+        id: &AgentId,
+        entry: &Entry,
+        log: &SharedLog,
+        service: Box<dyn ErasedAgent>,
+    ) -> Box<dyn ErasedAgent> {
+        let identity = Identity { name: id.to_string(), life: self.seeds.number(), greets: None };
+        #[cfg(feature = "full")]
+        if let Some(jetstream) = self.jetstream(id, entry, log) {
+            return member(jetstream, service, identity, entry.goal());
+        }
+        let voters = log.voters.iter().map(AgentId::as_str);
+        let raft = Raft::new(log.options.clone(), id.as_str(), voters, self.seeds.number()).with_identity();
+        member(raft, service, identity, entry.goal())
+    }
+}
+
+fn member(
+    log: impl ReplicatedLog<Msg: Send> + Send + 'static,
+    service: Box<dyn ErasedAgent>,
+    identity: Identity,
+    goal: Option<Goal>,
+) -> Box<dyn ErasedAgent> {
+    let member = Replicated::new(log, AnyAgent::new(service), identity);
+    <dyn ErasedAgent>::of(match goal {
+        Some(goal) => member.with_goal(goal),
+        None => member,
+    })
+}
+
+/// Derives the secret of one agent from that of its box, so that no agent can compute the secret of another one.
+pub(super) fn secret_of(Secret(secret): &Secret, id: &AgentId) -> [u8; 32] {
+    let mut mac = Hmac::<Sha256>::new_from_slice(secret).expect("a key of any length will do");
+    mac.update(b"ovid agent secret 1");
+    mac.update(id.as_str().as_bytes());
+    mac.finalize().into_bytes().into()
+}
+
+/// The kind of an agent's log, and the path of its folder below the data folder, without the extension. `folder` is that of the box.
+pub(super) fn log_of(folder: &str, id: &AgentId, entry: &Entry) -> (LogKind, String) {
+    let kind = match entry.log {
+        LogChoice::Local => LogKind::Local,
+        LogChoice::Memory => LogKind::Memory,
+        LogChoice::Replicated(_) => LogKind::Own,
+        LogChoice::None => LogKind::None,
+    };
+    (kind, format!("{folder}/{}", file_name_of(id.as_str())))
+}

@@ -1,0 +1,165 @@
+//! Messages between agents: to an agent of this box through its inbox, to an agent of another box as a frame over the link.
+//!
+//! A received frame is dropped unless the configuration puts its sender on the box that it came from.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use ovid_agent::grid::ServerId;
+use ovid_agent::time::Time;
+use ovid_agent::wire::{Frame, frame};
+use ovid_agent::{AgentBytes, Dest, Input, Peer, Port};
+use ovid_trace::{FRAME, What};
+
+use super::directory::Home;
+use super::{BoxRole, NOT_REACHED, NOT_STARTED};
+use crate::server::core::Core;
+use crate::server::hosting::Waiting;
+use crate::server::outputs::ConnId;
+
+/// For so long after the start of a box, a missing link is no cause for a warning.
+const LINKING_TIME: Duration = Duration::from_secs(2);
+
+impl Core<BoxRole> {
+    /// An agent of this box sends a message.
+    pub(super) fn send_message(&mut self, from: Peer, to: &Dest, message: &AgentBytes, now: Time) {
+        let role = &mut *self.role;
+        let Some(targets) = role.directory.resolve(from, to) else {
+            let (from, to) = (role.directory.name(from).to_owned(), format!("{to:?}"));
+            return role.drop_frame("no such route", &from, &to);
+        };
+        for (peer, port) in targets {
+            let role = &mut *self.role;
+            match role.directory.home(peer) {
+                Home::Here => {
+                    let waiting = Waiting::Message { from, port, bytes: message.bytes.clone() };
+                    if !self.agents.post(peer, waiting) {
+                        let (from, to) = role.names(from, peer);
+                        role.drop_frame("too much waits on this box", &from, &to);
+                    }
+                }
+                Home::Box(number) => self.send_frame(from, (peer, port), number, message, now),
+                Home::Nowhere => {
+                    let (from, to) = role.names(from, peer);
+                    role.drop_frame("not in the configuration any more", &from, &to);
+                }
+            }
+        }
+    }
+
+    /// Drops a message of an agent of this box to another one that has not started.
+    pub(super) fn drop_early(&mut self, from: Peer, to: Peer) {
+        let role = &mut *self.role;
+        let (from, to) = role.names(from, to);
+        role.drop_frame(NOT_STARTED, &from, &to);
+    }
+
+    fn send_frame(
+        &mut self,
+        from: Peer,
+        to: (Peer, Port),
+        number: ServerId,
+        message: &AgentBytes,
+        now: Time,
+    ) {
+        let role = &mut *self.role;
+        let (sender, destination) = role.names(from, to.0);
+        if message.bytes.len() > self.links.frame_bytes_max() {
+            return role.drop_frame("longer than a frame may be", &sender, &destination);
+        }
+        let bytes = frame(&sender, &destination, to.1, &message.bytes);
+        let is_normal = to.1 == Port::LOG || now.since(self.started) < LINKING_TIME;
+        let no_link = if is_normal { NOT_REACHED } else { "no link" };
+        for _ in 0..role.experiment.admit(number, &bytes, now) {
+            if !self.put_on_link(number, message.kind, bytes.clone(), now) {
+                self.role.drop_frame(no_link, &sender, &destination);
+            }
+        }
+    }
+
+    /// Sends a frame. `false` if there is no link. `kind` is empty if it is unknown.
+    fn put_on_link(&mut self, number: ServerId, kind: &str, bytes: Bytes, now: Time) -> bool {
+        self.trace_frame_sent(number, kind, &bytes, now);
+        self.links.send_to(number, bytes, now, &mut self.outputs)
+    }
+
+    /// Sends the frames that an experiment has delayed until now.
+    pub(super) fn send_delayed(&mut self, now: Time) {
+        while let Some((number, bytes)) = self.role.experiment.next_due(now) {
+            if !self.put_on_link(number, "", bytes, now) {
+                let (from, to) = (self.role.address.to_string(), self.links.roster().name(number));
+                self.role.drop_frame("no link", &from, &to);
+            }
+        }
+    }
+
+    /// A link has received a frame of another box.
+    pub(super) fn received_frame(&mut self, conn: ConnId, from: ServerId, frame: Frame<'_>, now: Time) {
+        let ends = self.ends_of(from, &frame);
+        // A trace matches the n-th frame sent with the n-th frame received, so it also needs the frames that are dropped.
+        self.trace_frame_received(conn, from, &frame, now);
+        match ends {
+            Ok((sender, agent)) => {
+                let message = AgentBytes { kind: "", bytes: Bytes::copy_from_slice(frame.body) };
+                self.deliver(agent, Input::Message { from: sender, port: frame.port, message }, now);
+            }
+            Err(why) => {
+                self.tracing.note(now, || What::Note { text: format!("message dropped: {why}") });
+                let role = &mut *self.role;
+                role.drop_frame(why, frame.sender, frame.destination);
+            }
+        }
+    }
+
+    /// The sender and the receiver of a frame from the box `from`. An error says why the frame is dropped.
+    fn ends_of(&self, from: ServerId, frame: &Frame<'_>) -> Result<(Peer, Peer), &'static str> {
+        let role = &*self.role;
+        let lives = |name, home| role.directory.find(name).filter(|peer| role.directory.home(*peer) == home);
+        let sender = lives(frame.sender, Home::Box(from)).ok_or("its sender is not on that box")?;
+        let agent = lives(frame.destination, Home::Here).ok_or("this box has no agent of that name")?;
+        let started = self.agents.get(agent).is_some_and(|hosted| hosted.started);
+        if started { Ok((sender, agent)) } else { Err(NOT_STARTED) }
+    }
+
+    fn trace_frame_sent(&mut self, to: ServerId, kind: &str, bytes: &Bytes, now: Time) {
+        if !self.tracing.is_on() {
+            return;
+        }
+        let Some((_, link)) = self.links.up().find(|(peer, _)| *peer == to) else { return };
+        let (link, text) = (link.to_owned(), text_of(bytes));
+        let to = self.links.roster().name(to);
+        let kind = if kind.is_empty() { FRAME } else { kind };
+        self.tracing.note(now, || What::Send { to, link, kind: kind.into(), text, id: None });
+    }
+
+    fn trace_frame_received(&mut self, conn: ConnId, from: ServerId, frame: &Frame<'_>, now: Time) {
+        if !self.tracing.is_on() {
+            return;
+        }
+        let (from, link) = (self.links.roster().name(from), self.links.label(conn).to_owned());
+        let text = shown(frame.sender, frame.destination, &frame.port.to_string(), frame.body);
+        self.tracing.note(now, || What::Receive { from, link, kind: FRAME.into(), text, id: None });
+    }
+}
+
+impl BoxRole {
+    fn names(&self, from: Peer, to: Peer) -> (String, String) {
+        (self.directory.name(from).to_owned(), self.directory.name(to).to_owned())
+    }
+}
+
+/// The text of an encoded frame in traces.
+fn text_of(bytes: &[u8]) -> String {
+    let end = bytes.iter().position(|byte| *byte == b'\n').unwrap_or(bytes.len());
+    let header = String::from_utf8_lossy(&bytes[..end]);
+    let mut words = header.split(' ').skip(1);
+    let mut word = || words.next().unwrap_or_default();
+    shown(word(), word(), word(), bytes.get(end + 1..).unwrap_or_default())
+}
+
+/// The text of a frame in traces, the same at both ends.
+fn shown(sender: &str, destination: &str, port: &str, body: &[u8]) -> String {
+    const SHOWN_BYTES_MAX: usize = 400;
+    let body = String::from_utf8_lossy(&body[..body.len().min(SHOWN_BYTES_MAX)]).replace('\n', " ");
+    format!("{sender} -> {destination}:{port} {body}")
+}

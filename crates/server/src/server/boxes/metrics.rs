@@ -1,0 +1,218 @@
+//! The status of a box as metrics.
+//!
+//! The counters of agents have names and meanings of their own. Some of them can fall, so their type is `untyped`.
+
+use std::collections::BTreeMap;
+
+use ovid_agent::LogStatus;
+pub(super) use ovid_agent::text::metrics::CONTENT_TYPE;
+use ovid_agent::text::metrics::{Kind, Labels, Page};
+
+use crate::server::link_manager::PeerState;
+use crate::server::status::{AgentStatus, BoxStatus};
+
+/// The metrics of a box.
+pub(super) fn of(status: &BoxStatus) -> String {
+    let mut page = Page::default();
+    boxes(&mut page, status);
+    agents(&mut page, &status.agents);
+    logs(&mut page, &status.agents);
+    counters(&mut page, &status.agents);
+    page.finish()
+}
+
+fn boxes(page: &mut Page, status: &BoxStatus) {
+    use Kind::{Counter, Gauge};
+    let info = vec![("box", &*status.address), ("version", env!("CARGO_PKG_VERSION"))];
+    page.family("ovid_info", Gauge, "The address and the version of this box.", [(info, 1)]);
+    let uptime = seconds(status.uptime_ms);
+    page.family("ovid_uptime_seconds", Gauge, "How long this box has been running.", [(vec![], uptime)]);
+    let known =
+        [(PeerState::Alive, "alive"), (PeerState::Suspected, "suspected"), (PeerState::Absent, "absent")];
+    let state = status.boxes.iter().flat_map(|peer| {
+        let sample =
+            |(state, name)| (vec![("peer", &*peer.address), ("state", name)], u8::from(peer.state == state));
+        known.map(sample)
+    });
+    page.family(
+        "ovid_peer_state",
+        Gauge,
+        "1 for the state in which another box is, 0 for the others.",
+        state,
+    );
+    let silence = status
+        .boxes
+        .iter()
+        .filter_map(|peer| Some((vec![("peer", &*peer.address)], seconds(peer.silent_ms?))));
+    page.family(
+        "ovid_peer_silence_seconds",
+        Gauge,
+        "How long another box has sent nothing on its link.",
+        silence,
+    );
+    page.family(
+        "ovid_link_queue_bytes",
+        Gauge,
+        "How much waits to be sent to other boxes.",
+        [(vec![], status.bytes_queued)],
+    );
+    for (name, help, value) in [
+        (
+            "ovid_links_dropped_total",
+            "Links to other boxes that were closed because too much waited.",
+            status.links_dropped,
+        ),
+        ("ovid_messages_dropped_total", "Messages of agents that were dropped.", status.frames_dropped),
+        (
+            "ovid_messages_lost_on_purpose_total",
+            "Messages of agents that were lost because the configuration asks for it.",
+            status.frames_lost_on_purpose,
+        ),
+    ] {
+        page.family(name, Counter, help, [(vec![], value)]);
+    }
+    let refused = [
+        ("too_many", status.connections_refused),
+        ("queue_full", status.connections_overloaded),
+        ("unreadable", status.connections_unreadable),
+        ("no_handshake", status.handshakes_failed),
+    ];
+    page.family(
+        "ovid_connections_refused_total",
+        Counter,
+        "Connections of clients that this box has refused or closed, by reason.",
+        refused.map(|(reason, count)| (vec![("reason", reason)], count)),
+    );
+}
+
+fn agents(page: &mut Page, agents: &[AgentStatus]) {
+    let started = agents.iter().map(|agent| (labels(agent), u8::from(agent.started)));
+    page.family("ovid_started", Kind::Gauge, "Whether an agent has started.", started);
+    let failed = agents.iter().map(|agent| (labels(agent), u8::from(is_failed(agent))));
+    page.family("ovid_failed", Kind::Gauge, "Whether the log or the disk of an agent has failed.", failed);
+    let ports: Vec<(&AgentStatus, String, u64)> = agents
+        .iter()
+        .flat_map(|agent| agent.ports.iter().map(move |port| (agent, port)))
+        .filter_map(|(agent, port)| Some((agent, port.at?.to_string(), port.connections)))
+        .collect();
+    let open =
+        ports.iter().map(|(agent, at, count)| ([labels(agent), vec![("port", &**at)]].concat(), *count));
+    page.family("ovid_connections", Kind::Gauge, "Open connections through the ports of an agent.", open);
+    let dialled = agents.iter().map(|agent| (labels(agent), agent.dialled));
+    page.family(
+        "ovid_connections_dialled",
+        Kind::Gauge,
+        "Open connections that an agent has opened.",
+        dialled,
+    );
+}
+
+fn is_failed(agent: &AgentStatus) -> bool {
+    agent.trouble.is_some() || agent.log.as_ref().is_some_and(|log| log.trouble.is_some())
+}
+
+fn logs(page: &mut Page, agents: &[AgentStatus]) {
+    let logs: Vec<_> = agents.iter().filter_map(|agent| Some((agent, agent.log.as_ref()?))).collect();
+    let mut gauge = |name: &str, help: &str, value: &dyn Fn(&LogStatus) -> u64| {
+        page.family(name, Kind::Gauge, help, logs.iter().map(|(agent, log)| (labels(agent), value(log))));
+    };
+    gauge("ovid_log_leader_known", "Whether a member of a replicated log knows a leader.", &|log| {
+        log.leader.is_some().into()
+    });
+    gauge("ovid_log_leads", "Whether a member leads its replicated log.", &|log| {
+        (log.role == "leader").into()
+    });
+    gauge("ovid_log_term", "The term of a replicated log.", &|log| log.term);
+    gauge("ovid_log_last_entry", "The last entry that a member has.", &|log| log.last);
+    gauge("ovid_log_stored_entry", "The last entry that a member has on its disk.", &|log| log.stored);
+    gauge("ovid_log_committed_entry", "The last entry that a member knows to be committed.", &|log| {
+        log.committed
+    });
+    gauge("ovid_log_applied_entry", "The last entry that a member has applied.", &|log| log.applied);
+    let mut reachable = Vec::new();
+    let mut behind = Vec::new();
+    for (agent, log) in &logs {
+        for member in &log.members {
+            let labels = [labels(agent), vec![("member", &*member.name)]].concat();
+            reachable.push((labels.clone(), u8::from(member.reachable)));
+            behind.extend(member.stored.map(|stored| (labels, log.last.saturating_sub(stored))));
+        }
+    }
+    let help = "Whether messages of another member arrive.";
+    page.family("ovid_log_member_reachable", Kind::Gauge, help, reachable);
+    let help = "How many entries a member lacks on its disk. Only the leader knows this of others.";
+    page.family("ovid_log_member_behind_entries", Kind::Gauge, help, behind);
+}
+
+/// The counters of agents, one family for each name.
+fn counters(page: &mut Page, agents: &[AgentStatus]) {
+    let mut families: BTreeMap<String, Vec<(&str, Labels<'_>, u64)>> = BTreeMap::new();
+    for agent in agents {
+        for (name, value) in &agent.counters {
+            let mut family =
+                format!("ovid_agent_{}", name.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_"));
+            // Two names may differ only in characters that are not allowed here.
+            while families
+                .get(&family)
+                .and_then(|samples| samples.first())
+                .is_some_and(|(known, ..)| known != name)
+            {
+                family.push('_');
+            }
+            families.entry(family).or_default().push((name, labels(agent), *value));
+        }
+    }
+    for (family, samples) in families {
+        let help = format!("{:?}, as agents count it.", samples[0].0);
+        page.family(
+            &family,
+            Kind::Untyped,
+            &help,
+            samples.into_iter().map(|(_, labels, value)| (labels, value)),
+        );
+    }
+}
+
+fn labels(agent: &AgentStatus) -> Labels<'_> {
+    vec![("agent", &agent.id), ("type", &agent.kind)]
+}
+
+/// Milliseconds as seconds.
+fn seconds(ms: u64) -> String {
+    format!("{}.{:03}", ms / 1000, ms % 1000)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn agent(id: &str, counters: &[(&str, u64)]) -> AgentStatus {
+        let counters: BTreeMap<&str, u64> = counters.iter().copied().collect();
+        let agent = serde_json::json!({"id": id, "type": "t", "started": true, "counters": counters});
+        serde_json::from_value(agent).expect("an agent")
+    }
+
+    #[test]
+    fn text_of_users_cannot_leave_its_label() {
+        let status = BoxStatus { agents: vec![agent("a\"} 7\nb\\", &[("n", 1)])], ..BoxStatus::default() };
+        let text = of(&status);
+        assert!(text.contains("\novid_agent_n{agent=\"a\\\"} 7\\nb\\\\\",type=\"t\"} 1\n"), "{text}");
+    }
+
+    #[test]
+    fn each_counter_is_a_metric_of_its_own() {
+        let one = agent("one", &[("a b", 1), ("a-b", 2), ("c", 3)]);
+        let other = agent("other", &[("a-b", 4), ("c", 5)]);
+        let text = of(&BoxStatus { agents: vec![one, other], ..BoxStatus::default() });
+        let counters: Vec<&str> = text.lines().filter(|line| line.starts_with("ovid_agent_")).collect();
+        let expected = [
+            "ovid_agent_a_b{agent=\"one\",type=\"t\"} 1",
+            "ovid_agent_a_b_{agent=\"one\",type=\"t\"} 2",
+            "ovid_agent_a_b_{agent=\"other\",type=\"t\"} 4",
+            "ovid_agent_c{agent=\"one\",type=\"t\"} 3",
+            "ovid_agent_c{agent=\"other\",type=\"t\"} 5",
+        ];
+        assert_eq!(counters, expected);
+        assert_eq!(text.matches("# TYPE ovid_agent_c untyped\n").count(), 1);
+    }
+}

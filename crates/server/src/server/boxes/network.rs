@@ -1,0 +1,149 @@
+//! The network of a box's agents besides connections: ports, datagrams, HTTP; and their long computations.
+//!
+//! **Invariant.** The ports and connections of a removed agent are closed.
+
+use std::net::SocketAddr;
+
+use log::{debug, warn};
+use ovid_agent::time::Time;
+use ovid_agent::{Done, Input, NetworkEvent, NetworkRequest, Peer, PortId, Stream, Work, seldom};
+
+use super::BoxRole;
+use crate::server::connections::{Arriving, Asked, Traffic};
+use crate::server::core::{Core, Role};
+use crate::server::hosting::{NetworkOutcome, Waiting};
+use crate::server::outputs::{Action, ConnId, ListenerId, WorkId};
+
+/// Requests of agents.
+impl Core<BoxRole> {
+    /// Carries out a network request of an agent.
+    pub(super) fn network_request(&mut self, agent: Peer, request: NetworkRequest, now: Time) {
+        let (connections, outputs) = (&mut self.connections, &mut self.outputs);
+        match request {
+            NetworkRequest::Listen { port, at, carries } => {
+                let asked = connections.open(agent, port, at, carries, outputs);
+                self.answer_asked(agent, port, asked);
+            }
+            NetworkRequest::Serve { port, at, http } => {
+                let asked = connections.serve(agent, port, at, http, outputs);
+                self.answer_asked(agent, port, asked);
+            }
+            NetworkRequest::Respond { to, response } => self.respond(agent, to, response),
+            NetworkRequest::HttpBody { to, bytes, last } => self.continue_response(agent, to, bytes, last),
+            NetworkRequest::Shut { port } => connections.shut(agent, port, outputs),
+            NetworkRequest::Connect { token, to, stream } => self.call(agent, token, to, stream, now),
+            NetworkRequest::Dial { token, to, frame_bytes_max, tls } => {
+                self.call(agent, token, to, Stream::of_frames(frame_bytes_max, tls), now);
+            }
+            NetworkRequest::Frames { conn, bytes } => self.send_bytes(agent, conn, bytes, now),
+            NetworkRequest::HangUp { conn } => self.hang_up(agent, conn, now),
+            NetworkRequest::Datagram { port, to, bytes } => {
+                if let Some(listener) = connections.ports.entrance(agent, port)
+                    && let Some(Arriving::At(port)) = connections.ports.arriving(listener)
+                    && port.carries == Traffic::Datagrams
+                {
+                    outputs.act(Action::Datagram { listener, to, bytes });
+                }
+            }
+        }
+    }
+
+    /// Answers a request for a port, unless the host has to open it first.
+    fn answer_asked(&mut self, agent: Peer, port: PortId, asked: Asked) {
+        let outcome = match asked {
+            Asked::New(_) | Asked::Pending => return,
+            Asked::Open(at) => NetworkOutcome::Listening { port, at },
+            Asked::Refused(why) => {
+                self.count_not_opened(agent, port, why);
+                NetworkOutcome::NotListening { port, why }
+            }
+        };
+        self.agents.post(agent, Waiting::Network(outcome));
+    }
+
+    fn count_not_opened(&mut self, agent: Peer, port: PortId, why: &str) {
+        if seldom::should_log(&mut self.connections.not_opened) {
+            let so_far = self.connections.not_opened;
+            let name = self.role.agent_name(agent);
+            warn!("server: cannot open a port agent={name} port={} why=\"{why}\" so_far={so_far}", port.0);
+        }
+    }
+
+    fn call(&mut self, agent: Peer, token: u64, to: SocketAddr, stream: Stream, now: Time) {
+        if let Some(conn) = self.connect(agent, token, to, stream.framing, now) {
+            self.outputs.act(Action::Call { conn, address: to, tls: stream.tls });
+        }
+    }
+
+    /// Starts a long computation for an agent.
+    pub(super) fn compute(&mut self, agent: Peer, token: u64, work: Work) {
+        let id = self.connections.start_work(agent, token);
+        self.outputs.act(Action::Compute { id, work });
+    }
+}
+
+/// Reports of the host.
+impl Core<BoxRole> {
+    pub(in crate::server) fn listening(&mut self, listener: ListenerId, at: SocketAddr, now: Time) {
+        if self.role.status_port.is(listener) {
+            return self.status_port_opened(at);
+        }
+        for port in self.connections.ports.opened(listener, at) {
+            let (agent, id) = (port.agent, port.id);
+            let plain = match port.carries {
+                Traffic::Connections(Stream { tls, .. }) | Traffic::Http { tls } => !tls,
+                Traffic::Datagrams => false,
+            };
+            if plain && !at.ip().is_loopback() && !self.role.allows_plain() {
+                warn!(
+                    "server: port without encryption, others can read what is sent agent={} at={at}: \
+                     let the agent use TLS, or set \"plain\": true for the box if that is intended",
+                    self.role.agent_name(agent)
+                );
+            }
+            debug!("server: listening agent={} port={} at={at}", self.role.agent_name(agent), id.0);
+            self.deliver_event(agent, NetworkEvent::Listening { port: id, at }, now);
+        }
+    }
+
+    /// A port cannot be opened.
+    pub(in crate::server) fn not_listening(&mut self, listener: ListenerId, why: &str, now: Time) {
+        if self.role.status_port.is(listener) {
+            return self.status_port_not_opened(why, now);
+        }
+        for port in self.connections.ports.not_opened(listener) {
+            self.count_not_opened(port.agent, port.id, why);
+            self.deliver_event(port.agent, NetworkEvent::NotListening { port: port.id, why }, now);
+        }
+    }
+
+    /// A port has received a datagram.
+    pub(in crate::server) fn datagram(
+        &mut self,
+        listener: ListenerId,
+        from: SocketAddr,
+        bytes: &[u8],
+        now: Time,
+    ) {
+        if let Some(Arriving::At(port)) = self.connections.ports.arriving(listener) {
+            self.deliver_event(port.agent, NetworkEvent::Datagram { port: port.id, from, bytes }, now);
+        }
+    }
+
+    /// A computation has finished or failed.
+    pub(in crate::server) fn computed(&mut self, id: WorkId, done: Done, now: Time) {
+        if let Some((agent, token)) = self.connections.finish_work(id).filter(|_| !self.ending) {
+            self.deliver(agent, Input::Computed { token, done }, now);
+        }
+    }
+
+    /// Whether links and agents can keep up with what clients send.
+    pub(in crate::server) fn keeps_up(&self, now: Time) -> bool {
+        !self.links.congested(now) && !self.agents.is_crowded()
+    }
+
+    /// Whether the host may read from the connection of an agent now.
+    pub(in crate::server) fn may_read_client(&self, conn: ConnId, now: Time) -> bool {
+        self.connections.may_read(conn) && self.keeps_up(now)
+    }
+}

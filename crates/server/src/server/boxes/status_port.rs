@@ -1,0 +1,255 @@
+//! The HTTP port of a box itself: its status as a page, as JSON and as metrics. The setting `http` of the box opens it.
+//!
+//! **Invariants.**
+//! - Requests to this port reach no agent.
+//! - The box sets a deadline for this port only while a client listens to `/events`, or while the port cannot be opened.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use bytes::Bytes;
+use log::{info, warn};
+use ovid_agent::grid::hosts;
+use ovid_agent::time::Time;
+use ovid_agent::{Exchange, HttpRequest, HttpResponse, HttpSettings, seldom, web};
+use serde::Serialize;
+
+use super::{BoxRole, metrics};
+use crate::config::HttpPort;
+use crate::server::core::Core;
+use crate::server::outputs::{Action, ListenerId, Outputs};
+
+/// How many clients may listen to `/events` at a time.
+const WATCHERS_MAX: usize = 64;
+/// The time between two events.
+const EVENT_PERIOD: Duration = Duration::from_secs(1);
+/// The time after which a port that could not be opened is tried again.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+
+/// The state of the port.
+#[derive(Debug, Default)]
+pub(super) struct StatusPort {
+    wanted: Option<HttpPort>,
+    /// Requested from the host, and perhaps not open yet.
+    listener: Option<ListenerId>,
+    /// When the port is requested again.
+    retry_at: Option<Time>,
+    /// How often the port could not be opened.
+    not_opened: u64,
+    /// The clients of `/events`.
+    watchers: BTreeSet<Exchange>,
+    /// When they get the next status.
+    event_at: Option<Time>,
+}
+
+/// What the configuration says about the grid, for the page.
+#[derive(Debug, Serialize)]
+struct Grid<'a> {
+    /// The version of this program.
+    version: &'static str,
+    boxes: Vec<GridBox<'a>>,
+}
+
+#[derive(Debug, Serialize)]
+struct GridBox<'a> {
+    address: String,
+    agents: Vec<&'a str>,
+    /// The address of its status page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    page: Option<String>,
+}
+
+impl StatusPort {
+    /// Whether the host knows this port by the id `listener`.
+    pub(super) fn is(&self, listener: ListenerId) -> bool {
+        self.listener == Some(listener)
+    }
+
+    /// When [`Core::status_port_timeout`] is to be called.
+    pub(super) fn deadline(&self) -> Option<Time> {
+        [self.retry_at, self.event_at].into_iter().flatten().min()
+    }
+
+    /// The client of a request has gone. `false` if the request was for an agent.
+    pub(super) fn forget(&mut self, exchange: Exchange) -> bool {
+        let was_watching = self.watchers.remove(&exchange);
+        if self.watchers.is_empty() {
+            self.event_at = None;
+        }
+        was_watching
+    }
+
+    fn close(&mut self, out: &mut Outputs) {
+        if let Some(listener) = self.listener.take() {
+            out.act(Action::Shut(listener));
+        }
+        for to in std::mem::take(&mut self.watchers) {
+            out.act(Action::HttpBody { to, bytes: Bytes::new(), last: true });
+        }
+        (self.retry_at, self.event_at) = (None, None);
+    }
+
+    /// Requests the port from the host. `own` is the address of the box, and `place` where that is if it is a name.
+    fn open(&mut self, own: IpAddr, place: IpAddr, out: &mut Outputs) {
+        let Some(HttpPort { at, tls, access }) = self.wanted.clone() else { return };
+        let mut http = HttpSettings { tls, access, ..HttpSettings::default() };
+        let ip = if at.ip() == own { place } else { at.ip() };
+        if ip != at.ip() {
+            // Otherwise a name that leads to a loopback address is refused.
+            http.access.origins.push(format!("http{}://{}", if tls { "s" } else { "" }, hosts::shown(at)));
+        }
+        let listener = out.new_listener();
+        self.listener = Some(listener);
+        out.act(Action::Serve { listener, at: SocketAddr::new(ip, at.port()), http: Box::new(http) });
+    }
+
+    fn send(&self, event: &Bytes, out: &mut Outputs) {
+        for to in &self.watchers {
+            out.act(Action::HttpBody { to: *to, bytes: event.clone(), last: false });
+        }
+    }
+}
+
+/// Opening and closing the port.
+impl Core<BoxRole> {
+    /// Opens, moves or closes the port as a new configuration says.
+    pub(super) fn adopt_status_port(&mut self) {
+        let wanted = self.role.configuration.settings_of(self.role.address).http;
+        let (role, outputs) = (&mut *self.role, &mut self.outputs);
+        if role.status_port.wanted == wanted {
+            if !role.status_port.watchers.is_empty() {
+                role.status_port.send(&role.grid_event(), outputs);
+            }
+            return;
+        }
+        role.status_port.close(outputs);
+        role.status_port.wanted = wanted;
+        role.status_port.open(role.address.ip(), role.place.ip(), outputs);
+    }
+
+    /// The port is open.
+    pub(super) fn status_port_opened(&self, at: SocketAddr) {
+        let Some(HttpPort { tls, access, .. }) = &self.role.status_port.wanted else { return };
+        if !at.ip().is_loopback() {
+            if !access.is_limited() {
+                warn!(
+                    "server: everyone who can reach the status page can read it at={at}: \
+                     add \"users\" to the setting \"http\" of the box"
+                );
+            } else if !tls && !self.role.allows_plain() {
+                warn!(
+                    "server: passwords for the status page are not encrypted at={at}: add \"tls\": true to the \
+                     setting \"http\" of the box, or set \"plain\": true if that is intended"
+                );
+            }
+        }
+        info!("server: status page at={at}");
+    }
+
+    /// The port cannot be opened. It is tried again.
+    pub(super) fn status_port_not_opened(&mut self, why: &str, now: Time) {
+        let port = &mut self.role.status_port;
+        port.listener = None;
+        port.retry_at = Some(now + RETRY_PAUSE);
+        if let Some(wanted) = &port.wanted
+            && seldom::should_log(&mut port.not_opened)
+        {
+            let (at, so_far) = (hosts::shown(wanted.at), port.not_opened);
+            warn!("server: cannot open the status page at={at} why=\"{why}\" so_far={so_far}");
+        }
+    }
+
+    /// Sends the status to the clients of `/events`, or tries to open the port again.
+    pub(super) fn status_port_timeout(&mut self, now: Time) {
+        let is_due = |at: Option<Time>| at.is_some_and(|at| at <= now);
+        if is_due(self.role.status_port.event_at) {
+            let event = self.status_event(now);
+            self.role.status_port.event_at = Some(now + EVENT_PERIOD);
+            self.role.status_port.send(&event, &mut self.outputs);
+        }
+        if is_due(self.role.status_port.retry_at) {
+            let role = &mut *self.role;
+            role.status_port.retry_at = None;
+            role.status_port.open(role.address.ip(), role.place.ip(), &mut self.outputs);
+        }
+    }
+}
+
+/// Requests.
+impl Core<BoxRole> {
+    /// Answers a request to this port.
+    pub(super) fn serve_status(&mut self, request: &HttpRequest, now: Time) -> Exchange {
+        let to = self.connections.new_exchange();
+        let is_watching = request.path == "/events" && request.method == "GET";
+        if is_watching && self.role.status_port.watchers.len() < WATCHERS_MAX {
+            self.outputs.act(Action::Respond { to, response: HttpResponse::events() });
+            let begin = [self.role.grid_event(), self.status_event(now)].concat();
+            self.outputs.act(Action::HttpBody { to, bytes: begin.into(), last: false });
+            let port = &mut self.role.status_port;
+            port.watchers.insert(to);
+            port.event_at.get_or_insert(now + EVENT_PERIOD);
+        } else {
+            let response = self.status_response(request, now);
+            self.outputs.act(Action::Respond { to, response });
+        }
+        to
+    }
+
+    fn status_response(&self, request: &HttpRequest, now: Time) -> HttpResponse {
+        let respond: &dyn Fn() -> HttpResponse = match &*request.path {
+            "/" => &|| web::page(include_str!("status_port/status.html")),
+            "/style.css" => &|| web::style(include_str!("status_port/status.css")),
+            "/script.js" => &|| web::script(PAGE_SCRIPTS),
+            "/status" => {
+                &|| HttpResponse::json(&self.box_status(now)).with_header("cache-control", "no-store")
+            }
+            "/metrics" => &|| {
+                HttpResponse::new(metrics::CONTENT_TYPE, metrics::of(&self.box_status(now)))
+                    .with_header("cache-control", "no-store")
+            },
+            "/events" if self.role.status_port.watchers.len() < WATCHERS_MAX => {
+                // Only the headers are wanted.
+                &|| HttpResponse { open: false, ..HttpResponse::events() }
+            }
+            "/events" => &|| {
+                let why = format!("{WATCHERS_MAX} clients listen already");
+                HttpResponse::error(503, why).with_header("retry-after", "5")
+            },
+            #[cfg(feature = "full")]
+            "/openapi.json" => &|| HttpResponse::new("application/json", super::openapi::document()),
+            _ => {
+                return HttpResponse::error(
+                    404,
+                    "there is no such page; try /, /status, /metrics or /openapi.json",
+                );
+            }
+        };
+        if ["GET", "HEAD"].contains(&&*request.method) {
+            respond()
+        } else {
+            HttpResponse::error(405, "this page can only be read").with_header("allow", "GET, HEAD")
+        }
+    }
+
+    fn status_event(&self, now: Time) -> Bytes {
+        HttpResponse::event("status", &String::from_utf8_lossy(&self.box_status(now).line()))
+    }
+}
+
+impl BoxRole {
+    /// The event that tells the page what the configuration says.
+    fn grid_event(&self) -> Bytes {
+        let boxes = self.configuration.agents_by_box().into_iter().map(|(on, agents)| GridBox {
+            address: on.to_string(),
+            agents: agents.into_iter().map(|(id, _)| id.as_str()).collect(),
+            page: self.configuration.page_of(on),
+        });
+        let boxes = boxes.collect();
+        let grid = Grid { version: env!("CARGO_PKG_VERSION"), boxes };
+        HttpResponse::event("grid", &serde_json::to_string(&grid).expect("texts are always JSON"))
+    }
+}
+
+/// The scripts of the page, in the order in which they run.
+const PAGE_SCRIPTS: &[&str] = &[include_str!("status_port/status.js")];

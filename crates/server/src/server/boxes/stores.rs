@@ -1,0 +1,125 @@
+//! Logs on disk: the requests of agents, and the answers of the host. `logs` and `local_log` have the state.
+
+use bytes::Bytes;
+use log::warn;
+use ovid_agent::time::Time;
+use ovid_agent::{Found, Index, Input, Lsn, Peer, RangeRows, RangeScan, Recovered, Write, seldom};
+
+use super::BoxRole;
+use super::local_log::StartInput;
+use crate::server::core::{Core, Role};
+use crate::server::hosting::Waiting;
+use crate::server::outputs::LogId;
+
+impl Core<BoxRole> {
+    /// An agent proposes a record for its log.
+    pub(super) fn propose(&mut self, agent: Peer, record: Vec<u8>) {
+        if let Some(waiting) = self.role.logs.propose(agent, Bytes::from(record), &mut self.outputs) {
+            self.agents.post(agent, waiting);
+        }
+    }
+
+    /// An agent that is a log itself writes to its store.
+    pub(super) fn write_to_store(&mut self, agent: Peer, write: Write) {
+        if !self.role.logs.is_own(agent) {
+            return self.role.refuse(agent, "this agent has no disk of its own");
+        }
+        if let Some(waiting) = self.role.logs.write(agent, write, &mut self.outputs) {
+            warn!("server: too many writes wait for the disk agent={}", self.role.agent_name(agent));
+            self.agents.post(agent, waiting);
+        }
+    }
+
+    /// The host has opened the folder of a log. An agent that is a log itself starts at once, other agents once they have got their records.
+    pub(in crate::server) fn store_recovered(&mut self, log: LogId, recovered: &Recovered, now: Time) {
+        let Some(agent) = self.role.logs.agent_of(log).filter(|_| !self.ending) else { return };
+        let keeps_rows = self.agents.get(agent).is_some_and(|hosted| hosted.agent.keeps_rows());
+        let Some(local) = self.role.logs.local(agent) else {
+            self.deliver(agent, Input::Recovered { recovered }, now);
+            self.agents.post(agent, Waiting::Start);
+            return;
+        };
+        match local.recovered(recovered, keeps_rows, &mut self.outputs) {
+            Ok(true) => self.deliver_before_start(agent, StartInput::Start, now),
+            Ok(false) => {}
+            Err(why) => self.log_failed(log, &why),
+        }
+    }
+
+    /// Writes to a log are durable.
+    pub(in crate::server) fn store_stored(&mut self, log: LogId, upto: Lsn, now: Time) {
+        let Some(agent) = self.role.logs.agent_of(log).filter(|_| !self.ending) else { return };
+        if let Some(local) = self.role.logs.local(agent) {
+            for committed in local.stored(upto, &mut self.outputs) {
+                self.agents.post(agent, committed);
+            }
+        } else if self.role.logs.store_stored(agent, upto) {
+            self.deliver(agent, Input::Stored { upto }, now);
+        }
+    }
+
+    /// The host has read from a log.
+    pub(in crate::server) fn store_found(&mut self, log: LogId, found: Found, now: Time) {
+        let Some(agent) = self.role.logs.agent_of(log).filter(|_| !self.ending) else { return };
+        let Some(local) = self.role.logs.local(agent) else {
+            return self.deliver(agent, Input::Found { found }, now);
+        };
+        if let Found::Looked(looked) = found {
+            return self.deliver(agent, Input::Looked { looked }, now);
+        }
+        match local.found(found, &mut self.outputs) {
+            Ok(inputs) => inputs.into_iter().for_each(|input| self.deliver_before_start(agent, input, now)),
+            Err(why) => self.log_failed(log, &why),
+        }
+    }
+
+    fn deliver_before_start(&mut self, agent: Peer, input: StartInput, now: Time) {
+        match input {
+            StartInput::Rows { rows, first, last } => {
+                self.deliver(agent, Input::Restore { rows: &rows, first, last }, now);
+            }
+            StartInput::Record { index, record } => self.deliver_record(agent, index, &record, now),
+            StartInput::Start => {
+                self.agents.post(agent, Waiting::Start);
+            }
+        }
+    }
+
+    /// Delivers a record to an agent, and writes the agent's rows if that is due.
+    pub(super) fn deliver_record(&mut self, agent: Peer, index: Index, record: &Bytes, now: Time) {
+        self.deliver(agent, Input::Committed { index, record }, now);
+        if self.role.logs.local(agent).is_some_and(|local| local.delivered(index, record.len())) {
+            let rows = self.agents.get_mut(agent).map(|hosted| hosted.agent.take_rows());
+            if let (Some(rows), Some(local)) = (rows, self.role.logs.local(agent)) {
+                local.keep(rows, &mut self.outputs);
+            }
+        }
+    }
+
+    /// An agent that is no log itself scans its rows.
+    pub(super) fn scan_rows(&mut self, agent: Peer, scan: RangeScan) {
+        let token = scan.token;
+        if self.role.logs.local(agent).is_some_and(|local| local.scan(scan, &mut self.outputs)) {
+            return;
+        }
+        if seldom::should_log(&mut self.role.scans_without_rows) {
+            let (name, so_far) = (self.role.agent_name(agent), self.role.scans_without_rows);
+            warn!("server: range scan of rows that the log does not keep agent={name} so_far={so_far}");
+        }
+        let looked = RangeRows { token, rows: Vec::new(), more: false };
+        self.agents.post(agent, Waiting::Rows { looked });
+    }
+
+    /// A log can no longer be read or written.
+    pub(in crate::server) fn log_failed(&mut self, log: LogId, why: &str) {
+        let Some(agent) = self.role.logs.agent_of(log) else { return };
+        warn!("server: a log has failed agent={} why=\"{why}\"", self.role.agent_name(agent));
+        for waiting in self.role.logs.failed(agent, why) {
+            self.agents.post(agent, waiting);
+        }
+        // Without its log the agent can still answer that it has none.
+        if self.agents.get(agent).is_some_and(|hosted| !hosted.started) {
+            self.agents.post(agent, Waiting::Start);
+        }
+    }
+}

@@ -1,0 +1,367 @@
+//! The core: what a lab's server, a box and a member of an overlay share. What each of them does differently is its [`Role`].
+//!
+//! **The path of a message.** Received bytes go to [`Core::received`]. The link manager knows whose connection it is, and the link's reader cuts the bytes
+//! into pieces. The role passes each piece to an agent with [`Core::deliver`]. The agent's outputs are carried out before the next input: answers go to
+//! sessions, everything else to the role, which sends messages through the link manager.
+//!
+//! A role imports this module, never the other way round. Roles are type parameters, so a message costs no dynamic dispatch.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use log::warn;
+use ovid_agent::grid::ServerId;
+use ovid_agent::time::Time;
+use ovid_agent::{AgentBytes, Epoch, Input, NetworkEvent, Outbox, Output, Peer, Request, Taken, Why, seldom};
+use ovid_trace::What;
+
+use super::connections::Connections;
+use super::hosting::{Hosting, Waiting};
+use super::link::Piece;
+use super::link_manager::{LinkEvent, LinkManager};
+use super::master::{Batch, session};
+use super::outputs::{Action, ConnId, Outputs};
+use super::settings::Settings;
+use super::tracing::Tracing;
+
+/// How many inputs that wait for agents are delivered before the sockets get their turn again.
+const WAITING_INPUTS_PER_TURN: usize = 4096;
+
+/// A server without its masters.
+#[derive(Debug)]
+pub(super) struct Core<R> {
+    pub(super) links: LinkManager,
+    pub(super) agents: Hosting,
+    /// The ports and connections of agents.
+    pub(super) connections: Connections,
+    pub(super) outputs: Outputs,
+    pub(super) tracing: Tracing,
+    pub(super) role: Box<R>,
+    pub(super) started: Time,
+    /// The process is about to end: no input has an effect any more.
+    pub(super) ending: bool,
+    /// What agents have sent to sessions, in order.
+    pub(super) session_outputs: VecDeque<SessionOutput>,
+    misunderstood: u64,
+}
+
+/// What an agent sends to a session.
+#[derive(Debug)]
+pub(super) enum SessionOutput {
+    /// The answer to a command.
+    Answer(Request, Vec<Bytes>),
+    /// A line that is no answer.
+    Line(ConnId, Bytes),
+}
+
+/// What a server is for: the part in which a lab's server, a box and a member of an overlay differ.
+pub(super) trait Role: Sized {
+    /// The agent that gets the commands of the session on `conn`.
+    fn agent_of_session(&self, conn: ConnId) -> Option<Peer>;
+
+    /// The name of an agent, for log lines and traces.
+    fn agent_name(&self, agent: Peer) -> &str;
+
+    /// A command as a trace shows it.
+    fn command_text(&self, _agent: Peer, line: String) -> String {
+        line
+    }
+
+    /// A command that this server carries out itself, although the session has an agent.
+    fn own_command(&self) -> Option<&'static [u8]> {
+        None
+    }
+
+    /// Carries out a command that the session's agent did not take.
+    fn command(core: &mut Core<Self>, batch: &mut Batch<'_>, line: &[u8], agent: Option<Peer>, now: Time);
+
+    /// A master has connected.
+    fn session_opened(_core: &mut Core<Self>, _conn: ConnId) {}
+
+    /// A session has ended.
+    fn session_closed(_core: &mut Core<Self>, _conn: ConnId) {}
+
+    /// Whether the session on `conn` has to wait before more of its commands are read.
+    fn holds_back(core: &Core<Self>, _conn: ConnId, now: Time) -> bool {
+        core.links.congested(now)
+    }
+
+    /// A connection came in at the port for other servers.
+    fn link_accepted(core: &mut Core<Self>, now: Time) -> ConnId {
+        core.links.accepted(now, &mut core.outputs)
+    }
+
+    /// A link came up.
+    fn link_up(_core: &mut Core<Self>, _peer: ServerId, _epoch: Epoch, _now: Time) {}
+
+    /// A link went down.
+    fn link_down(_core: &mut Core<Self>, _peer: ServerId, _epoch: Epoch, _why: Why, _now: Time) {}
+
+    /// A link has received a piece.
+    fn received(_core: &mut Core<Self>, _conn: ConnId, _from: ServerId, _piece: Piece<'_>, _now: Time) {}
+
+    /// The network has an event for an agent.
+    fn network_event(core: &mut Core<Self>, agent: Peer, event: NetworkEvent<'_>, now: Time) {
+        core.deliver(agent, Input::Outside(event), now);
+    }
+
+    /// Whether the host may read from the connection of an agent now.
+    fn may_read(_core: &Core<Self>, _conn: ConnId, _now: Time) -> bool {
+        true
+    }
+
+    /// Carries out an output of an agent. Answers and notes are the core's.
+    fn carry_out(core: &mut Core<Self>, agent: Peer, output: Output<AgentBytes>, now: Time);
+
+    /// Delivers an input that has waited for an agent.
+    fn deliver_waiting(core: &mut Core<Self>, agent: Peer, waiting: Waiting, now: Time);
+
+    /// Does what is due at `now`.
+    fn timeout(_core: &mut Core<Self>, _now: Time) {}
+
+    /// When `timeout` is to be called, at the latest.
+    fn deadline(&self) -> Option<Time> {
+        None
+    }
+}
+
+impl SessionOutput {
+    fn is_for(&self, conn: ConnId) -> bool {
+        match self {
+            Self::Answer(request, _) => request.session == session(conn),
+            Self::Line(to, _) => *to == conn,
+        }
+    }
+}
+
+impl<R: Role> Core<R> {
+    /// A core without agents.
+    pub(super) fn new(settings: Settings, role: R, now: Time) -> Self {
+        let name = settings.links.roster.name(settings.links.roster.own());
+        let mut tracing = Tracing::new(settings.tracing.then_some(name));
+        tracing.note(now, || What::Start);
+        let mut agents = Hosting::default();
+        agents.outbox = Outbox::new(settings.tracing);
+        Self {
+            connections: Connections::new(settings.connections_max),
+            links: LinkManager::new(settings.links, now),
+            agents,
+            outputs: Outputs::default(),
+            tracing,
+            role: Box::new(role),
+            started: now,
+            ending: false,
+            session_outputs: VecDeque::new(),
+            misunderstood: 0,
+        }
+    }
+
+    /// A link has received bytes.
+    pub(super) fn received(&mut self, conn: ConnId, bytes: &[u8], now: Time) {
+        if !self.ending && self.links.received(conn, bytes, now, &mut self.outputs) {
+            self.read(conn, bytes, now);
+        }
+    }
+
+    /// Cuts the bytes of a link into pieces and passes each to the role.
+    fn read(&mut self, conn: ConnId, mut bytes: &[u8], now: Time) {
+        let Some((peer, mut reader)) = self.links.lend_reader(conn) else { return };
+        loop {
+            match reader.cut(&mut bytes) {
+                Ok(None) => return self.links.return_reader(conn, reader),
+                Ok(Some(piece)) => R::received(self, conn, peer, piece, now),
+                Err(error) => {
+                    self.links.give_up(conn, &error.to_string(), now, &mut self.outputs);
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Delivers an input to an agent and carries out the outputs, up to the one that ends the process.
+    pub(super) fn deliver(&mut self, agent: Peer, input: Input<'_, AgentBytes>, now: Time) {
+        if self.ending {
+            return;
+        }
+        // The outbox is taken out while its outputs are carried out. No agent gets an input meanwhile.
+        let mut outbox = std::mem::take(&mut self.agents.outbox);
+        let Some(hosted) = self.agents.get_mut(agent) else {
+            self.agents.outbox = outbox;
+            return;
+        };
+        if let Err(error) = hosted.agent.handle(now, input, &mut outbox)
+            && seldom::should_log(&mut self.misunderstood)
+        {
+            let (name, so_far) = (self.role.agent_name(agent), self.misunderstood);
+            warn!("server: message not understood agent={name} why=\"{error}\" so_far={so_far}");
+        }
+        if !outbox.is_empty() {
+            for output in outbox.drain() {
+                if !self.ending {
+                    self.carry_out(agent, output, now);
+                }
+            }
+        }
+        self.agents.outbox = outbox;
+        self.agents.rearm(agent);
+    }
+
+    fn carry_out(&mut self, agent: Peer, output: Output<AgentBytes>, now: Time) {
+        match output {
+            Output::Reply { to, parts } => {
+                self.tracing.answer(now, &parts);
+                self.agents.forgive(agent, to);
+                self.session_outputs.push_back(SessionOutput::Answer(to, parts));
+            }
+            Output::Note { text } => {
+                let text = format!("{}: {text}", self.role.agent_name(agent));
+                self.tracing.note(now, || What::Note { text });
+            }
+            output => R::carry_out(self, agent, output, now),
+        }
+    }
+
+    /// Handles what the last input has caused: events of links and inputs that wait for agents.
+    pub(super) fn work(&mut self, now: Time) {
+        if self.ending {
+            return;
+        }
+        self.handle_link_events(now);
+        for _ in 0..WAITING_INPUTS_PER_TURN {
+            let Some((agent, waiting)) = self.agents.next_waiting() else { return };
+            R::deliver_waiting(self, agent, waiting, now);
+            self.handle_link_events(now);
+        }
+    }
+
+    fn handle_link_events(&mut self, now: Time) {
+        while let Some(event) = self.links.next_event() {
+            self.tracing.link_event(now, &self.links, &event);
+            match event {
+                LinkEvent::Up { peer, epoch, conn, received } => {
+                    R::link_up(self, peer, epoch, now);
+                    self.read(conn, &received, now);
+                }
+                LinkEvent::Superfluous { conn, received } => self.read(conn, &received, now),
+                LinkEvent::Down { peer, epoch, why, .. } => R::link_down(self, peer, epoch, why, now),
+                LinkEvent::Suspected { .. } | LinkEvent::Resumed { .. } => {}
+            }
+        }
+    }
+
+    /// Gives an agent its first input, unless it has had it.
+    pub(super) fn start_agent(&mut self, agent: Peer, now: Time) {
+        let Some(hosted) = self.agents.get_mut(agent) else { return };
+        // A log that fails right after it was opened starts its agent a second time.
+        if !std::mem::replace(&mut hosted.started, true) {
+            let rerouted = hosted.rerouted.take();
+            self.deliver(agent, Input::Start, now);
+            if let Some(routes) = rerouted {
+                self.deliver(agent, Input::Rerouted { routes: &routes }, now);
+            }
+        }
+    }
+
+    /// Does what is due at `now`.
+    pub(super) fn timeout(&mut self, now: Time) {
+        if self.ending {
+            return;
+        }
+        self.links.timeout(now, &mut self.outputs);
+        self.handle_link_events(now);
+        for agent in self.agents.due(now) {
+            // Reading its log may have set a deadline before the agent starts. Starting sets it again.
+            if self.agents.get(agent).is_some_and(|hosted| hosted.started) {
+                self.deliver(agent, Input::Timeout, now);
+            }
+        }
+        self.close_late_connections(now);
+        R::timeout(self, now);
+    }
+
+    /// When `timeout` is to be called, at the latest.
+    pub(super) fn deadline(&self) -> Time {
+        let others = [self.agents.deadline(), self.connections.deadline(), self.role.deadline()];
+        others.into_iter().flatten().fold(self.links.deadline(), Time::min)
+    }
+
+    /// Ends the process, by [`Action::Crash`] or [`Action::Stop`].
+    pub(super) fn end(&mut self, action: Action, now: Time) {
+        let event = if action == Action::Crash { What::Crash } else { What::Stop };
+        self.end_as(action, event, now);
+    }
+
+    /// Ends the process, with `event` as the last one in its trace.
+    pub(super) fn end_as(&mut self, action: Action, event: What, now: Time) {
+        if self.ending {
+            return;
+        }
+        self.tracing.note(now, || event);
+        self.outputs.act(action);
+        self.ending = true;
+    }
+
+    /// Keeps no more events for a trace.
+    pub(super) fn end_trace(&mut self) {
+        self.tracing.end();
+        self.agents.outbox = Outbox::default();
+    }
+}
+
+/// Commands of masters.
+impl<R: Role> Core<R> {
+    /// Carries out the commands of one read, in order.
+    pub(super) fn command(&mut self, batch: &mut Batch<'_>, now: Time) {
+        while !self.ending && batch.may_go_on() {
+            let agent = self.role.agent_of_session(batch.conn());
+            let own = self.role.own_command();
+            let is_own = own.is_some() && batch.first_line().map(<[u8]>::trim_ascii) == own;
+            if let Some(agent) = agent.filter(|_| !is_own)
+                && self.agents.get(agent).is_some_and(|hosted| hosted.started)
+            {
+                let taken = Taken::default();
+                // A trace has a line for each command, followed by its effects.
+                let commands = batch.offer(&taken, self.tracing.is_on() || own.is_some());
+                let offered_bytes = commands.rest_bytes();
+                self.trace_command(agent, commands.peek(), now);
+                let request = batch.next_request();
+                self.agents.owe(agent, request);
+                self.deliver(agent, Input::Commands { commands }, now);
+                if !taken.asked() {
+                    self.agents.forgive(agent, request);
+                }
+                batch.took(offered_bytes, &taken);
+                self.send_session_outputs(batch);
+                if taken.asked() || taken.bytes_left() == 0 {
+                    continue;
+                }
+            }
+            let Some(line) = batch.next_line() else { break };
+            R::command(self, batch, line, agent, now);
+        }
+        if self.ending {
+            batch.discard();
+        }
+    }
+
+    fn trace_command(&mut self, agent: Peer, line: Option<&[u8]>, now: Time) {
+        if self.tracing.is_on() {
+            let line = String::from_utf8_lossy(line.unwrap_or_default()).into_owned();
+            let text = self.role.command_text(agent, line);
+            self.tracing.note(now, || What::Command { text });
+        }
+    }
+
+    /// Sends a master its outputs while its commands are being handled: the size of its answers may hold back its next commands.
+    fn send_session_outputs(&mut self, batch: &mut Batch<'_>) {
+        let conn = batch.conn();
+        while self.session_outputs.front().is_some_and(|output| output.is_for(conn))
+            && let Some(output) = self.session_outputs.pop_front()
+        {
+            match output {
+                SessionOutput::Answer(request, parts) => batch.answer_request(request.number, parts),
+                SessionOutput::Line(_, line) => batch.say(line),
+            }
+        }
+    }
+}

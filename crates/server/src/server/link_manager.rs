@@ -1,0 +1,465 @@
+//! All links of one server: which peers are dialled, which peer a connection belongs to, which peers are alive.
+//!
+//! **Problem.** Keep exactly one link to every other server of the grid, whatever peers, clients and networks do. Detect within a second that a peer has stopped
+//! answering.
+//!
+//! **State.** A table of peers, each with at most one link that is up; the connections; the dials to come.
+//!
+//! **Invariants.**
+//! - Of a pair of servers the one with the larger id dials. A connection in that direction is *canonical*. A link is up only after the peer's first line. Of two
+//!   connections to one peer the newest canonical one stays. Before it comes up, the old one is read to its end. What the old one has not sent is lost.
+//! - A silent peer is suspected: it does not count as alive, but its connection and its bounded queue stay. Only a closed connection or a full queue ends a
+//!   link.
+//! - This server always reads from all peers: two servers that stop reading each other would wait forever. Congestion only holds back masters.
+//!
+//! Source: the chatroom lab's failure detection; heartbeats are its `ping` lines.
+
+mod dialler;
+mod heartbeat;
+mod introduction;
+mod members;
+mod roster;
+mod sending;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use log::{debug, info, warn};
+use ovid_agent::grid::ServerId;
+use ovid_agent::time::Time;
+use ovid_agent::wire::box_of_first_line;
+use ovid_agent::{Epoch, Why, seldom};
+use serde::{Deserialize, Serialize};
+
+use self::dialler::Dialler;
+use self::heartbeat::Heartbeat;
+pub use self::roster::Roster;
+use super::link::{Direction, Link, Reader, Stage};
+use super::outputs::{Action, ConnId, Outputs};
+use super::queue::OutQueue;
+
+/// How long an accepted connection may take to send its first line.
+const STRANGER_LIMIT: Duration = Duration::from_secs(2);
+/// How long a dialled server may take to send its first line. Longer, since the system of a frozen server accepts connections for it.
+const SILENT_PEER_LIMIT: Duration = Duration::from_secs(10);
+
+/// The settings of the link manager.
+#[derive(Debug, Clone)]
+pub struct LinkSettings {
+    /// The members of the grid.
+    pub roster: Roster,
+    /// A heartbeat is sent this often, or half as often while other traffic flows.
+    pub heartbeat: Duration,
+    /// A peer that was silent for this long is suspected.
+    pub silence_max: Duration,
+    /// The longest line, or body of a frame, that is accepted, in bytes.
+    pub line_bytes_max: usize,
+    /// The most that may wait for one peer, in bytes, before its link is dropped.
+    pub queue_bytes_max: usize,
+    /// How many connections may be nameless at a time; more push out the oldest.
+    pub strangers_max: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "full", derive(utoipa::ToSchema))]
+pub enum PeerState {
+    /// It has a link, and has sent something lately.
+    Alive,
+    /// It has a link, but has been silent for too long.
+    Suspected,
+    Absent,
+}
+
+#[derive(Debug, Default)]
+struct Peer {
+    link: Option<ConnId>,
+    /// A newer connection that comes up once `link` has been read to its end.
+    waiting: Option<ConnId>,
+    /// The dial in progress, until the peer's first line. Never two: each would cause further dials.
+    dialling: Option<ConnId>,
+    suspected: bool,
+    /// When it last came up, went down, was suspected or was received again.
+    changed_at: Time,
+    /// Whether this server introduces itself by host name instead of address. Changes with each failed dial, since the peer may know only one of them.
+    by_name: bool,
+    /// The number of the last link to the peer that came up.
+    epoch: Epoch,
+}
+
+/// What has happened to links, in order. The core takes these events between two inputs, so no agent gets one while its outputs are carried out.
+#[derive(Debug)]
+pub(super) enum LinkEvent {
+    /// A peer's link came up. `received` are the bytes that arrived before, to be read now.
+    Up { peer: ServerId, epoch: Epoch, conn: ConnId, received: Vec<u8> },
+    /// A peer that has a better link opened another connection. `received` are the bytes that arrived on it, to be read now.
+    Superfluous { conn: ConnId, received: Vec<u8> },
+    /// A peer's link is closed.
+    Down { peer: ServerId, epoch: Epoch, label: String, why: Why },
+    /// A peer with a link has been silent for too long.
+    Suspected { peer: ServerId },
+    /// A suspected peer has sent something.
+    Resumed { peer: ServerId },
+}
+
+/// The links of one server.
+#[derive(Debug)]
+pub struct LinkManager {
+    settings: LinkSettings,
+    ping: Bytes,
+    links: BTreeMap<ConnId, Link>,
+    /// Indexed by number; the own entry stays empty.
+    peers: Vec<Peer>,
+    events: VecDeque<LinkEvent>,
+    dialler: Dialler,
+    heartbeat: Heartbeat,
+    /// The deadlines of connections that are not up, soonest first. An entry is void if the link has another deadline since.
+    limits: BTreeSet<(Time, ConnId)>,
+    links_dropped: u64,
+    refusals: u64,
+}
+
+impl LinkManager {
+    /// A link manager that starts to dial at `now`.
+    pub fn new(settings: LinkSettings, now: Time) -> Self {
+        let roster = &settings.roster;
+        let mut dialler = Dialler::new(roster.len());
+        for peer in roster.others().filter(|peer| roster.dials(*peer)) {
+            dialler.dial_at(peer, now);
+        }
+        Self {
+            ping: roster.ping(),
+            links: BTreeMap::new(),
+            peers: (0..roster.len()).map(|_| Peer::default()).collect(),
+            events: VecDeque::new(),
+            dialler,
+            heartbeat: Heartbeat::new(settings.heartbeat, settings.silence_max, now),
+            limits: BTreeSet::new(),
+            links_dropped: 0,
+            refusals: 0,
+            settings,
+        }
+    }
+
+    /// A connection came in at the link port. The result names it.
+    pub fn accepted(&mut self, now: Time, out: &mut Outputs) -> ConnId {
+        let conn = out.new_conn();
+        self.make_room_for_stranger(out);
+        self.links.insert(conn, Link::new(Direction::Accepted, self.reader(), now));
+        self.set_limit(conn, now + STRANGER_LIMIT);
+        self.greet(conn, out);
+        conn
+    }
+
+    /// A dial has succeeded.
+    pub fn connected(&mut self, conn: ConnId, now: Time, out: &mut Outputs) {
+        let Some(link) = self.links.get_mut(&conn) else { return };
+        link.last_received = now;
+        link.stage = Stage::Unidentified { received: Vec::new() };
+        self.set_limit(conn, now + SILENT_PEER_LIMIT);
+        self.greet(conn, out);
+    }
+
+    /// Bytes arrived. `true` if they are to be read now, through [`LinkManager::lend_reader`].
+    #[must_use]
+    pub fn received(&mut self, conn: ConnId, bytes: &[u8], now: Time, out: &mut Outputs) -> bool {
+        let Some(link) = self.links.get_mut(&conn) else { return false };
+        link.last_received = now;
+        match link.stage {
+            Stage::Up { peer } => {
+                self.clear_suspicion(peer, conn, now);
+                return true;
+            }
+            Stage::Waiting { .. } => link.hold(bytes),
+            Stage::Connecting => {}
+            Stage::Unidentified { .. } => match link.receive_first_line(bytes) {
+                Ok(None) => {}
+                Ok(Some(first)) => match self.settings.roster.introduced(first) {
+                    Ok(peer) => {
+                        let by_address = box_of_first_line(first).is_ok();
+                        if self.settings.roster.answers_in_kind() && link.direction == Direction::Accepted {
+                            let by_name = || self.settings.roster.ping_by_name();
+                            link.queue.push(if by_address { self.ping.clone() } else { by_name() });
+                            out.touch(conn);
+                        }
+                        self.introduced(conn, peer, now, out);
+                    }
+                    Err(why) => self.refuse(conn, &why, out),
+                },
+                Err(error) => self.refuse(conn, &format!("first line: {error}"), out),
+            },
+        }
+        false
+    }
+
+    /// A connection that is being given up has been read to its end: a newer one replaces it, it came too late, or its queue was full.
+    pub fn drained(&mut self, conn: ConnId, now: Time, out: &mut Outputs) {
+        let Some(link) = self.links.get(&conn) else { return };
+        let (why, text) = link.leaving.unwrap_or((Why::Closed, "replaced by a newer connection"));
+        out.act(Action::Close(conn));
+        self.closed(conn, why, text, now);
+    }
+
+    /// The connection is closed: by the other side, by an error, or because the dial failed.
+    pub fn closed(&mut self, conn: ConnId, why: Why, text: &str, now: Time) {
+        let Some(link) = self.links.remove(&conn) else { return };
+        let peer = match (link.peer(), link.direction) {
+            (Some(peer), _) | (None, Direction::Dialled(peer)) => peer,
+            (None, Direction::Accepted) => return,
+        };
+        let slot = &mut self.peers[peer.index()];
+        if slot.waiting == Some(conn) {
+            slot.waiting = None;
+        }
+        if slot.dialling == Some(conn) {
+            slot.dialling = None;
+            slot.by_name ^= matches!(link.stage, Stage::Unidentified { .. });
+        }
+        if slot.link == Some(conn) {
+            slot.link = None;
+            slot.suspected = false;
+            slot.changed_at = now;
+            let (name, unsent_bytes) = (self.settings.roster.name(peer), link.queue.bytes());
+            info!("link: down peer={name} why=\"{text}\" unsent_bytes={unsent_bytes}");
+            self.events.push_back(LinkEvent::Down { peer, epoch: slot.epoch, label: link.label, why });
+            if let Some(next) = slot.waiting.take() {
+                return self.come_up(next, peer, now);
+            }
+        }
+        let roster = &self.settings.roster;
+        if slot.link.is_some() || slot.dialling.is_some() || !roster.holds(peer) {
+            return;
+        }
+        match roster.dial_wait(peer) {
+            Some(Duration::ZERO) => {
+                let wait = self.dialler.failed(peer, link.up_since.map(|since| now.since(since)), now);
+                debug!(
+                    "link: dial again peer={} in_ms={} why=\"{text}\"",
+                    roster.name(peer),
+                    wait.as_millis()
+                );
+            }
+            Some(wait) => self.dialler.dial_at(peer, now + wait),
+            None => {}
+        }
+    }
+
+    /// The peer and the reader of a link that is identified. [`LinkManager::return_reader`] gives the reader back.
+    pub(super) fn lend_reader(&mut self, conn: ConnId) -> Option<(ServerId, Reader)> {
+        self.links.get_mut(&conn)?.lend_reader()
+    }
+
+    /// Takes a reader back, unless its link is closed.
+    pub(super) fn return_reader(&mut self, conn: ConnId, reader: Reader) {
+        if let Some(link) = self.links.get_mut(&conn) {
+            link.return_reader(reader);
+        }
+    }
+
+    /// The next event since the last call.
+    pub(super) fn next_event(&mut self) -> Option<LinkEvent> {
+        self.events.pop_front()
+    }
+
+    /// Gives a link up: nothing more is sent, the link is read to its end, then it is closed.
+    pub(super) fn leave(&mut self, conn: ConnId, why: Why, text: &'static str, out: &mut Outputs) {
+        if let Some(link) = self.links.get_mut(&conn).filter(|link| link.leaving.is_none()) {
+            link.leaving = Some((why, text));
+            out.act(Action::Drain(conn));
+        }
+    }
+
+    /// Closes a link whose stream cannot be read any further.
+    pub(super) fn give_up(&mut self, conn: ConnId, text: &str, now: Time, out: &mut Outputs) {
+        if seldom::should_log(&mut self.refusals) {
+            let so_far = self.refusals;
+            warn!("link: cannot be read any further conn={} why=\"{text}\" so_far={so_far}", conn.0);
+        }
+        out.act(Action::Close(conn));
+        self.closed(conn, Why::Broken, text, now);
+    }
+
+    /// Does what is due at `now`: heartbeats, suspicion, dials and expired deadlines.
+    pub fn timeout(&mut self, now: Time, out: &mut Outputs) {
+        self.forgive_own_absence(now);
+        if self.heartbeat.tick_due(now) {
+            self.send_pings(out);
+        }
+        if self.heartbeat.check_due(now) {
+            self.suspect_the_silent(now);
+        }
+        while let Some((at, conn)) = self.limits.first().copied()
+            && at <= now
+        {
+            self.limits.pop_first();
+            if self.links.get(&conn).is_some_and(|link| link.limit == Some(at)) {
+                out.act(Action::Close(conn));
+                self.closed(conn, Why::Broken, "it has taken too long", now);
+            }
+        }
+        for peer in self.dialler.due(now) {
+            self.dial(peer, now, out);
+        }
+    }
+
+    /// When `timeout` is to be called next, at the latest.
+    pub fn deadline(&self) -> Time {
+        let soonest_limit = self.limits.first().map(|(at, _)| *at);
+        [self.dialler.next(), soonest_limit].into_iter().flatten().fold(self.heartbeat.deadline(), Time::min)
+    }
+
+    /// What waits to be sent on `conn`.
+    pub fn outgoing(&self, conn: ConnId) -> Option<&OutQueue> {
+        self.links.get(&conn).map(|link| &link.queue)
+    }
+
+    /// Whether `conn` is one of the links.
+    pub fn holds(&self, conn: ConnId) -> bool {
+        self.links.contains_key(&conn)
+    }
+
+    /// The state of `peer`, and for how long it has been silent if it has a link.
+    pub fn peer_state(&self, peer: ServerId, now: Time) -> (PeerState, Option<Duration>) {
+        let slot = &self.peers[peer.index()];
+        match slot.link.and_then(|conn| self.links.get(&conn)) {
+            None => (PeerState::Absent, None),
+            Some(link) => {
+                let state = if slot.suspected { PeerState::Suspected } else { PeerState::Alive };
+                (state, Some(now.since(link.last_received)))
+            }
+        }
+    }
+
+    /// How many bytes wait to be sent to other servers.
+    pub fn queued_bytes(&self) -> usize {
+        self.links.values().map(|link| link.queue.bytes()).sum()
+    }
+
+    /// How many links were dropped because their queue was full.
+    pub fn links_dropped(&self) -> u64 {
+        self.links_dropped
+    }
+
+    /// The longest body of a frame, in bytes.
+    pub(super) fn frame_bytes_max(&self) -> usize {
+        self.settings.line_bytes_max
+    }
+
+    /// The members of the grid.
+    pub fn roster(&self) -> &Roster {
+        &self.settings.roster
+    }
+}
+
+/// Heartbeats, suspicion, dials.
+impl LinkManager {
+    fn greet(&mut self, conn: ConnId, out: &mut Outputs) {
+        let roster = &self.settings.roster;
+        let only_openers = roster.answers_in_kind();
+        if let Some(link) = self.links.get_mut(&conn)
+            && !(only_openers && link.direction == Direction::Accepted)
+        {
+            let by_name =
+                matches!(link.direction, Direction::Dialled(peer) if self.peers[peer.index()].by_name);
+            link.queue.push(if by_name { roster.ping_by_name() } else { self.ping.clone() });
+            out.touch(conn);
+        }
+    }
+
+    fn clear_suspicion(&mut self, peer: ServerId, conn: ConnId, now: Time) {
+        let slot = &mut self.peers[peer.index()];
+        if slot.suspected && slot.link == Some(conn) {
+            slot.suspected = false;
+            slot.changed_at = now;
+            info!("link: received again peer={}", self.settings.roster.name(peer));
+            self.events.push_back(LinkEvent::Resumed { peer });
+        }
+    }
+
+    /// Does not count the time during which this process did not run as silence of the peers.
+    fn forgive_own_absence(&mut self, now: Time) {
+        // Only the heartbeat is always on time. Dials wait for later turns when many are due.
+        let late_by = now.since(self.heartbeat.deadline());
+        if late_by < ABSENCE_MIN {
+            return;
+        }
+        warn!("server: did not run late_by_ms={}", late_by.as_millis());
+        for link in self.links.values_mut() {
+            link.last_received = (link.last_received + late_by).min(now);
+            link.last_progress = (link.last_progress + late_by).min(now);
+        }
+    }
+
+    fn send_pings(&mut self, out: &mut Outputs) {
+        for (conn, link) in &mut self.links {
+            let perhaps_deaf = match link.stage {
+                Stage::Up { peer } => self.peers[peer.index()].suspected,
+                // The answer depends on the first line of the other side.
+                Stage::Unidentified { .. }
+                    if link.direction == Direction::Accepted && self.settings.roster.answers_in_kind() =>
+                {
+                    continue;
+                }
+                // A frozen server that this one has dialled gets the first line when it runs again.
+                Stage::Unidentified { .. } => link.direction == Direction::Accepted,
+                Stage::Connecting | Stage::Waiting { .. } => continue,
+            };
+            // Heartbeats that queue up behind others are useless.
+            let in_vain = link.congested || (perhaps_deaf && !link.queue.is_empty());
+            if link.owes_ping() && !in_vain {
+                link.queue.push(self.ping.clone());
+                out.touch(*conn);
+            }
+        }
+    }
+
+    fn suspect_the_silent(&mut self, now: Time) {
+        let mut soonest: Option<Time> = None;
+        for (id, slot) in self.peers.iter_mut().enumerate().filter(|(_, slot)| !slot.suspected) {
+            let Some(link) = slot.link.and_then(|conn| self.links.get(&conn)) else { continue };
+            let at = link.last_received + self.settings.silence_max;
+            if at <= now {
+                slot.suspected = true;
+                slot.changed_at = now;
+                let peer = ServerId(u16::try_from(id).expect("as many peers as there are numbers"));
+                let (name, silent) = (self.settings.roster.name(peer), now.since(link.last_received));
+                warn!("link: suspected peer={name} silent_ms={}", silent.as_millis());
+                self.events.push_back(LinkEvent::Suspected { peer });
+            } else {
+                soonest = Some(soonest.map_or(at, |soonest| soonest.min(at)));
+            }
+        }
+        self.heartbeat.check_at(soonest);
+    }
+
+    fn dial(&mut self, peer: ServerId, now: Time, out: &mut Outputs) {
+        let slot = &self.peers[peer.index()];
+        if slot.link.is_some() || slot.dialling.is_some() {
+            return;
+        }
+        let Some(address) = self.settings.roster.address(peer) else { return };
+        let conn = out.new_conn();
+        self.peers[peer.index()].dialling = Some(conn);
+        let direction = Direction::Dialled(peer);
+        self.links.insert(conn, Link::new(direction, self.reader(), now));
+        self.set_limit(conn, now + CONNECT_LIMIT);
+        out.act(Action::Dial { conn, address });
+    }
+
+    fn reader(&self) -> Reader {
+        Reader::new(self.settings.roster.speaks_lines(), self.settings.line_bytes_max)
+    }
+
+    fn set_limit(&mut self, conn: ConnId, at: Time) {
+        if let Some(link) = self.links.get_mut(&conn) {
+            link.limit = Some(at);
+            self.limits.insert((at, conn));
+        }
+    }
+}
+
+/// How long a dial may take.
+const CONNECT_LIMIT: Duration = Duration::from_secs(3);
+/// A call this much later than the deadline means that the process did not run.
+const ABSENCE_MIN: Duration = Duration::from_millis(200);

@@ -1,0 +1,466 @@
+//! The masters: clients that control this server, over TCP or standard input. Commands arrive as lines, and answers leave in the order of the commands.
+//!
+//! **Invariants.** A master that disconnects, stalls or sends garbage does not affect other masters. Its unread answers are bounded: its commands are not read
+//! while too many answers wait for it. `broadcast` has no answer, not even an error, because a lab's master would take that for the answer to its next command.
+//! Every other line is answered, even one that is too long.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use log::{info, warn};
+use ovid_agent::time::Time;
+use ovid_agent::wire::{Cut, LineCutter, is_utf8};
+use ovid_agent::{Commands, Request, Session, Taken, seldom};
+
+use super::outputs::{Action, ConnId, Outputs};
+use super::queue::OutQueue;
+use super::settings::{ReplyFraming, Settings};
+
+/// While a master has more unread answers than this, its next command is not handled.
+const UNREAD_ANSWER_BYTES_MAX: usize = 256 * 1024;
+
+/// Lines that answer no command are dropped once this much waits to be read by a master.
+const UNREAD_NEWS_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+#[derive(Debug)]
+struct Master {
+    cutter: LineCutter,
+    line_bytes_max: usize,
+    answers: Answers,
+    /// Received bytes that are handled once the master has read its answers.
+    held: Vec<u8>,
+    /// It will send no more. Its connection is closed once it has all answers.
+    ended: bool,
+    /// It is being disconnected: its connection is closed after a last line, and its commands are ignored.
+    leaving: bool,
+    /// It is standard input, which has no connection to close.
+    console: bool,
+    last_received: Time,
+    bad_lines: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Masters {
+    by_conn: BTreeMap<ConnId, Master>,
+    framing: ReplyFraming,
+    line_bytes_max: usize,
+    count_max: usize,
+    /// How many were disconnected because there were too many.
+    disconnected: u64,
+}
+
+/// The answers to one master. They are sent in the order of its commands, whatever the order in which they are ready.
+#[derive(Debug)]
+struct Answers {
+    queue: OutQueue,
+    framing: ReplyFraming,
+    /// Commands without an answer, and answers that wait for the answer to an earlier command.
+    slots: VecDeque<Option<Vec<Bytes>>>,
+    /// The number of the first of these commands.
+    first: u64,
+    /// The length of the answers that wait for an earlier one.
+    parked_bytes: usize,
+}
+
+/// The lines of one master that may be handled now, with the means to answer them.
+#[derive(Debug)]
+pub(super) struct Batch<'a> {
+    conn: ConnId,
+    rest: &'a [u8],
+    utf8: bool,
+    answers: &'a mut Answers,
+    bad_lines: &'a mut u64,
+}
+
+impl Masters {
+    pub(super) fn of(settings: &Settings) -> Self {
+        Self {
+            by_conn: BTreeMap::new(),
+            framing: settings.reply_framing,
+            line_bytes_max: settings.links.line_bytes_max,
+            count_max: settings.masters_max,
+            disconnected: 0,
+        }
+    }
+
+    /// Disconnects the master that has been idle for longest, if there is no room for another one. Returns its connection.
+    #[must_use]
+    pub(super) fn make_room(&mut self, now: Time, out: &mut Outputs) -> Option<ConnId> {
+        if self.by_conn.len() < self.count_max {
+            return None;
+        }
+        // First those that have not even read their last line.
+        self.by_conn.retain(|conn, master| {
+            if master.leaving {
+                out.act(Action::Close(*conn));
+            }
+            !master.leaving
+        });
+        if self.by_conn.len() < self.count_max {
+            return None;
+        }
+        let masters = self.by_conn.iter().filter(|(_, master)| !master.console);
+        let (conn, quietest) = masters.min_by_key(|(conn, master)| (master.last_received, **conn))?;
+        let (conn, quiet) = (*conn, now.since(quietest.last_received));
+        if seldom::should_log(&mut self.disconnected) {
+            let (quiet_ms, so_far) = (quiet.as_millis(), self.disconnected);
+            warn!(
+                "master: too many, disconnecting the one that is idle for longest idle_ms={quiet_ms} so_far={so_far}"
+            );
+        }
+        let master = self.by_conn.get_mut(&conn)?;
+        master.leave(self.count_max);
+        out.touch(conn);
+        Some(conn)
+    }
+
+    /// Adds a master. There has to be room.
+    pub(super) fn accepted(&mut self, console: bool, now: Time, out: &mut Outputs) -> ConnId {
+        let conn = out.new_conn();
+        let master = Master {
+            cutter: LineCutter::new(self.line_bytes_max),
+            line_bytes_max: self.line_bytes_max,
+            answers: Answers::new(self.framing),
+            held: Vec::new(),
+            ended: false,
+            leaving: false,
+            console,
+            last_received: now,
+            bad_lines: 0,
+        };
+        self.by_conn.insert(conn, master);
+        conn
+    }
+
+    /// Bytes arrived. The commands among them are passed to `handle`, a region of lines at a time.
+    pub(super) fn received(
+        &mut self,
+        conn: ConnId,
+        bytes: &[u8],
+        now: Time,
+        handle: &mut impl FnMut(&mut Batch<'_>),
+    ) {
+        let Some(master) = self.by_conn.get_mut(&conn).filter(|master| !master.leaving) else { return };
+        master.last_received = now;
+        if master.held.is_empty() {
+            master.read(conn, bytes, handle);
+        } else {
+            master.held.extend_from_slice(bytes);
+        }
+    }
+
+    /// The host has sent `written` bytes of the master's answers. Commands that waited for that are passed to `handle`.
+    pub(super) fn wrote(&mut self, conn: ConnId, written: usize, handle: &mut impl FnMut(&mut Batch<'_>)) {
+        let Some(master) = self.by_conn.get_mut(&conn) else { return };
+        master.answers.queue.advance(written);
+        master.go_on(conn, handle);
+    }
+
+    /// Answers a command. Lines that waited for that are passed to `handle`.
+    pub(super) fn answer(
+        &mut self,
+        request: Request,
+        parts: Vec<Bytes>,
+        handle: &mut impl FnMut(&mut Batch<'_>),
+    ) -> Option<ConnId> {
+        let conn = ConnId(usize::try_from(request.session.0).ok()?);
+        let master = self.by_conn.get_mut(&conn)?;
+        master.answers.answer(request.number, parts);
+        master.go_on(conn, handle);
+        Some(conn)
+    }
+
+    /// Sends a line that answers no command. `false` if it was dropped because the master does not read.
+    pub(super) fn say(&mut self, conn: ConnId, line: Bytes) -> bool {
+        let Some(master) = self.by_conn.get_mut(&conn) else { return false };
+        master.answers.say(line)
+    }
+
+    /// The master will send no more, but may still read.
+    pub(super) fn ended(&mut self, conn: ConnId) {
+        if let Some(master) = self.by_conn.get_mut(&conn) {
+            master.ended = true;
+        }
+    }
+
+    /// Removes the master if it has ended and has all its answers. `true` if so: the caller closes its connection.
+    pub(super) fn take_served(&mut self, conn: ConnId) -> bool {
+        let served = self.by_conn.get(&conn).is_some_and(|master| {
+            master.ended
+                && !master.console
+                && master.held.is_empty()
+                && master.answers.slots.is_empty()
+                && master.answers.queue.is_empty()
+        });
+        if served {
+            self.closed(conn, "it has ended");
+        }
+        served
+    }
+
+    /// The connection is closed. `true` if it was a master's.
+    pub(super) fn closed(&mut self, conn: ConnId, why: &str) -> bool {
+        let held = self.by_conn.remove(&conn).is_some();
+        if held {
+            info!("master: disconnected conn={} why=\"{why}\"", conn.0);
+        }
+        held
+    }
+
+    /// Whether the master's next bytes may be read.
+    pub(super) fn may_read(&self, conn: ConnId) -> bool {
+        self.by_conn.get(&conn).is_some_and(|master| master.held.is_empty() && master.answers.may_go_on())
+    }
+
+    /// What waits to be sent to `conn`.
+    pub(super) fn outgoing(&self, conn: ConnId) -> Option<&OutQueue> {
+        self.by_conn.get(&conn).map(|master| &master.answers.queue)
+    }
+
+    /// Whether `conn` is a master.
+    pub(super) fn holds(&self, conn: ConnId) -> bool {
+        self.by_conn.contains_key(&conn)
+    }
+}
+
+impl Master {
+    /// Sends it a last line in place of all answers that it still waits for.
+    fn leave(&mut self, count_max: usize) {
+        (self.ended, self.leaving) = (true, true);
+        self.held = Vec::new();
+        self.answers.slots.clear();
+        self.answers.say(Bytes::from(format!(
+            "error busy there are more than {count_max} sessions, and this one was idle for longest"
+        )));
+    }
+
+    /// Handles the lines that have waited, if that is possible now.
+    fn go_on(&mut self, conn: ConnId, handle: &mut impl FnMut(&mut Batch<'_>)) {
+        if !self.held.is_empty() && self.answers.may_go_on() {
+            let held = std::mem::take(&mut self.held);
+            self.read(conn, &held, handle);
+        }
+    }
+
+    fn read(&mut self, conn: ConnId, mut bytes: &[u8], handle: &mut impl FnMut(&mut Batch<'_>)) {
+        while let Some(cut) = self.cutter.cut(&mut bytes) {
+            let Cut::Lines(region) = cut else {
+                let why = format!("a line has at most {} bytes", self.line_bytes_max);
+                if self.cutter.dropped().trim_ascii_start().starts_with(b"broadcast") {
+                    note_bad_line(&mut self.bad_lines, conn, &format!("broadcast refused: {why}"));
+                } else {
+                    note_bad_line(&mut self.bad_lines, conn, &why);
+                    self.answers.answer_next(format!("error length {why}"));
+                }
+                continue;
+            };
+            let (answers, bad_lines) = (&mut self.answers, &mut self.bad_lines);
+            let mut batch = Batch { conn, rest: region, utf8: is_utf8(region), answers, bad_lines };
+            handle(&mut batch);
+            if !batch.rest.is_empty() {
+                self.held = [batch.rest, bytes].concat();
+                return;
+            }
+        }
+    }
+}
+
+impl Answers {
+    fn new(framing: ReplyFraming) -> Self {
+        Self { queue: OutQueue::default(), framing, slots: VecDeque::new(), first: 0, parked_bytes: 0 }
+    }
+
+    /// The number of the next command that will be answered.
+    fn next_number(&self) -> u64 {
+        self.first + self.slots.len() as u64
+    }
+
+    /// A command will be answered.
+    fn expect(&mut self) {
+        self.slots.push_back(None);
+    }
+
+    /// Answers the command that was read last.
+    fn answer_next(&mut self, line: impl Into<Bytes>) {
+        let number = self.next_number();
+        self.expect();
+        self.answer(number, vec![line.into()]);
+    }
+
+    /// Sets the answer to a command. A second answer, or one to an unknown command, is ignored.
+    fn answer(&mut self, number: u64, parts: Vec<Bytes>) {
+        let index = number.checked_sub(self.first).and_then(|index| usize::try_from(index).ok());
+        if let Some(slot @ None) = index.and_then(|index| self.slots.get_mut(index)) {
+            self.parked_bytes += length_of(&parts);
+            *slot = Some(parts);
+        }
+        while let Some(Some(parts)) = self.slots.front_mut().map(Option::take) {
+            self.slots.pop_front();
+            self.first += 1;
+            self.parked_bytes -= length_of(&parts);
+            self.send(parts);
+        }
+    }
+
+    /// Sends a line that answers no command. `false` if it was dropped.
+    fn say(&mut self, line: Bytes) -> bool {
+        let fits = self.queue.footprint_bytes() + line.len() <= UNREAD_NEWS_BYTES_MAX;
+        if fits {
+            self.send(vec![line]);
+        }
+        fits
+    }
+
+    /// Sends a line made of `parts`.
+    fn send(&mut self, parts: Vec<Bytes>) {
+        match self.framing {
+            ReplyFraming::Newline if length_of(&parts) <= SHORT_ANSWER_BYTES_MAX => {
+                for part in parts {
+                    self.queue.push_short(&part);
+                }
+                self.queue.push_short(b"\n");
+            }
+            ReplyFraming::Newline => {
+                self.push_all(parts);
+                self.queue.push(Bytes::from_static(b"\n"));
+            }
+            ReplyFraming::Length => {
+                self.queue.push(Bytes::from(format!("{}-", length_of(&parts))));
+                self.push_all(parts);
+            }
+        }
+    }
+
+    fn push_all(&mut self, parts: Vec<Bytes>) {
+        for part in parts {
+            self.queue.push(part);
+        }
+    }
+
+    /// Whether the next command may be handled: the master has read most of its answers, and few commands wait for one.
+    fn may_go_on(&self) -> bool {
+        self.queue.footprint_bytes() + self.parked_bytes <= UNREAD_ANSWER_BYTES_MAX
+            && self.slots.len() < OWED_ANSWERS_MAX
+    }
+}
+
+impl<'a> Batch<'a> {
+    /// Whether there are lines that may be handled now.
+    pub(super) fn may_go_on(&self) -> bool {
+        !self.rest.is_empty() && self.answers.may_go_on()
+    }
+
+    /// The lines, or only the first one, to be offered to an agent. Follow it with [`Batch::took`].
+    pub(super) fn offer<'t>(&'t self, taken: &'t Taken, only_one: bool) -> Commands<'t> {
+        let first = memchr::memchr(b'\n', self.rest).filter(|_| only_one);
+        let region = first.map_or(self.rest, |end| &self.rest[..=end]);
+        Commands::new(region, self.utf8, self.next_request(), taken)
+    }
+
+    /// The id of the next command that has an answer.
+    pub(super) fn next_request(&self) -> Request {
+        Request { session: session(self.conn), number: self.answers.next_number() }
+    }
+
+    /// Removes the lines that an agent has taken.
+    pub(super) fn took(&mut self, offered_bytes: usize, taken: &Taken) {
+        self.rest = &self.rest[offered_bytes - taken.bytes_left()..];
+        if taken.asked() {
+            self.answers.expect();
+        }
+    }
+
+    /// The next line, without its newline. It is not taken.
+    pub(super) fn first_line(&self) -> Option<&'a [u8]> {
+        memchr::memchr(b'\n', self.rest).map(|end| &self.rest[..end])
+    }
+
+    /// Takes the next line. The result has no newline.
+    pub(super) fn next_line(&mut self) -> Option<&'a [u8]> {
+        let line = self.first_line()?;
+        self.rest = &self.rest[line.len() + 1..];
+        Some(line)
+    }
+
+    /// Answers the line just taken.
+    pub(super) fn answer(&mut self, line: impl Into<Bytes>) {
+        self.answers.answer_next(line);
+    }
+
+    /// Answers a command of this master that an agent has taken.
+    pub(super) fn answer_request(&mut self, number: u64, parts: Vec<Bytes>) {
+        self.answers.answer(number, parts);
+    }
+
+    /// Sends this master a line that answers no command, unless it does not read.
+    pub(super) fn say(&mut self, line: Bytes) {
+        self.answers.say(line);
+    }
+
+    /// Answers an unknown command with the list of `known` ones. Blank lines are ignored.
+    pub(super) fn answer_unknown(&mut self, line: &[u8], known: &str) {
+        if line.trim_ascii().is_empty() {
+            return;
+        }
+        let shown = String::from_utf8_lossy(&line[..line.len().min(SHOWN_BYTES_MAX)]).into_owned();
+        note_bad_line(self.bad_lines, self.conn, &format!("unknown command {shown:?}"));
+        self.answer(format!("error unknown command {shown:?}; known are {known}"));
+    }
+
+    /// Drops the remaining lines.
+    pub(super) fn discard(&mut self) {
+        self.rest = &[];
+    }
+
+    /// The master's connection.
+    pub(super) fn conn(&self) -> ConnId {
+        self.conn
+    }
+}
+
+fn length_of(parts: &[Bytes]) -> usize {
+    parts.iter().map(Bytes::len).sum()
+}
+
+/// The id by which agents know a master.
+pub(super) fn session(conn: ConnId) -> Session {
+    Session(conn.0 as u64)
+}
+
+/// Answers up to this length are copied into one buffer.
+const SHORT_ANSWER_BYTES_MAX: usize = 512;
+/// How much of an unknown command is shown.
+const SHOWN_BYTES_MAX: usize = 60;
+/// How many commands of one master may wait for their answers.
+const OWED_ANSWERS_MAX: usize = 1024;
+
+/// Counts and logs a line that was not understood.
+fn note_bad_line(bad_lines: &mut u64, conn: ConnId, what: &str) {
+    if seldom::should_log(bad_lines) {
+        warn!("master: bad line conn={} what=\"{what}\" so_far={bad_lines}", conn.0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn answers_that_wait_for_an_earlier_one_delay_further_commands() {
+        let mut answers = Answers::new(ReplyFraming::Newline);
+        answers.expect();
+        answers.expect();
+        assert!(answers.may_go_on());
+        answers.answer(1, vec![Bytes::from(vec![b'x'; UNREAD_ANSWER_BYTES_MAX])]);
+        assert!(answers.may_go_on(), "as much as may wait");
+        answers.expect();
+        answers.answer(2, vec![Bytes::from_static(b"y")]);
+        assert!(!answers.may_go_on());
+        assert!(answers.queue.is_empty(), "the first has not been answered");
+        answers.answer(0, vec![Bytes::from_static(b"first")]);
+        assert_eq!(answers.queue.front(), Some(Bytes::from_static(b"first\n")));
+        let waiting = answers.queue.bytes();
+        answers.queue.advance(waiting);
+        assert!(answers.may_go_on(), "nothing is owed and all has been read");
+    }
+}

@@ -1,0 +1,321 @@
+//! The role of a member of an overlay: a chatroom whose messages travel along a sparse graph instead of over links to all servers.
+//!
+//! It hosts the same chatroom as a lab's server, and a node (membership, broadcast, the table of live servers) whose links are connections of an agent. Lines that
+//! the chatroom sends to everyone become a broadcast, and a broadcast that arrives becomes lines for the chatroom. Programs use the node through the master port
+//! (`commands`): they join, list the neighbours, watch and send. Sessions that watch get changes of neighbours and broadcasts in the order in which they happened.
+
+mod commands;
+mod contacts;
+mod joining;
+mod joins;
+mod links;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use log::{info, warn};
+use ovid_agent::grid::{BoxAddress, Grid};
+use ovid_agent::time::Time;
+use ovid_agent::wire::{Messages, PeerLine, msg_prefix};
+use ovid_agent::{AgentBytes, Audience, Input, NetworkEvent, Output, Peer, seldom};
+use ovid_overlay::{LinkedNode, NodeEvent, NodeSetup, Options, OverlayEvent, Place, Service, ServiceOptions};
+
+use self::contacts::Contacts;
+use self::joins::{Absent, Joins};
+use super::chatroom::CHATROOM;
+use super::core::{Core, Role, SessionOutput};
+use super::hosting::Waiting;
+use super::master::Batch;
+use super::outputs::{ConnId, ListenerId};
+use super::settings::Settings;
+
+/// What a member of an overlay is made from.
+#[derive(Clone, Debug)]
+pub struct OverlaySetup {
+    /// Its number, and how many servers there may be.
+    pub grid: Grid,
+    /// The address at which other servers reach it, which is also its name.
+    pub address: BoxAddress,
+    /// The servers that it asks to let it in, in this order.
+    pub contacts: Vec<BoxAddress>,
+    /// The parameters of the overlay.
+    pub options: Options,
+    /// Larger at each start of this server, for instance the time in milliseconds since 1970.
+    pub incarnation: u64,
+    /// The seed of its random source.
+    pub seed: u64,
+}
+
+/// The state of a member of an overlay.
+#[derive(Debug)]
+pub(super) struct OverlayRole {
+    grid: Grid,
+    address: BoxAddress,
+    node: OverlayNode,
+    /// The port for links, which the host has opened.
+    entrance: Option<ListenerId>,
+    /// The names of links in traces.
+    link_labels: BTreeMap<BoxAddress, String>,
+    /// The contacts that it was started with.
+    first_contacts: Vec<BoxAddress>,
+    /// How long a request of the node may take.
+    timeout: Duration,
+    joins: Joins,
+    absent: Absent,
+    /// Contacts that are known by name.
+    contacts: Contacts,
+    /// Sessions that get the changes of neighbours and direct messages.
+    watchers: BTreeSet<ConnId>,
+    /// Sessions among them that also get broadcasts.
+    broadcast_watchers: BTreeSet<ConnId>,
+    misunderstood: u64,
+    bad_lines: u64,
+}
+
+/// The node as a server hosts it.
+type OverlayNode = LinkedNode<Service<BoxAddress>>;
+
+/// The number of the node among the agents. No server has it.
+const NODE: Peer = Peer(u32::MAX - 1);
+/// The name of the overlay of all servers, which keeps other programs away.
+const OVERLAY: &str = "ovid server";
+
+/// How much longer than a line a broadcast may be: it carries all lines of one read, and the first of them may have begun in the read before.
+const BATCH_BYTES: usize = 128 << 10;
+/// How much longer than a broadcast a frame may be: neighbours send each other several missed broadcasts at once.
+const ANSWER_BYTES: usize = 512 << 10;
+/// The longest message of a server that is no neighbour: some hundred addresses.
+const ONE_SHOT_BYTES_MAX: usize = 16 << 10;
+
+impl OverlaySetup {
+    fn into_role(self, payload_bytes_max: usize) -> OverlayRole {
+        let Self { grid, address, contacts, options, incarnation, seed } = self;
+        let mut service = ServiceOptions::default();
+        service.broadcast.tree.payload_bytes_max = payload_bytes_max;
+        let service = Service::new(address, grid.id().0, incarnation, service);
+        let timeout = options.timeout;
+        let node = NodeSetup {
+            address,
+            overlay: OVERLAY.to_owned(),
+            options,
+            tls: false,
+            message_bytes_max: payload_bytes_max + ANSWER_BYTES,
+            one_shot_bytes_max: ONE_SHOT_BYTES_MAX,
+            seed,
+        };
+        OverlayRole {
+            grid,
+            address,
+            first_contacts: contacts,
+            timeout,
+            joins: Joins::default(),
+            absent: Absent::default(),
+            contacts: Contacts::default(),
+            node: LinkedNode::new(Place(0), node, service),
+            entrance: None,
+            link_labels: BTreeMap::new(),
+            watchers: BTreeSet::new(),
+            broadcast_watchers: BTreeSet::new(),
+            misunderstood: 0,
+            bad_lines: 0,
+        }
+    }
+}
+
+impl OverlayRole {
+    /// Whether this server has no neighbours.
+    fn is_alone(&self) -> bool {
+        self.node.membership().active().next().is_none()
+    }
+
+    fn refuse_broadcast(&mut self, why: &str) {
+        if seldom::should_log(&mut self.misunderstood) {
+            warn!("overlay: broadcast refused why=\"{why}\" so_far={}", self.misunderstood);
+        }
+    }
+}
+
+impl Role for OverlayRole {
+    fn agent_of_session(&self, _: ConnId) -> Option<Peer> {
+        Some(CHATROOM)
+    }
+
+    fn agent_name(&self, _: Peer) -> &'static str {
+        "chatroom"
+    }
+
+    fn command(core: &mut Core<Self>, batch: &mut Batch<'_>, line: &[u8], _: Option<Peer>, now: Time) {
+        core.overlay_command(batch, line, now);
+    }
+
+    fn session_closed(core: &mut Core<Self>, conn: ConnId) {
+        core.role.watchers.remove(&conn);
+        core.role.broadcast_watchers.remove(&conn);
+    }
+
+    fn holds_back(core: &Core<Self>, _: ConnId, now: Time) -> bool {
+        core.connections.is_congested(now)
+    }
+
+    fn link_accepted(core: &mut Core<Self>, now: Time) -> ConnId {
+        core.accept_neighbour(now)
+    }
+
+    fn network_event(core: &mut Core<Self>, _: Peer, event: NetworkEvent<'_>, now: Time) {
+        core.with_node(now, |node| node.on_event(now, event).is_none());
+    }
+
+    fn carry_out(core: &mut Core<Self>, _: Peer, output: Output<AgentBytes>, now: Time) {
+        // The chatroom has no other outputs.
+        if let Output::Lines { to: Audience::Everyone, lines } = output {
+            core.broadcast(&lines, now);
+        }
+    }
+
+    fn deliver_waiting(core: &mut Core<Self>, agent: Peer, waiting: Waiting, now: Time) {
+        match waiting {
+            Waiting::Start => core.start_agent(agent, now),
+            Waiting::Network(outcome) => core.deliver_outcome(agent, outcome, now),
+            // Nothing else waits for a chatroom and a node.
+            _ => {}
+        }
+    }
+
+    fn timeout(core: &mut Core<Self>, now: Time) {
+        if core.role.deadline().is_none_or(|deadline| now < deadline) {
+            return;
+        }
+        core.with_node(now, |node| node.timeout(now));
+        core.look_up_contacts(now);
+        core.carry_out_joins(now);
+        core.give_up_the_stuck(now);
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        [self.node.deadline(), self.joins.deadline(), self.contacts.deadline()].into_iter().flatten().min()
+    }
+}
+
+impl Core<OverlayRole> {
+    pub(super) fn of_overlay(
+        settings: Settings,
+        setup: OverlaySetup,
+        log_bytes_max: usize,
+        now: Time,
+    ) -> Self {
+        let (contacts, own, address) = (setup.contacts.clone(), setup.grid.id(), setup.address);
+        let carries = setup.options.dialect.port(OVERLAY, false);
+        let payload_bytes_max = settings.links.line_bytes_max + BATCH_BYTES;
+        let queue_bytes_max = settings.links.queue_bytes_max;
+        let mut core = Self::new(settings, setup.into_role(payload_bytes_max), now);
+        core.connections.allow_queues_of(queue_bytes_max);
+        let port = Place(0).port();
+        core.role.entrance = core.connections.adopt(NODE, port, address.socket(), carries, &mut core.outputs);
+        core.role.node.trace(core.tracing.is_on());
+        core.host_chatroom(own, log_bytes_max, true);
+        core.with_node(now, |node| node.start(now));
+        for contact in contacts {
+            core.ask_contact(contact, now);
+        }
+        core.work(now);
+        core
+    }
+
+    /// Gives the node an input, carries out its requests, and handles the events that it causes.
+    fn with_node<T>(&mut self, now: Time, act: impl FnOnce(&mut OverlayNode) -> T) -> T {
+        let result = self.with_node_alone(now, act);
+        while let Some(event) = self.role.node.next_event() {
+            self.handle_node_event(event, now);
+        }
+        result
+    }
+
+    /// Gives the node an input, and carries out its requests. Its events are handled after the next input.
+    fn with_node_alone<T>(&mut self, now: Time, act: impl FnOnce(&mut OverlayNode) -> T) -> T {
+        let result = act(&mut self.role.node);
+        self.trace_node(now);
+        while let Some(request) = self.role.node.next_request() {
+            self.carry_out_for_node(request, now);
+        }
+        result
+    }
+
+    fn handle_node_event(&mut self, event: NodeEvent, now: Time) {
+        let event = match event {
+            NodeEvent::Layer(event) => event,
+            NodeEvent::Unreachable(peer) => return self.note_unreachable(peer),
+        };
+        match event {
+            OverlayEvent::LinkUp(peer) => {
+                info!("overlay: link up peer={peer}");
+                self.note_joined(peer);
+                self.notify_watchers(|| format!("link_up {peer}"));
+            }
+            OverlayEvent::LinkDown(peer, reason) => {
+                info!("overlay: link down peer={peer} why=\"{reason}\"");
+                self.notify_watchers(|| format!("link_down {peer} {}", reason.to_string().replace(' ', "_")));
+            }
+            OverlayEvent::Direct(from, bytes) => {
+                self.notify_watchers(|| format!("message {from} {}", STANDARD.encode(&bytes)));
+            }
+            OverlayEvent::Delivered(broadcast) => self.received_broadcast(&broadcast.payload, now),
+        }
+    }
+
+    /// Sends a line to the sessions that watch. The line is made only if there are any.
+    fn notify_watchers(&mut self, line: impl FnOnce() -> String) {
+        if !self.role.watchers.is_empty() {
+            let line = Bytes::from(line());
+            let lines = self.role.watchers.iter().map(|conn| SessionOutput::Line(*conn, line.clone()));
+            self.session_outputs.extend(lines);
+        }
+    }
+
+    /// A broadcast carries lines of one server for the chatroom.
+    fn received_broadcast(&mut self, lines: &Bytes, now: Time) {
+        let role = &mut *self.role;
+        let first = lines.split(|byte| *byte == b'\n').next().unwrap_or_default();
+        let sender = match PeerLine::parse(first) {
+            Ok(line) => line.sender(),
+            Err(error) => {
+                if seldom::should_log(&mut role.misunderstood) {
+                    warn!("overlay: broadcast not understood why=\"{error}\" so_far={}", role.misunderstood);
+                }
+                return;
+            }
+        };
+        for conn in &role.broadcast_watchers {
+            let each = lines.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
+            self.session_outputs.extend(each.map(|line| SessionOutput::Line(*conn, lines.slice_ref(line))));
+        }
+        let mut bad_lines = 0;
+        let prefix = msg_prefix(sender);
+        let lines = Messages::new(lines, sender, &prefix, &mut bad_lines);
+        self.deliver(CHATROOM, Input::Lines { from: Peer(u32::from(sender.0)), lines }, now);
+        self.role.bad_lines += bad_lines;
+    }
+
+    /// The chatroom sends lines to everyone.
+    fn broadcast(&mut self, lines: &Bytes, now: Time) {
+        if !self.role.node.has_broadcasts() {
+            return self.role.refuse_broadcast("nodes of gen_hypar talk to their neighbours only");
+        }
+        let sent = self.with_node_alone(now, |node| {
+            node.act(now, |service, sends| service.broadcast(now, lines, sends))
+        });
+        if let Err(refused) = sent {
+            self.role.refuse_broadcast(&refused.to_string());
+        }
+    }
+
+    /// Leaves the overlay, so that the other servers need not detect the end of this one.
+    pub(super) fn leave(&mut self, now: Time) {
+        self.with_node(now, |node| {
+            node.act(now, |service, sends| service.leave(now, sends));
+            node.leave(now);
+        });
+    }
+}

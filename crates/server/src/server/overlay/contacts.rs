@@ -1,0 +1,82 @@
+//! Contacts that are known by host name. The membership knows addresses only, so names are looked up first. They are looked up again as long as this server has no
+//! neighbours, since the contacts may have moved.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use ovid_agent::grid::BoxAddress;
+use ovid_agent::time::Time;
+
+/// The first pause between two look-ups of one name, and the longest.
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// All contacts that are known by name.
+#[derive(Debug, Default)]
+pub(super) struct Contacts(BTreeMap<BoxAddress, Contact>);
+
+#[derive(Clone, Copy, Debug)]
+struct Contact {
+    /// When its name is looked up next.
+    at: Time,
+    pause: Duration,
+    /// It has not been found yet. Then it is asked even if this server has neighbours.
+    is_new: bool,
+}
+
+impl Contacts {
+    pub(super) fn add(&mut self, contact: BoxAddress, now: Time) {
+        self.0.insert(contact, Contact { at: now, pause: PAUSE_MIN, is_new: true });
+    }
+
+    /// When the next look-up is due.
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.0.values().map(|contact| contact.at).min()
+    }
+
+    /// The hosts that are to be looked up now.
+    pub(super) fn due(&mut self, now: Time, is_alone: bool) -> Vec<IpAddr> {
+        let mut hosts = Vec::new();
+        for (name, contact) in self.0.iter_mut().filter(|(_, contact)| contact.at <= now) {
+            if is_alone || contact.is_new {
+                hosts.push(name.ip());
+                contact.at = now + contact.pause;
+                contact.pause = (contact.pause * 2).min(PAUSE_MAX);
+            } else {
+                (contact.at, contact.pause) = (now + PAUSE_MAX, PAUSE_MIN);
+            }
+        }
+        hosts
+    }
+
+    /// The contacts on a host that was found, if they are to be asked.
+    pub(super) fn found(&mut self, host: IpAddr, is_alone: bool) -> Vec<BoxAddress> {
+        let there = self.0.iter_mut().filter(|(name, _)| name.ip() == host);
+        there
+            .filter_map(|(name, contact)| (std::mem::take(&mut contact.is_new) || is_alone).then_some(*name))
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_is_looked_up_until_it_is_found_and_again_while_there_are_no_neighbours() {
+        let contact = BoxAddress::read("a.example:3001").expect("a name");
+        let (mut contacts, now) = (Contacts::default(), Time::ZERO);
+        contacts.add(contact, now);
+        assert_eq!(contacts.due(now, false), [contact.ip()]);
+        assert!(contacts.due(now, false).is_empty());
+        assert_eq!(contacts.due(now + PAUSE_MIN, false), [contact.ip()]);
+        assert_eq!(contacts.found(contact.ip(), false), [contact]);
+        assert!(contacts.found(contact.ip(), false).is_empty(), "it has been asked");
+        let later = now + PAUSE_MAX;
+        assert!(contacts.due(later, false).is_empty(), "there are neighbours");
+        assert_eq!(contacts.deadline(), Some(later + PAUSE_MAX));
+        assert_eq!(contacts.due(later + PAUSE_MAX, true), [contact.ip()]);
+        assert_eq!(contacts.found(contact.ip(), true), [contact]);
+    }
+}

@@ -1,0 +1,145 @@
+//! The `join` commands of masters, and servers that have been absent for so long that the node forgets them.
+//!
+//! **Problem.** A contact always accepts a new neighbour, and drops another one for it. If a program answered each `link_down` with a `join` on every server, the
+//! servers would replace neighbours all the time.
+//!
+//! **Invariants.** The first `join` is carried out at once, further ones at growing intervals. A server without neighbours never waits. For each `join`, the
+//! sessions that watch get `link_up` or `join_failed`. A server whose address has refused connections for a long time is no longer dialled, unless this server
+//! was started with it as a contact.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use ovid_agent::grid::BoxAddress;
+use ovid_agent::time::Time;
+
+/// The joins that masters have asked for.
+#[derive(Debug, Default)]
+pub(super) struct Joins {
+    /// Joins that wait, each contact once.
+    waiting: VecDeque<BoxAddress>,
+    /// When the next join may start, and the interval after it.
+    next_at: Time,
+    pause: Duration,
+    /// Contacts that have been asked, and when each join will have failed.
+    pub(super) asked: BTreeMap<BoxAddress, Time>,
+}
+
+/// Since when each address has refused connections.
+#[derive(Debug, Default)]
+pub(super) struct Absent(BTreeMap<BoxAddress, Time>);
+
+/// The first interval between two joins. Each interval is twice as long as the one before.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+/// The longest interval. After this long without a join the intervals start again at the shortest.
+const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// How many joins may wait.
+const WAITING_MAX: usize = 1024;
+/// How long a server may refuse connections before it is forgotten. A restart takes much less.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
+/// How many absent servers are remembered.
+const ABSENT_MAX: usize = 1024;
+
+impl Joins {
+    /// Adds a join. `false` if too many wait.
+    pub(super) fn ask(&mut self, contact: BoxAddress) -> bool {
+        if self.waiting.contains(&contact) {
+            return true;
+        }
+        let fits = self.waiting.len() < WAITING_MAX;
+        if fits {
+            self.waiting.push_back(contact);
+        }
+        fits
+    }
+
+    /// Takes the next contact to be asked now. There is no interval if the server is `alone`.
+    pub(super) fn next(&mut self, alone: bool, now: Time) -> Option<BoxAddress> {
+        if now < self.next_at && !alone {
+            return None;
+        }
+        let contact = self.waiting.pop_front()?;
+        let quiet = now.since(self.next_at) >= PAUSE_MAX;
+        self.pause = if quiet { PAUSE_MIN } else { (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX) };
+        self.next_at = now + self.pause;
+        Some(contact)
+    }
+
+    /// Takes a contact that has not answered in time.
+    pub(super) fn next_late(&mut self, now: Time) -> Option<BoxAddress> {
+        let late = self.asked.iter().find(|(_, at)| **at <= now).map(|(contact, _)| *contact)?;
+        self.asked.remove(&late);
+        Some(late)
+    }
+
+    /// When the next join starts or fails.
+    pub(super) fn deadline(&self) -> Option<Time> {
+        let next = (!self.waiting.is_empty()).then_some(self.next_at);
+        self.asked.values().copied().chain(next).min()
+    }
+}
+
+impl Absent {
+    /// The server has become a neighbour.
+    pub(super) fn forget(&mut self, address: BoxAddress) {
+        self.0.remove(&address);
+    }
+
+    /// An address has refused a connection. `true` if it has done so for a long time.
+    pub(super) fn note(&mut self, address: BoxAddress, now: Time) -> bool {
+        if self.0.len() >= ABSENT_MAX && !self.0.contains_key(&address) {
+            let latest = self.0.iter().max_by_key(|(_, since)| **since).map(|(address, _)| *address);
+            if let Some(latest) = latest {
+                self.0.remove(&latest);
+            }
+        }
+        now.since(*self.0.entry(address).or_insert(now)) >= FORGOTTEN_AFTER
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn address(port: u16) -> BoxAddress {
+        format!("10.0.0.1:{port}").parse().expect("valid")
+    }
+
+    #[test]
+    fn consecutive_joins_are_carried_out_at_growing_intervals() {
+        let (mut joins, mut now, mut carried_out) = (Joins::default(), Time::ZERO, Vec::new());
+        while now < Time::ZERO + Duration::from_secs(40) {
+            assert!(joins.ask(address(1)) && joins.ask(address(2)));
+            if joins.next(false, now).is_some() {
+                carried_out.push(now.since(Time::ZERO).as_millis());
+            }
+            now = now + Duration::from_millis(1);
+        }
+        assert_eq!(carried_out, [0, 100, 300, 700, 1_500, 3_100, 6_300, 12_700, 22_700, 32_700]);
+        assert_eq!(joins.next(false, now), None);
+        assert!(joins.next(true, now).is_some(), "a server without neighbours does not wait");
+        joins.waiting.clear();
+        now = now + Duration::from_secs(60);
+        assert!(joins.ask(address(1)) && joins.next(false, now).is_some());
+        assert_eq!(joins.next_at, now + PAUSE_MIN);
+    }
+
+    #[test]
+    fn joins_that_wait_are_bounded() {
+        let mut joins = Joins::default();
+        let taken = (1..3_000).filter(|port| joins.ask(address(*port))).count();
+        assert_eq!(taken, WAITING_MAX);
+        assert!(joins.ask(address(1)), "it waits already");
+    }
+
+    #[test]
+    fn servers_are_absent_since_their_first_refusal() {
+        let (mut absent, start) = (Absent::default(), Time::ZERO);
+        assert!(!absent.note(address(1), start));
+        for port in 2..5_000 {
+            assert!(!absent.note(address(port), start + Duration::from_secs(599)));
+        }
+        assert!(absent.note(address(1), start + FORGOTTEN_AFTER));
+        assert!(absent.0.len() <= ABSENT_MAX);
+    }
+}

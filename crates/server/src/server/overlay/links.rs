@@ -1,0 +1,94 @@
+//! The links of the node, which are connections of an agent: accepting and dialling them, and what a trace shows of them.
+
+use std::net::{Ipv4Addr, SocketAddr};
+
+use ovid_agent::grid::ServerId;
+use ovid_agent::time::Time;
+use ovid_agent::{Conn, NetworkRequest};
+use ovid_overlay::MeshRecord;
+use ovid_trace::What;
+
+use super::{NODE, OverlayRole};
+use crate::server::core::Core;
+use crate::server::network::conn_id;
+use crate::server::outputs::{Action, ConnId};
+
+/// The host reports no address for connections at the port for other servers.
+const UNKNOWN: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
+
+impl Core<OverlayRole> {
+    /// A connection came in. It is closed at once if there is no room.
+    pub(super) fn accept_neighbour(&mut self, now: Time) -> ConnId {
+        let accepted =
+            self.role.entrance.and_then(|entrance| self.accepted_for_agent(entrance, UNKNOWN, now));
+        accepted.unwrap_or_else(|| {
+            let conn = self.outputs.new_conn();
+            self.outputs.act(Action::Close(conn));
+            conn
+        })
+    }
+
+    /// Carries out a request of the node. Its port is open from the start, and it sends no datagrams.
+    pub(super) fn carry_out_for_node(&mut self, request: NetworkRequest, now: Time) {
+        match request {
+            NetworkRequest::Connect { token, to, stream } => {
+                if let Some(conn) = self.connect(NODE, token, to, stream.framing, now) {
+                    self.outputs.act(Action::Dial { conn, address: to });
+                }
+            }
+            NetworkRequest::Frames { conn, bytes } => self.send_bytes(NODE, conn, bytes, now),
+            NetworkRequest::HangUp { conn } => self.hang_up(NODE, conn, now),
+            _ => {}
+        }
+    }
+
+    /// Gives up the neighbours that have taken nothing for a long time, if nothing else would show that they are dead.
+    pub(super) fn give_up_the_stuck(&mut self, now: Time) {
+        let Some(limit) = self.role.node.stuck_after() else { return };
+        for conn in self.connections.stuck(now, limit) {
+            self.outputs.act(Action::Close(conn));
+            self.connection_failed(conn, "it takes nothing", now);
+        }
+    }
+
+    /// The links that are up. The numbers only distinguish them.
+    pub(in crate::server) fn links_of_overlay(&self) -> Vec<(ServerId, ConnId)> {
+        let number = |conn: Conn| ServerId(u16::try_from(conn.0 % (1 << 16)).expect("16 bits"));
+        let mut links: Vec<_> = self.role.node.links_up().map(|conn| (number(conn), conn_id(conn))).collect();
+        links.sort_unstable();
+        links
+    }
+
+    /// Writes what the node has recorded into the trace.
+    pub(super) fn trace_node(&mut self, now: Time) {
+        if !self.tracing.is_on() {
+            return self.role.node.trace(false);
+        }
+        while let Some(record) = self.role.node.next_record() {
+            let (labels, connections) = (&mut self.role.link_labels, &self.connections);
+            let what = match record {
+                MeshRecord::Up(peer, conn) => {
+                    let label = connections.get(conn_id(conn)).map(|connection| connection.label.clone());
+                    let link = label.unwrap_or_default();
+                    labels.insert(peer, link.clone());
+                    What::Up { peer: peer.to_string(), link }
+                }
+                MeshRecord::Down(peer, why) => {
+                    let link = labels.remove(&peer).unwrap_or_default();
+                    What::Down { peer: peer.to_string(), link, why: why.to_string() }
+                }
+                MeshRecord::Unreachable(peer) => What::Note { text: format!("cannot reach {peer}") },
+                MeshRecord::Sent { to, kind, text } => {
+                    let link = labels.get(&to).cloned().unwrap_or_default();
+                    What::Send { to: to.to_string(), link, kind: kind.to_owned(), text, id: None }
+                }
+                MeshRecord::Received { from, kind, text } => {
+                    let link = labels.get(&from).cloned().unwrap_or_default();
+                    What::Receive { from: from.to_string(), link, kind: kind.to_owned(), text, id: None }
+                }
+                MeshRecord::Note(text) => What::Note { text },
+            };
+            self.tracing.note(now, || what);
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! What a server is configured with when it starts.
+
+use std::time::Duration;
+
+use ovid_agent::grid::BoxAddress;
+
+use super::link_manager::{LinkSettings, Roster};
+
+/// The settings of a server, whatever it is for.
+#[derive(Debug, Clone)]
+pub struct Settings {
+    /// The settings of the links.
+    pub links: LinkSettings,
+    /// How answers to masters are framed.
+    pub reply_framing: ReplyFraming,
+    /// How many masters may be connected at a time.
+    pub masters_max: usize,
+    /// How many connections agents may have at a time with clients and servers outside of the grid.
+    pub connections_max: usize,
+    /// Whether events are kept for [`Server::next_event`](super::Server::next_event).
+    pub tracing: bool,
+}
+
+impl Settings {
+    /// The settings of a server without links and masters.
+    pub(super) fn embedded(address: BoxAddress, connections_max: usize) -> Self {
+        let never = Duration::from_secs(24 * 60 * 60);
+        let links = LinkSettings {
+            roster: Roster::of_box(address),
+            heartbeat: never,
+            silence_max: never * 2,
+            line_bytes_max: 0,
+            queue_bytes_max: 0,
+            strangers_max: 0,
+        };
+        let reply_framing = ReplyFraming::default();
+        Self { links, reply_framing, masters_max: 0, connections_max, tracing: false }
+    }
+}
+
+/// How a master tells where an answer ends.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ReplyFraming {
+    /// A newline ends each answer.
+    #[default]
+    Newline,
+    /// Each answer begins with its length in decimal and a dash, and has no newline: `9-alive 0,1` (the lab's 2018 edition).
+    Length,
+}

@@ -1,0 +1,138 @@
+//! Long computations of agents, commands of their hosts, and requests to HTTP servers. Each agent has one worker, which
+//! runs computations one after the other; commands and requests run at the same time. Their durations are drawn.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use ovid_agent::compute::compute;
+use ovid_agent::rng::Rng;
+use ovid_agent::time::Time;
+use ovid_agent::{CommandExit, CommandResult, Done, Fetch, HostCommand, HttpResponse, Input, Peer, Work};
+use ovid_trace::What;
+
+use super::{Agent, Event, World, mark};
+use crate::host_work::HostWork;
+
+/// The workers of all agents that have requested a computation.
+#[derive(Debug)]
+pub(super) struct Workers {
+    /// The random source for the durations.
+    rng: Rng,
+    of: BTreeMap<Peer, Worker>,
+    host_work: HostWork<Peer>,
+    /// The commands and requests that run: the token of each and its result.
+    running: BTreeMap<(Peer, u64), (u64, Done)>,
+    started: u64,
+}
+
+#[derive(Debug)]
+struct Worker {
+    works: VecDeque<(u64, Work)>,
+    /// When it has finished all of them.
+    free_at: Time,
+}
+
+impl Workers {
+    pub(super) fn new(rng: Rng) -> Self {
+        let (host_work, running) = (HostWork::default(), BTreeMap::new());
+        Self { rng, of: BTreeMap::new(), host_work, running, started: 0 }
+    }
+}
+
+impl<A: Agent> World<A> {
+    /// Decides what the commands of agents do ([`Work::Run`](ovid_agent::Work::Run)): `run` gets the agent and its
+    /// command, and returns the result. Without this, each command exits with status 0 and writes nothing.
+    ///
+    /// A command takes as long as a computation. One that times out takes as long as it may.
+    pub fn run_commands_by(
+        &mut self,
+        run: impl FnMut(Peer, &HostCommand) -> CommandResult + Send + Sync + 'static,
+    ) {
+        self.workers.host_work.run_by(run);
+    }
+
+    /// Decides how HTTP servers answer agents ([`Work::Fetch`](ovid_agent::Work::Fetch)): `answer` gets the agent and its
+    /// request, and returns the response, or why there is none. Without this, no HTTP server runs.
+    pub fn answer_fetches_by(
+        &mut self,
+        answer: impl FnMut(Peer, &Fetch) -> Result<HttpResponse, String> + Send + Sync + 'static,
+    ) {
+        self.workers.host_work.answer_by(answer);
+    }
+
+    /// Carries out [`Output::Compute`](ovid_agent::Output::Compute).
+    pub(super) fn start_work(&mut self, peer: Peer, token: u64, work: Work) {
+        self.digest(mark::COMPUTE, peer, token);
+        let incarnation = self.node(peer).incarnation;
+        let takes = self.settings.computing.draw(&mut self.workers.rng);
+        if let Some(done) = self.workers.host_work.result(peer, &work) {
+            let killed_after = match (&work, &done) {
+                (Work::Run(command), Done::Ran(result)) if result.exit == CommandExit::TimedOut => {
+                    command.time_max
+                }
+                _ => None,
+            };
+            self.workers.started += 1;
+            let number = self.workers.started;
+            self.workers.running.insert((peer, number), (token, done));
+            return self.push(self.now + killed_after.unwrap_or(takes), Event::Ran { peer, number });
+        }
+        let idle = Worker { works: VecDeque::new(), free_at: self.now };
+        let worker = self.workers.of.entry(peer).or_insert(idle);
+        worker.works.push_back((token, work));
+        worker.free_at = worker.free_at.max(self.now) + takes;
+        let at = worker.free_at;
+        self.push(at, Event::Computed { peer, incarnation });
+    }
+
+    pub(super) fn computed(&mut self, peer: Peer, incarnation: u32) {
+        let event = Event::Computed { peer, incarnation };
+        if self.node(peer).incarnation != incarnation || self.hold(peer, event) {
+            return;
+        }
+        let Some((token, work)) = self.workers.of.get_mut(&peer).and_then(|worker| worker.works.pop_front())
+        else {
+            return;
+        };
+        let done = compute(&work);
+        self.digest(mark::COMPUTED, peer, token);
+        if let Done::Hash(text) | Done::Failed(text) = &done {
+            self.digest.bytes(text.as_bytes());
+        }
+        self.trace_event(peer, |_| What::Note { text: format!("work {token} is done") });
+        self.apply_input(peer, Input::Computed { token, done });
+    }
+
+    pub(super) fn ran(&mut self, peer: Peer, number: u64) {
+        let is_held = self.hold(peer, Event::Ran { peer, number });
+        if is_held {
+            return;
+        }
+        // Those of a crashed agent were removed.
+        let Some((token, done)) = self.workers.running.remove(&(peer, number)) else { return };
+        self.digest(mark::COMPUTED, peer, token);
+        let text = match &done {
+            Done::Ran(result) => {
+                self.digest.bytes(&result.output);
+                format!("command {token}: {}", result.exit)
+            }
+            Done::Fetched(response) => {
+                self.digest.bytes(&response.body);
+                format!("request {token}: status {}", response.status)
+            }
+            Done::Failed(why) => {
+                self.digest.bytes(why.as_bytes());
+                format!("request {token}: {why}")
+            }
+            Done::Selected(_) => unreachable!("the simulated world has no database"),
+            Done::Hash(_) | Done::Matches(_) => unreachable!("computations have a worker"),
+        };
+        self.trace_event(peer, |_| What::Note { text });
+        self.apply_input(peer, Input::Computed { token, done });
+    }
+
+    /// Drops the computations, commands and requests of a crashed agent.
+    pub(super) fn crash_worker(&mut self, peer: Peer) {
+        self.workers.of.remove(&peer);
+        self.workers.running.retain(|(of, _), _| *of != peer);
+    }
+}

@@ -1,0 +1,367 @@
+//! HTTP requests to agents. The world's user plays the clients, and the world does what a host does: it checks requests, limits them,
+//! and answers in place of an agent that takes too long.
+//!
+//! Each request has a connection of its own, which loses nothing. A pause of the agent delays the request. A crash ends the connection,
+//! and what is on the way to the client is lost, unless the failure model is [`FailureModel::Send`].
+
+mod client;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use ovid_agent::time::Time;
+use ovid_agent::{
+    Agent, Exchange, HttpRequest, HttpResponse, HttpSettings, NetworkEvent, Peer, PortId, QUEUE_BYTES_MAX,
+};
+use ovid_trace::What;
+
+pub use self::client::{HttpOutcome, HttpReply, RequestId, SentRequest};
+use super::{DIALLING_LIMIT, OUTSIDE, PendingEvent};
+use crate::FailureModel;
+use crate::world::{Event, World, mark};
+
+/// The requests whose clients still wait, and those that agents still answer.
+#[derive(Debug, Default)]
+pub(in crate::world) struct HttpCalls {
+    open: BTreeMap<RequestId, Call>,
+    made: u32,
+}
+
+#[derive(Debug)]
+struct Call {
+    sent: Arc<SentRequest>,
+    stage: Stage,
+    /// When the request arrives, unless a fault delays it.
+    arrives: Time,
+    /// When the host answers in place of the agent, or because the port is still full.
+    late_at: Option<Time>,
+    /// Whether the client has given up.
+    given_up: bool,
+    /// The parts of the response on their way to the client, in order.
+    parts: VecDeque<Part>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// The request is on its way.
+    Travelling,
+    /// The request has arrived, and the agent is paused or has as many requests as its port permits.
+    Waiting,
+    /// The agent has the request and has not answered yet.
+    Asked,
+    /// The agent has begun a response that is still open.
+    Answering,
+    /// The whole response is on its way.
+    Answered,
+}
+
+#[derive(Debug)]
+struct Part {
+    arrives: Time,
+    outcome: HttpOutcome,
+    /// Its id in traces; `None` if the agent's server did not send it.
+    id: Option<u64>,
+}
+
+impl Call {
+    fn is_at(&self, agent: Peer, port: u16) -> bool {
+        (self.sent.to, self.sent.port) == (agent, port)
+    }
+
+    /// Whether the agent has to answer, or to continue its answer.
+    fn is_with_agent(&self) -> bool {
+        matches!(self.stage, Stage::Asked | Stage::Answering)
+    }
+}
+
+impl HttpCalls {
+    fn get(&mut self, id: RequestId) -> Option<&mut Call> {
+        self.open.get_mut(&id)
+    }
+
+    /// The request that an agent may answer under this number.
+    fn of(&mut self, agent: Peer, exchange: Exchange) -> Option<(RequestId, &mut Call)> {
+        let id = RequestId(u32::try_from(exchange.0).ok()?);
+        let call = self.open.get_mut(&id)?;
+        (call.sent.to == agent && call.is_with_agent()).then_some((id, call))
+    }
+
+    /// How many requests to this port the agent has and has not answered.
+    fn at_port(&self, agent: Peer, port: u16) -> usize {
+        let is_there = |call: &&Call| call.is_at(agent, port) && call.is_with_agent();
+        self.open.values().filter(is_there).count()
+    }
+
+    /// The first request that waits for this port.
+    fn next_at_port(&self, agent: Peer, port: u16) -> Option<RequestId> {
+        let waits = |call: &Call| call.is_at(agent, port) && call.stage == Stage::Waiting;
+        self.open.iter().find(|(_, call)| waits(call)).map(|(&id, _)| id)
+    }
+}
+
+impl<A: Agent> World<A> {
+    pub(in crate::world) fn http_request_due(&mut self, id: RequestId) {
+        let Some(call) = self.outside.calls.get(id) else { return };
+        if !matches!(call.stage, Stage::Travelling | Stage::Waiting) {
+            return;
+        }
+        let (sent, arrives) = (call.sent.clone(), call.arrives);
+        if !self.is_alive(sent.to) {
+            return match self.settings.failure_model {
+                FailureModel::Rst => self.answer_client(id, HttpOutcome::Refused),
+                // The machine is dead, too. The client tries for a while.
+                FailureModel::Send if self.now < arrives + DIALLING_LIMIT => {
+                    let again = (self.now + TRIED_AGAIN_AFTER).min(arrives + DIALLING_LIMIT);
+                    self.push(again, Event::HttpRequest { request: id });
+                }
+                FailureModel::Send => self.answer_client(id, HttpOutcome::NoAnswer),
+            };
+        }
+        let port = self.outside.endpoints.get(&sent.to).and_then(|endpoint| endpoint.http_port(sent.port));
+        let Some((port, settings)) = port.map(|(port, settings)| (port.clone(), settings.clone())) else {
+            return self.answer_client(id, HttpOutcome::Refused);
+        };
+        self.set_stage(id, Stage::Waiting);
+        if self.hold(sent.to, Event::HttpRequest { request: id }) {
+            return;
+        }
+        let request = match settings.accept(&sent.request, port.at) {
+            Ok(request) => request,
+            Err(response) => return self.answer_client(id, HttpOutcome::Response(response)),
+        };
+        if self.outside.calls.at_port(sent.to, sent.port) < settings.connections_max {
+            self.limit_call(id, settings.time_max);
+            self.deliver_request(id, port.id, &request);
+        } else if self.outside.calls.get(id).is_some_and(|call| call.late_at.is_none()) {
+            self.limit_call(id, settings.time_max);
+        }
+    }
+
+    /// Limits how long a request waits for a place or for its agent.
+    fn limit_call(&mut self, id: RequestId, time_max: Duration) {
+        let late_at = self.now + time_max;
+        if let Some(call) = self.outside.calls.get(id) {
+            call.late_at = Some(late_at);
+            self.push(late_at, Event::HttpLate { request: id });
+        }
+    }
+
+    fn deliver_request(&mut self, id: RequestId, port: PortId, request: &HttpRequest) {
+        let Some(to) = self.outside.calls.get(id).map(|call| call.sent.to) else { return };
+        self.set_stage(id, Stage::Asked);
+        self.figures.messages += 1;
+        self.digest(mark::HTTP_REQUEST, to, u64::from(id.0));
+        self.trace_event(to, |world| What::Receive {
+            from: world.name_of(OUTSIDE),
+            link: id.to_string(),
+            kind: HTTP.to_owned(),
+            text: client::text_of(request),
+            id: None,
+        });
+        self.deliver_event(to, NetworkEvent::HttpRequest { port, exchange: id.exchange(), request });
+    }
+
+    pub(in crate::world) fn http_late(&mut self, id: RequestId) {
+        let now = self.now;
+        let is_late = |call: &&mut Call| call.late_at.is_some_and(|late_at| late_at <= now);
+        let Some(call) = self.outside.calls.get(id).filter(is_late) else { return };
+        let (to, stage) = (call.sent.to, call.stage);
+        let response = match stage {
+            Stage::Waiting => HttpResponse::error(503, "too many requests"),
+            Stage::Asked => HttpSettings::too_late(),
+            Stage::Travelling | Stage::Answering | Stage::Answered => return,
+        };
+        if self.hold(to, Event::HttpLate { request: id }) {
+            return;
+        }
+        self.answer_client(id, HttpOutcome::Response(response));
+        if stage == Stage::Asked {
+            self.queue_event(to, PendingEvent::HttpClosed { exchange: id.exchange() });
+        }
+    }
+
+    /// Carries out [`NetworkRequest::Respond`](ovid_agent::NetworkRequest::Respond).
+    pub(super) fn respond(&mut self, agent: Peer, to: Exchange, mut response: HttpResponse) {
+        let call = self.outside.calls.of(agent, to).filter(|(_, call)| call.stage == Stage::Asked);
+        let (id, is_head) = call.map(|(id, call)| (id, call.sent.request.method == "HEAD")).unzip();
+        if is_head == Some(true) {
+            response.body = Bytes::new();
+            if std::mem::take(&mut response.open) {
+                self.queue_event(agent, PendingEvent::HttpClosed { exchange: to });
+            }
+        }
+        self.continue_exchange(agent, to, id, HttpOutcome::Response(response));
+    }
+
+    /// Carries out [`NetworkRequest::HttpBody`](ovid_agent::NetworkRequest::HttpBody).
+    pub(super) fn continue_response(&mut self, agent: Peer, to: Exchange, bytes: Bytes, last: bool) {
+        let id = self.outside.calls.of(agent, to).filter(|(_, call)| call.stage == Stage::Answering);
+        let id = id.map(|(id, _)| id);
+        self.continue_exchange(agent, to, id, HttpOutcome::Body { bytes, last });
+    }
+
+    fn continue_exchange(&mut self, agent: Peer, to: Exchange, id: Option<RequestId>, outcome: HttpOutcome) {
+        self.digest(mark::HTTP_RESPOND, agent, to.0);
+        outcome.add_to(&mut self.digest);
+        match id {
+            Some(id) => self.answer_client(id, outcome),
+            None => self.trace_event(agent, |_| What::Note {
+                text: format!("answers request {}, for which nobody waits", to.0),
+            }),
+        }
+    }
+
+    /// Sends the client of a request the next part of its answer.
+    fn answer_client(&mut self, id: RequestId, outcome: HttpOutcome) {
+        let Some(call) = self.outside.calls.get(id) else { return };
+        let (agent, is_last) = (call.sent.to, outcome.is_last());
+        let is_sent = matches!(outcome, HttpOutcome::Response(_) | HttpOutcome::Body { .. });
+        let message = is_sent.then_some(self.next_message);
+        if is_sent {
+            self.next_message += 1;
+            self.trace_event(agent, |world| What::Send {
+                to: world.name_of(OUTSIDE),
+                link: id.to_string(),
+                kind: HTTP.to_owned(),
+                text: outcome.to_string(),
+                id: message,
+            });
+        }
+        let queued_bytes = self.put_part(id, outcome, message, Duration::ZERO);
+        self.set_stage(id, if is_last { Stage::Answered } else { Stage::Answering });
+        if queued_bytes > QUEUE_BYTES_MAX && !is_last {
+            self.cut_off(id, "the queue is full");
+            self.queue_event(agent, PendingEvent::HttpClosed { exchange: id.exchange() });
+        }
+    }
+
+    /// Puts the next part of what a client receives on its way. Returns how many bytes are on their way to it.
+    fn put_part(
+        &mut self,
+        id: RequestId,
+        outcome: HttpOutcome,
+        message: Option<u64>,
+        after: Duration,
+    ) -> usize {
+        let mut arrives = self.now + after + self.settings.delay.draw(&mut self.outside.rng);
+        let Some(call) = self.outside.calls.get(id) else { return 0 };
+        if let Some(before) = call.parts.back() {
+            arrives = arrives.max(before.arrives);
+        }
+        call.parts.push_back(Part { arrives, outcome, id: message });
+        let queued_bytes = call.parts.iter().map(|part| part.outcome.bytes_len()).sum();
+        self.push(arrives, Event::HttpPart { request: id });
+        queued_bytes
+    }
+
+    /// Moves a request to its next stage. If its agent is finished with it, the next one that waits for this port gets its turn.
+    fn set_stage(&mut self, id: RequestId, stage: Stage) {
+        let Some(call) = self.outside.calls.get(id) else { return };
+        let was_with_agent = call.is_with_agent();
+        call.stage = stage;
+        if was_with_agent && !call.is_with_agent() {
+            let sent = call.sent.clone();
+            self.admit_next(&sent);
+        }
+    }
+
+    /// Gives the next request that waits for the port of `sent` its turn.
+    fn admit_next(&mut self, sent: &SentRequest) {
+        if let Some(request) = self.outside.calls.next_at_port(sent.to, sent.port) {
+            self.push(self.now, Event::HttpRequest { request });
+        }
+    }
+
+    pub(in crate::world) fn http_part_due(&mut self, id: RequestId) {
+        let now = self.now;
+        let Some(call) = self.outside.calls.get(id) else { return };
+        // What was on its way may have been lost, and replaced by a part that comes later.
+        if call.parts.front().is_none_or(|part| part.arrives > now) {
+            return;
+        }
+        let Some(part) = call.parts.pop_front() else { return };
+        let (sent, given_up) = (call.sent.clone(), call.given_up);
+        if part.outcome.is_last() {
+            self.outside.calls.open.remove(&id);
+        }
+        if given_up {
+            return self.drop_part(sent.to, &part, "the client has given up");
+        }
+        self.digest(mark::HTTP_REPLY, sent.to, u64::from(id.0));
+        self.trace_event(OUTSIDE, |world| match part.id {
+            Some(_) => What::Receive {
+                from: world.name_of(sent.to),
+                link: id.to_string(),
+                kind: HTTP.to_owned(),
+                text: part.outcome.to_string(),
+                id: part.id,
+            },
+            None => What::Note { text: format!("{id}: {}", part.outcome) },
+        });
+        self.happened.replies.push(HttpReply { to: sent, outcome: part.outcome });
+    }
+
+    /// The connection of a client that has given up is closed at the agent.
+    pub(in crate::world) fn http_gone(&mut self, id: RequestId) {
+        let Some(call) = self.outside.calls.get(id) else { return };
+        let sent = call.sent.clone();
+        if self.is_alive(sent.to) && self.hold(sent.to, Event::HttpGone { request: id }) {
+            return;
+        }
+        let Some(call) = self.outside.calls.open.remove(&id) else { return };
+        for part in &call.parts {
+            self.drop_part(sent.to, part, "the client has given up");
+        }
+        if call.is_with_agent() {
+            self.queue_event(sent.to, PendingEvent::HttpClosed { exchange: id.exchange() });
+            self.admit_next(&sent);
+        }
+    }
+
+    /// Ends the requests at an agent that has crashed.
+    pub(super) fn crash_calls(&mut self, agent: Peer) {
+        let is_open = |call: &Call| match call.stage {
+            Stage::Travelling => false,
+            Stage::Answered => call.parts.iter().any(|part| part.id.is_some()),
+            Stage::Waiting | Stage::Asked | Stage::Answering => true,
+        };
+        let theirs = |(_, call): &(&RequestId, &Call)| call.sent.to == agent && is_open(call);
+        let ids: Vec<(RequestId, Stage)> =
+            self.outside.calls.open.iter().filter(theirs).map(|(&id, call)| (id, call.stage)).collect();
+        for (id, stage) in ids {
+            match self.settings.failure_model {
+                FailureModel::Rst => self.cut_off(id, "the sender crashed"),
+                // What has left the machine arrives. After it, the client waits for a while.
+                FailureModel::Send if stage != Stage::Answered => {
+                    self.set_stage(id, Stage::Answered);
+                    self.put_part(id, HttpOutcome::CutOff, None, DIALLING_LIMIT);
+                }
+                FailureModel::Send => {}
+            }
+        }
+    }
+
+    /// Breaks the connection of a request. The parts of the response that are on their way are lost.
+    fn cut_off(&mut self, id: RequestId, why: &'static str) {
+        let Some(call) = self.outside.calls.get(id) else { return };
+        let (agent, parts) = (call.sent.to, std::mem::take(&mut call.parts));
+        for part in &parts {
+            self.drop_part(agent, part, why);
+        }
+        self.set_stage(id, Stage::Answered);
+        self.put_part(id, HttpOutcome::CutOff, None, Duration::ZERO);
+    }
+
+    fn drop_part(&mut self, agent: Peer, part: &Part, why: &'static str) {
+        if let Some(id) = part.id {
+            self.record_drop(agent, OUTSIDE, id, why);
+        }
+    }
+}
+
+/// The kind of these messages in traces.
+const HTTP: &str = "http";
+/// The interval between attempts to connect to a machine that does not answer.
+const TRIED_AGAIN_AFTER: Duration = Duration::from_secs(1);

@@ -1,0 +1,194 @@
+//! The tables of connections. `carrying` holds their behaviour.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use ovid_agent::time::Time;
+use ovid_agent::wire::StreamCutter;
+use ovid_agent::{Conn, Framing, Opening, Peer, PortId};
+
+/// Identifies a connection. Ids are unique within a world.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ConnectionId(pub u32);
+
+impl fmt::Display for ConnectionId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "connection {}", self.0)
+    }
+}
+
+/// One end of a connection, and the direction in which it sends: 0 for the dialler, 1 for the acceptor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::world) struct PipeEnd {
+    pub(in crate::world) pipe: ConnectionId,
+    pub(in crate::world) end: usize,
+}
+
+impl PipeEnd {
+    /// The end that an agent knows by this id.
+    pub(in crate::world) fn of(conn: Conn) -> Self {
+        let pipe = ConnectionId(u32::try_from(conn.0 >> 1).unwrap_or(u32::MAX));
+        Self { pipe, end: usize::from(conn.0 & 1 == 1) }
+    }
+
+    /// The id by which its agent knows this end.
+    pub(super) fn conn(self) -> Conn {
+        Conn(u64::from(self.pipe.0) << 1 | u64::from(self.end == 1))
+    }
+
+    /// The end at the other side.
+    pub(super) fn other(self) -> Self {
+        Self { end: 1 - self.end, ..self }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Pipe {
+    pub(super) ends: [End; 2],
+    /// Nothing arrives before this time.
+    pub(super) stalled_until: Time,
+}
+
+/// One end, with the bytes that it sends.
+#[derive(Debug)]
+pub(super) struct End {
+    pub(super) peer: Peer,
+    pub(super) by: Opening,
+    pub(super) stage: Stage,
+    /// `None` while its output is being handled.
+    pub(super) cutter: Option<StreamCutter>,
+    pub(super) lane: Lane,
+    /// Set until the connection has named its port.
+    pub(super) naming: Option<Naming>,
+}
+
+/// The beginning of a connection to an address that several ports share.
+#[derive(Debug)]
+pub(super) struct Naming {
+    /// The bytes of the name that have arrived.
+    pub(super) name: Vec<u8>,
+    /// The address that was dialled, and that of the dialler.
+    pub(super) to: SocketAddr,
+    pub(super) from: SocketAddr,
+}
+
+/// The state of an end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// It has not named its port, so no agent knows it.
+    Unnamed,
+    Open,
+    /// Its agent has hung up and is not notified yet that the connection is closed.
+    HangingUp,
+    /// Its agent has been notified that the connection is closed, or the notification is queued.
+    Closed,
+    /// Its agent has crashed.
+    Dead,
+}
+
+/// The bytes that one end sends.
+#[derive(Debug, Default)]
+pub(super) struct Lane {
+    /// The bytes that are not in flight yet.
+    pub(super) waiting: VecDeque<Sent>,
+    pub(super) waiting_bytes: usize,
+    /// The bytes in flight.
+    pub(super) chunks: VecDeque<Chunk>,
+    pub(super) travelling_bytes: usize,
+    /// The number of bytes sent since the last
+    /// [`NetworkEvent::Drained`](ovid_agent::NetworkEvent::Drained).
+    pub(super) sent_bytes: usize,
+    /// Whether some bytes had to wait since then.
+    pub(super) late: bool,
+    /// Whether the arrival of the first chunk is scheduled.
+    pub(super) scheduled: bool,
+}
+
+/// The bytes of one request to send.
+#[derive(Debug)]
+pub(super) struct Sent {
+    pub(super) bytes: Bytes,
+    /// Its id in traces.
+    pub(super) id: u64,
+}
+
+/// Bytes that arrive together.
+#[derive(Debug)]
+pub(super) struct Chunk {
+    pub(super) arrives: Time,
+    pub(super) bytes: Vec<u8>,
+    /// The ids of the requests to send whose last byte is in this chunk.
+    pub(super) ids: Vec<u64>,
+    /// Whether this marks the end of the stream.
+    pub(super) last: bool,
+}
+
+impl End {
+    pub(super) fn new(peer: Peer, by: Opening, framing: Framing) -> Self {
+        let cutter = Some(StreamCutter::new(framing));
+        Self { peer, by, stage: Stage::Open, cutter, lane: Lane::default(), naming: None }
+    }
+
+    /// The accepting end of a connection to an address that several ports share.
+    pub(super) fn unnamed(peer: Peer, to: SocketAddr, from: SocketAddr) -> Self {
+        let naming = Some(Naming { name: Vec::new(), to, from });
+        let end = Self::new(peer, Opening::Accepted(PortId(0)), Framing::Raw);
+        Self { stage: Stage::Unnamed, naming, ..end }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(in crate::world) struct Pipes {
+    table: BTreeMap<ConnectionId, Pipe>,
+    made: u32,
+}
+
+impl Pipes {
+    /// Adds an open connection. Returns the ids of its two ends.
+    pub(super) fn insert(&mut self, ends: [End; 2], now: Time) -> [Conn; 2] {
+        let pipe = ConnectionId(self.made);
+        self.made = self.made.checked_add(1).expect("fewer than 2^32 connections");
+        self.table.insert(pipe, Pipe { ends, stalled_until: now });
+        [0, 1].map(|end| PipeEnd { pipe, end }.conn())
+    }
+
+    pub(super) fn get(&self, id: ConnectionId) -> Option<&Pipe> {
+        self.table.get(&id)
+    }
+
+    pub(super) fn get_mut(&mut self, id: ConnectionId) -> Option<&mut Pipe> {
+        self.table.get_mut(&id)
+    }
+
+    /// One end of a connection, if that still exists.
+    pub(super) fn end(&self, at: PipeEnd) -> Option<&End> {
+        Some(&self.table.get(&at.pipe)?.ends[at.end])
+    }
+
+    /// One end of a connection, if that still exists.
+    pub(super) fn end_mut(&mut self, at: PipeEnd) -> Option<&mut End> {
+        Some(&mut self.table.get_mut(&at.pipe)?.ends[at.end])
+    }
+
+    pub(super) fn remove(&mut self, id: ConnectionId) -> Option<Pipe> {
+        self.table.remove(&id)
+    }
+
+    /// All connections, in the order in which they were opened.
+    pub(super) fn ids(&self) -> Vec<ConnectionId> {
+        self.table.keys().copied().collect()
+    }
+
+    /// The connections of one agent.
+    pub(super) fn of(&self, peer: Peer) -> Vec<ConnectionId> {
+        let its = |pipe: &Pipe| pipe.ends.iter().any(|end| end.peer == peer);
+        self.table.iter().filter(|(_, pipe)| its(pipe)).map(|(&id, _)| id).collect()
+    }
+
+    /// All connections with the agents at their ends: the dialler, then the acceptor.
+    pub(super) fn ends(&self) -> impl Iterator<Item = (ConnectionId, [Peer; 2])> {
+        self.table.iter().map(|(&id, pipe)| (id, [pipe.ends[0].peer, pipe.ends[1].peer]))
+    }
+}

@@ -1,0 +1,384 @@
+//! The disk of an agent that is a log itself: the segments of the log, the state beside it, and the rows.
+//!
+//! **Consistency.** Entries are durable before the rows that result from them. An installed snapshot is durable
+//! before the log restarts behind it. Both parts count the installed snapshots, so the next start notices a crash
+//! between the two steps, and restarts the log then. The state is durable in the log before it is written to its
+//! slots.
+//!
+//! **Losses** are described at the end of `Opened::faults`, with the way to recover: from the other servers, or from a
+//! copy. Unreadable rows cost nothing while the log still has all entries that they resulted from.
+
+mod backup;
+
+use std::path::{Path, PathBuf};
+
+use ovid_agent::{Applied, Found, Index, Lsn, Read, Recovered, Write};
+
+use super::error::StoreError;
+use super::files::{Files, Folder};
+use super::item::STATE_BYTES_MAX;
+use super::record::RECORD_BYTES_MAX;
+use super::rows::{self, Rows};
+use super::segments::{FileError, NO_STATE, Segments, Sizes};
+use super::slots::{Pair, Slots};
+
+/// The disk of one agent that is a log itself, open for writing.
+#[derive(Debug)]
+pub struct LogStore<F: Files = Folder> {
+    path: PathBuf,
+    files: F,
+    log: Segments<F>,
+    slots: Option<Slots<F>>,
+    rows: Rows<F>,
+    /// The number of the last write.
+    last: Lsn,
+    /// Whether the state in the log is newer than the one in the slots.
+    slots_due: bool,
+    /// The first error. After it the contents of the disk are unknown.
+    failed: Option<String>,
+    /// The first entry that a backup still needs, and how many bytes may be kept for it.
+    held: Option<(Index, u64)>,
+}
+
+/// The result of opening a store.
+#[derive(Debug)]
+pub struct Opened<F: Files = Folder> {
+    pub store: LogStore<F>,
+    /// Its contents.
+    pub recovered: Recovered,
+    /// How many bytes of an interrupted write were cut off.
+    pub torn_bytes: u64,
+    /// Everything that is wrong with it, as text for people.
+    pub faults: Vec<String>,
+}
+
+impl LogStore {
+    /// Opens the store in this folder, creating it and its parents if needed. Only one process at a time can have it
+    /// open. Damage is reported and left as it is.
+    pub fn open(path: &Path) -> Result<Opened, StoreError> {
+        Self::open_in(Folder::open(path)?, path, SIZES)
+    }
+}
+
+impl<F: Files> LogStore<F> {
+    pub(super) fn open_in(files: F, path: &Path, sizes: Sizes) -> Result<Opened<F>, StoreError> {
+        Self::try_open(files, path, sizes).map_err(|error| error.at(path))
+    }
+
+    fn try_open(files: F, path: &Path, sizes: Sizes) -> Result<Opened<F>, FileError> {
+        let (log, report) = Segments::open(files.clone(), sizes)?;
+        let mut faults: Vec<String> = report.faults.iter().map(ToString::to_string).collect();
+        let slots = Slots::open(files.clone())?;
+        let rows = match Rows::open(files.clone())? {
+            rows::OpenedRows::Sound(rows) => rows,
+            rows::OpenedRows::Damaged(rows, why) => {
+                faults.push(format!(
+                    "the rows cannot be read ({why}); the file was renamed to {}",
+                    rows::DAMAGED
+                ));
+                rows
+            }
+        };
+        let (last, slots_due, failed) = (Lsn(0), false, None);
+        let mut store =
+            Self { path: path.to_owned(), files, log, slots, rows, last, slots_due, failed, held: None };
+        let state_lost = store.recover_state(report.new, report.torn_bytes > 0, &mut faults)?;
+        store.reopen_damaged_rows(&mut faults)?;
+        store.align_log_with_rows(!report.faults.is_empty(), &mut faults)?;
+        let recovered = store.recovered(state_lost);
+        faults.extend(store.describe_losses(&recovered, !report.faults.is_empty()));
+        Ok(Opened { store, recovered, torn_bytes: report.torn_bytes, faults })
+    }
+
+    /// Finds the newest copy of the state, and writes it wherever it is missing. Returns whether a newer one may be
+    /// lost.
+    fn recover_state(&mut self, new: bool, torn: bool, faults: &mut Vec<String>) -> Result<bool, FileError> {
+        let unreadable: Pair = [None, None];
+        let slots = self.slots.as_ref().map_or(&unreadable, Slots::pair);
+        let all_sound = slots.iter().all(Option::is_some);
+        let newest = slots.iter().flatten().max_by_key(|(version, _)| *version).cloned();
+        let (version, state) = self.log.state();
+        let (version, state) = (version, state.to_vec());
+        let behind = newest.as_ref().is_some_and(|(slot, _)| *slot > version);
+        let missed = self.log.is_unsure();
+        // The log gets each state first. So a log that is behind, without any known gap, has lost its end.
+        let end_lost = behind && !missed || new && newest.is_some();
+        if end_lost {
+            faults.push("the end of the log is missing: the state beside it is newer".to_owned());
+        }
+        let unsure = missed || torn || end_lost;
+        let lost = unsure && !all_sound;
+        // The lost item is not in the slots. Either it was a state that had not reached them yet, like everything
+        // behind it, or it was another item.
+        if end_lost || missed && !behind {
+            self.log.mark_suspect()?;
+        }
+        if lost {
+            faults.push("the state beside the log may be lost: not all copies of it can be read".to_owned());
+            self.log.mark_state_unsure()?;
+            return Ok(true);
+        }
+        let (version, state) = match newest {
+            Some(newest) if newest.0 > version || unsure && newest.0 == version => newest,
+            _ => (version, state),
+        };
+        if missed || behind {
+            self.log.write_state(version, &state)?;
+            self.log.sync()?;
+        }
+        match &mut self.slots {
+            None => self.slots = Some(Slots::create(self.files.clone(), version, &state)?),
+            Some(slots) if !all_sound || !slots.hold(version, &state) => slots.write(version, &state)?,
+            Some(_) => {}
+        }
+        Ok(false)
+    }
+
+    /// Uses rows that were unreadable before, if they can be read now and the log no longer has all entries that they
+    /// resulted from.
+    fn reopen_damaged_rows(&mut self, faults: &mut Vec<String>) -> Result<(), FileError> {
+        let (map, installs) = (self.log.map(), self.log.installs());
+        let (first, next) = (map.first(), map.next());
+        if !self.rows.are_missing() || first == Index(1) && map.damaged().is_empty() {
+            return Ok(());
+        }
+        let fits = |progress: &rows::Progress| {
+            let behind = Index(progress.applied.index.0 + 1);
+            progress.installs == installs && first <= behind && behind <= next
+        };
+        if self.rows.reopen_damaged(fits)? {
+            let reached = self.rows.progress().applied.index;
+            faults.push(format!(
+                "the rows in {} can be read after all: they reach to entry {reached}, and are {} again",
+                rows::DAMAGED,
+                rows::NAME
+            ));
+        }
+        Ok(())
+    }
+
+    /// Makes sure that the log continues where the rows end.
+    fn align_log_with_rows(&mut self, log_damaged: bool, faults: &mut Vec<String>) -> Result<(), FileError> {
+        let progress = self.rows.progress().clone();
+        let rows_end = progress.applied.index;
+        if progress.installs > self.log.installs() {
+            // A crash came after the rows were installed and before the log restarted; or the log has lost even more.
+            let suspect = log_damaged || self.log.is_suspect();
+            self.log.restart(Index(rows_end.0 + 1), progress.installs, suspect)?;
+        } else if self.log.map().next() <= rows_end {
+            let last = self.log.map().next().0 - 1;
+            faults.push(format!("the log ends with entry {last}, and the rows reach to entry {rows_end}"));
+            self.log.restart(Index(rows_end.0 + 1), self.log.installs(), true)?;
+        }
+        let covered = self.log.map().damaged().iter().take_while(|(first, _)| *first <= rows_end).last();
+        if let Some(&(_, last)) = covered {
+            // Entries that the rows cover are not needed any more.
+            self.log.forget_before(Index(last.0.min(rows_end.0) + 1));
+        }
+        let first = self.log.map().first();
+        if first.0 > rows_end.0 + 1 {
+            faults.push(format!(
+                "the log begins with entry {first}, and the rows reach to entry {rows_end} only"
+            ));
+            self.log.mark_suspect()?;
+        }
+        Ok(())
+    }
+
+    fn recovered(&self, state_lost: bool) -> Recovered {
+        let map = self.log.map();
+        let (version, state) = self.log.state();
+        Recovered {
+            state: (version > NO_STATE && !state_lost).then(|| state.to_vec().into()),
+            state_lost,
+            applied: self.rows.progress().applied.clone(),
+            first: map.first(),
+            last: Index(map.next().0 - 1),
+            terms: map.terms(),
+            damaged: map.damaged().to_vec(),
+            suspect: self.log.is_suspect(),
+        }
+    }
+
+    /// Describes what is lost, and how to recover it; `None` if nothing is.
+    fn describe_losses(&self, recovered: &Recovered, log_damaged: bool) -> Option<String> {
+        let Recovered { applied, first, damaged, suspect, state_lost, .. } = recovered;
+        let stretch = |first: u64, last: u64| match last - first {
+            0 => format!("entry {first}"),
+            _ => format!("entries {first} to {last}"),
+        };
+        // Only a log with elections has a state.
+        let is_shared = *state_lost || self.log.state().0 > NO_STATE;
+        let rows_lost = applied.index.0 + 1 < first.0;
+        let mut lost = Vec::new();
+        if rows_lost {
+            lost.push(format!("what has come of {}", stretch(applied.index.0 + 1, first.0 - 1)));
+        }
+        lost.extend(damaged.iter().map(|(first, last)| stretch(first.0, last.0)));
+        // The log of a single agent stays suspect for good, since nothing can restore its losses.
+        if lost.is_empty() && (*state_lost || *suspect && (is_shared || log_damaged)) {
+            lost.push("perhaps more than can be seen".to_owned());
+        }
+        let way = match (is_shared, rows_lost) {
+            (true, _) => {
+                "this server fetches it from the others by itself, and neither votes nor leads until then"
+            }
+            (false, true) => {
+                "nobody else has it, so the agent does not start: replace this folder by a copy of it, or move it away to start anew"
+            }
+            (false, false) => {
+                "nobody else has it, and the agent continues without it: an earlier copy of this folder would have it"
+            }
+        };
+        (!lost.is_empty()).then(|| format!("lost: {}; {way}", lost.join(", ")))
+    }
+
+    /// Carries out a write. It is durable after the next [`LogStore::sync`] at the latest. After an error the store
+    /// accepts no more writes.
+    pub fn write(&mut self, write: &Write) -> Result<(), StoreError> {
+        self.check_not_failed()?;
+        let done = match self.why_invalid(write) {
+            Some(what) => Err(StoreError::InvalidWrite { path: self.path.clone(), what }),
+            None => self.perform(write).map_err(|error| error.at(&self.path)),
+        };
+        self.last = self.last.next();
+        self.remember_failure(done)
+    }
+
+    /// Returns once every write is durable, with the number of the last one.
+    pub fn sync(&mut self) -> Result<Lsn, StoreError> {
+        self.check_not_failed()?;
+        let done = self.sync_all().map_err(|error| error.at(&self.path));
+        self.remember_failure(done)?;
+        Ok(self.last)
+    }
+
+    /// Reads something, with all earlier writes included. Returns `None` if the request has no answer, or if it names
+    /// a part of the rows that is not the next one.
+    pub fn read(&mut self, read: &Read) -> Result<Option<Found>, StoreError> {
+        self.check_not_failed()?;
+        let found = read_from(&mut self.log, &mut self.rows, read).map_err(|error| error.at(&self.path));
+        self.remember_failure(found)
+    }
+
+    /// The folder of the store.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    fn check_not_failed(&self) -> Result<(), StoreError> {
+        match &self.failed {
+            Some(reason) => Err(StoreError::Failed { path: self.path.clone(), reason: reason.clone() }),
+            None => Ok(()),
+        }
+    }
+
+    fn remember_failure<T>(&mut self, done: Result<T, StoreError>) -> Result<T, StoreError> {
+        if let Err(error) = &done {
+            self.failed = Some(error.to_string());
+        }
+        done
+    }
+
+    fn perform(&mut self, write: &Write) -> Result<(), FileError> {
+        match write {
+            Write::State { state } => {
+                // All changes since the last write to the slots share one version.
+                let version = self.log.state().0 + u64::from(!self.slots_due);
+                self.log.write_state(version, state)?;
+                self.slots_due = true;
+                Ok(())
+            }
+            Write::Append { entry } => self.log.append(entry),
+            Write::Truncate { from } => self.log.truncate(*from),
+            Write::Apply { applied, rows } => {
+                self.log.sync()?;
+                self.rows.apply(applied, rows)
+            }
+            Write::Receive { part, rows } => self.rows.receive(*part, rows),
+            Write::Install { applied } => {
+                self.sync_all()?;
+                let installs = self.rows.progress().installs.max(self.log.installs()) + 1;
+                self.rows.install(applied, installs)?;
+                self.log.restart(Index(applied.index.0 + 1), installs, false)
+            }
+            Write::Compact { upto } => self.log.compact(self.compactable(*upto)),
+        }
+    }
+
+    fn sync_all(&mut self) -> Result<(), FileError> {
+        self.log.sync()?;
+        if self.slots_due {
+            let (version, state) = self.log.state();
+            match &mut self.slots {
+                Some(slots) => slots.write(version, state)?,
+                None => self.slots = Some(Slots::create(self.files.clone(), version, state)?),
+            }
+            self.slots_due = false;
+        }
+        Ok(())
+    }
+
+    /// Why a write contradicts the contents of the store; `None` if it is valid.
+    fn why_invalid(&self, write: &Write) -> Option<String> {
+        let next = self.log.map().next();
+        let Applied { index: reached, .. } = self.rows.progress().applied;
+        let long = |bytes: usize, bytes_max: usize| {
+            (bytes > bytes_max).then(|| format!("{bytes} bytes, where at most {bytes_max} are allowed"))
+        };
+        match write {
+            Write::State { state } => long(state.len(), STATE_BYTES_MAX),
+            Write::Append { entry } if entry.index != next => {
+                Some(format!("entry {} was appended, but entry {next} is next", entry.index))
+            }
+            Write::Append { entry } => long(entry.record.len(), RECORD_BYTES_MAX),
+            Write::Truncate { from } => (*from <= reached || *from > next).then(|| {
+                format!(
+                    "truncation at entry {from}, but the rows reach to {reached} and entry {next} is next"
+                )
+            }),
+            Write::Apply { applied: Applied { index, .. }, .. } => {
+                (*index < reached || *index >= next).then(|| {
+                    format!("rows up to entry {index}, but they reach to {reached} and entry {next} is next")
+                })
+            }
+            Write::Install { applied: Applied { index, .. } } => (*index < reached)
+                .then(|| format!("a snapshot up to entry {index}, but the rows reach to {reached}")),
+            Write::Compact { upto } => (*upto > reached)
+                .then(|| format!("compaction up to entry {upto}, but the rows reach to {reached}")),
+            Write::Receive { .. } => None,
+        }
+    }
+}
+
+/// Reads from the two parts of a store.
+pub(super) fn read_from<F: Files>(
+    log: &mut Segments<F>,
+    rows: &mut Rows<F>,
+    read: &Read,
+) -> Result<Option<Found>, FileError> {
+    match *read {
+        Read::Look(ref scan) => rows.scan(scan).map(|rows| Some(Found::Looked(rows))),
+        Read::Entries { from, upto, bytes_max } => {
+            log.read(from, upto, bytes_max).map(|entries| Some(Found::Entries { from, entries }))
+        }
+        Read::Rows { token, part, bytes_max } => rows.read(token, part, bytes_max),
+        Read::EndRows { token } => {
+            rows.close_reader(token);
+            Ok(None)
+        }
+    }
+}
+
+impl FileError {
+    /// Converts it into an error of the store at `path`.
+    pub(super) fn at(self, path: &Path) -> StoreError {
+        StoreError::Io { doing: self.doing, path: path.join(self.name), source: self.source }
+    }
+}
+
+/// The lengths of segments.
+const SIZES: Sizes = Sizes { first: 1024 * 1024, most: 64 * 1024 * 1024 };
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,65 @@
+//! What a backup needs from the disk of a running log.
+
+use std::io::{self, ErrorKind};
+
+use bytes::Bytes;
+use ovid_agent::{Found, Index};
+
+use super::{FileError, Files, LogStore, StoreError};
+
+impl<F: Files> LogStore<F> {
+    /// The bytes beside the log.
+    pub fn state(&self) -> Bytes {
+        Bytes::copy_from_slice(self.log.state().1)
+    }
+
+    /// The last entry that the rows cover.
+    pub fn rows_index(&self) -> Index {
+        self.rows.progress().applied.index
+    }
+
+    /// Makes compaction spare the entries from an index on, while that costs at most so many bytes.
+    pub fn hold(&mut self, held: Option<(Index, u64)>) {
+        self.held = held;
+    }
+
+    /// The last entry that is deleted if the log allows it up to `upto`.
+    pub(super) fn compactable(&self, upto: Index) -> Index {
+        let Some((from, bytes_max)) = self.held else { return upto };
+        let spared = upto.min(Index(from.0.saturating_sub(1)));
+        let held_bytes = self.log.compactable_bytes(upto) - self.log.compactable_bytes(spared);
+        if held_bytes <= bytes_max { spared } else { upto }
+    }
+
+    /// Reads a part of all rows. An error does not end the store: the service may never need a row that is damaged.
+    pub fn rows_for_backup(
+        &mut self,
+        token: u64,
+        part: u64,
+        bytes_max: usize,
+    ) -> Result<Option<Found>, StoreError> {
+        self.check_not_failed()?;
+        let found = self.rows.read(token, part, bytes_max);
+        found.inspect_err(|_| self.rows.close_reader(token)).map_err(|error| error.at(&self.path))
+    }
+
+    /// The number that tells this local log from earlier and later ones of its agent. It becomes `fresh` if there is none.
+    pub fn backup_identity(&self, fresh: u64) -> Result<u64, StoreError> {
+        let read_or_write = || -> io::Result<u64> {
+            let mut bytes = [0; 8];
+            match self.files.open(IDENTITY).and_then(|file| self.files.read_at(&file, &mut bytes, 0)) {
+                Ok(8) if bytes != [0; 8] => return Ok(u64::from_le_bytes(bytes)),
+                Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
+            let file = self.files.create(IDENTITY)?;
+            self.files.write_at(&file, &fresh.to_le_bytes(), 0)?;
+            self.files.sync(&file)?;
+            self.files.sync_folder().map(|()| fresh)
+        };
+        read_or_write()
+            .map_err(|source| FileError { doing: "use", name: IDENTITY.to_owned(), source }.at(&self.path))
+    }
+}
+
+const IDENTITY: &str = "backup-identity";

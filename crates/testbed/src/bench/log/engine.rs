@@ -1,0 +1,311 @@
+//! The engines that can be measured: ours, or an installed peer. An engine knows how to start its servers, which of
+//! them leads, and how to append records.
+
+use std::fmt::Debug;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+
+use anyhow::Context;
+use ovid_log::jetstream::can_sync;
+
+use super::etcd::{self, EtcdWire};
+use super::jetstream::{self, JetStreamWire};
+use super::ours::{self, LineWire};
+use super::place::{LogState, Place};
+use super::wire::Wire;
+
+/// A service on ovid's replicated log that has its own client protocol.
+pub trait Service: Debug + Send + Sync {
+    /// The name in tables.
+    fn name(&self) -> &'static str;
+
+    /// What the service is, and what a record means to it.
+    fn describe(&self) -> String;
+
+    /// Writes the configuration of all boxes, with `attrs` as additional attributes.
+    fn write_configuration(
+        &self,
+        places: &[Place],
+        folder: &Path,
+        attrs: &[(&str, &str)],
+    ) -> anyhow::Result<()>;
+
+    /// The state that server `id` reports; `None` if it does not answer.
+    fn state(&self, place: &Place, id: usize) -> Option<LogState>;
+
+    /// The protocol of one client connection.
+    fn wire(&self, connection: u64) -> Box<dyn Wire>;
+}
+
+/// An engine to measure.
+#[derive(Debug, Clone)]
+pub enum Engine {
+    /// Boxes of this executable whose log is replicated.
+    Ours,
+    /// The same, but the service keeps each record as a row, so that the log can be compacted.
+    Rows,
+    /// One box of this executable with a local log: the path without consensus.
+    Local,
+    /// A server that answers every line at once and keeps nothing: it shows the limit of the load generator.
+    Echo,
+    /// Boxes of this executable with a service on a replicated log.
+    Service(Arc<dyn Service>),
+    /// An installed etcd.
+    Etcd(PathBuf),
+    /// An installed nats-server with `JetStream`.
+    Nats(PathBuf),
+    /// As [`Engine::Rows`], with the log on three servers of an installed nats-server.
+    OnJetStream(PathBuf),
+}
+
+impl Engine {
+    /// The name in tables.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::Ours => "ovid",
+            Self::Rows => "rows",
+            Self::Local => "local",
+            Self::Echo => "echo",
+            Self::Service(service) => service.name(),
+            Self::Etcd(_) => "etcd",
+            Self::Nats(_) => "nats",
+            Self::OnJetStream(_) => "on-jetstream",
+        }
+    }
+
+    /// The title of its column: its name and, for a program, its version if known.
+    pub(super) fn title(&self) -> String {
+        let ours = env!("CARGO_PKG_VERSION");
+        let versioned = |program: &Path| {
+            let output = output_of(program, "--version", "").unwrap_or_default();
+            let version = version_in(&output).map(|version| format!(" {version}")).unwrap_or_default();
+            format!("{}{version}", self.name())
+        };
+        match self {
+            Self::Ours => format!("ovid {ours}, log alone"),
+            Self::Rows => format!("ovid {ours}, with rows"),
+            Self::Etcd(program) | Self::Nats(program) | Self::OnJetStream(program) => versioned(program),
+            Self::Local | Self::Echo | Self::Service(_) => self.name().to_owned(),
+        }
+    }
+
+    /// How many servers run if `wanted` are requested.
+    pub(in crate::bench) fn servers(&self, wanted: usize) -> usize {
+        if matches!(self, Self::Local | Self::Echo) { 1 } else { wanted }
+    }
+
+    /// Whether another server takes over when one is killed.
+    pub(in crate::bench) fn is_replicated(&self) -> bool {
+        !matches!(self, Self::Local | Self::Echo)
+    }
+
+    /// Whether the data survives a restart.
+    pub(in crate::bench) fn is_durable(&self) -> bool {
+        !matches!(self, Self::Echo)
+    }
+
+    /// Its version, and when it makes records durable.
+    pub(in crate::bench) fn describe(&self) -> anyhow::Result<String> {
+        Ok(match self {
+            Self::Ours => "ovid, log alone: acknowledges after the fdatasync of a majority; its service keeps no records, which stores do"
+                .to_owned(),
+            Self::Rows => "ovid, with rows: acknowledges after the fdatasync of a majority; its service keeps each record in a database, as stores do"
+                .to_owned(),
+            Self::Service(service) => service.describe(),
+            Self::Local => "local: one box of ovid, acknowledges after its own fdatasync".to_owned(),
+            Self::Echo => "echo: answers at once, keeps nothing, claims nothing".to_owned(),
+            Self::OnJetStream(program) => {
+                let nats = Self::Nats(program.clone()).describe()?;
+                format!("on-jetstream: ovid with rows, whose log is on three more servers, which count for CPU, memory and disk and get no faults; {nats}")
+            }
+            Self::Etcd(program) => {
+                let output = output_of(program, "--version", "etcd-server")?;
+                let version = output.lines().next().unwrap_or_default();
+                format!("{version}: acknowledges after the fdatasync of a majority; gRPC")
+            }
+            Self::Nats(program) => {
+                let version = output_of(program, "--version", "nats-server")?;
+                format!("{}, JetStream: {}", version.trim(), Syncing::of(&version).describe())
+            }
+        })
+    }
+
+    /// Writes the configuration files of the servers.
+    pub(in crate::bench) fn prepare(
+        &self,
+        places: &[Place],
+        folder: &Path,
+        attrs: &[(&str, &str)],
+    ) -> anyhow::Result<()> {
+        match self {
+            Self::Ours | Self::Rows | Self::Local => ours::write_configuration(
+                places,
+                folder,
+                matches!(self, Self::Local),
+                matches!(self, Self::Rows),
+            ),
+            Self::OnJetStream(_) => ours::write_configuration(places, folder, false, true),
+            Self::Service(service) => service.write_configuration(places, folder, attrs),
+            Self::Echo | Self::Etcd(_) | Self::Nats(_) => Ok(()),
+        }
+    }
+
+    /// The command that starts server `id`.
+    pub(in crate::bench) fn command(
+        &self,
+        places: &[Place],
+        folder: &Path,
+        id: usize,
+    ) -> anyhow::Result<Command> {
+        match self {
+            Self::Ours | Self::Rows | Self::Local | Self::OnJetStream(_) | Self::Service(_) => {
+                ours::command(places, folder, id)
+            }
+            Self::Echo => {
+                let mut command =
+                    Command::new(std::env::current_exe().context("cannot find this executable")?);
+                command.args(["bench", "node", "echo", "0", "1", &places[id].client_port.to_string()]);
+                Ok(command)
+            }
+            Self::Etcd(program) => Ok(etcd::command(program, places, id)),
+            Self::Nats(program) => {
+                let version = output_of(program, "--version", "nats-server")?;
+                jetstream::command(program, places, id, Syncing::of(&version) != Syncing::Seldom)
+            }
+        }
+    }
+
+    /// Completes the setup once the servers run. An error means that it has to be tried again.
+    pub(in crate::bench) fn complete(&self, places: &[Place]) -> anyhow::Result<()> {
+        match self {
+            Self::Nats(_) => jetstream::create_stream(&places[0], places.len()),
+            _ => Ok(()),
+        }
+    }
+
+    /// The state that each server reports; `None` if it does not answer.
+    pub(in crate::bench) fn states(&self, places: &[Place]) -> Vec<Option<LogState>> {
+        let each = |role: &dyn Fn(usize, &Place) -> Option<LogState>| {
+            places.iter().enumerate().map(|(id, place)| role(id, place)).collect()
+        };
+        match self {
+            Self::Ours | Self::Rows | Self::OnJetStream(_) => each(&|id, place| ours::role(place, id)),
+            Self::Service(service) => each(&|id, place| service.state(place, id)),
+            // A single server leads as soon as it accepts a connection.
+            Self::Local | Self::Echo => each(&|_, place| {
+                place.connect().ok().map(|_| LogState { is_leader: true, term: None, applied: 0 })
+            }),
+            Self::Etcd(_) => each(&|_, place| etcd::role(place)),
+            Self::Nats(_) => {
+                let all = places.iter().find_map(|place| jetstream::states(place, places.len()));
+                all.map_or_else(
+                    || places.iter().map(|_| None).collect(),
+                    |all| all.into_iter().map(Some).collect(),
+                )
+            }
+        }
+    }
+
+    /// The protocol for a client of server `id`; `connection` has to be a unique number among these servers.
+    pub(in crate::bench) fn wire(&self, place: &Place, id: usize, connection: u64) -> Box<dyn Wire> {
+        match self {
+            Self::Ours | Self::Rows | Self::Local | Self::OnJetStream(_) => Box::new(LineWire::of_member(id)),
+            Self::Echo => Box::new(LineWire::default()),
+            Self::Service(service) => service.wire(connection),
+            Self::Etcd(_) => Box::new(EtcdWire::new(place, connection)),
+            Self::Nats(_) => Box::new(JetStreamWire::new(connection)),
+        }
+    }
+}
+
+/// When a nats-server with `sync_interval: always` syncs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Syncing {
+    /// Every two minutes: it does not know that setting.
+    Seldom,
+    /// The stream's messages before their acknowledgement, but the Raft log of the servers every two minutes.
+    Messages,
+    /// Both before the acknowledgement.
+    Always,
+}
+
+impl Syncing {
+    /// The behaviour of a version, from the program's output.
+    fn of(output: &str) -> Self {
+        let number = version_in(output).unwrap_or_default();
+        // Only the digits of a part such as `0-RC` count.
+        let part = |part: &str| part.split(|letter: char| !letter.is_ascii_digit()).next()?.parse().ok();
+        let parts: Vec<u32> = number.split('.').map(|text| part(text).unwrap_or(0)).collect();
+        match parts.as_slice() {
+            _ if can_sync(number) => Self::Always,
+            [major, minor, ..] if (*major, *minor) >= (2, 10) => Self::Messages,
+            _ => Self::Seldom,
+        }
+    }
+
+    fn describe(self) -> &'static str {
+        match self {
+            Self::Seldom => {
+                "SYNCS EVERY TWO MINUTES, so no acknowledged record is durable; `sync_interval: always` needs 2.10, and 2.10.23 for its Raft log"
+            }
+            Self::Messages => {
+                "sync_interval: always, but ITS RAFT LOG IS SYNCED EVERY TWO MINUTES, so an acknowledged record may be lost; 2.10.23 and later sync it always"
+            }
+            Self::Always => "sync_interval: always, acknowledges after the fsync of a majority",
+        }
+    }
+}
+
+/// The version in a program's output: the first word that begins with a digit, or with a `v` and a digit.
+pub(super) fn version_in(output: &str) -> Option<&str> {
+    let mut words = output.split_ascii_whitespace().map(|word| word.strip_prefix('v').unwrap_or(word));
+    words.find(|word| word.starts_with(|letter: char| letter.is_ascii_digit()))
+}
+
+/// The output of a program when it is asked for its version.
+fn output_of(program: &Path, option: &str, package: &str) -> anyhow::Result<String> {
+    let output = Command::new(program).arg(option).output().with_context(|| {
+        format!(
+            "cannot start `{}`: is it installed? Debian's package is {package}, and --peer-bin takes a path",
+            program.display()
+        )
+    })?;
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_later_versions_sync_their_raft_log_before_they_acknowledge() {
+        for (output, sync) in [
+            ("nats-server: v2.9.10\n", Syncing::Seldom),
+            ("nats-server: v2.10.0\n", Syncing::Messages),
+            ("nats-server: v2.10.22\n", Syncing::Messages),
+            ("nats-server: v2.10.23-RC.1\n", Syncing::Always),
+            ("nats-server: v2.15.1\n", Syncing::Always),
+            ("nats-server: v3.0.0-dev\n", Syncing::Always),
+            ("something else", Syncing::Seldom),
+        ] {
+            assert_eq!(Syncing::of(output), sync, "{output}");
+        }
+    }
+
+    #[test]
+    fn versions_are_found_in_the_output_of_programs() {
+        assert_eq!(version_in("etcd Version: 3.5.1\nGit SHA: e8732fb5f\n"), Some("3.5.1"));
+        assert_eq!(version_in("nats-server: v2.15.1\n"), Some("2.15.1"));
+        assert_eq!(version_in("what?"), None);
+        // The table says so later.
+        assert_eq!(Engine::Nats(PathBuf::from("/nowhere/nats")).title(), "nats");
+    }
+
+    #[test]
+    fn a_missing_program_is_named() {
+        let missing = Engine::Etcd(PathBuf::from("/nowhere/etcd"));
+        let error = missing.describe().unwrap_err().to_string();
+        assert!(error.contains("/nowhere/etcd") && error.contains("--peer-bin"), "{error}");
+    }
+}

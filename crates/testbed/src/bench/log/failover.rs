@@ -1,0 +1,144 @@
+//! Kills or freezes the leader, measures the time until the next acknowledged record, and checks that there were
+//! never two leaders at once.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use super::attempts::Attempts;
+use super::cluster::Cluster;
+use super::engine::Engine;
+use super::place::Place;
+
+/// How often all servers are asked for the leader.
+const ASK_EVERY: Duration = Duration::from_millis(10);
+const FAILOVER_LIMIT: Duration = Duration::from_secs(60);
+/// How long a recovered cluster is left alone before the next fault.
+const SETTLE: Duration = Duration::from_millis(500);
+
+/// The faults of a leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fault {
+    /// SIGKILL, followed by a restart.
+    Kill,
+    /// SIGSTOP, until another server has accepted a record.
+    Freeze,
+}
+
+impl Fault {
+    /// The name in the table.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Kill => "SIGKILL",
+            Self::Freeze => "SIGSTOP",
+        }
+    }
+}
+
+/// The results.
+#[derive(Debug, Default)]
+pub(super) struct Failovers {
+    /// From the signal to the next acknowledged record, in milliseconds.
+    pub(super) milliseconds: Vec<f64>,
+    /// The servers that reported to lead, by term; empty if the engine provides no terms.
+    pub(super) leaders: BTreeMap<u64, BTreeSet<usize>>,
+}
+
+impl Failovers {
+    /// Adds the leaders seen in another measurement.
+    pub(super) fn add_leaders(&mut self, others: BTreeMap<u64, BTreeSet<usize>>) {
+        for (term, ids) in others {
+            self.leaders.entry(term).or_default().extend(ids);
+        }
+    }
+
+    /// An error if two servers led in the same term.
+    pub(super) fn check(&self) -> anyhow::Result<()> {
+        let twice = self.leaders.iter().find(|(_, leaders)| leaders.len() > 1);
+        match twice {
+            None => Ok(()),
+            Some((term, leaders)) => anyhow::bail!("two servers led in term {term}: {leaders:?}"),
+        }
+    }
+}
+
+/// Injects the fault into the leader `count` times, each time after the cluster has recovered.
+pub(super) fn measure(
+    cluster: &mut Cluster,
+    fault: Fault,
+    count: usize,
+    bytes: usize,
+) -> anyhow::Result<Failovers> {
+    let (engine, places) = (cluster.engine().clone(), cluster.places().to_vec());
+    let is_over = AtomicBool::new(false);
+    let (milliseconds, leaders) = thread::scope(|scope| {
+        let watching = scope.spawn(|| watch(&engine, &places, &is_over));
+        let milliseconds =
+            (0..count).map(|_| fail_leader(cluster, fault, bytes)).collect::<anyhow::Result<_>>();
+        is_over.store(true, Ordering::Relaxed);
+        (milliseconds, watching.join().expect("the watcher does not panic"))
+    });
+    let failovers = Failovers { milliseconds: milliseconds?, leaders };
+    failovers.check()?;
+    Ok(failovers)
+}
+
+/// Injects the fault once, and waits until the cluster has recovered. Returns for how many milliseconds no record was
+/// acknowledged.
+fn fail_leader(cluster: &mut Cluster, fault: Fault, bytes: usize) -> anyhow::Result<f64> {
+    let leader = cluster.await_leader(FAILOVER_LIMIT)?;
+    thread::sleep(SETTLE);
+    let mut attempts = Attempts::new(bytes, FAILOVER_LIMIT);
+    for id in (0..cluster.size()).filter(|&id| id != leader) {
+        attempts.add(id, cluster.client(id)?, true)?;
+    }
+    // The other engines do not name the place of a record in the log. So acknowledgements of a resumed leader could
+    // not be checked.
+    let tells_places = matches!(cluster.engine(), Engine::Ours | Engine::Rows);
+    if fault == Fault::Freeze && tells_places {
+        attempts.add(leader, cluster.client(leader)?, false)?;
+    }
+    let explain = |cluster: &Cluster, error: anyhow::Error| {
+        cluster.explain(error.context(format!("{} of server {leader}", fault.name())))
+    };
+    let took = match fault {
+        Fault::Kill => cluster.kill(leader),
+        Fault::Freeze => cluster.freeze(leader),
+    };
+    let took = took.and_then(|begin| attempts.first_acknowledged(begin));
+    let took = took.map_err(|error| explain(cluster, error))?;
+    match fault {
+        Fault::Kill => {
+            drop(attempts);
+            cluster.start_server(leader)?;
+        }
+        Fault::Freeze => {
+            cluster.thaw(leader)?;
+            if tells_places {
+                attempts.settle().map_err(|error| explain(cluster, error))?;
+            }
+        }
+    }
+    cluster.await_leader(FAILOVER_LIMIT)?;
+    cluster.await_all_applied(0)?;
+    Ok(took.as_secs_f64() * 1e3)
+}
+
+/// Asks all servers repeatedly whether they lead.
+fn watch(engine: &Engine, places: &[Place], is_over: &AtomicBool) -> BTreeMap<u64, BTreeSet<usize>> {
+    let mut leaders: BTreeMap<u64, BTreeSet<usize>> = BTreeMap::new();
+    // Peers are not asked: their term may not belong to the leader that they name.
+    let mut goes_on = matches!(engine, Engine::Ours | Engine::Rows);
+    while goes_on {
+        // Asks once more at the end, since a frozen server delays the requests to all.
+        goes_on = !is_over.load(Ordering::Relaxed);
+        for (id, role) in engine.states(places).into_iter().enumerate() {
+            if let Some((true, Some(term))) = role.map(|role| (role.is_leader, role.term)) {
+                leaders.entry(term).or_default().insert(id);
+            }
+        }
+        thread::sleep(ASK_EVERY);
+    }
+    leaders
+}

@@ -1,0 +1,105 @@
+//! The protocol by which a client appends records over one connection: the requests that it writes, and how it parses
+//! the answers. Each engine has its own.
+
+use std::io::Read;
+use std::net::TcpStream;
+
+/// The answer of a server to one record.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Answer {
+    /// The number of the record on this connection.
+    #[doc(hidden)]
+    pub number: u32,
+    /// The server's reason if it refused the record.
+    #[doc(hidden)]
+    pub refusal: Option<String>,
+}
+
+/// One client's side of one connection. After the handshake the load generator does all reading and writing.
+pub trait Wire: Send {
+    /// Performs the handshake before the first record.
+    fn open(&mut self, stream: &mut TcpStream) -> anyhow::Result<()>;
+
+    /// Appends the request for `record` to `out`. Numbers ascend from 0 without gaps.
+    fn append(&mut self, number: u32, record: &[u8], out: &mut Vec<u8>) -> anyhow::Result<()>;
+
+    /// Parses received bytes, which may be split anywhere. Appends to `out` what has to be written in return.
+    fn take(&mut self, bytes: &[u8], answers: &mut Vec<Answer>, out: &mut Vec<u8>) -> anyhow::Result<()>;
+
+    /// From now on collects the places of the log that acknowledgements name, if they name any.
+    fn keep_places(&mut self) {}
+
+    /// The places collected since the last call.
+    fn places(&mut self) -> Vec<u64> {
+        Vec::new()
+    }
+}
+
+/// Reads the next line, without its end. It reads byte by byte, so that nothing behind the line is consumed.
+pub(super) fn read_line(stream: &mut TcpStream) -> anyhow::Result<String> {
+    let mut received = Vec::new();
+    let mut byte = [0];
+    loop {
+        stream.read_exact(&mut byte)?;
+        if byte[0] == b'\n' {
+            let line = String::from_utf8_lossy(&received);
+            return Ok(line.trim_end_matches('\r').to_owned());
+        }
+        received.push(byte[0]);
+        anyhow::ensure!(received.len() < LINE_BYTES_MAX, "a line of more than {LINE_BYTES_MAX} bytes came");
+    }
+}
+
+/// Splits a stream that arrives in pieces into lines.
+#[derive(Debug, Default)]
+pub(in crate::bench) struct Lines {
+    incomplete: Vec<u8>,
+}
+
+impl Lines {
+    /// Calls `each` with every complete line, without its newline.
+    pub(in crate::bench) fn take(
+        &mut self,
+        mut bytes: &[u8],
+        mut each: impl FnMut(&[u8]) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        while let Some(end) = memchr::memchr(b'\n', bytes) {
+            if self.incomplete.is_empty() {
+                each(&bytes[..end])?;
+            } else {
+                self.incomplete.extend_from_slice(&bytes[..end]);
+                each(&self.incomplete)?;
+                self.incomplete.clear();
+            }
+            bytes = &bytes[end + 1..];
+        }
+        anyhow::ensure!(self.incomplete.len() + bytes.len() < LINE_BYTES_MAX, "a line without an end came");
+        self.incomplete.extend_from_slice(bytes);
+        Ok(())
+    }
+}
+
+const LINE_BYTES_MAX: usize = 1024 * 1024;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_are_the_same_however_the_stream_is_cut() {
+        let stream = b"ok 1\nok 22\n\nerror why\n";
+        for cut in 0..=stream.len() {
+            let mut lines = Lines::default();
+            let mut found = Vec::new();
+            for piece in [&stream[..cut], &stream[cut..]] {
+                lines
+                    .take(piece, |line| {
+                        found.push(String::from_utf8_lossy(line).into_owned());
+                        Ok(())
+                    })
+                    .unwrap();
+            }
+            assert_eq!(found, ["ok 1", "ok 22", "", "error why"], "cut at {cut}");
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! The random schedule of faults, which a seed determines.
+
+use std::fmt;
+use std::time::Duration;
+
+use ovid_agent::rng::{Probability, Rng};
+
+/// A kind of fault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
+pub enum FaultKind {
+    /// SIGKILL to one, several or all servers, which restart later.
+    Kill,
+    /// SIGSTOP to one server, and SIGCONT later.
+    Freeze,
+    /// The network link of one server is cut, and restored later.
+    Cut,
+    /// SIGKILL to one server, whose data is deleted before it restarts. The data is kept unless all servers have complete data.
+    Wipe,
+    /// One server gets another address. Only for gossip: members of a log have fixed addresses.
+    Move,
+}
+
+impl FaultKind {
+    /// The name on the command line.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Kill => "kill",
+            Self::Freeze => "freeze",
+            Self::Cut => "cut",
+            Self::Wipe => "wipe",
+            Self::Move => "move",
+        }
+    }
+}
+
+/// A fault and the servers that it affects.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// See [`FaultKind::Kill`].
+    Kill(Vec<usize>),
+    /// See [`FaultKind::Freeze`].
+    Freeze(usize),
+    /// See [`FaultKind::Cut`].
+    Cut(usize),
+    /// See [`FaultKind::Wipe`].
+    Wipe(usize),
+}
+
+impl Fault {
+    /// The kind of the fault.
+    pub fn kind(&self) -> FaultKind {
+        match self {
+            Self::Kill(_) => FaultKind::Kill,
+            Self::Freeze(_) => FaultKind::Freeze,
+            Self::Cut(_) => FaultKind::Cut,
+            Self::Wipe(_) => FaultKind::Wipe,
+        }
+    }
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Kill(servers) => {
+                let servers: Vec<String> = servers.iter().map(|server| (server + 1).to_string()).collect();
+                write!(f, "kill -9 of {}", servers.join(", "))
+            }
+            Self::Freeze(server) => write!(f, "{} is frozen", server + 1),
+            Self::Cut(server) => write!(f, "{} is cut off", server + 1),
+            Self::Wipe(server) => write!(f, "{} loses its disk", server + 1),
+        }
+    }
+}
+
+/// A fault and its timing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ScheduledFault {
+    /// The time without a fault before it.
+    pub pause: Duration,
+    pub fault: Fault,
+    /// How long the fault lasts.
+    pub duration: Duration,
+}
+
+/// The faults of a run.
+#[derive(Debug)]
+pub struct FaultSchedule {
+    rng: Rng,
+    servers: usize,
+    kinds: Vec<FaultKind>,
+}
+
+impl FaultSchedule {
+    /// The schedule for `servers` servers that `seed` determines. `kinds` must not be empty.
+    pub fn new(seed: u64, servers: usize, kinds: &[FaultKind]) -> Self {
+        Self { rng: Rng::new(seed), servers, kinds: kinds.to_vec() }
+    }
+
+    /// The kinds of faults that can occur.
+    pub fn kinds(&self) -> &[FaultKind] {
+        &self.kinds
+    }
+
+    /// The next fault.
+    pub fn draw(&mut self) -> ScheduledFault {
+        let pause = self.rng.duration(PAUSE_MIN, PAUSE_MAX);
+        let kind = self.rng.pick(&self.kinds).copied().unwrap_or(FaultKind::Kill);
+        let server = self.rng.index(self.servers);
+        let fault = match kind {
+            FaultKind::Kill | FaultKind::Move => Fault::Kill(self.servers_to_kill(server)),
+            FaultKind::Freeze => Fault::Freeze(server),
+            FaultKind::Cut => Fault::Cut(server),
+            FaultKind::Wipe => Fault::Wipe(server),
+        };
+        // Most faults are short, so that there are many. Some are long enough for an election.
+        let longest = if self.rng.chance(Probability::percent(30)) { DURATION_MAX } else { DURATION_USUAL };
+        ScheduledFault { pause, fault, duration: self.rng.duration(Duration::ZERO, longest) }
+    }
+
+    /// The servers to kill: usually one, sometimes all of them, as in a power failure, or a random subset.
+    fn servers_to_kill(&mut self, first: usize) -> Vec<usize> {
+        let mut all: Vec<usize> = (0..self.servers).collect();
+        match self.rng.below(10) {
+            0..7 => vec![first],
+            7 => all,
+            _ => {
+                self.rng.shuffle(&mut all);
+                all.truncate(1 + self.rng.index(self.servers));
+                all
+            }
+        }
+    }
+}
+
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_millis(1500);
+const DURATION_USUAL: Duration = Duration::from_millis(600);
+const DURATION_MAX: Duration = Duration::from_secs(3);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_seed_determines_the_faults_and_every_kind_occurs() {
+        let kinds = [FaultKind::Kill, FaultKind::Freeze, FaultKind::Cut, FaultKind::Wipe];
+        let draw = |seed| {
+            let mut faults = FaultSchedule::new(seed, 5, &kinds);
+            (0..200).map(|_| faults.draw()).collect::<Vec<_>>()
+        };
+        let faults = draw(7);
+        assert_eq!(faults, draw(7));
+        assert_ne!(faults, draw(8));
+        for kind in kinds {
+            assert!(faults.iter().any(|scheduled| scheduled.fault.kind() == kind), "{kind:?}");
+        }
+        let killed = |count| {
+            faults
+                .iter()
+                .any(|scheduled| matches!(&scheduled.fault, Fault::Kill(servers) if servers.len() == count))
+        };
+        assert!(killed(1) && killed(5), "one, and all at once");
+    }
+
+    #[test]
+    fn only_existing_servers_are_killed() {
+        let mut faults = FaultSchedule::new(1, 3, &[FaultKind::Kill]);
+        for _ in 0..200 {
+            let Fault::Kill(servers) = faults.draw().fault else { panic!("only kills were asked for") };
+            assert!(!servers.is_empty() && servers.iter().all(|server| *server < 3), "{servers:?}");
+            let mut once = servers.clone();
+            once.sort_unstable();
+            once.dedup();
+            assert_eq!(once.len(), servers.len(), "{servers:?}");
+        }
+    }
+}

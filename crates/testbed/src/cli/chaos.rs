@@ -1,0 +1,243 @@
+//! `ovid chaos`: injects faults into a service of real processes and checks what its clients observed.
+
+mod engine;
+pub mod figures;
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use clap::Args;
+use indicatif::{ProgressBar, ProgressStyle};
+use serde_json::{Map, Value, json};
+
+use crate::bench::groups::{self, Folder};
+use crate::chaos::engine::Engine;
+use crate::chaos::faults::FaultKind;
+use crate::chaos::{Options, Progress, is_used, network};
+
+/// The exit status of a run that found a violation.
+const EXIT_FAILED: u8 = 1;
+
+#[derive(Debug, Args)]
+pub struct ChaosArgs {
+    /// The number of servers, for a chat in each cluster; a single server uses a local log [default: 3, for gossip 20, for herd 12]
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=100))]
+    servers: Option<u8>,
+    /// Divide the service among so many shards. A store begins with one and grows during the faults, while its replicas move between 4 servers, or --servers
+    #[arg(long, value_name = "COUNT", conflicts_with = "engine", value_parser = clap::value_parser!(u32).range(1..=32))]
+    shards: Option<u32>,
+    /// The number of clients, at least 4 for a chat; each gossip daemon and each node of herd has one [default: 8, for a chat 16]
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=64))]
+    pub clients: Option<u8>,
+    /// How long faults are injected, in seconds
+    #[arg(long, default_value_t = 60)]
+    seconds: u64,
+    /// The seed of all random choices: which servers fail and when, and what clients request
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// The faults to inject: kill (SIGKILL, sometimes to all servers), freeze (SIGSTOP), cut (disconnect; needs network namespaces), wipe (kill
+    /// and delete the data; needs at least 3 servers) and move (change the address; only for gossip) [default: kill,freeze, for gossip and herd all that are
+    /// possible]
+    #[arg(long, value_delimiter = ',', value_name = "LIST")]
+    faults: Option<Vec<FaultKind>>,
+    /// The maximum number of operations per client and second, for a chat, gossip and herd the average number [default: 100, for a chat 10, for gossip and herd 1]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    pub rate: Option<u32>,
+    #[command(flatten)]
+    engine: engine::EngineArgs,
+    /// The first port to use; control ports are 10,000 higher
+    #[arg(long, default_value_t = 4500)]
+    pub base_port: u16,
+    /// An empty folder for configuration, logs and data [default: a temporary folder, which is removed if the run finds no violation]
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+    /// Print the result as one line of JSON
+    #[arg(long)]
+    json: bool,
+    /// This process already runs in its own namespaces
+    #[arg(long, hide = true)]
+    inside: bool,
+}
+
+/// The defaults that depend on the service.
+#[derive(Debug)]
+pub struct Defaults {
+    pub servers: u8,
+    pub clients: u8,
+    pub rate: u32,
+}
+
+/// A service that `ovid chaos` can test.
+pub trait Target {
+    /// Whether the service runs on a replicated log, so that `--shards` and `--engine` apply.
+    const HAS_LOG: bool;
+    const DEFAULTS: Defaults;
+
+    /// The faults to inject without `--faults`.
+    fn default_faults(_args: &ChaosArgs) -> Vec<FaultKind> {
+        vec![FaultKind::Kill, FaultKind::Freeze]
+    }
+
+    /// Fails if the service cannot be tested in this way.
+    fn check(servers: usize, args: &ChaosArgs, kinds: &[FaultKind]) -> anyhow::Result<()>;
+
+    /// Runs the service under faults. An error means that the run has no result.
+    fn run(
+        engine: &mut Engine,
+        shards: Option<u32>,
+        options: &Options,
+        progress: &Progress<'_>,
+    ) -> anyhow::Result<Outcome>;
+}
+
+/// The result of a run.
+#[derive(Debug)]
+pub struct Outcome {
+    /// Whether no violation was found.
+    pub is_clean: bool,
+    /// The number of injected faults of each kind.
+    pub faults: Vec<(FaultKind, u64)>,
+    /// The service's own figures, as a JSON object.
+    pub figures: Value,
+    /// The report as text.
+    pub lines: Vec<String>,
+}
+
+impl Outcome {
+    fn json(&self, options: &Options) -> Value {
+        let faults: Map<String, Value> =
+            self.faults.iter().map(|(kind, count)| (kind.name().to_owned(), json!(count))).collect();
+        let mut figures = self.figures.clone();
+        figures["servers"] = json!(options.servers);
+        figures["clients"] = json!(options.clients);
+        figures["seconds"] = json!(options.duration.as_secs());
+        figures["seed"] = json!(options.seed);
+        figures["strikes"] = json!(faults);
+        figures
+    }
+}
+
+/// Fails if a service on a replicated log cannot be tested with these servers and faults.
+pub fn check_replicas(servers: usize, kinds: &[FaultKind]) -> anyhow::Result<()> {
+    ensure!(
+        servers > 2 || !kinds.contains(&FaultKind::Wipe),
+        "--faults wipe: with fewer than 3 servers everything would be lost; take --servers 3 or more"
+    );
+    ensure!(servers <= 9, "--servers {servers}: expected at most 9, except for gossip and herd");
+    ensure!(
+        !kinds.contains(&FaultKind::Move),
+        "--faults move: only the members of a gossip overlay can move to other addresses"
+    );
+    Ok(())
+}
+
+/// All kinds of faults that this user can inject.
+#[expect(clippy::print_stderr, reason = "the user learns what is left out before a long run")]
+pub fn possible_faults(args: &ChaosArgs) -> Vec<FaultKind> {
+    let mut kinds = vec![FaultKind::Kill, FaultKind::Freeze, FaultKind::Wipe, FaultKind::Move];
+    match if args.inside { Ok(()) } else { network::check() } {
+        Ok(()) => kinds.push(FaultKind::Cut),
+        Err(error) => eprintln!("the network is not cut in this run: {error:#}"),
+    }
+    kinds
+}
+
+#[expect(clippy::print_stdout, reason = "the result of this command goes to standard output")]
+pub fn run<T: Target>(args: &ChaosArgs) -> anyhow::Result<ExitCode> {
+    let defaults = T::DEFAULTS;
+    let servers = args.servers.unwrap_or(defaults.servers + u8::from(args.shards.is_some()));
+    let mut kinds = args.faults.clone().unwrap_or_else(|| T::default_faults(args));
+    kinds.sort_unstable();
+    kinds.dedup();
+    ensure!(!kinds.is_empty(), "--faults is empty: expected kill, freeze, cut, wipe or several of them");
+    ensure!(args.shards.is_none() || T::HAS_LOG, "--shards: this service has none");
+    T::check(usize::from(servers), args, &kinds)?;
+    let mut engine = args.engine.engine(T::HAS_LOG)?;
+    if kinds.contains(&FaultKind::Cut) && !args.inside {
+        let mut arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
+        arguments.push("--inside".into());
+        return network::enter(&arguments);
+    }
+    if args.inside {
+        ovid_grid::grid::parent::die_with_parent()?;
+    }
+    groups::end_on_signals()?;
+    let place = Place::of(args.dir.as_deref())?;
+    let options = Options {
+        servers: usize::from(servers),
+        clients: usize::from(args.clients.unwrap_or(defaults.clients)),
+        duration: Duration::from_secs(args.seconds),
+        seed: args.seed,
+        kinds,
+        rate: args.rate.unwrap_or(defaults.rate),
+        folder: place.path().to_owned(),
+        base_port: args.base_port,
+    };
+    let bar = ProgressBar::new(args.seconds);
+    bar.set_style(ProgressStyle::with_template("{bar:30} {pos}/{len} s {msg}").context("a progress bar")?);
+    let progress = |at: Duration, what: &str| {
+        bar.set_position(at.as_secs());
+        bar.set_message(what.to_owned());
+    };
+    let outcome = T::run(&mut engine, args.shards, &options, &progress);
+    let engine = engine.finish();
+    bar.finish_and_clear();
+    let folder = options.folder.display();
+    let outcome = match outcome {
+        Ok(outcome) => outcome,
+        Err(error) => {
+            place.keep();
+            return Err(error.context(format!("what was written is in {folder}")));
+        }
+    };
+    if args.json {
+        println!("{}", outcome.json(&options));
+    } else {
+        engine.iter().chain(&outcome.lines).for_each(|line| println!("{line}"));
+    }
+    if outcome.is_clean {
+        return Ok(ExitCode::SUCCESS);
+    }
+    place.keep();
+    println!("what was written is in {folder}");
+    Ok(ExitCode::from(EXIT_FAILED))
+}
+
+/// The folder of a run's files.
+enum Place {
+    /// The folder of `--dir`.
+    Given(PathBuf),
+    /// A temporary folder, which is removed unless it is kept.
+    Temporary(Folder),
+}
+
+impl Place {
+    fn of(given: Option<&Path>) -> anyhow::Result<Self> {
+        let Some(folder) = given else {
+            return Ok(Self::Temporary(Folder::create_in(&std::env::temp_dir(), "ovid-chaos")?));
+        };
+        ensure!(
+            !is_used(folder),
+            "{} is not empty: choose another folder, the servers would go on with what is there",
+            folder.display()
+        );
+        Ok(Self::Given(folder.to_owned()))
+    }
+
+    fn path(&self) -> &Path {
+        match self {
+            Self::Given(path) => path,
+            Self::Temporary(folder) => folder.path(),
+        }
+    }
+
+    fn keep(self) {
+        match self {
+            Self::Given(_) => {}
+            Self::Temporary(folder) => folder.keep(),
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! The options that choose the engine behind the logs of a run.
+
+use std::path::PathBuf;
+
+use anyhow::ensure;
+
+use crate::chaos::engine::Engine;
+
+#[derive(Debug, clap::Args)]
+pub(super) struct EngineArgs {
+    /// What keeps the logs of kvs and chat
+    #[arg(long, default_value = "raft")]
+    engine: EngineName,
+    /// The program for --engine jetstream [default: nats-server]
+    #[arg(long, value_name = "PATH")]
+    engine_bin: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum EngineName {
+    /// The servers themselves
+    Raft,
+    /// Three nats-servers, 100 ports above the first one, which are killed and frozen too
+    Jetstream,
+}
+
+impl EngineArgs {
+    pub(super) fn engine(&self, has_log: bool) -> anyhow::Result<Engine> {
+        if self.engine == EngineName::Raft {
+            ensure!(self.engine_bin.is_none(), "--engine-bin needs --engine jetstream");
+            return Ok(Engine::default());
+        }
+        ensure!(has_log, "--engine jetstream: only kvs and chat have a replicated log");
+        Ok(Engine::jetstream(self.engine_bin.clone().unwrap_or_else(|| "nats-server".into())))
+    }
+}

@@ -1,0 +1,26 @@
+//! How the figures of all services are shown.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::chaos::faults::FaultKind;
+
+pub fn faults(faults: &[(FaultKind, u64)]) -> String {
+    let faults: Vec<String> = faults.iter().map(|(kind, count)| format!("{count} {}", kind.name())).collect();
+    faults.join(", ")
+}
+
+pub fn spread(times: [Duration; 3]) -> String {
+    let [median, p99, longest] = times.map(ms);
+    format!("{median} ms (median), {p99} ms (99 of 100), {longest} ms (longest)")
+}
+
+pub fn spread_json(times: [Duration; 3]) -> Value {
+    let [median, p99, longest] = times.map(ms);
+    json!({"p50": median, "p99": p99, "longest": longest})
+}
+
+pub fn ms(time: Duration) -> f64 {
+    (time.as_secs_f64() * 1e4).round() / 10.0
+}

@@ -1,0 +1,448 @@
+//! `ovid sim`: runs services in a simulation, looks for violations, and shrinks the runs that have one.
+
+mod batch;
+pub mod experiments;
+mod explore;
+pub mod overlay;
+mod report;
+mod serve;
+pub mod units;
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, Write};
+use std::num::NonZero;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::thread::available_parallelism;
+
+use anyhow::{Context, ensure};
+use clap::{Args, ValueEnum};
+use ovid_agent::text;
+use ovid_overlay::sim::OverlayScenario;
+use ovid_sim::{
+    Carrier, FailureModel, Fault, Plan, PlanError, Scenario, Violation, parse_faults, run_safely, shrink,
+    validate,
+};
+use ovid_trace::{Event, What, Writer};
+
+use self::batch::Batch;
+use self::experiments::{ExperimentArgs, Suite};
+use self::explore::ExploreArgs;
+use self::report::{Failure, Report};
+use self::serve::ServeArgs;
+
+/// The result of all runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    /// No violation was found.
+    Right,
+    /// A violation was found.
+    Violated,
+    /// No violation was found, but not everything could be checked.
+    Undecided,
+}
+
+impl From<Verdict> for ExitCode {
+    fn from(verdict: Verdict) -> Self {
+        match verdict {
+            Verdict::Right => Self::SUCCESS,
+            Verdict::Violated => Self::from(1),
+            // 2 is the status of invalid arguments.
+            Verdict::Undecided => Self::from(3),
+        }
+    }
+}
+
+#[derive(Debug, Args)]
+pub struct SimArgs {
+    /// The scenario to run, or `list` to print all with their faults.
+    pub scenario: String,
+    /// The number of servers or agents [default: the scenario's].
+    #[arg(long, value_name = "COUNT")]
+    servers: Option<u32>,
+    /// The seed of all random choices, for several runs the first one.
+    #[arg(long, default_value_t = 1, value_name = "NUMBER")]
+    pub seed: u64,
+    /// The faults to inject: names separated by commas, `none` or `all` [default: all that the scenario tolerates].
+    #[arg(long, value_name = "LIST")]
+    faults: Option<String>,
+    /// The number of steps of a run, which are commands and faults; then all faults end, and the service has to make progress [default: the scenario's].
+    #[arg(long, value_name = "COUNT")]
+    steps: Option<u64>,
+    /// The number of runs, each with the next seed.
+    #[arg(long, default_value_t = 1, value_name = "COUNT")]
+    runs: u64,
+    /// The number of parallel runs [default: one per processor].
+    #[arg(long, value_name = "COUNT")]
+    jobs: Option<NonZero<usize>>,
+    /// How messages are transported [default: the scenario's].
+    #[arg(long, value_name = "NAME")]
+    carrier: Option<CarrierName>,
+    /// When neighbours notice the crash of a server: all at once (rst), or each at its next send (send) [default: the scenario's, for experiments rst].
+    #[arg(long, value_name = "NAME")]
+    failure_model: Option<FailureModelName>,
+    /// Encode and decode every message.
+    #[arg(long)]
+    wire: bool,
+    /// Write a trace of the shrunk failed run, or of a single run, to this file.
+    #[arg(long, value_name = "FILE")]
+    trace: Option<PathBuf>,
+    /// Print the report as one line of JSON.
+    #[arg(long)]
+    pub json: bool,
+    #[command(flatten)]
+    explore: ExploreArgs,
+    #[command(flatten)]
+    serve: ServeArgs,
+    #[command(flatten)]
+    pub experiments: ExperimentArgs,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum CarrierName {
+    Stream,
+    Datagram,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum FailureModelName {
+    Rst,
+    Send,
+}
+
+/// Runs one of `scenarios`, or an experiment of one of `suites`.
+pub fn run(args: &SimArgs, scenarios: Vec<Box<dyn Scenario>>, suites: &[Suite]) -> anyhow::Result<ExitCode> {
+    if let Some(name) = &args.experiments.experiment {
+        experiments::run(suites, name, args, &mut text::stdout())?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let known = known(args, scenarios)?;
+    run_one_of(&program(), &known, args, &mut text::stdout()).map(ExitCode::from)
+}
+
+/// All scenarios. The overlay scenario comes with its option, if that was given.
+fn known(args: &SimArgs, mut known: Vec<Box<dyn Scenario>>) -> anyhow::Result<Vec<Box<dyn Scenario>>> {
+    let optimise_period = args.experiments.only_optimise_period();
+    let optimise_period = optimise_period.filter(|period| period.is_zero() || args.scenario == "overlay");
+    let optimise_period = optimise_period.context(
+        "options of an overlay are for --experiment; of scenarios only overlay takes one, --optimise-period-ms",
+    )?;
+    if !optimise_period.is_zero() {
+        known.insert(0, Box::new(OverlayScenario { optimise_period }));
+    }
+    Ok(known)
+}
+
+/// The name of this program in a replay command. A program that uses ovid as a library can have scenarios that `ovid` lacks.
+fn program() -> String {
+    let path = std::env::args_os().next().map(PathBuf::from).unwrap_or_default();
+    let is_ovid = path.file_stem().is_none_or(|name| name == "ovid");
+    if is_ovid { "ovid".to_owned() } else { path.to_string_lossy().into_owned() }
+}
+
+/// Runs the scenario of `args` and prints the report. Replay commands start with `program`.
+fn run_one_of(
+    program: &str,
+    scenarios: &[Box<dyn Scenario>],
+    args: &SimArgs,
+    out: &mut impl Write,
+) -> anyhow::Result<Verdict> {
+    if args.scenario == "list" {
+        report::list(scenarios, out)?;
+        return Ok(Verdict::Right);
+    }
+    let scenario = find(scenarios, &args.scenario)?;
+    if args.explore.explore {
+        return explore::run(scenario, args, out);
+    }
+    if let Some(at) = args.serve.serve {
+        return serve::run(scenarios, scenario, args, at, out).map(|()| Verdict::Right);
+    }
+    let plan = args.plan(scenario)?;
+    ensure!(args.runs > 0, "--runs 0: nothing to run");
+    // Create the file first, so that an error shows up before the runs.
+    let trace_file = args.trace.as_deref().map(create).transpose()?;
+    let jobs = args.jobs.or_else(|| available_parallelism().ok()).map_or(1, NonZero::get);
+
+    let batch = batch::run(scenario, &plan, args.runs, jobs);
+    let failure = batch.failure.as_ref().map(|(seed, violation)| {
+        let failing = Plan { seed: *seed, ..plan.clone() };
+        shrink_failure(scenario, failing, violation)
+    });
+    let traced = trace_file.map(|file| write_trace(file, scenario, &plan, &batch, failure.as_ref()));
+    let traced = traced.transpose().context("cannot write the trace")?;
+    let report =
+        Report { program, scenario, plan: &plan, runs: args.runs, batch: &batch, failure: failure.as_ref() };
+    report.print(out, args.json, args.trace.as_deref().zip(traced))?;
+    Ok(match (failure, batch.undecided) {
+        (Some(_), _) => Verdict::Violated,
+        (None, Some(_)) => Verdict::Undecided,
+        (None, None) => Verdict::Right,
+    })
+}
+
+fn find<'a>(scenarios: &'a [Box<dyn Scenario>], name: &str) -> Result<&'a dyn Scenario, PlanError> {
+    let found = scenarios.iter().find(|scenario| scenario.name() == name);
+    found.map(AsRef::as_ref).ok_or_else(|| {
+        let known: Vec<&str> = scenarios.iter().map(|scenario| scenario.name()).collect();
+        PlanError::UnknownScenario { name: name.to_owned(), known: known.join(", ") }
+    })
+}
+
+impl SimArgs {
+    /// A given option that applies only to scenarios.
+    pub fn of_scenarios(&self) -> Option<&'static str> {
+        let given = [
+            ("--servers", self.servers.is_some()),
+            ("--faults", self.faults.is_some()),
+            ("--steps", self.steps.is_some()),
+            ("--runs", self.runs != 1),
+            ("--carrier", self.carrier.is_some()),
+            ("--wire", self.wire),
+            ("--trace", self.trace.is_some()),
+        ];
+        given.into_iter().find_map(|(option, given)| given.then_some(option))
+    }
+
+    /// The scenario's default plan with the given options.
+    fn plan(&self, scenario: &dyn Scenario) -> Result<Plan, PlanError> {
+        let default = scenario.default_plan();
+        let carrier = self.carrier.map_or(default.carrier, |name| match name {
+            CarrierName::Stream => Carrier::Stream,
+            CarrierName::Datagram => Carrier::Datagram,
+        });
+        let failure_model = self.failure_model.map_or(default.failure_model, FailureModel::from);
+        let possible = scenario.faults(carrier);
+        let faults: BTreeSet<Fault> = match &self.faults {
+            Some(list) => parse_faults(list, &possible)?,
+            None if carrier == default.carrier => default.faults,
+            None => possible,
+        };
+        let plan = Plan {
+            servers: self.servers.unwrap_or(default.servers),
+            seed: self.seed,
+            faults,
+            steps: self.steps.unwrap_or(default.steps),
+            carrier,
+            failure_model,
+            wire: self.wire || default.wire,
+        };
+        validate(scenario, &plan)?;
+        Ok(plan)
+    }
+}
+
+impl From<FailureModelName> for FailureModel {
+    fn from(name: FailureModelName) -> Self {
+        match name {
+            FailureModelName::Rst => Self::Rst,
+            FailureModelName::Send => Self::Send,
+        }
+    }
+}
+
+fn create(path: &Path) -> anyhow::Result<File> {
+    File::create(path).with_context(|| format!("cannot write the trace to {}", path.display()))
+}
+
+fn shrink_failure(scenario: &dyn Scenario, failing: Plan, violation: &Violation) -> Failure {
+    let bar = batch::bar("making it small: {spinner} {pos} runs", None);
+    let shrunk = batch::quietly(|| {
+        shrink(
+            &failing,
+            violation,
+            |plan| validate(scenario, plan).is_ok(),
+            |plan| {
+                bar.inc(1);
+                run_safely(scenario, plan, None).violation
+            },
+        )
+    });
+    bar.finish_and_clear();
+    Failure { plan: failing, violation: violation.clone(), shrunk }
+}
+
+/// Writes the trace of the shrunk failed run, or of a single run. Returns the number of events, which is 0 if there is no such run.
+fn write_trace(
+    file: File,
+    scenario: &dyn Scenario,
+    plan: &Plan,
+    batch: &Batch,
+    failure: Option<&Failure>,
+) -> io::Result<usize> {
+    let plan = match failure {
+        Some(failure) => &failure.shrunk.plan,
+        None if batch.runs == 1 => plan,
+        None => return Ok(0),
+    };
+    let mut events: Vec<Event> = Vec::new();
+    let outcome = batch::quietly(|| run_safely(scenario, plan, Some(&mut events)));
+    // The violation is an event of a separate timeline beside those of the servers.
+    if let Some(Violation { checker, at_ns, what, .. }) = outcome.violation {
+        let what = What::Note { text: format!("{checker}: {what}") };
+        events.push(Event { at_ns, server: "checkers".to_owned(), what });
+    }
+    let mut writer = Writer::new(file, u64::MAX);
+    for event in &events {
+        writer.write(event);
+    }
+    writer.end_turn()?;
+    Ok(events.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+    use ovid_sim::{Figures, Outcome, UNDECIDED, replay_command};
+
+    use super::*;
+
+    /// Fails at step 37 with seeds from 5 on, if there are pauses and at least three servers. The result of seed 3 is undecided.
+    struct Known;
+
+    impl Scenario for Known {
+        fn name(&self) -> &'static str {
+            "known"
+        }
+
+        fn about(&self) -> &'static str {
+            "what is known to fail"
+        }
+
+        fn default_plan(&self) -> Plan {
+            Plan {
+                servers: 20,
+                seed: 1,
+                faults: self.faults(Carrier::Stream),
+                steps: 1_000,
+                carrier: Carrier::Stream,
+                failure_model: FailureModel::Send,
+                wire: false,
+            }
+        }
+
+        fn faults(&self, _: Carrier) -> BTreeSet<Fault> {
+            [Fault::Pause, Fault::Crash].into()
+        }
+
+        fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
+            let fails =
+                plan.seed >= 5 && plan.steps > 37 && plan.servers >= 3 && plan.faults.contains(&Fault::Pause);
+            let mut violation = fails.then(|| Violation {
+                checker: "oracle",
+                step: 37,
+                at_ns: 1_500_000,
+                what: "it is written".to_owned(),
+            });
+            if plan.seed == 3 {
+                let (step, what) = (plan.steps, "oracle: nobody can tell".to_owned());
+                violation = Some(Violation { checker: UNDECIDED, step, at_ns: 2_000_000, what });
+            }
+            if let Some(trace) = trace {
+                let what = What::Note { text: format!("{} steps", plan.steps) };
+                trace.push(Event { at_ns: 0, server: "a".to_owned(), what });
+            }
+            Outcome { figures: Figures { events: plan.steps, ..Figures::default() }, violation }
+        }
+    }
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        sim: SimArgs,
+    }
+
+    /// The verdict and the report.
+    fn reported(line: &[&str]) -> (Verdict, String) {
+        let line = Line::try_parse_from(["sim", "known"].iter().chain(line)).expect("a right command line");
+        let mut out = Vec::new();
+        let verdict = run_one_of("ovid", &[Box::new(Known)], &line.sim, &mut out).expect("it runs");
+        (verdict, String::from_utf8(out).expect("UTF-8"))
+    }
+
+    #[test]
+    fn a_violation_is_reported_shrunk_and_can_be_replayed() {
+        let trace = tempfile::NamedTempFile::new().expect("a file");
+        let path = trace.path().to_str().expect("UTF-8");
+        let (verdict, report) = reported(&["--seed", "2", "--runs", "100", "--jobs", "3", "--trace", path]);
+        assert_eq!(verdict, Verdict::Violated);
+        for line in [
+            "run 4 of 100 went wrong",
+            "VIOLATION with seed 5",
+            "  step 37, 0.001500 s: oracle: it is written",
+            "1000 -> 38 steps, 20 -> 3 servers, faults pause,crash -> pause",
+        ] {
+            assert!(report.contains(line), "{line}: {report}");
+        }
+        let replay =
+            report.lines().find_map(|line| line.strip_prefix("replay: ovid sim known ")).expect("a command");
+        assert_eq!(
+            replay,
+            "--servers 3 --seed 5 --faults pause --steps 38 --carrier stream --failure-model send"
+        );
+        assert_eq!(reported(&replay.split(' ').collect::<Vec<_>>()).0, Verdict::Violated, "it fails again");
+        let traced = std::fs::read_to_string(trace.path()).expect("a trace");
+        assert!(traced.contains("38 steps") && report.contains("trace: 2 events in"), "{traced}");
+    }
+
+    #[test]
+    fn the_smallest_failing_seed_is_found_with_any_number_of_jobs() {
+        for jobs in ["1", "2", "8"] {
+            let (verdict, report) = reported(&["--runs", "50", "--jobs", jobs, "--json"]);
+            let report: serde_json::Value = serde_json::from_str(&report).expect("JSON");
+            assert_eq!(verdict, Verdict::Violated);
+            assert_eq!(report["violation"]["found"]["seed"], 5);
+            assert_eq!((&report["runs"], &report["events"]), (&5.into(), &5_000.into()));
+        }
+    }
+
+    #[test]
+    fn an_undecided_run_is_neither_a_violation_nor_a_success() {
+        let (verdict, report) = reported(&["--runs", "4"]);
+        assert_eq!(verdict, Verdict::Undecided);
+        for line in [
+            "4 of 4 runs done, nothing that was found went wrong, and 1 could not be judged as a whole",
+            "UNDECIDED with seed 3",
+            "  after all 1000 steps, 0.002000 s: oracle: nobody can tell",
+            "replay: ovid sim known --servers 20 --seed 3 ",
+        ] {
+            assert!(report.contains(line), "{line}: {report}");
+        }
+        assert!(!report.contains("VIOLATION") && !report.contains("made small"), "{report}");
+        let (_, report) = reported(&["--runs", "4", "--json"]);
+        let report: serde_json::Value = serde_json::from_str(&report).expect("JSON");
+        assert_eq!(
+            (&report["violation"], &report["undecided"]["runs"]),
+            (&serde_json::Value::Null, &1.into())
+        );
+        assert_eq!(report["undecided"]["first"]["seed"], 3);
+        // A violation has priority, and the search for one goes on after an undecided run.
+        assert_eq!(reported(&["--runs", "50"]).0, Verdict::Violated);
+        assert_eq!(reported(&["--runs", "2"]).0, Verdict::Right);
+    }
+
+    #[test]
+    fn scenarios_reject_overlay_options_that_they_do_not_support() {
+        let parsed = |scenario: &str, option: &str| {
+            Line::try_parse_from(["sim", scenario, option, "500"]).expect("a right command line").sim
+        };
+        for (scenario, option) in [("kvs", "--optimise-period-ms"), ("overlay", "--shuffle-period-ms")] {
+            assert!(known(&parsed(scenario, option), Vec::new()).is_err(), "{scenario} {option}");
+        }
+        let args = parsed("overlay", "--optimise-period-ms");
+        let known = known(&args, Vec::new()).expect("it takes that one");
+        let overlay = find(&known, "overlay").expect("it is known");
+        let plan = args.plan(overlay).expect("a plan");
+        let replay = replay_command("ovid", overlay, &plan);
+        assert!(replay.ends_with("--failure-model rst --optimise-period-ms 500"), "{replay}");
+    }
+
+    #[test]
+    fn an_empty_trace_is_explained() {
+        let trace = tempfile::NamedTempFile::new().expect("a file");
+        let path = trace.path().to_str().expect("UTF-8");
+        let (verdict, report) = reported(&["--runs", "2", "--trace", path]);
+        assert!(verdict == Verdict::Right && report.contains("since no run failed"), "{report}");
+    }
+}

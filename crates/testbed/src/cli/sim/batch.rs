@@ -1,0 +1,135 @@
+//! Runs many seeds in parallel. The result does not depend on the number of threads.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, Once};
+use std::time::{Duration, Instant};
+use std::{panic, thread};
+
+use indicatif::{ProgressBar, ProgressStyle};
+use ovid_sim::{Digest, Outcome, Plan, Scenario, Violation, run_safely};
+
+/// The combined result of many runs.
+pub(super) struct Batch {
+    /// The number of runs, up to the first seed that failed.
+    pub(super) runs: u64,
+    pub(super) events: u64,
+    pub(super) messages: u64,
+    pub(super) simulated_ns: u64,
+    /// The digest of a single run, or of all digests in the order of the seeds.
+    pub(super) digest: u64,
+    pub(super) elapsed: Duration,
+    /// The smallest seed that failed, with its violation.
+    pub(super) failure: Option<(u64, Violation)>,
+    /// The number of runs without a violation in which not everything could be checked.
+    pub(super) undecided_runs: u64,
+    /// The smallest seed of those, with what could not be checked.
+    pub(super) undecided: Option<(u64, Violation)>,
+}
+
+/// Runs `plan` with `runs` consecutive seeds on `jobs` threads, until one fails.
+#[expect(clippy::disallowed_methods, reason = "the report includes the speed of the simulation")]
+pub(super) fn run(scenario: &dyn Scenario, plan: &Plan, runs: u64, jobs: usize) -> Batch {
+    let started = Instant::now();
+    let bar = bar("{bar:40} {pos}/{len} runs, {per_sec}, {eta} to go", Some(runs));
+    let (next, failed_below) = (AtomicU64::new(0), AtomicU64::new(u64::MAX));
+    let outcomes = Mutex::new(BTreeMap::new());
+    let work = || {
+        quietly(|| {
+            loop {
+                let number = next.fetch_add(1, Ordering::Relaxed);
+                // Seeds are started in ascending order, so that all runs below the first failure are completed.
+                if number >= runs || number > failed_below.load(Ordering::Relaxed) {
+                    return;
+                }
+                let plan = Plan { seed: plan.seed.wrapping_add(number), ..plan.clone() };
+                let outcome = run_safely(scenario, &plan, None);
+                if outcome.violation.as_ref().is_some_and(|violation| !violation.is_undecided()) {
+                    failed_below.fetch_min(number, Ordering::Relaxed);
+                }
+                outcomes.lock().expect("no run panics").insert(number, outcome);
+                bar.inc(1);
+            }
+        });
+    };
+    let jobs = usize::try_from(runs).unwrap_or(usize::MAX).min(jobs);
+    thread::scope(|scope| {
+        for _ in 1..jobs {
+            scope.spawn(work);
+        }
+        work();
+    });
+    bar.finish_and_clear();
+    let outcomes = outcomes.into_inner().expect("no run panics");
+    combine(plan.seed, outcomes, started.elapsed())
+}
+
+fn combine(seed: u64, outcomes: BTreeMap<u64, Outcome>, elapsed: Duration) -> Batch {
+    let mut batch = Batch {
+        runs: 0,
+        events: 0,
+        messages: 0,
+        simulated_ns: 0,
+        digest: 0,
+        elapsed,
+        failure: None,
+        undecided_runs: 0,
+        undecided: None,
+    };
+    let mut digest = Digest::default();
+    for (number, outcome) in outcomes {
+        let figures = outcome.figures;
+        batch.runs += 1;
+        batch.events += figures.events;
+        batch.messages += figures.messages;
+        batch.simulated_ns = batch.simulated_ns.saturating_add(figures.simulated_ns);
+        digest.word(figures.digest);
+        batch.digest = if batch.runs == 1 { figures.digest } else { digest.value() };
+        let seed = seed.wrapping_add(number);
+        match outcome.violation {
+            None => {}
+            Some(violation) if violation.is_undecided() => {
+                batch.undecided_runs += 1;
+                batch.undecided.get_or_insert((seed, violation));
+            }
+            Some(violation) => {
+                batch.failure = Some((seed, violation));
+                // Completed runs of later seeds do not count: which ones there are depends on timing.
+                break;
+            }
+        }
+    }
+    batch
+}
+
+/// Runs `work`, which catches all panics and reports them as violations, without printing them to standard error. Panics in other threads are printed as
+/// usual.
+pub(super) fn quietly<T>(work: impl FnOnce() -> T) -> T {
+    QUIET_HOOK.call_once(|| {
+        let default_hook = panic::take_hook();
+        panic::set_hook(Box::new(move |panic| {
+            if !QUIET.get() {
+                default_hook(panic);
+            }
+        }));
+    });
+    let before = QUIET.replace(true);
+    let done = work();
+    QUIET.set(before);
+    done
+}
+
+static QUIET_HOOK: Once = Once::new();
+
+thread_local! {
+    static QUIET: Cell<bool> = const { Cell::new(false) };
+}
+
+/// A progress bar, or a spinner without a `len`. Prints nothing if standard error is not a terminal.
+pub(super) fn bar(template: &str, len: Option<u64>) -> ProgressBar {
+    let bar = len.map_or_else(ProgressBar::new_spinner, ProgressBar::new);
+    bar.set_style(ProgressStyle::with_template(template).expect("the templates are valid"));
+    bar.enable_steady_tick(Duration::from_millis(200));
+    bar
+}

@@ -1,0 +1,97 @@
+//! The options of all experiments, whichever scenario has them.
+
+use std::collections::BTreeSet;
+use std::io::Write;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use clap::Args;
+use ovid_server::cli::overlay::OverlayOptions;
+
+use super::SimArgs;
+use super::overlay::Measure;
+use super::units::ALL;
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Experiments of the scenarios overlay, gossip-daemon and dht")]
+pub struct ExperimentArgs {
+    /// Run an experiment with thousands of members instead of a scenario, or `all`. On the overlay they are those of its papers
+    #[arg(long, value_name = "NAME")]
+    pub(super) experiment: Option<String>,
+    /// The number of members of a gossip overlay [default: 1000]
+    #[arg(long, value_name = "COUNT", requires = "experiment", value_parser = clap::value_parser!(u32).range(3..=100_000))]
+    pub members: Option<u32>,
+    /// The number of nodes of an overlay [default: 10000] or of a hash table [default: 1000]
+    #[arg(long, value_name = "COUNT", requires = "experiment", value_parser = clap::value_parser!(u32).range(2..))]
+    pub nodes: Option<u32>,
+    /// The number of seeds to run each experiment with, from --seed on [default: 5, for dht 1]
+    #[arg(long, value_name = "COUNT", requires = "experiment", value_parser = clap::value_parser!(u64).range(1..))]
+    pub seeds: Option<u64>,
+    /// The number of broadcasts after a failure [default: 1000]
+    #[arg(long, value_name = "COUNT", requires = "experiment", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(super) broadcasts: Option<u32>,
+    /// The latency of every message and connection set-up, in microseconds [default: 100, between members of a gossip overlay on average 500]
+    #[arg(long, value_name = "MICROSECONDS", requires = "experiment", value_parser = clap::value_parser!(u64).range(1..))]
+    pub latency_us: Option<u64>,
+    /// Write plots to this folder, without a value to the current one
+    #[arg(long, value_name = "FOLDER", num_args = 0..=1, default_missing_value = ".", requires = "experiment")]
+    pub(super) svg: Option<PathBuf>,
+    /// Run one measurement of the experiment `cost` in this process
+    #[arg(long, hide = true, requires = "experiment")]
+    pub(super) measure: Option<Measure>,
+    #[command(flatten)]
+    pub(super) options: OverlayOptions,
+}
+
+impl ExperimentArgs {
+    /// The value of `--optimise-period-ms`, if no other overlay option was given.
+    pub(super) fn only_optimise_period(&self) -> Option<Duration> {
+        self.options.only_optimise_period()
+    }
+
+    /// A given option that only the overlay's experiments have.
+    pub fn of_overlays(&self, args: &SimArgs) -> Option<&'static str> {
+        let given = [
+            ("--nodes", self.nodes.is_some() && args.scenario != "dht"),
+            ("--broadcasts", self.broadcasts.is_some()),
+            ("--svg", self.svg.is_some()),
+            ("--measure", self.measure.is_some()),
+            ("--failure-model", args.failure_model.is_some()),
+            ("an option of overlays", self.only_optimise_period() != Some(Duration::ZERO)),
+        ];
+        given.into_iter().find_map(|(option, given)| given.then_some(option))
+    }
+}
+
+/// The experiments of one scenario.
+#[derive(Debug)]
+pub struct Suite {
+    pub scenario: &'static str,
+    pub names: fn() -> Vec<&'static str>,
+    /// Runs the experiment with this name, or all of them.
+    pub run: fn(&str, &SimArgs, &mut dyn Write) -> anyhow::Result<()>,
+}
+
+/// The values of `--experiment`: those of the first suite, then the others in alphabetical order.
+pub fn names(suites: &[Suite]) -> Vec<&'static str> {
+    let mut lists = suites.iter().map(|suite| (suite.names)());
+    let first = lists.next().unwrap_or_default();
+    let others: BTreeSet<&str> = lists.flatten().filter(|name| !first.contains(name)).collect();
+    first.into_iter().chain(others).chain([ALL]).collect()
+}
+
+pub(super) fn run(suites: &[Suite], name: &str, args: &SimArgs, out: &mut dyn Write) -> anyhow::Result<()> {
+    let Some(suite) = suites.iter().find(|suite| suite.scenario == args.scenario) else {
+        let scenarios: Vec<&str> = suites.iter().map(|suite| suite.scenario).collect();
+        bail!("--experiment is for the scenarios {}, not for {}", scenarios.join(", "), args.scenario);
+    };
+    let known = (suite.names)();
+    ensure!(
+        name == ALL || known.contains(&name),
+        "{} has no experiment {name}, but {}",
+        args.scenario,
+        known.join(", ")
+    );
+    (suite.run)(name, args, out)
+}

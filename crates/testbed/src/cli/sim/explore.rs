@@ -1,0 +1,102 @@
+//! `ovid sim NAME --explore`: tries all orders of events up to a depth, instead of random ones.
+
+use std::collections::BTreeSet;
+use std::io::Write;
+use std::time::Instant;
+
+use anyhow::Context;
+use clap::Args;
+use ovid_sim::{Exploration, Fault, Plan, Scenario, validate};
+use ovid_trace::Writer;
+use serde_json::json;
+
+use super::{SimArgs, Verdict, batch, create};
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Trying all orders of events (scenarios bayou, commit, paxos and two-phase)")]
+pub(super) struct ExploreArgs {
+    /// Try all orders of events instead of random ones, and show the shortest one that breaks a rule. Usually with 3 servers and without faults; crash and duplicate are possible.
+    #[arg(long, conflicts_with_all = ["runs", "steps", "jobs", "experiment"])]
+    pub(super) explore: bool,
+    /// The number of events up to which all orders are tried
+    #[arg(long, value_name = "EVENTS", default_value_t = 10, requires = "explore")]
+    depth: u32,
+}
+
+/// Usually more servers have far too many states.
+const SERVERS: u32 = 3;
+
+pub(super) fn run(scenario: &dyn Scenario, args: &SimArgs, out: &mut impl Write) -> anyhow::Result<Verdict> {
+    let mut plan = args.plan(scenario)?;
+    plan.servers = args.servers.unwrap_or(SERVERS);
+    if args.faults.is_none() {
+        plan.faults = BTreeSet::new();
+    }
+    validate(scenario, &plan)?;
+    let trace_file = args.trace.as_deref().map(create).transpose()?;
+    let (found, seconds) = explore(scenario, &plan, args.explore.depth)?;
+    if args.json {
+        writeln!(out, "{}", json(scenario, &plan, &found, seconds))?;
+    } else {
+        print(scenario, &plan, &found, seconds, out)?;
+    }
+    if let Some(file) = trace_file {
+        let mut writer = Writer::new(file, u64::MAX);
+        found.violation.iter().flat_map(|path| &path.trace).for_each(|event| writer.write(event));
+        writer.end_turn().context("cannot write the trace")?;
+    }
+    Ok(match found {
+        Exploration { violation: Some(_), .. } => Verdict::Violated,
+        Exploration { complete, depth, .. } if !complete && depth < args.explore.depth => Verdict::Undecided,
+        _ => Verdict::Right,
+    })
+}
+
+#[expect(clippy::disallowed_methods, reason = "the report includes the speed of the search")]
+fn explore(scenario: &dyn Scenario, plan: &Plan, depth: u32) -> anyhow::Result<(Exploration, f64)> {
+    let started = Instant::now();
+    let found = batch::quietly(|| scenario.explore(plan, depth));
+    let found = found.with_context(|| format!("{} cannot be explored", scenario.name()))?;
+    Ok((found, started.elapsed().as_secs_f64()))
+}
+
+fn print(
+    scenario: &dyn Scenario,
+    plan: &Plan,
+    found: &Exploration,
+    seconds: f64,
+    out: &mut impl Write,
+) -> anyhow::Result<()> {
+    let Exploration { states, events, depth, complete, violation } = found;
+    let (name, servers, carrier) = (scenario.name(), plan.servers, plan.carrier.name());
+    writeln!(out, "{name}: {servers} servers, carrier {carrier}, faults {}", Fault::names(&plan.faults))?;
+    #[expect(clippy::cast_precision_loss, reason = "a speed needs few digits")]
+    let speed = *states as f64 / seconds.max(1e-9);
+    writeln!(out, "{states} states, {events} events tried in {seconds:.3} s, {speed:.0} states/s")?;
+    if let Some(path) = violation {
+        writeln!(out, "\nVIOLATION after {} events, the fewest possible: {}", path.steps.len(), path.what)?;
+        for (number, step) in (1..).zip(&path.steps) {
+            writeln!(out, "  {number}. {step}")?;
+        }
+    } else if *complete {
+        writeln!(out, "all orders of all events were tried, nothing went wrong")?;
+    } else {
+        writeln!(out, "all orders of up to {depth} events were tried, nothing went wrong")?;
+    }
+    Ok(())
+}
+
+fn json(scenario: &dyn Scenario, plan: &Plan, found: &Exploration, seconds: f64) -> serde_json::Value {
+    json!({
+        "scenario": scenario.name(),
+        "servers": plan.servers,
+        "carrier": plan.carrier.name(),
+        "faults": plan.faults.iter().map(|fault| fault.name()).collect::<Vec<_>>(),
+        "states": found.states,
+        "events": found.events,
+        "depth": found.depth,
+        "complete": found.complete,
+        "seconds": seconds,
+        "violation": found.violation.as_ref().map(|path| json!({ "what": path.what, "steps": path.steps })),
+    })
+}

@@ -1,0 +1,161 @@
+//! `ovid sim overlay --experiment`: runs the papers' experiments in parallel, and writes their tables and plots.
+
+mod cost;
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use ovid_overlay::sim::experiments::{self, Experiment, Setup};
+use ovid_sim::FailureModel;
+use serde_json::json;
+
+pub(super) use self::cost::Measure;
+use super::SimArgs;
+use super::experiments::Suite;
+use super::units::{ALL, Done, jobs, measure_experiment, seeds};
+
+/// The name of the experiment that measures real time.
+const COST: &str = "cost";
+
+pub const SUITE: Suite = Suite {
+    scenario: "overlay",
+    names: || experiments::all().map(Experiment::name).into_iter().chain([COST]).collect(),
+    run,
+};
+
+/// Runs the experiment `name`, or all of them.
+fn run(name: &str, args: &SimArgs, mut out: &mut dyn Write) -> anyhow::Result<()> {
+    ensure!(args.experiments.members.is_none(), "--members is for gossip-daemon; an overlay has --nodes");
+    if let Some(option) = args.of_scenarios() {
+        bail!("{option} is for scenarios; an experiment has --nodes, --seeds and --broadcasts instead");
+    }
+    let setup = setup(args)?;
+    let jobs = jobs(args);
+    if let Some(measure) = args.experiments.measure {
+        return measure.run(&without_keep_alive(args, &setup), &mut out);
+    }
+    if let Some(folder) = &args.experiments.svg {
+        std::fs::create_dir_all(folder).with_context(|| format!("folder for plots {}", folder.display()))?;
+    }
+    let show =
+        |what: &str, setup: &Setup, done: &Done, out: &mut dyn Write| show(what, args, setup, done, out);
+    for experiment in experiments::all() {
+        if [experiment.name(), ALL].contains(&name) {
+            let setup = for_experiment(experiment, args, &setup);
+            show(experiment.name(), &setup, &measure_experiment(experiment, &setup, jobs), out)?;
+        }
+    }
+    if [COST, ALL].contains(&name) {
+        let setup = without_keep_alive(args, &setup);
+        show(COST, &setup, &cost::measure_all(&setup)?, out)?;
+    }
+    Ok(())
+}
+
+fn setup(args: &SimArgs) -> anyhow::Result<Setup> {
+    let given = &args.experiments;
+    let mut options = given.options.options()?;
+    // The papers have no early shuffles, so experiments that are compared with them have none by default.
+    if !given.options.has_early_shuffles() {
+        options.early_shuffles = 0;
+    }
+    Ok(Setup {
+        nodes: given.nodes.unwrap_or(10_000),
+        seed: args.seed,
+        seeds: given.seeds.unwrap_or(5),
+        failure_model: args.failure_model.map_or(FailureModel::Rst, FailureModel::from),
+        options,
+        broadcasts: given.broadcasts.unwrap_or(1_000),
+        latency: Duration::from_micros(given.latency_us.unwrap_or(100)),
+    })
+}
+
+/// The setup with keep-alives turned off, unless an option or the experiment itself needs them. In the simulation a reset reports every crash, so they only
+/// cost time.
+fn for_experiment(experiment: &dyn Experiment, args: &SimArgs, setup: &Setup) -> Setup {
+    if experiment.needs_keep_alive() { setup.clone() } else { without_keep_alive(args, setup) }
+}
+
+fn without_keep_alive(args: &SimArgs, setup: &Setup) -> Setup {
+    let mut setup = setup.clone();
+    if !args.experiments.options.has_keep_alive() {
+        setup.options.keep_alive = Duration::ZERO;
+    }
+    setup
+}
+
+/// Prints the result of an experiment and writes its plots.
+fn show(
+    name: &str,
+    args: &SimArgs,
+    setup: &Setup,
+    done: &Done,
+    mut out: &mut dyn Write,
+) -> anyhow::Result<()> {
+    let plots: Vec<PathBuf> = match &args.experiments.svg {
+        Some(folder) => {
+            done.report.plots.iter().map(|plot| folder.join(format!("{}.svg", plot.name))).collect()
+        }
+        None => Vec::new(),
+    };
+    for (plot, path) in done.report.plots.iter().zip(&plots) {
+        std::fs::write(path, plot.svg())
+            .with_context(|| format!("cannot write the plot {}", path.display()))?;
+    }
+    if args.json {
+        let line = json!({
+            "experiment": name,
+            "nodes": setup.nodes,
+            "seed": setup.seed,
+            "seeds": setup.seeds,
+            "failure_model": setup.failure_model.name(),
+            "model": model(setup),
+            "elapsed_ms": u64::try_from(done.elapsed.as_millis()).unwrap_or(u64::MAX),
+            "report": done.report,
+            "values": done.samples.values(),
+            "plots": plots,
+        });
+        writeln!(out, "{line}")?;
+        return Ok(());
+    }
+    writeln!(out, "## {name}\n\n{}\n{}", model(setup), done.report)?;
+    for path in &plots {
+        writeln!(out, "\nplot: {}", Path::display(path))?;
+    }
+    writeln!(&mut out, "\n{} in {:.1} s\n", name, done.elapsed.as_secs_f64())?;
+    Ok(())
+}
+
+/// All parameters that the results depend on.
+fn model(setup: &Setup) -> String {
+    let Setup { options, .. } = setup;
+    let failures = match setup.failure_model {
+        FailureModel::Rst => "rst (every live neighbour learns of a crash at once, as from a reset)",
+        FailureModel::Send => "send (a neighbour learns of a crash when it sends)",
+    };
+    let seeds = seeds(setup.seed, setup.seeds);
+    let keep_alive = match options.keep_alive {
+        Duration::ZERO => "off".to_owned(),
+        period => format!("{} ms", period.as_millis()),
+    };
+    let early = match options.early_shuffles {
+        0 => String::new(),
+        count => format!("{count} early shuffles, "),
+    };
+    format!(
+        "{} nodes, {seeds}; failure model {failures}; unit latency {} µs; views {} / {}, ARWL {}, PRWL {}, ka {}, kp {}, a cycle of {} ms, {early}\
+         keep-alive {keep_alive}, {} addresses remembered.",
+        setup.nodes,
+        setup.latency.as_micros(),
+        options.active_size,
+        options.passive_size,
+        options.arwl,
+        options.prwl,
+        options.k_active,
+        options.k_passive,
+        options.shuffle_period.as_millis(),
+        options.memory_size,
+    )
+}

@@ -1,0 +1,157 @@
+//! `ovid sim NAME --serve`: a page on this machine, on which one steps through a run and changes the fate of messages.
+//!
+//! An agent has the HTTP port ([`door`]), as for all pages of this program. The runs are made here, on the main thread, so that a
+//! long one does not stop the port. Each address of the page names a whole run ([`request`]); nothing is kept between two requests.
+
+mod door;
+mod page;
+mod request;
+
+use std::collections::BTreeSet;
+use std::io::Write;
+use std::net::SocketAddr;
+
+use anyhow::{bail, ensure};
+use clap::Args;
+use crossbeam_channel::bounded;
+use ovid_server::embed::Embedded;
+use ovid_sim::{Carrier, Fault, Plan, Scenario, validate};
+
+use self::door::{Door, News};
+use super::{SimArgs, batch, find};
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Stepping through a run")]
+pub(super) struct ServeArgs {
+    /// Serve a page on which you step through a run, see the state of each server, and drop or delay messages. Usually few servers, few steps and no faults; the address is on loopback [default: 127.0.0.1:8040, or a free port if that is in use].
+    #[arg(
+        long,
+        value_name = "ADDRESS",
+        num_args = 0..=1,
+        default_missing_value = DEFAULT,
+        conflicts_with_all = ["runs", "jobs", "trace", "json", "explore", "experiment"]
+    )]
+    pub(super) serve: Option<SocketAddr>,
+}
+
+const DEFAULT: &str = "127.0.0.1:8040";
+/// How many steps a run usually has.
+const STEPS: u64 = 5;
+/// How many requests may wait for their run.
+const REQUESTS_MAX: usize = 16;
+
+/// Serves the page until the process is stopped.
+pub(super) fn run(
+    scenarios: &[Box<dyn Scenario>],
+    scenario: &dyn Scenario,
+    args: &SimArgs,
+    at: SocketAddr,
+    out: &mut impl Write,
+) -> anyhow::Result<()> {
+    ensure!(
+        at.ip().is_loopback(),
+        "--serve {at}: the page is for this machine only, so the address has to be on loopback, such as {DEFAULT}"
+    );
+    let plan = plan(scenario, args)?;
+    request::check_size(&plan)?;
+    let (news, received) = bounded(REQUESTS_MAX);
+    let may_move = at.to_string() == DEFAULT;
+    let door = Embedded::start(Door::new(at, may_move, news), |_| {})?;
+    for news in received {
+        match news {
+            News::Open(at) => {
+                writeln!(out, "{}: http://{at}/ has the page; Ctrl-C ends it", scenario.name())?;
+                out.flush()?;
+            }
+            News::NotOpen(why) => bail!("cannot serve the page at {at}: {why}"),
+            News::Request(exchange, request) => {
+                let response = batch::quietly(|| page::answer(scenarios, (scenario, &plan), &request));
+                if door.call(move |door, _| door.respond(exchange, response)).is_err() {
+                    break;
+                }
+            }
+        }
+    }
+    bail!("the page has ended")
+}
+
+/// The plan of the page without parameters.
+fn plan(scenario: &dyn Scenario, args: &SimArgs) -> anyhow::Result<Plan> {
+    let usual = usual_plan(scenario);
+    let given = args.plan(scenario)?;
+    let plan = Plan {
+        servers: args.servers.unwrap_or(usual.servers),
+        steps: args.steps.unwrap_or(usual.steps),
+        carrier: if args.carrier.is_some() { given.carrier } else { usual.carrier },
+        faults: if args.faults.is_some() { given.faults.clone() } else { usual.faults },
+        ..given
+    };
+    validate(scenario, &plan)?;
+    Ok(plan)
+}
+
+/// The plan without options: few servers, few steps and no faults, so that all that goes wrong is the user's doing. Datagrams, if
+/// the service takes them: there a single message can get lost.
+fn usual_plan(scenario: &dyn Scenario) -> Plan {
+    let default = scenario.default_plan();
+    let takes_loss = |carrier: Carrier| scenario.faults(carrier).contains(&Fault::Loss);
+    let datagrams = scenario.carriers().contains(&Carrier::Datagram) && takes_loss(Carrier::Datagram);
+    let carrier = if datagrams { Carrier::Datagram } else { default.carrier };
+    // Scenarios with many servers need some of them for other roles.
+    let servers = if default.servers > 5 { 5 } else { default.servers.min(3) };
+    Plan { servers, steps: STEPS, faults: BTreeSet::new(), carrier, ..default }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+    use ovid::sim::scenarios;
+
+    use super::*;
+
+    #[derive(Debug, Parser)]
+    struct Line {
+        #[command(flatten)]
+        sim: SimArgs,
+    }
+
+    fn parse(line: &str) -> Result<SimArgs, clap::Error> {
+        Line::try_parse_from(["sim"].into_iter().chain(line.split(' '))).map(|line| line.sim)
+    }
+
+    #[test]
+    fn options_without_a_meaning_for_the_page_are_refused() {
+        for option in ["--runs 3", "--jobs 2", "--json", "--trace x", "--explore", "--experiment all"] {
+            let error = parse(&format!("paxos --serve {option}")).expect_err(option);
+            assert!(error.to_string().contains("cannot be used with"), "{error}");
+        }
+        let known = scenarios();
+        let paxos = find(&known, "paxos").expect("a built-in scenario");
+        for (line, why) in
+            [("paxos --serve 0.0.0.0:0", "loopback"), ("paxos --serve --steps 9999", "too many")]
+        {
+            let args = parse(line).expect("a right command line");
+            let at = args.serve.serve.expect("an address");
+            let error = run(&known, paxos, &args, at, &mut Vec::new()).expect_err(line);
+            assert!(error.to_string().contains(why), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_page_shows_a_small_calm_run_unless_options_say_otherwise() {
+        let known = scenarios();
+        for scenario in &known {
+            let plan = plan(&**scenario, &parse("x --serve").expect("right")).expect("a valid plan");
+            assert!(
+                plan.faults.is_empty() && plan.servers <= 5 && plan.steps == STEPS,
+                "{}",
+                scenario.name()
+            );
+        }
+        let paxos = find(&known, "paxos").expect("a built-in scenario");
+        let line = "paxos --serve --carrier stream --faults crash --steps 7 --servers 4 --seed 9";
+        let plan = plan(paxos, &parse(line).expect("right")).expect("a valid plan");
+        assert_eq!((plan.carrier, plan.steps, plan.servers, plan.seed), (Carrier::Stream, 7, 4, 9));
+        assert_eq!(plan.faults, [Fault::Crash].into());
+    }
+}

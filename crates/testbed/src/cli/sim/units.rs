@@ -1,0 +1,76 @@
+//! Runs the independent parts of an experiment in parallel. The result does not depend on the number of threads.
+
+use std::collections::BTreeMap;
+use std::num::NonZero;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread::{self, available_parallelism};
+use std::time::{Duration, Instant};
+
+use ovid_overlay::sim::experiments::{Experiment, Report, Sample, Samples, Setup, Unit};
+
+use super::{SimArgs, batch};
+
+/// Stands for all experiments of a scenario.
+pub const ALL: &str = "all";
+
+/// The result of an experiment, and its duration.
+pub struct Done {
+    #[doc(hidden)]
+    pub samples: Samples,
+    #[doc(hidden)]
+    pub report: Report,
+    #[doc(hidden)]
+    pub elapsed: Duration,
+}
+
+pub fn measure_experiment(experiment: &dyn Experiment, setup: &Setup, jobs: usize) -> Done {
+    let all = experiment.units(setup);
+    let (samples, elapsed) = run(experiment.name(), &all, jobs, |unit| experiment.run(setup, unit));
+    Done { report: experiment.report(setup, &samples), samples, elapsed }
+}
+
+/// Runs all units, `jobs` at a time. Returns their samples in the order of the units, and the time that it took.
+#[expect(clippy::disallowed_methods, reason = "the report includes the duration of an experiment")]
+pub fn run(
+    experiment: &str,
+    units: &[Unit],
+    jobs: usize,
+    run: impl Fn(Unit) -> Vec<Sample> + Sync,
+) -> (Samples, Duration) {
+    let started = Instant::now();
+    let template = format!("{experiment}: {{bar:40}} {{pos}}/{{len}} runs in {{elapsed}}, {{eta}} to go");
+    let bar = batch::bar(&template, Some(units.len() as u64));
+    let (next, results) = (AtomicUsize::new(0), Mutex::new(BTreeMap::new()));
+    let work = || {
+        loop {
+            let number = next.fetch_add(1, Ordering::Relaxed);
+            let Some(&unit) = units.get(number) else { return };
+            let samples = run(unit);
+            results.lock().expect("no unit panics while it holds this").insert(number, samples);
+            bar.inc(1);
+        }
+    };
+    thread::scope(|scope| {
+        for _ in 1..jobs.min(units.len()) {
+            scope.spawn(work);
+        }
+        work();
+    });
+    bar.finish_and_clear();
+    let mut samples = Samples::default();
+    for unit in results.into_inner().expect("no unit panics while it holds this").into_values() {
+        samples.add(unit);
+    }
+    (samples, started.elapsed())
+}
+
+/// How many runs go on at the same time.
+pub fn jobs(args: &SimArgs) -> usize {
+    args.jobs.or_else(|| available_parallelism().ok()).map_or(1, NonZero::get)
+}
+
+pub fn seeds(first: u64, count: u64) -> String {
+    let last = first.wrapping_add(count - 1);
+    if count == 1 { format!("seed {first}") } else { format!("seeds {first} to {last}") }
+}

@@ -1,0 +1,389 @@
+//! The scenarios for the lab's chatroom: whole servers with their links, masters that send commands, and
+//! faults of networks and processes. `checker.rs` describes the safety rules of the logs. After all faults
+//! have ended, two liveness rules hold:
+//!
+//! - *alive*: within 8 s of simulated time every server reports exactly the running servers as alive, and
+//!   keeps doing so. The limit covers three delays. A blocked stream continues within another period as long
+//!   as the outage (3 s). A dial without an answer is abandoned after 3 s. A refused server dials again
+//!   within 1 s, and a silent one is suspected after 0.8 s.
+//! - *reach*: then a broadcast of each server is in every log within 5 s.
+//!
+//! For servers on an overlay the two limits are 30 s and 15 s.
+
+mod checker;
+mod masters;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use ovid_agent::grid::{LINK_BASE_DEFAULT, MASTER_PORT_MIN};
+use ovid_agent::rng::{Probability, Rng};
+use ovid_agent::time::Time;
+use ovid_sim::{Carrier, Delay, Fault, Outcome, Plan, Scenario};
+use ovid_trace::Event;
+
+use self::checker::{Checker, Failure, Instance, alive_ids};
+use self::masters::Masters;
+use crate::sim::servers::{
+    Happening, Maker, Saboteur, Seen, ServerFaults, ServerWorld, Streams, lab, lab_addresses, overlay_lab,
+};
+
+/// How long all servers must report the right servers as alive. This is longer than the silence after which a
+/// server is suspected.
+const STABLE_FOR: Duration = Duration::from_millis(1500);
+/// The interval between checks after healing.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// The time between two steps.
+const PACE: Delay = Delay::LongTailed { shortest: Duration::ZERO, usual_excess: Duration::from_millis(4) };
+/// The period at the beginning in which the servers start, each at a random time.
+const STARTS_WITHIN: Duration = Duration::from_millis(300);
+
+/// The scenario: servers with links to all others.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Chatroom;
+
+/// The same rules for servers that communicate through an overlay, except *gap*: message loss there does not
+/// depend on a single link.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct OverlayChatroom;
+
+/// How the servers of a run are connected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Graph {
+    Complete,
+    Overlay,
+}
+
+impl Graph {
+    /// How soon after healing every server must report the right servers as alive.
+    fn alive_limit(self) -> Duration {
+        match self {
+            Self::Complete => Duration::from_secs(8),
+            // A server that all others have forgotten is known again with its next refresh. A server whose
+            // death was not announced is forgotten after three refreshes.
+            Self::Overlay => Duration::from_secs(30),
+        }
+    }
+
+    /// How soon after that broadcasts must be in all logs.
+    fn reach_limit(self) -> Duration {
+        match self {
+            Self::Complete => Duration::from_secs(5),
+            // Messages behind a gap that cannot be filled wait until it is skipped, and several gaps may
+            // follow each other.
+            Self::Overlay => Duration::from_secs(15),
+        }
+    }
+
+    fn maker(self, n: u16) -> Maker {
+        // Short-lived masters count against the limit until a paused server learns that they have left. No
+        // master should be disconnected for that.
+        const MASTERS_MAX: usize = 10_000;
+        match self {
+            Self::Complete => lab(n, |settings| settings.server.masters_max = MASTERS_MAX),
+            Self::Overlay => overlay_lab(n, |settings, setup| {
+                settings.server.masters_max = MASTERS_MAX;
+                setup.options.shuffle_period = Duration::from_secs(1);
+                setup.options.keep_alive = Duration::from_millis(200);
+                setup.options.probe_period = Duration::from_secs(1);
+                setup.options.timeout = Duration::from_secs(1);
+            }),
+        }
+    }
+}
+
+impl Scenario for Chatroom {
+    fn name(&self) -> &'static str {
+        "chatroom"
+    }
+
+    fn about(&self) -> &'static str {
+        "whole chatroom servers over byte streams: order, no repeats, no loss while a link is up, who is alive"
+    }
+
+    fn carriers(&self) -> &'static [Carrier] {
+        &[Carrier::Stream]
+    }
+
+    fn faults(&self, carrier: Carrier) -> BTreeSet<Fault> {
+        // Servers of a lab have no disk, so there are no torn writes.
+        carrier.faults().into_iter().filter(|fault| *fault != Fault::Torn).collect()
+    }
+
+    fn servers_max(&self) -> u32 {
+        u32::from(MASTER_PORT_MIN - LINK_BASE_DEFAULT)
+    }
+
+    fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
+        Run::new(plan, Graph::Complete, trace, None).run()
+    }
+}
+
+impl Scenario for OverlayChatroom {
+    fn name(&self) -> &'static str {
+        "overlay-chatroom"
+    }
+
+    fn about(&self) -> &'static str {
+        "whole chatroom servers on an overlay: order, no repeats, who is alive, and broadcasts that reach all servers in the end"
+    }
+
+    fn default_plan(&self) -> Plan {
+        Plan { servers: 9, ..Chatroom.default_plan() }
+    }
+
+    fn carriers(&self) -> &'static [Carrier] {
+        Chatroom.carriers()
+    }
+
+    fn faults(&self, carrier: Carrier) -> BTreeSet<Fault> {
+        Chatroom.faults(carrier)
+    }
+
+    fn servers_max(&self) -> u32 {
+        Chatroom.servers_max()
+    }
+
+    fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
+        Run::new(plan, Graph::Overlay, trace, None).run()
+    }
+}
+
+/// One run.
+struct Run<'a> {
+    plan: &'a Plan,
+    graph: Graph,
+    n: u16,
+    world: ServerWorld,
+    checker: Checker,
+    masters: Masters,
+    faults: ServerFaults,
+    pace: Rng,
+    acts: Rng,
+    starts: Vec<(Time, u16)>,
+    step: u64,
+    trace: Option<&'a mut Vec<Event>>,
+}
+
+impl<'a> Run<'a> {
+    fn new(
+        plan: &'a Plan,
+        graph: Graph,
+        trace: Option<&'a mut Vec<Event>>,
+        saboteur: Option<Box<dyn Saboteur>>,
+    ) -> Self {
+        let n = u16::try_from(plan.servers).expect("the plan was checked");
+        let mut rng = Rng::new(plan.seed);
+        let streams = streams(&mut rng.fork());
+        let mut world = ServerWorld::new(lab_addresses(n), streams, rng.number(), graph.maker(n));
+        world.watch();
+        if let Some(saboteur) = saboteur {
+            world.sabotage(saboteur);
+        }
+        let (pace, acts) = (rng.fork(), rng.fork());
+        let faults = ServerFaults::new(plan, n, rng.fork());
+        let starts =
+            (0..n).map(|id| (Time::ZERO + rng.duration(Duration::ZERO, STARTS_WITHIN), id)).collect();
+        let (checker, masters) = (Checker::new(graph == Graph::Complete), Masters::default());
+        Self { plan, graph, n, world, checker, masters, faults, pace, acts, starts, step: 0, trace }
+    }
+
+    fn run(mut self) -> Outcome {
+        let result = self.steps().and_then(|()| self.settle());
+        self.world.outcome(result, self.step, self.checker.delivered())
+    }
+
+    /// Runs the steps with commands and faults.
+    fn steps(&mut self) -> Result<(), Failure> {
+        while self.step < self.plan.steps {
+            let wait = PACE.draw(&mut self.pace);
+            self.run_for(wait)?;
+            if let Some(id) = self.faults.step(&mut self.world) {
+                self.masters.crash(&mut self.world, id);
+            }
+            self.observe()?;
+            let mut rng = self.acts.fork();
+            let checker = &self.checker;
+            self.masters.act(&mut self.world, &mut rng, |instance| checker.log_bytes(instance));
+            self.observe()?;
+            self.step += 1;
+        }
+        Ok(())
+    }
+
+    /// Ends all faults and checks the liveness rules.
+    fn settle(&mut self) -> Result<(), Failure> {
+        for (at, _) in &mut self.starts {
+            *at = self.world.now();
+        }
+        self.start_due();
+        self.observe()?;
+        self.faults.heal(&mut self.world);
+        self.observe()?;
+        let mut right_since = None;
+        let limit = self.graph.alive_limit();
+        let give_up = self.world.now() + limit;
+        while right_since.is_none_or(|since| self.world.now().since(since) < STABLE_FOR) {
+            self.run_for(CHECK_INTERVAL)?;
+            match self.find_wrong_membership() {
+                None => drop(right_since.get_or_insert(self.world.now())),
+                Some(what) if self.world.now() >= give_up => {
+                    return Err(("alive", format!("{what}, {limit:?} after all faults have ended")));
+                }
+                Some(_) => right_since = None,
+            }
+        }
+        let mut rng = self.acts.fork();
+        let messages = self.masters.broadcast_everywhere(&mut self.world, &mut rng);
+        let give_up = self.world.now() + self.graph.reach_limit();
+        while let Some(missing) = self.not_reached(&messages) {
+            if self.world.now() >= give_up {
+                return Err(("reach", missing));
+            }
+            self.run_for(CHECK_INTERVAL)?;
+        }
+        Ok(())
+    }
+
+    /// Advances the time, ends the faults that are due on the way, and checks after every event.
+    fn run_for(&mut self, duration: Duration) -> Result<(), Failure> {
+        let until = self.world.now() + duration;
+        loop {
+            let start = self.starts.iter().map(|(at, _)| *at).min();
+            let limit = [self.faults.next_mend(), start].into_iter().flatten().fold(until, Time::min);
+            while self.world.advance(limit) {
+                self.observe()?;
+            }
+            let started = self.start_due();
+            if !self.faults.mend(&mut self.world) && !started && limit == until {
+                return Ok(());
+            }
+            self.observe()?;
+        }
+    }
+
+    /// Starts the servers that are due; returns whether there were any.
+    fn start_due(&mut self) -> bool {
+        let now = self.world.now();
+        let due: Vec<u16> = self.starts.iter().filter(|(at, _)| *at <= now).map(|(_, id)| *id).collect();
+        self.starts.retain(|(at, _)| *at > now);
+        for id in &due {
+            self.world.start(*id);
+        }
+        !due.is_empty()
+    }
+
+    /// Passes the new events to the checker, and checks the logs that may have changed.
+    fn observe(&mut self) -> Result<(), Failure> {
+        loop {
+            let happenings = self.world.take_happenings();
+            let mut touched = BTreeSet::new();
+            for happening in &happenings {
+                if let Some(trace) = &mut self.trace {
+                    trace.push(happening.event());
+                }
+                if self.on_event(happening) {
+                    touched.insert(happening.server);
+                }
+            }
+            for id in touched {
+                self.check_log(id)?;
+            }
+            for (instance, connection, answer) in self.masters.read(&mut self.world) {
+                self.checker.answered(instance, connection, self.n, &answer)?;
+            }
+            // Masters that connect to a server that has just started cause further events.
+            if happenings.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Passes an event to the checker. Returns whether the server's log may have changed.
+    fn on_event(&mut self, happening: &Happening) -> bool {
+        let id = happening.server;
+        match &happening.what {
+            Seen::Started { incarnation } => {
+                let instance = Instance { server: id, incarnation: *incarnation };
+                self.checker.started(instance);
+                self.masters.started(&mut self.world, instance);
+            }
+            Seen::Crashed => {
+                self.checker.crashed(id);
+                self.masters.crashed(id);
+                self.faults.crashed(id, happening.at);
+            }
+            Seen::Up { peer, peer_incarnation, connection } => {
+                let peer = Instance { server: *peer, incarnation: *peer_incarnation };
+                self.checker.up(id, peer, *connection);
+            }
+            Seen::Down { peer, connection, .. } => self.checker.down(id, *peer, *connection),
+            Seen::Read { from, connection, line } => {
+                if from.is_none() {
+                    self.checker.command(id, *connection, line);
+                }
+                return true;
+            }
+            Seen::Paused
+            | Seen::Resumed
+            | Seen::Wrote { .. }
+            | Seen::Traced(_)
+            | Seen::Parted { .. }
+            | Seen::Healed { .. } => {}
+        }
+        false
+    }
+
+    fn check_log(&mut self, id: u16) -> Result<(), Failure> {
+        if !self.world.runs(id) {
+            return Ok(());
+        }
+        let answer = self.world.ask_inside(id, "get");
+        let settled = self.masters.are_read(&self.world, id);
+        self.checker.log(self.instance(id), &answer, settled)
+    }
+
+    fn instance(&self, id: u16) -> Instance {
+        Instance { server: id, incarnation: self.world.incarnation(id) }
+    }
+
+    /// Describes a server that does not report exactly the running servers as alive.
+    fn find_wrong_membership(&mut self) -> Option<String> {
+        let running = self.world.running();
+        running.iter().find_map(|id| {
+            let answer = self.world.ask_inside(*id, "alive").concat();
+            let reported = alive_ids(answer.trim_ascii_end());
+            let instance = self.instance(*id);
+            (reported.as_ref() != Some(&running))
+                .then(|| format!("{instance} reports {reported:?} as alive; {running:?} are"))
+        })
+    }
+
+    /// Describes a server whose log lacks one of these messages.
+    fn not_reached(&self, messages: &[Vec<u8>]) -> Option<String> {
+        self.world.running().into_iter().find_map(|id| {
+            let instance = self.instance(id);
+            let missing = messages.iter().find(|message| !self.checker.has(instance, message))?;
+            Some(format!("{instance} lacks {:?}", String::from_utf8_lossy(missing)))
+        })
+    }
+}
+
+/// Draws the settings of the streams: mostly as in one building, sometimes as across a continent, sometimes
+/// with very small buffers.
+pub fn streams(rng: &mut Rng) -> Streams {
+    let usual = Streams::default();
+    let delay = match rng.below(4) {
+        0 => Delay::uniform_ms(1, 30),
+        1 => Delay::LongTailed {
+            shortest: Duration::from_micros(50),
+            usual_excess: Duration::from_micros(100),
+        },
+        _ => usual.delay,
+    };
+    let pipe_bytes = *rng.pick(&[256 * 1024, 256 * 1024, 4096, 400]).expect("there are some");
+    let short_reads = Probability::percent(*rng.pick(&[0, 10, 50]).expect("there are some"));
+    Streams { delay, pipe_bytes, short_reads, ..usual }
+}

@@ -1,0 +1,390 @@
+//! The world of whole servers. It runs sans-io servers with their links and masters over simulated byte
+//! streams, so that dialling, heartbeats, introductions and `alive` work as behind real sockets. There is no
+//! socket, clock or thread; everything is derived from one seed.
+//!
+//! **Simulated:** processes (start, crash, freeze), machines (which may disappear), and TCP as a process sees
+//! it: reads and writes of any size, full buffers, delays, stalls, resets, connections that are refused or
+//! never answered, and partitions that hold bytes back. Agents of boxes have ports for connections, datagrams
+//! and HTTP, and logs on disks. [`ServerWorld`] explains how to drive it.
+//!
+//! **Not simulated:** the time that a server takes to handle an input, bandwidth other than the size of
+//! buffers, and encryption: a port for TLS works as if each handshake had succeeded.
+
+mod actions;
+mod boxes;
+mod clients;
+mod datagrams;
+mod disks;
+mod ends;
+mod event;
+mod faults;
+mod happening;
+mod host;
+mod http;
+mod lab;
+mod network;
+mod pipe;
+mod ports;
+mod records;
+mod turn;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use ovid_agent::rng::{Probability, Rng};
+use ovid_agent::time::Time;
+use ovid_agent::{CommandResult, Fetch, HostCommand, HttpResponse};
+use ovid_server::server::{PortKind, Server, Status};
+use ovid_sim::host_work::HostWork;
+use ovid_sim::{Delay, Digest, Figures, Outcome, Violation};
+
+pub use self::boxes::{box_addresses, boxes};
+pub use self::clients::Visitor;
+use self::datagrams::DatagramNetwork;
+pub use self::datagrams::{ClientSocket, Datagrams};
+use self::disks::Disks;
+use self::ends::Holder;
+pub use self::faults::ServerFaults;
+pub use self::happening::{Happening, Seen};
+use self::host::Host;
+use self::http::Reply;
+pub use self::lab::{LabSettings, lab, lab_addresses, overlay_lab};
+use self::network::Network;
+use self::ports::Ports;
+
+/// The settings of the simulated byte streams.
+#[derive(Clone, Copy, Debug)]
+pub struct Streams {
+    /// How long bytes travel. Each direction of each connection has a fixed delay.
+    pub delay: Delay,
+    /// The capacity of one direction of a connection in bytes, like that of socket buffers.
+    pub pipe_bytes: usize,
+    /// The probability that a read returns only a few bytes.
+    pub short_reads: Probability,
+    /// The probability that a write fails for lack of room although there is some.
+    pub short_writes: Probability,
+    /// How many connections may wait for a server that does not accept them. Further attempts get no answer.
+    pub backlog_max: usize,
+}
+
+impl Default for Streams {
+    fn default() -> Self {
+        Self {
+            delay: Delay::Uniform {
+                shortest: Duration::from_micros(20),
+                longest: Duration::from_micros(400),
+            },
+            pipe_bytes: 256 * 1024,
+            short_reads: Probability::percent(25),
+            short_writes: Probability::percent(2),
+            backlog_max: 128,
+        }
+    }
+}
+
+/// Makes a server from its number, its incarnation and the current time. Incarnations count all starts in the
+/// world: 1 for the first server that was started, 2 for the next, and so on.
+pub type Maker = Box<dyn FnMut(u16, u32, Time) -> Server>;
+
+/// Changes what servers write before it reaches the network. Tests use it to prove that a checker can fail.
+pub trait Saboteur {
+    /// Called for each line, with its newline, that `server` writes to a connection at `door`. What it
+    /// appends to `out` is sent instead. Connections of agents are left alone.
+    ///
+    /// Connections have the same numbers as in [`Seen`]; 0 stands for queries by [`ServerWorld::ask_inside`].
+    fn line(&mut self, server: u16, door: PortKind, connection: u64, line: &[u8], out: &mut Vec<u8>);
+}
+
+/// A simulated network of whole servers.
+///
+/// Drive it with [`ServerWorld::advance`], one event at a time, or with [`ServerWorld::run_for`]. After
+/// [`ServerWorld::watch`], [`ServerWorld::take_happenings`] returns what the servers did. Methods panic if
+/// the server does not run, unless their documentation says otherwise.
+pub struct ServerWorld {
+    now: Time,
+    hosts: BTreeMap<u16, Host>,
+    network: Network,
+    disks: Disks,
+    /// The servers by their ports for links.
+    addresses: BTreeMap<SocketAddr, u16>,
+    ports: Ports,
+    datagrams: DatagramNetwork,
+    maker: Maker,
+    incarnations: u32,
+    saboteur: Option<Box<dyn Saboteur>>,
+    happenings: Option<Vec<Happening>>,
+    /// The clients that have received data.
+    visited: BTreeSet<Visitor>,
+    /// The responses to HTTP requests of clients.
+    replies: BTreeMap<Visitor, Reply>,
+    host_work: HostWork<u16>,
+    partitions: u64,
+    digest: Digest,
+    inputs: u64,
+}
+
+/// Setup and time.
+impl ServerWorld {
+    /// A world in which server 0 listens at the first of `addresses`, server 1 at the second, and so on. No
+    /// server is running yet.
+    pub fn new(
+        addresses: impl IntoIterator<Item = SocketAddr>,
+        streams: Streams,
+        seed: u64,
+        maker: Maker,
+    ) -> Self {
+        let addresses: Vec<SocketAddr> = addresses.into_iter().collect();
+        Self {
+            now: Time::ZERO,
+            hosts: BTreeMap::new(),
+            network: Network::new(streams, Rng::new(seed)),
+            disks: Disks::default(),
+            addresses: addresses.iter().copied().zip(0..).collect(),
+            ports: Ports::new(addresses),
+            datagrams: DatagramNetwork::default(),
+            maker,
+            incarnations: 0,
+            saboteur: None,
+            happenings: None,
+            visited: BTreeSet::new(),
+            replies: BTreeMap::new(),
+            host_work: HostWork::default(),
+            partitions: 0,
+            digest: Digest::default(),
+            inputs: 0,
+        }
+    }
+
+    /// From now on `saboteur` changes what servers write.
+    pub fn sabotage(&mut self, saboteur: Box<dyn Saboteur>) {
+        self.saboteur = Some(saboteur);
+    }
+
+    /// Decides what the commands of agents do ([`Work::Run`](ovid_agent::Work::Run)): `run` gets the server and its
+    /// command, and returns the result. They take no time. Without this, each exits with status 0 and writes nothing.
+    pub fn run_commands_by(
+        &mut self,
+        run: impl FnMut(u16, &HostCommand) -> CommandResult + Send + Sync + 'static,
+    ) {
+        self.host_work.run_by(run);
+    }
+
+    /// Decides how HTTP servers answer agents ([`Work::Fetch`](ovid_agent::Work::Fetch)): `answer` gets the server and its request, and returns the
+    /// response, or why there is none. They take no time. Without this, no HTTP server runs.
+    pub fn answer_fetches_by(
+        &mut self,
+        answer: impl FnMut(u16, &Fetch) -> Result<HttpResponse, String> + Send + Sync + 'static,
+    ) {
+        self.host_work.answer_by(answer);
+    }
+
+    /// From now on events are recorded for [`ServerWorld::take_happenings`].
+    pub fn watch(&mut self) {
+        self.happenings.get_or_insert_default();
+    }
+
+    /// Takes the events since the last call, in order.
+    pub fn take_happenings(&mut self) -> Vec<Happening> {
+        self.happenings.as_mut().map(std::mem::take).unwrap_or_default()
+    }
+
+    /// The current simulated time.
+    pub fn now(&self) -> Time {
+        self.now
+    }
+
+    /// Handles the next event if it is due by `until`. Otherwise advances the time to `until` and returns
+    /// `false`.
+    pub fn advance(&mut self, until: Time) -> bool {
+        let Some((at, event)) = self.network.schedule.pop(until) else {
+            self.now = self.now.max(until);
+            return false;
+        };
+        self.now = self.now.max(at);
+        self.handle_event(event);
+        true
+    }
+
+    /// Handles all events of the next `duration`.
+    pub fn run_for(&mut self, duration: Duration) {
+        let until = self.now + duration;
+        while self.advance(until) {}
+    }
+
+    /// Advances the time without running anything, as if the simulating machine were suspended. Events that
+    /// become due in this period are handled late.
+    pub fn skip(&mut self, duration: Duration) {
+        self.now = self.now + duration;
+    }
+
+    /// The number of inputs that servers have handled.
+    pub fn inputs(&self) -> u64 {
+        self.inputs
+    }
+
+    /// A digest of all inputs so far and their times.
+    pub fn digest(&self) -> u64 {
+        self.digest.value()
+    }
+
+    /// The outcome of a run that has ended in this step with `result`: an error names the rule and says how it was broken.
+    #[doc(hidden)]
+    pub fn outcome(&self, result: Result<(), (&'static str, String)>, step: u64, messages: u64) -> Outcome {
+        let simulated_ns = self.now.as_nanos();
+        let violation =
+            result.err().map(|(checker, what)| Violation { checker, step, at_ns: simulated_ns, what });
+        let figures = Figures { events: self.inputs, messages, simulated_ns, digest: self.digest() };
+        Outcome { figures, violation }
+    }
+
+    /// The world's own random source.
+    pub fn rng(&mut self) -> &mut Rng {
+        &mut self.network.rng
+    }
+}
+
+/// Processes.
+impl ServerWorld {
+    /// Starts server `id`, which does not run.
+    pub fn start(&mut self, id: u16) {
+        self.incarnations += 1;
+        let server = (self.maker)(id, self.incarnations, self.now);
+        let before = self.hosts.insert(id, Host::new(server, self.incarnations, self.now));
+        assert!(before.is_none(), "server {id} runs already");
+        let incarnation = self.incarnations;
+        self.record(id, || Seen::Started { incarnation });
+        self.host_mut(id).traces = self.record_trace(id);
+        self.network.machine_starts(id, self.now);
+        self.turn(id, |_, _| {});
+    }
+
+    /// Ends the process of a server. Its machine closes the connections behind the data already sent.
+    pub fn kill(&mut self, id: u16) {
+        let holder = self.remove(id);
+        for end in self.network.held_by(holder) {
+            self.network.close(end, self.now);
+        }
+    }
+
+    /// Makes the machine of a server disappear. Its peers are not notified, and data in flight is lost. They
+    /// wait in vain until it starts again; then they get a reset.
+    pub fn vanish(&mut self, id: u16) {
+        let holder = self.remove(id);
+        let mut ends = self.network.held_by(holder);
+        ends.extend(self.network.held_by(Holder::Client { machine: id }));
+        self.network.vanish(id, &ends, self.now);
+    }
+
+    /// Freezes the process of a server; its machine keeps running.
+    pub fn pause(&mut self, id: u16) {
+        if !std::mem::replace(&mut self.host_mut(id).frozen, true) {
+            self.record(id, || Seen::Paused);
+        }
+    }
+
+    /// Resumes the process of a server. It receives everything that has arrived meanwhile.
+    pub fn resume(&mut self, id: u16) {
+        if std::mem::replace(&mut self.host_mut(id).frozen, false) {
+            self.record(id, || Seen::Resumed);
+            self.thaw(id);
+        }
+    }
+
+    /// Whether server `id` runs. This includes paused servers.
+    pub fn runs(&self, id: u16) -> bool {
+        self.hosts.contains_key(&id)
+    }
+
+    /// Whether server `id` is paused; `false` if it does not run.
+    pub fn is_paused(&self, id: u16) -> bool {
+        self.hosts.get(&id).is_some_and(|host| host.frozen)
+    }
+
+    /// The servers that run and are not paused, in ascending order.
+    pub fn running(&self) -> Vec<u16> {
+        self.hosts.iter().filter(|(_, host)| !host.frozen).map(|(id, _)| *id).collect()
+    }
+
+    /// The incarnation of server `id`.
+    pub fn incarnation(&self, id: u16) -> u32 {
+        self.host(id).incarnation
+    }
+
+    /// The status that server `id` reports about itself.
+    pub fn status(&self, id: u16) -> Status {
+        self.host(id).server.status(self.now)
+    }
+
+    /// Runs a master's command on server `id` and returns the answer in parts, including its newline. The
+    /// query takes no time and does not use the network, and a paused server answers, too. A saboteur also
+    /// changes these answers.
+    pub fn ask_inside(&mut self, id: u16, command: &str) -> Vec<bytes::Bytes> {
+        let parts = self.hosts.get_mut(&id).expect("runs").ask(command, self.now);
+        let Some(saboteur) = &mut self.saboteur else { return parts };
+        let (line, mut out) = (parts.concat(), Vec::new());
+        saboteur.line(id, PortKind::Masters, 0, &line, &mut out);
+        vec![out.into()]
+    }
+
+    /// The connections of server `id`: the number of each, and the server at its other end unless that is a
+    /// client.
+    pub fn connections(&self, id: u16) -> impl Iterator<Item = (u64, Option<u16>)> {
+        self.host(id).ends.values().map(|end| {
+            let other = self.network.end(end.other()).and_then(|other| other.holder.server());
+            (end.connection, other)
+        })
+    }
+}
+
+/// The network's faults. They concern servers and other machines ([`ServerWorld::add_machine`]) by their numbers.
+impl ServerWorld {
+    /// Begins a partition from the servers `from` to the servers `to`, and returns its id. Bytes wait at
+    /// their sender, and attempts to connect get no answer. Datagrams are lost.
+    pub fn part(&mut self, from: &[u16], to: &[u16]) -> u64 {
+        self.partitions += 1;
+        let id = self.partitions;
+        self.network.partition(id, from, to);
+        if let Some(first) = from.iter().min() {
+            self.record(*first, || Seen::Parted { id, from: from.to_vec(), to: to.to_vec() });
+        }
+        id
+    }
+
+    /// Ends a partition. No effect if it has ended already.
+    pub fn heal(&mut self, id: u64) {
+        if let Some(first) = self.network.heal(id, self.now) {
+            self.record(first, || Seen::Healed { id });
+        }
+    }
+
+    /// Breaks all connections between two servers. Each side is notified after a delay of its own; later data
+    /// is lost.
+    pub fn break_between(&mut self, one: u16, other: u16) {
+        self.network.break_between(one, other, self.now);
+    }
+
+    /// Stalls all connections between two servers for `duration`. Data that is written meanwhile arrives
+    /// later.
+    pub fn stall_between(&mut self, one: u16, other: u16, duration: Duration) {
+        self.network.stall_between(one, other, self.now + duration);
+    }
+}
+
+impl ServerWorld {
+    fn host(&self, id: u16) -> &Host {
+        self.hosts.get(&id).unwrap_or_else(|| panic!("server {id} does not run"))
+    }
+
+    fn host_mut(&mut self, id: u16) -> &mut Host {
+        self.hosts.get_mut(&id).unwrap_or_else(|| panic!("server {id} does not run"))
+    }
+
+    fn remove(&mut self, id: u16) -> Holder {
+        let host = self.hosts.remove(&id).unwrap_or_else(|| panic!("server {id} does not run"));
+        self.disks.crash(id, &mut self.network.rng);
+        self.ports.close_all(id);
+        self.record(id, || Seen::Crashed);
+        host.holder(id)
+    }
+}

@@ -1,0 +1,76 @@
+//! The boxes of a configuration, as the command line would start them.
+
+use std::net::SocketAddr;
+
+use ovid_agent::Registry;
+use ovid_agent::grid::BoxAddress;
+use ovid_server::config::Configuration;
+use ovid_server::server::{BoxSetup, ExperimentSetup, Roster, Server, Settings};
+use ovid_sim::scramble;
+
+use super::{Maker, lab};
+
+/// The time of day at the beginning of a world, in milliseconds since 1970 (UTC): the year 2026.
+const UNIX_MS_AT_START: u64 = 1_767_225_600_000;
+/// How many connections the agents of one box may have.
+const CONNECTIONS_MAX: usize = 1000;
+
+/// The addresses of the boxes of a configuration, ascending. In a [`ServerWorld`](super::ServerWorld) the first one is
+/// server 0.
+pub fn box_addresses(configuration: &Configuration) -> Vec<SocketAddr> {
+    configuration.boxes().into_iter().map(BoxAddress::socket).collect()
+}
+
+/// Returns a function that makes the boxes of a configuration, which was read with this registry. `tune` may change the
+/// settings of each.
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use ovid::agent::Registry;
+/// use ovid::config::{self, Format};
+/// use ovid::server::PortKind;
+/// use ovid::sim::servers::{ServerWorld, Streams, box_addresses, boxes};
+///
+/// let text = r#"{
+///     "store": {"type": "kvs", "box": "10.0.0.1:4000", "attrs": {"log": "local"}},
+///     "client": {"type": "client", "box": "10.0.0.2:4000", "routes": {"kvs": {"store": 1}}}
+/// }"#;
+/// let registry = Registry::builtin();
+/// let configuration = config::read(text, Format::Json, &registry).expect("valid");
+/// let addresses = box_addresses(&configuration);
+/// let maker = boxes(configuration, registry, |_, _| {});
+/// let mut world = ServerWorld::new(addresses, Streams::default(), 1, maker);
+/// world.start(0);
+/// world.start(1);
+/// let session = world.connect(1, PortKind::Masters);
+/// world.send(session, b"attach client\nput k v\nget k\n");
+/// world.run_for(Duration::from_secs(5));
+/// assert_eq!(world.take(session), b"attached client\nok\nvalue v\n");
+/// ```
+pub fn boxes<R: Into<Registry> + Clone + 'static>(
+    configuration: Configuration,
+    registry: R,
+    tune: impl Fn(&mut Settings, &mut BoxSetup<R>) + 'static,
+) -> Maker {
+    let addresses: Vec<BoxAddress> = configuration.boxes().into_iter().collect();
+    Box::new(move |id, incarnation, now| {
+        let address = addresses[usize::from(id)];
+        let mut settings = lab::settings(Roster::of_box(address)).server;
+        settings.connections_max = CONNECTIONS_MAX;
+        let mut setup = BoxSetup {
+            address,
+            configuration: configuration.clone(),
+            registry: registry.clone(),
+            seed: scramble(u64::from(incarnation) << 16 | u64::from(id)),
+            secret: None,
+            unix_ms_at_start: UNIX_MS_AT_START,
+            experiment: ExperimentSetup::default(),
+        };
+        tune(&mut settings, &mut setup);
+        Server::of_box(settings, setup, now)
+    })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,209 @@
+//! The disks of simulated machines. As on a real server, the requests of one moment are one batch, which is carried
+//! out while the server goes on. The writes of a batch are durable when it is done.
+//!
+//! A crash loses the batches that are not done. With torn writes it may keep their beginning. Faults of disks
+//! are simulated only in the world of bare agents.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ovid_agent::rng::Rng;
+use ovid_agent::time::Time;
+use ovid_agent::{Found, Lsn, Read, Recovered, Write};
+use ovid_server::server::{ConnId, LogId};
+use ovid_sim::Delay;
+use ovid_sim::world::{Contents, RowSnapshot};
+
+use super::ServerWorld;
+use super::event::Event;
+
+#[derive(Debug)]
+pub(super) struct Disks {
+    /// How long a batch takes.
+    syncing: Delay,
+    torn: bool,
+    /// The contents of the folder of each log, by machine and name.
+    folders: BTreeMap<(u16, String), Contents>,
+    /// The work of each running server's disk.
+    work: BTreeMap<u16, DiskWork>,
+}
+
+/// The open folders of one process, and its requests.
+#[derive(Debug, Default)]
+struct DiskWork {
+    open: BTreeMap<LogId, Store>,
+    /// The requests that are not carried out, each with its time.
+    requests: Vec<(Time, Request)>,
+    /// When the current batch began, if there is one.
+    began: Option<Time>,
+}
+
+/// An open folder.
+#[derive(Debug)]
+struct Store {
+    name: String,
+    written: Lsn,
+    snapshots: BTreeMap<u64, RowSnapshot>,
+}
+
+/// A request of a server to its disk.
+#[derive(Debug)]
+pub(super) enum Request {
+    Open { log: LogId, name: String },
+    Write { log: LogId, write: Write },
+    Read { log: LogId, read: Read },
+    Close(LogId),
+    Delete(LogId),
+}
+
+/// The answer to a request.
+#[derive(Debug)]
+enum Answer {
+    Opened(Recovered),
+    Found(Found),
+    Stored(Lsn),
+    Failed(String),
+}
+
+impl Default for Disks {
+    fn default() -> Self {
+        let syncing =
+            Delay::Uniform { shortest: Duration::from_micros(100), longest: Duration::from_millis(2) };
+        Self { syncing, torn: false, folders: BTreeMap::new(), work: BTreeMap::new() }
+    }
+}
+
+impl Disks {
+    /// Ends the work of a process. Its last requests are lost. With torn writes some of the first are kept.
+    pub(super) fn crash(&mut self, id: u16, rng: &mut Rng) {
+        let Some(mut work) = self.work.remove(&id) else { return };
+        let kept = if self.torn { rng.index(work.requests.len() + 1) } else { 0 };
+        let requests: Vec<Request> = work.requests.drain(..kept).map(|(_, request)| request).collect();
+        self.carry_out(id, &mut work, requests);
+    }
+
+    /// Carries out the current batch.
+    fn finish_batch(&mut self, id: u16) -> Vec<(LogId, Answer)> {
+        let Some(mut work) = self.work.remove(&id) else { return Vec::new() };
+        let began = work.began.take().unwrap_or_default();
+        let count = work.requests.partition_point(|(at, _)| *at <= began);
+        let batch: Vec<Request> = work.requests.drain(..count).map(|(_, request)| request).collect();
+        let answers = self.carry_out(id, &mut work, batch);
+        self.work.insert(id, work);
+        answers
+    }
+
+    /// Carries out requests in order. Writes are confirmed at the end, once for each log.
+    fn carry_out(&mut self, id: u16, work: &mut DiskWork, requests: Vec<Request>) -> Vec<(LogId, Answer)> {
+        let (mut answers, mut stored) = (Vec::new(), BTreeMap::new());
+        for request in requests {
+            match request {
+                Request::Open { log, name } => {
+                    let contents = self.folders.entry((id, name.clone())).or_default();
+                    answers.push((log, Answer::Opened(contents.recovered())));
+                    work.open.insert(log, Store { name, written: Lsn(0), snapshots: BTreeMap::new() });
+                }
+                Request::Write { log, write } => {
+                    let Some(store) = work.open.get_mut(&log) else { continue };
+                    match self.folders.entry((id, store.name.clone())).or_default().write(&write) {
+                        Ok(()) => {
+                            store.written = store.written.next();
+                            stored.insert(log, store.written);
+                        }
+                        // After an invalid write the log takes no more, as on a real disk.
+                        Err(why) => {
+                            work.open.remove(&log);
+                            answers.push((log, Answer::Failed(why)));
+                        }
+                    }
+                }
+                Request::Read { log, read } => {
+                    let Some(store) = work.open.get_mut(&log) else { continue };
+                    let contents = self.folders.entry((id, store.name.clone())).or_default();
+                    answers.extend(store.read(contents, &read).map(|found| (log, Answer::Found(found))));
+                }
+                Request::Delete(log) => {
+                    if let Some(store) = work.open.remove(&log) {
+                        self.folders.remove(&(id, store.name));
+                    }
+                }
+                Request::Close(log) => drop(work.open.remove(&log)),
+            }
+        }
+        answers.extend(stored.into_iter().map(|(log, upto)| (log, Answer::Stored(upto))));
+        answers
+    }
+}
+
+impl Store {
+    /// Carries out a read. Returns `None` if the process only ends a read of rows, or has not begun one.
+    fn read(&mut self, contents: &Contents, read: &Read) -> Option<Found> {
+        match *read {
+            Read::Look(ref scan) => Some(contents.scan(scan)),
+            Read::Entries { from, upto, bytes_max } => Some(contents.read(from, upto, bytes_max)),
+            Read::Rows { token, part, bytes_max } => {
+                if part == 0 {
+                    self.snapshots.insert(token, contents.snapshot());
+                }
+                Some(self.snapshots.get_mut(&token)?.next(token, part, bytes_max))
+            }
+            Read::EndRows { token } => {
+                self.snapshots.remove(&token);
+                None
+            }
+        }
+    }
+}
+
+impl ServerWorld {
+    /// Sets how long disks take to make writes durable. With `torn` a crash may keep some of the writes that are
+    /// not durable yet; otherwise it loses them.
+    pub fn set_disks(&mut self, syncing: Delay, torn: bool) {
+        (self.disks.syncing, self.disks.torn) = (syncing, torn);
+    }
+
+    /// Passes a request to the disk of server `id`.
+    pub(super) fn order_disk(&mut self, id: u16, request: Request) {
+        let now = self.now;
+        self.disks.work.entry(id).or_default().requests.push((now, request));
+        self.begin_batch(id);
+    }
+
+    fn begin_batch(&mut self, id: u16) {
+        let (now, Some(work)) = (self.now, self.disks.work.get_mut(&id)) else { return };
+        if work.began.is_none() && !work.requests.is_empty() {
+            work.began = Some(now);
+            let at = now + self.disks.syncing.draw(&mut self.network.rng);
+            let incarnation = self.host(id).incarnation;
+            self.network.schedule.push(at, Event::Disk { server: id, incarnation });
+        }
+    }
+
+    /// The current batch is done. A frozen server gets the answers when it resumes.
+    pub(super) fn batch_done(&mut self, id: u16, incarnation: u32) {
+        let Some(host) = self.hosts.get_mut(&id).filter(|host| host.incarnation == incarnation) else {
+            return;
+        };
+        if host.frozen {
+            host.disk_is_late = true;
+            return;
+        }
+        self.take_disk_answers(id);
+        self.finish_turn(id);
+    }
+
+    pub(super) fn take_disk_answers(&mut self, id: u16) {
+        for (log, answer) in self.disks.finish_batch(id) {
+            self.digest_input(id, 's', ConnId(0), &log.0.to_be_bytes());
+            self.input(id, |server, now| match answer {
+                Answer::Opened(recovered) => server.store_recovered(log, &recovered, now),
+                Answer::Found(found) => server.store_found(log, found, now),
+                Answer::Stored(upto) => server.store_stored(log, upto, now),
+                Answer::Failed(why) => server.log_failed(log, &why, now),
+            });
+        }
+        if self.hosts.contains_key(&id) {
+            self.begin_batch(id);
+        }
+    }
+}

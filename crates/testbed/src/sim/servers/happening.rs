@@ -1,0 +1,137 @@
+//! The events that a world of servers records, and their form in traces.
+
+use bytes::Bytes;
+use ovid_agent::time::Time;
+use ovid_server::server::PortKind;
+use ovid_trace::{Event, What};
+
+/// An event at one server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Happening {
+    /// The simulated time.
+    pub at: Time,
+    /// The server.
+    pub server: u16,
+    /// The kind of event.
+    pub what: Seen,
+}
+
+/// The kinds of events that are visible from outside a server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Seen {
+    /// The server started or restarted.
+    Started {
+        /// Its new incarnation.
+        incarnation: u32,
+    },
+    /// The server crashed.
+    Crashed,
+    /// The server was paused.
+    Paused,
+    /// The server resumed.
+    Resumed,
+    /// The server accepted a connection as its link to a peer.
+    Up {
+        /// The server at the other end.
+        peer: u16,
+        /// The peer's incarnation.
+        peer_incarnation: u32,
+        /// The number of the connection, the same at both ends.
+        connection: u64,
+    },
+    /// The link to a peer went down.
+    Down {
+        /// The server at the other end.
+        peer: u16,
+        /// The number of the connection.
+        connection: u64,
+        /// The reason, as text for the reader of a failed run.
+        why: &'static str,
+    },
+    /// The server read a complete line. Heartbeats are not recorded.
+    Read {
+        /// The server that sent it; `None` for a master.
+        from: Option<u16>,
+        /// The number of the connection.
+        connection: u64,
+        /// The line without its newline.
+        line: Bytes,
+    },
+    /// The server wrote a complete line. Heartbeats are not recorded.
+    Wrote {
+        /// The server to which it was sent; `None` for a master.
+        to: Option<u16>,
+        /// The number of the connection.
+        connection: u64,
+        /// The line without its newline.
+        line: Bytes,
+    },
+    /// The server has written this event into its own trace
+    /// ([`Settings::tracing`](ovid_server::server::Settings::tracing)). Lines of such a server's links and masters are
+    /// not recorded.
+    Traced(What),
+    /// A partition began.
+    Parted {
+        /// The id of the partition.
+        id: u64,
+        /// The servers whose data is blocked.
+        from: Vec<u16>,
+        /// The servers that the data cannot reach.
+        to: Vec<u16>,
+    },
+    /// A partition ended.
+    Healed {
+        /// The id of the partition.
+        id: u64,
+    },
+}
+
+impl Happening {
+    /// Converts this to an event of a trace.
+    pub fn event(&self) -> Event {
+        let names = |servers: &[u16]| servers.iter().map(u16::to_string).collect();
+        let text = |line: &Bytes| String::from_utf8_lossy(line).into_owned();
+        let link = |connection: &u64| format!("c{connection}");
+        let what = match &self.what {
+            Seen::Started { .. } => What::Start,
+            Seen::Crashed => What::Crash,
+            Seen::Paused => What::Pause,
+            Seen::Resumed => What::Resume,
+            Seen::Up { peer, connection, .. } => What::Up { peer: peer.to_string(), link: link(connection) },
+            Seen::Down { peer, connection, why } => {
+                What::Down { peer: peer.to_string(), link: link(connection), why: (*why).to_owned() }
+            }
+            Seen::Read { from: None, line, .. } => What::Command { text: text(line) },
+            Seen::Wrote { to: None, line, .. } => What::Answer { text: text(line) },
+            Seen::Read { from: Some(from), connection, line } => {
+                let (kind, text) = kind_and_text(line);
+                What::Receive { from: from.to_string(), link: link(connection), kind, text, id: None }
+            }
+            Seen::Wrote { to: Some(to), connection, line } => {
+                let (kind, text) = kind_and_text(line);
+                What::Send { to: to.to_string(), link: link(connection), kind, text, id: None }
+            }
+            Seen::Traced(what) => what.clone(),
+            Seen::Parted { id, from, to } => What::Partition { id: *id, from: names(from), to: names(to) },
+            Seen::Healed { id } => What::Heal { id: *id },
+        };
+        Event { at_ns: self.at.as_nanos(), server: self.server.to_string(), what }
+    }
+}
+
+/// Whether to record a line: heartbeats are left out.
+pub(super) fn is_shown(door: PortKind, line: &[u8]) -> bool {
+    door != PortKind::Links || !line.starts_with(b"ping ")
+}
+
+/// The kind and the text of a line. `msg 1 hello` has the kind `msg` and the text `hello`; the sender is
+/// known anyway. A binary frame is described by its length.
+fn kind_and_text(line: &[u8]) -> (String, String) {
+    if line.iter().any(u8::is_ascii_control) {
+        return ("bytes".to_owned(), format!("{} bytes", line.len()));
+    }
+    let line = String::from_utf8_lossy(line);
+    let (kind, rest) = line.split_once(' ').unwrap_or((&line, ""));
+    let text = rest.split_once(' ').map_or(rest, |(_, text)| text);
+    (kind.to_owned(), text.to_owned())
+}

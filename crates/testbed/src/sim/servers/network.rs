@@ -1,0 +1,457 @@
+//! The network between the servers: connections, their delays, and faults that block data. It knows processes
+//! only by number. Whether a process is frozen or wants to read is the concern of its host.
+//!
+//! It models TCP as a process sees it. Bytes arrive in order or not at all, and blocked bytes are
+//! retransmitted. An attempt to connect without an answer is repeated after 1, 3, 7 ... seconds. A machine
+//! answers with a reset for a process that has ended; a machine that has disappeared does not answer.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use ovid_agent::rng::Rng;
+use ovid_agent::time::Time;
+use ovid_server::server::{ConnId, PortKind};
+use ovid_sim::queue::Queue;
+
+use super::ends::{Connection, End, EndId, Holder, Listener, Phase, Purpose, Route};
+use super::event::Event;
+use super::pipe::{Ending, ReadResult, Segment};
+use super::{Streams, Visitor};
+
+/// The time after which an attempt to connect is repeated. It doubles with each attempt.
+const CONNECT_RETRY: Duration = Duration::from_secs(1);
+/// The longest time before a machine retransmits data that was not acknowledged.
+const RETRANSMIT_MAX: Duration = Duration::from_secs(120);
+
+#[derive(Debug)]
+pub(super) struct Network {
+    pub(super) streams: Streams,
+    pub(super) schedule: Queue<Event>,
+    pub(super) rng: Rng,
+    connections: BTreeMap<u64, Connection>,
+    used: u64,
+    /// By partition, the pairs of servers of which the first cannot reach the second.
+    partitions: BTreeMap<u64, BTreeSet<(u16, u16)>>,
+    /// The machines that have disappeared.
+    vanished: BTreeSet<u16>,
+}
+
+impl Network {
+    pub(super) fn new(streams: Streams, rng: Rng) -> Self {
+        Self {
+            streams,
+            schedule: Queue::default(),
+            rng,
+            connections: BTreeMap::new(),
+            used: 0,
+            partitions: BTreeMap::new(),
+            vanished: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn end(&self, name: EndId) -> Option<&End> {
+        self.connections.get(&name.connection).map(|connection| &connection.ends[name.side])
+    }
+
+    pub(super) fn end_mut(&mut self, name: EndId) -> Option<&mut End> {
+        self.connections.get_mut(&name.connection).map(|connection| &mut connection.ends[name.side])
+    }
+
+    /// The addresses of a connection that was dialled by address.
+    pub(super) fn route(&self, connection: u64) -> Option<Route> {
+        self.connections.get(&connection)?.route
+    }
+
+    /// Begins to dial the port for links of server `target`.
+    pub(super) fn dial(&mut self, from: Holder, conn: ConnId, target: u16, now: Time) -> EndId {
+        self.begin_dial((from, conn, Purpose::Server(PortKind::Links)), target, now)
+    }
+
+    /// Begins to dial the address `to`, which belongs to the machine `target`, from the address `ip`.
+    pub(super) fn dial_address(
+        &mut self,
+        from: (Holder, ConnId),
+        ip: IpAddr,
+        (target, to): (u16, SocketAddr),
+        now: Time,
+    ) -> EndId {
+        let name = self.begin_dial((from.0, from.1, Purpose::Agent(None)), target, now);
+        let port = FIRST_CHOSEN_PORT + u16::try_from(name.connection % CHOSEN_PORTS).expect("a port");
+        if let Some(connection) = self.connections.get_mut(&name.connection) {
+            connection.route = Some(Route { from: SocketAddr::new(ip, port), to });
+        }
+        name
+    }
+
+    fn begin_dial(
+        &mut self,
+        (from, conn, purpose): (Holder, ConnId, Purpose),
+        target: u16,
+        now: Time,
+    ) -> EndId {
+        let to = Holder::Server { server: target, incarnation: 0 };
+        let name =
+            self.add([End::new(from, purpose, Phase::Dialling), End::new(to, purpose, Phase::Unreached)]);
+        self.end_mut(name).expect("just added").conn = conn;
+        let delay = self.delay_to(name.other());
+        self.schedule.push(now + delay, Event::ConnectAttempt { connection: name.connection });
+        name
+    }
+
+    /// Connects a client to a server. The server's machine accepts at once.
+    pub(super) fn visit(&mut self, to: Holder, door: PortKind) -> Visitor {
+        let purpose = Purpose::Server(door);
+        let name = self
+            .add([End::new(Holder::Visitor, purpose, Phase::Open), End::new(to, purpose, Phase::Backlog)]);
+        self.end_mut(name.other()).expect("just added").incoming.established = true;
+        Visitor(name.connection)
+    }
+
+    /// Handles an attempt to connect that has reached the machine `target`, or would have.
+    pub(super) fn connect_attempt(&mut self, connection: u64, target: u16, listener: Listener, now: Time) {
+        let (name, Some(attempt)) = (EndId { connection, side: 0 }, self.connections.get_mut(&connection))
+        else {
+            return;
+        };
+        if attempt.ends[0].phase != Phase::Dialling {
+            return;
+        }
+        attempt.attempts += 1;
+        if attempt.ends[1].holder.server() != Some(target) {
+            attempt.ends[1].holder = Holder::Server { server: target, incarnation: 0 };
+        }
+        let wait = CONNECT_RETRY * (1 << (attempt.attempts - 1).min(6));
+        let unreachable = self.cut_off(name) || self.cut_off(name.other()) || self.vanished.contains(&target);
+        let delay = self.delay_to(name);
+        match listener {
+            _ if unreachable => self.schedule.push(now + wait, Event::ConnectAttempt { connection }),
+            Listener::None => self.schedule.push(now + delay, Event::Refused { connection }),
+            Listener::Full => self.schedule.push(now + wait, Event::ConnectAttempt { connection }),
+            Listener::Ready { incarnation, purpose } => {
+                let end = self.end_mut(name.other()).expect("looked at");
+                end.holder = Holder::Server { server: target, incarnation };
+                (end.phase, end.purpose) = (Phase::Backlog, purpose);
+                self.schedule.push(now + delay, Event::Answered { connection });
+            }
+        }
+    }
+
+    /// The listener's answer reaches the dialler's machine, which is now connected and can send. Returns the
+    /// dialler; `None` if the answer is blocked or the dialler has given up.
+    pub(super) fn answer(&mut self, connection: u64, now: Time) -> Option<(Holder, ConnId)> {
+        let dialler = self.answer_arrives(connection, now)?;
+        let name = EndId { connection, side: 0 };
+        self.end_mut(name)?.phase = Phase::Open;
+        self.send(name.other(), Segment::HandshakeDone, now);
+        Some(dialler)
+    }
+
+    /// The refusal reaches the dialler's machine and ends the attempt. Returns the dialler as
+    /// [`Network::answer`] does.
+    pub(super) fn refuse(&mut self, connection: u64, now: Time) -> Option<(Holder, ConnId)> {
+        let dialler = self.answer_arrives(connection, now)?;
+        self.connections.remove(&connection);
+        Some(dialler)
+    }
+
+    fn answer_arrives(&mut self, connection: u64, now: Time) -> Option<(Holder, ConnId)> {
+        let name = EndId { connection, side: 0 };
+        let end = self.end(name).filter(|end| end.phase == Phase::Dialling)?;
+        let dialler = (end.holder, end.conn);
+        if self.cut_off(name) {
+            self.schedule.push(now + CONNECT_RETRY, Event::ConnectAttempt { connection });
+            return None;
+        }
+        Some(dialler)
+    }
+
+    /// Schedules a read by the holder of `name` at `at`, unless one is scheduled.
+    pub(super) fn schedule_read(&mut self, name: EndId, at: Time) {
+        if let Some(end) = self.end_mut(name)
+            && !std::mem::replace(&mut end.read_scheduled, true)
+        {
+            self.schedule.push(at, Event::Read(name));
+        }
+    }
+
+    /// Puts `segment` in flight to `to`.
+    pub(super) fn send(&mut self, to: EndId, segment: Segment, now: Time) {
+        let Some(connection) = self.connections.get_mut(&to.connection) else { return };
+        if !connection.broken {
+            let at = now + connection.delays[to.side];
+            self.push(to, segment, at);
+        }
+    }
+
+    /// Delivers the data that is due at `to`. Returns whether its holder has something to do.
+    pub(super) fn arrive(&mut self, to: EndId, now: Time) -> bool {
+        let cut_off = self.cut_off(to);
+        let Some(connection) = self.connections.get_mut(&to.connection) else { return false };
+        let End { incoming: pipe, phase, .. } = &mut connection.ends[to.side];
+        pipe.scheduled = false;
+        match pipe.next_arrival() {
+            None => return false,
+            Some(_) if cut_off => {
+                pipe.held_since.get_or_insert(now);
+                return false;
+            }
+            Some(at) if at > now => {
+                self.wake(to);
+                return false;
+            }
+            Some(_) => {}
+        }
+        if matches!(phase, Phase::Closed | Phase::Vanished) {
+            if pipe.lose_all() {
+                self.send(to.other(), Segment::Reset, now);
+            }
+            return false;
+        }
+        pipe.deliver_due(now);
+        self.wake(to);
+        true
+    }
+
+    /// Reads a part of the data that has arrived at `end`, or all of it.
+    pub(super) fn read(&mut self, end: EndId, all: bool, now: Time) -> ReadResult {
+        let longest = match self.streams.short_reads {
+            probability if !all && self.rng.chance(probability) => 1 + self.rng.index(8),
+            _ => READ_BYTES_MAX,
+        };
+        let acknowledged = !self.cut_off(end.other());
+        let Some(connection) = self.connections.get_mut(&end.connection) else { return ReadResult::Nothing };
+        let pipe = &mut connection.ends[end.side].incoming;
+        let reading = pipe.read(if all { usize::MAX } else { longest });
+        if let ReadResult::Bytes(bytes) = &reading {
+            if !acknowledged {
+                pipe.unacknowledged += bytes.len();
+            } else if std::mem::take(&mut pipe.writer_waits) {
+                self.schedule.push(now + connection.delays[1 - end.side], Event::Flush(end.other()));
+            }
+        }
+        reading
+    }
+
+    /// The number of bytes that the holder of `end` can write now. If it is 0, the holder is notified when
+    /// there is room.
+    pub(super) fn room(&mut self, end: EndId, now: Time) -> usize {
+        let capacity = self.streams.pipe_bytes;
+        let full_by_chance = self.rng.chance(self.streams.short_writes);
+        let Some(end_there) = self.end_mut(end.other()) else { return 0 };
+        let room = end_there.incoming.room(capacity);
+        if room == 0 {
+            end_there.incoming.writer_waits = true;
+        } else if full_by_chance && room < capacity {
+            let wait = self.streams.delay.draw(&mut self.rng);
+            self.schedule.push(now + wait, Event::Flush(end));
+            return 0;
+        }
+        room
+    }
+
+    /// Ends the sending direction of the holder of `end`. It can still read.
+    pub(super) fn finish(&mut self, end: EndId, now: Time) {
+        if let Some(state) = self.end_mut(end).filter(|state| state.phase == Phase::Open && !state.finished) {
+            state.finished = true;
+            self.send(end.other(), Segment::End, now);
+        }
+    }
+
+    /// Closes `end`, on request of its holder or because that has ended.
+    pub(super) fn close(&mut self, end: EndId, now: Time) {
+        let Some(closing) = self.end_mut(end) else { return };
+        let (was, unread) = (closing.phase, closing.incoming.arrived_bytes() > 0);
+        let finished = closing.finished;
+        closing.phase = Phase::Closed;
+        let abrupt = unread || was != Phase::Open || closing.incoming.ending() == Some(Ending::Reset);
+        if abrupt || !finished {
+            self.send(end.other(), if abrupt { Segment::Reset } else { Segment::End }, now);
+        }
+        self.forget_if_over(end.connection);
+    }
+
+    /// Makes the machine of `server`, which held `ends`, disappear. Its peers are not notified, and data in
+    /// flight is lost.
+    pub(super) fn vanish(&mut self, server: u16, ends: &[EndId], now: Time) {
+        self.vanished.insert(server);
+        for name in ends {
+            let Some(connection) = self.connections.get_mut(&name.connection) else { continue };
+            let gone = &mut connection.ends[name.side];
+            gone.phase = Phase::Vanished;
+            // Peers that wait for room keep asking for it, as TCP's window probes do.
+            gone.incoming.lose_arrived();
+            if std::mem::take(&mut gone.incoming.writer_waits) {
+                self.schedule.push(now, Event::Flush(name.other()));
+            }
+            let other = &mut connection.ends[1 - name.side];
+            // A broken connection has resets in flight. They come from the network, so they still arrive.
+            if !connection.broken {
+                other.incoming.lose_after(Time::ZERO);
+            }
+            if other.phase == Phase::Backlog && !other.incoming.established {
+                other.phase = Phase::Closed;
+            }
+            self.forget_if_over(name.connection);
+        }
+    }
+
+    /// Restarts the machine of `server`. Peers that still send on old connections will receive a reset.
+    pub(super) fn machine_starts(&mut self, server: u16, now: Time) {
+        if self.vanished.remove(&server) {
+            self.release(now);
+        }
+    }
+
+    /// Begins a partition from the servers `from` to the servers `to`.
+    pub(super) fn partition(&mut self, id: u64, from: &[u16], to: &[u16]) {
+        let pairs = from.iter().flat_map(|from| to.iter().map(move |to| (*from, *to)));
+        self.partitions.insert(id, pairs.collect());
+    }
+
+    /// Ends a partition; blocked data is retransmitted after a while. Returns the first server whose data was
+    /// blocked.
+    pub(super) fn heal(&mut self, id: u64, now: Time) -> Option<u16> {
+        let pairs = self.partitions.remove(&id)?;
+        self.release(now);
+        pairs.first().map(|(from, _)| *from)
+    }
+
+    /// Breaks all connections between two servers. Each side receives a reset after a delay of its own; later
+    /// data is lost.
+    pub(super) fn break_between(&mut self, one: u16, other: u16, now: Time) {
+        for connection in self.between(one, other) {
+            self.connections.get_mut(&connection).expect("between them").broken = true;
+            for side in 0..2 {
+                let at = now + self.streams.delay.draw(&mut self.rng);
+                let to = EndId { connection, side };
+                if let Some(end) = self.end_mut(to) {
+                    end.incoming.lose_after(at);
+                }
+                self.push(to, Segment::Reset, at);
+            }
+        }
+    }
+
+    /// Stalls the connections between two servers until `until`.
+    pub(super) fn stall_between(&mut self, one: u16, other: u16, until: Time) {
+        for connection in self.between(one, other) {
+            for end in &mut self.connections.get_mut(&connection).expect("between them").ends {
+                end.incoming.not_before = end.incoming.not_before.max(until);
+            }
+        }
+    }
+
+    /// The number of connections that the machine of `holder` has accepted but its process has not.
+    pub(super) fn backlog(&self, holder: Holder) -> usize {
+        let waits = |end: &&End| end.holder == holder && end.phase == Phase::Backlog;
+        self.connections.values().map(|connection| &connection.ends[1]).filter(waits).count()
+    }
+
+    /// All ends of `holder`, including those that its process does not know yet.
+    pub(super) fn held_by(&self, holder: Holder) -> Vec<EndId> {
+        let names = self.connections.iter().flat_map(|(connection, held)| {
+            let sides = (0..2).filter(|side| held.ends[*side].holder == holder);
+            sides.map(|side| EndId { connection: *connection, side })
+        });
+        names.collect()
+    }
+}
+
+/// The largest number of bytes in one read.
+const READ_BYTES_MAX: usize = 64 * 1024;
+/// The range from which machines choose port numbers (RFC 6335).
+pub(super) const FIRST_CHOSEN_PORT: u16 = 49_152;
+const CHOSEN_PORTS: u64 = 16_384;
+
+impl Network {
+    fn add(&mut self, ends: [End; 2]) -> EndId {
+        self.used += 1;
+        let delays = [(); 2].map(|()| self.streams.delay.draw(&mut self.rng));
+        let connection = Connection { ends, delays, attempts: 0, broken: false, route: None };
+        self.connections.insert(self.used, connection);
+        EndId { connection: self.used, side: 0 }
+    }
+
+    fn delay_to(&self, end: EndId) -> Duration {
+        self.connections.get(&end.connection).map_or(Duration::ZERO, |it| it.delays[end.side])
+    }
+
+    fn push(&mut self, to: EndId, segment: Segment, at: Time) {
+        if let Some(end) = self.end_mut(to) {
+            end.incoming.push(at, segment);
+            self.wake(to);
+        }
+    }
+
+    /// Schedules the next arrival at `to`, unless one is scheduled.
+    fn wake(&mut self, to: EndId) {
+        let Some(connection) = self.connections.get_mut(&to.connection) else { return };
+        let pipe = &mut connection.ends[to.side].incoming;
+        if let Some(at) = pipe.next_arrival()
+            && !std::mem::replace(&mut pipe.scheduled, true)
+        {
+            self.schedule.push(at, Event::Arrive(to));
+        }
+    }
+
+    /// Whether data from the other end to `end` is blocked.
+    fn cut_off(&self, end: EndId) -> bool {
+        let Some(connection) = self.connections.get(&end.connection) else { return false };
+        let (to, from) = (&connection.ends[end.side], &connection.ends[1 - end.side]);
+        let (Some(to_machine), Some(from_machine)) = (to.holder.machine(), from.holder.machine()) else {
+            return false;
+        };
+        (to.phase == Phase::Vanished && self.vanished.contains(&to_machine))
+            || self.is_partitioned(from_machine, to_machine)
+    }
+
+    /// Whether a partition blocks data from one machine to another.
+    pub(super) fn is_partitioned(&self, from: u16, to: u16) -> bool {
+        self.partitions.values().any(|pairs| pairs.contains(&(from, to)))
+    }
+
+    /// Retransmits data that is no longer blocked. TCP waits longer after each attempt, so the next attempt
+    /// comes within another period as long as the outage.
+    fn release(&mut self, now: Time) {
+        let names: Vec<EndId> = self
+            .connections
+            .keys()
+            .flat_map(|connection| [0, 1].map(|side| EndId { connection: *connection, side }))
+            .filter(|name| !self.cut_off(*name))
+            .collect();
+        for name in names {
+            let Some(end) = self.end_mut(name) else { continue };
+            if let Some(since) = end.incoming.held_since.take() {
+                let outage = now.since(since).min(RETRANSMIT_MAX);
+                let wait = self.rng.duration(Duration::ZERO, outage);
+                let pipe = &mut self.end_mut(name).expect("looked at").incoming;
+                pipe.not_before = pipe.not_before.max(now + wait);
+                self.wake(name);
+            }
+            // Data in this direction acknowledges data in the other one.
+            let Some(there) = self.end_mut(name.other()) else { continue };
+            let freed = std::mem::take(&mut there.incoming.unacknowledged) > 0;
+            if freed && std::mem::take(&mut there.incoming.writer_waits) {
+                self.schedule.push(now, Event::Flush(name));
+            }
+        }
+    }
+
+    fn between(&self, one: u16, other: u16) -> Vec<u64> {
+        let joins = |connection: &Connection| {
+            let machines = connection.ends.each_ref().map(|end| end.holder.machine());
+            let reached = connection.ends[1].phase != Phase::Unreached;
+            reached && (machines == [Some(one), Some(other)] || machines == [Some(other), Some(one)])
+        };
+        let found = self.connections.iter().filter(|(_, connection)| !connection.broken && joins(connection));
+        found.map(|(number, _)| *number).collect()
+    }
+
+    fn forget_if_over(&mut self, connection: u64) {
+        let over = |end: &End| matches!(end.phase, Phase::Closed | Phase::Vanished | Phase::Unreached);
+        if self.connections.get(&connection).is_some_and(|it| it.ends.iter().all(over)) {
+            self.connections.remove(&connection);
+        }
+    }
+}

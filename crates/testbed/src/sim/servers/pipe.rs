@@ -1,0 +1,170 @@
+//! One direction of a connection: the segments in flight to one end, and the bytes that have arrived there
+//! but were not read yet.
+
+use std::collections::VecDeque;
+
+use bytes::BytesMut;
+use ovid_agent::time::Time;
+
+/// A unit of data in flight.
+#[derive(Debug)]
+pub(super) enum Segment {
+    /// The last part of the handshake. When it arrives, the listener may accept the connection.
+    HandshakeDone,
+    Bytes(BytesMut),
+    /// The sender sends no more.
+    End,
+    /// The connection is broken.
+    Reset,
+}
+
+/// How one direction of a connection ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Ending {
+    /// The sender ended it regularly.
+    End,
+    Reset,
+}
+
+/// The result of a read.
+#[derive(Debug)]
+pub(super) enum ReadResult {
+    Bytes(BytesMut),
+    /// The other side sends no more. Reported once.
+    End,
+    /// The connection is broken. Reported once.
+    Reset,
+    /// There is nothing to read now.
+    Nothing,
+}
+
+/// The data in flight to one end of a connection.
+#[derive(Debug, Default)]
+pub(super) struct Pipe {
+    /// Segments arrive in the order in which they were sent.
+    in_flight: VecDeque<(Time, Segment)>,
+    arrived: BytesMut,
+    /// Whether the handshake is complete, so that a listener may accept the connection.
+    pub(super) established: bool,
+    ending: Option<Ending>,
+    /// The ending, until a read has reported it.
+    unread_ending: Option<Ending>,
+    /// The number of bytes sent but not read.
+    bytes: usize,
+    /// The number of bytes read of which the sender is not notified yet. They still take up room.
+    pub(super) unacknowledged: usize,
+    /// Nothing arrives before this time, because the stream stalls or the sender's machine waits to
+    /// retransmit.
+    pub(super) not_before: Time,
+    /// The time since when a fault has blocked all data.
+    pub(super) held_since: Option<Time>,
+    /// Whether the next arrival is scheduled.
+    pub(super) scheduled: bool,
+    /// Whether the sender waits for room.
+    pub(super) writer_waits: bool,
+}
+
+impl Pipe {
+    /// Puts `segment` in flight. It arrives at `at`, or later if it would overtake earlier data. Returns the
+    /// time of its arrival.
+    pub(super) fn push(&mut self, at: Time, segment: Segment) -> Time {
+        let at = self.in_flight.back().map_or(at, |(last, _)| at.max(*last));
+        if let Segment::Bytes(bytes) = &segment {
+            self.bytes += bytes.len();
+            // Bytes that arrive at the same time form one segment.
+            if let Some((last, Segment::Bytes(before))) = self.in_flight.back_mut()
+                && *last == at
+            {
+                before.extend_from_slice(bytes);
+                return at;
+            }
+        }
+        self.in_flight.push_back((at, segment));
+        at
+    }
+
+    /// When the next segment is due.
+    pub(super) fn next_arrival(&self) -> Option<Time> {
+        self.in_flight.front().map(|(at, _)| (*at).max(self.not_before))
+    }
+
+    /// Delivers all segments that are due.
+    pub(super) fn deliver_due(&mut self, now: Time) {
+        while let Some((at, _)) = self.in_flight.front()
+            && *at <= now
+        {
+            match self.in_flight.pop_front().expect("looked at").1 {
+                Segment::HandshakeDone => self.established = true,
+                Segment::Bytes(bytes) if self.arrived.is_empty() => self.arrived = bytes,
+                Segment::Bytes(bytes) => self.arrived.extend_from_slice(&bytes),
+                Segment::End => self.end(Ending::End),
+                Segment::Reset => self.end(Ending::Reset),
+            }
+        }
+    }
+
+    /// Reads up to `count` bytes, or the ending if there are none left.
+    pub(super) fn read(&mut self, count: usize) -> ReadResult {
+        if !self.arrived.is_empty() {
+            let count = count.min(self.arrived.len());
+            self.bytes -= count;
+            return ReadResult::Bytes(self.arrived.split_to(count));
+        }
+        match self.unread_ending.take() {
+            Some(Ending::End) => ReadResult::End,
+            Some(Ending::Reset) => ReadResult::Reset,
+            None => ReadResult::Nothing,
+        }
+    }
+
+    /// The number of bytes that can be read now.
+    pub(super) fn arrived_bytes(&self) -> usize {
+        self.arrived.len()
+    }
+
+    /// Whether a read would return anything.
+    pub(super) fn is_readable(&self) -> bool {
+        !self.arrived.is_empty() || self.unread_ending.is_some()
+    }
+
+    /// How this direction ended, if that has arrived.
+    pub(super) fn ending(&self) -> Option<Ending> {
+        self.ending
+    }
+
+    /// The free room in a pipe of `capacity` bytes.
+    pub(super) fn room(&self, capacity: usize) -> usize {
+        capacity.saturating_sub(self.bytes + self.unacknowledged)
+    }
+
+    /// Drops the segments that would arrive later than `at`.
+    pub(super) fn lose_after(&mut self, at: Time) {
+        self.in_flight.retain(|(arrives, _)| *arrives <= at);
+        let in_flight = self.in_flight.iter().map(|(_, segment)| match segment {
+            Segment::Bytes(bytes) => bytes.len(),
+            Segment::HandshakeDone | Segment::End | Segment::Reset => 0,
+        });
+        self.bytes = in_flight.sum::<usize>() + self.arrived.len();
+    }
+
+    /// Drops the bytes that have arrived, since the process that did not read them is gone.
+    pub(super) fn lose_arrived(&mut self) {
+        self.bytes -= self.arrived.len();
+        self.arrived.clear();
+    }
+
+    /// Drops everything. Returns whether there was anything that a machine would answer with a reset.
+    pub(super) fn lose_all(&mut self) -> bool {
+        let lost = self.in_flight.drain(..).fold(false, |lost, (_, segment)| {
+            lost || matches!(segment, Segment::Bytes(_) | Segment::HandshakeDone)
+        });
+        self.arrived.clear();
+        self.bytes = 0;
+        lost
+    }
+
+    fn end(&mut self, ending: Ending) {
+        self.ending = Some(ending);
+        self.unread_ending = Some(ending);
+    }
+}

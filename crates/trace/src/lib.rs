@@ -1,0 +1,26 @@
+//! Traces: the events of a real or simulated run, one JSON object per line, and the tools that order and draw them.
+//! Logical clocks are computed afterwards, since the lab's messages have no room for them.
+
+#![warn(missing_docs)]
+mod clocks;
+mod event;
+mod history;
+mod kinds;
+mod messages;
+mod names;
+pub mod page;
+mod read;
+pub mod shiviz;
+pub mod stats;
+mod writer;
+
+#[cfg(test)]
+mod testing;
+
+pub use self::clocks::{Clocks, Vector};
+pub use self::event::{Event, What};
+pub use self::history::{History, Odd, Oddity};
+pub use self::kinds::FRAME;
+pub use self::messages::Messages;
+pub use self::read::{ReadError, Trace};
+pub use self::writer::Writer;

@@ -1,0 +1,109 @@
+//! The built-in agent types. Only this package knows all systems, and an inherent method cannot be added to another
+//! crate's type, so [`Registry`] wraps the one that the other crates use.
+
+use std::fmt;
+use std::ops::Deref;
+
+use ovid_agent::{Agent, Configure, Division, ErasedAgent, Mistake, Setup};
+
+/// What a box is made from.
+pub type BoxSetup = ovid_server::server::BoxSetup<Registry>;
+
+/// The agent types, by their names in configurations.
+#[derive(Clone, Default)]
+pub struct Registry(ovid_agent::Registry);
+
+impl Registry {
+    /// A registry without any types.
+    pub fn empty() -> Self {
+        Self::default()
+    }
+
+    /// The built-in types of agents.
+    #[cfg(not(feature = "full"))]
+    pub fn builtin() -> Self {
+        Self::empty()
+    }
+
+    /// The built-in types of agents.
+    #[cfg(feature = "full")]
+    pub fn builtin() -> Self {
+        Self::empty()
+            .with::<ovid_labs::bayou::Server>("bayou")
+            .with::<ovid_labs::bayou::client::Client>("bayou-client")
+            .with::<ovid_labs::chain::Chain>("chain")
+            .with::<ovid_grid::talk_demo::Chat>("talk-demo")
+            .with_former_name("chat", "talk-demo")
+            .with::<ovid_labs::commit::Commit>("commit")
+            .with::<ovid_grid::dummy::Dummy>("dummy")
+            .with::<ovid_gossip::daemon::Gossip>("gossip")
+            .with::<ovid_herd::groups::Herd>("herd")
+            .with::<ovid_herd::original::HerdManager>("herd-manager")
+            .with::<ovid_irc::IrcServer>("irc")
+            .with::<ovid_kvs::Client>("client")
+            .with::<ovid_kvs::Kvs>("kvs")
+            .with::<ovid_log::ledger::Ledger>("ledger")
+            .with::<ovid_chat::messenger::Messenger>("messenger")
+            .with::<ovid_labs::paxos::Paxos>("paxos")
+            .with::<ovid_grid::tty::Tty>("tty")
+    }
+
+    /// Adds the agent type `A` under `name`. It replaces an earlier type of that name.
+    #[must_use]
+    pub fn with<A: Configure>(self, name: &str) -> Self
+    where
+        <A as Agent>::Msg: Send,
+    {
+        Self(self.0.with::<A>(name))
+    }
+
+    /// Lets configurations call the type `name` by a former name. A type that has that name now takes precedence.
+    #[must_use]
+    pub fn with_former_name(self, former: &str, name: &str) -> Self {
+        Self(self.0.with_former_name(former, name))
+    }
+
+    /// Makes an agent of the type `name`; `None` if there is no such type.
+    pub fn make(&self, name: &str, setup: &mut Setup<'_>) -> Option<Result<Box<dyn ErasedAgent>, Mistake>> {
+        self.0.make(name, setup)
+    }
+
+    /// How a service of the type `name` can be divided among shards, if it can.
+    pub fn division(&self, name: &str) -> Option<Division> {
+        self.0.division(name)
+    }
+
+    /// Whether there is a type `name`.
+    pub fn knows(&self, name: &str) -> bool {
+        self.0.knows(name)
+    }
+
+    /// All names that a configuration can use, including former ones, in ascending order.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        let names: std::collections::BTreeSet<&str> =
+            self.0.current_names().chain(self.0.former_names()).collect();
+        names.into_iter()
+    }
+}
+
+impl fmt::Debug for Registry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+#[doc(hidden)]
+impl Deref for Registry {
+    type Target = ovid_agent::Registry;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
+}
+
+#[doc(hidden)]
+impl From<Registry> for ovid_agent::Registry {
+    fn from(registry: Registry) -> Self {
+        registry.0
+    }
+}

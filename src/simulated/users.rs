@@ -1,0 +1,215 @@
+//! The clients of a [`Run`], as users of a simulated world.
+//!
+//! Each request is a session of its own, so that an answer to an earlier request is never taken for one to a later.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::marker::PhantomData;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ovid_agent::time::Time;
+use ovid_agent::{Agent, Peer, Session};
+use ovid_maelstrom::codes::Code;
+use ovid_maelstrom::history::{Validity, Verdict};
+use ovid_maelstrom::message::{Body, Message, Party, body};
+use ovid_maelstrom::network::Conditions;
+use ovid_maelstrom::run::{Input, Output, Phase, Run, Settings};
+use ovid_maelstrom::services::error;
+use ovid_sim::{Checker, CommandOutcome, World};
+use serde_json::Value;
+
+use super::{Adapter, Reply, kind};
+
+pub(super) struct Users<A> {
+    run: Run,
+    /// What the run wants, and is not done yet.
+    outputs: Vec<Output>,
+    /// The requests without an answer, by agent and session.
+    open: BTreeMap<(Peer, Session), Asked>,
+    adapter: PhantomData<A>,
+}
+
+struct Asked {
+    client: Party,
+    request: Body,
+}
+
+/// Requests a second. Usually there are more than one client can send.
+const RATE: f64 = 100.0;
+/// How long the agents are left alone after the faults, before they are asked what they know.
+const QUIET: Duration = Duration::from_secs(5);
+/// Longer than any run: the load ends when the steps do.
+const TIME_LIMIT: Duration = Duration::from_secs(1_000_000);
+/// An arbitrary number that seeds are unlikely to be close to.
+const CLIENTS: u64 = 0x6D61_656C_7374_726D;
+
+impl<A: Adapter> Users<A> {
+    pub(super) fn new(nodes: &[Peer], seed: u64) -> Self {
+        let count = u32::try_from(nodes.len()).expect("agents have numbers of 32 bits");
+        let settings = Settings {
+            nodes: nodes.iter().map(|peer| peer.0).collect(),
+            concurrency: count * A::CLIENTS_PER_NODE,
+            rate: RATE,
+            time_limit: TIME_LIMIT,
+            quiet: QUIET,
+            // The simulated world has its own network and its own faults.
+            conditions: Conditions::default(),
+            faults: [].into(),
+            nemesis_interval: TIME_LIMIT,
+            traces_messages: false,
+            seed: seed ^ CLIENTS,
+        };
+        let run = Run::new(settings, A::load(count));
+        Self { run, outputs: Vec::new(), open: BTreeMap::new(), adapter: PhantomData }
+    }
+
+    /// Sends the requests that are due.
+    pub(super) fn act<N: Agent>(&mut self, world: &mut World<N>) {
+        self.outputs.extend(self.run.handle(world.now(), Input::Timeout));
+        self.carry_out(world);
+    }
+
+    /// After the faults: waits for answers, leaves the agents alone for a while, and asks them what they know.
+    pub(super) fn finish<N: Agent>(&mut self, world: &mut World<N>) {
+        while self.run.phase() != Phase::Over {
+            self.outputs.extend(self.run.end_load(world.now()));
+            self.carry_out(world);
+            let until = self.run.deadline().map_or(world.now(), |due| due.max(world.now()));
+            while self.outputs.is_empty() && world.step(until) {
+                self.observe(world);
+                world.forget_happened();
+            }
+            if self.outputs.is_empty() {
+                world.run_until(until);
+            }
+        }
+    }
+
+    fn carry_out<N: Agent>(&mut self, world: &mut World<N>) {
+        while !self.outputs.is_empty() {
+            for output in std::mem::take(&mut self.outputs) {
+                if let Output::Write { node, line } = output {
+                    self.ask(world, Peer(node), &line);
+                }
+            }
+        }
+    }
+
+    fn ask<N: Agent>(&mut self, world: &mut World<N>, peer: Peer, line: &[u8]) {
+        let message: Value = serde_json::from_slice(line).expect("the run writes JSON");
+        let client = message["src"].as_str().and_then(|name| name.parse().ok()).expect("a client");
+        let request = body(message["body"].clone());
+        let session = Session(request["msg_id"].as_u64().expect("clients want an answer"));
+        let now = world.now();
+        // The agents know this from the start.
+        if ["init", "topology"].contains(&kind(&request)) {
+            return self.answer(now, peer, &Asked { client, request }, Ok(Body::new()));
+        }
+        let Some(command) = A::command(&request) else {
+            return self.answer(now, peer, &Asked { client, request }, Err(Code::NotSupported));
+        };
+        let asked = Asked { client, request };
+        match world.command(peer, session, &command) {
+            CommandOutcome::Taken(_) | CommandOutcome::Later => {
+                self.open.insert((peer, session), asked);
+            }
+            CommandOutcome::NotUnderstood => self.answer(now, peer, &asked, Err(Code::NotSupported)),
+            CommandOutcome::Dead => self.answer(now, peer, &asked, Err(Code::Unavailable)),
+        }
+    }
+
+    /// Passes on what the last events have brought.
+    fn observe<N: Agent>(&mut self, world: &World<N>) {
+        let (now, happened) = (world.now(), world.happened());
+        for answer in &happened.answers {
+            self.read(now, (answer.from, answer.to.session), &answer.line);
+        }
+        for said in &happened.said {
+            for place in self.open_at(said.from) {
+                self.read(now, place, &said.line);
+            }
+        }
+        for &crashed in &happened.crashed {
+            for place in self.open_at(crashed) {
+                if let Some(asked) = self.open.remove(&place) {
+                    self.answer(now, crashed, &asked, Err(Code::Crash));
+                }
+            }
+        }
+    }
+
+    fn open_at(&self, peer: Peer) -> Vec<(Peer, Session)> {
+        self.open.keys().filter(|(asked, _)| *asked == peer).copied().collect()
+    }
+
+    fn read(&mut self, now: Time, place: (Peer, Session), line: &str) {
+        let reply = self.open.get(&place).and_then(|asked| A::reply(&asked.request, line));
+        if let Some(reply) = reply
+            && let Some(asked) = self.open.remove(&place)
+        {
+            self.answer(now, place.0, &asked, reply);
+        }
+    }
+
+    fn answer(&mut self, now: Time, node: Peer, asked: &Asked, reply: Reply) {
+        let mut answer = match reply {
+            Ok(mut fields) => {
+                fields.insert("type".to_owned(), format!("{}_ok", kind(&asked.request)).into());
+                fields
+            }
+            Err(code) => error(code, ""),
+        };
+        answer.insert("in_reply_to".to_owned(), asked.request["msg_id"].clone());
+        let message = Message::new(0, Party::Node(node.0), asked.client, answer);
+        let input = Input::Line { node: node.0, line: &message.line };
+        self.outputs.extend(self.run.handle(now, input));
+    }
+
+    fn verdict(&self) -> Verdict {
+        self.run.load().check(&self.run.present())
+    }
+}
+
+/// Passes answers on when they come, and judges them in the end.
+pub(super) struct Judge<A> {
+    users: Rc<RefCell<Users<A>>>,
+    verdict: Option<Verdict>,
+}
+
+impl<A: Adapter> Judge<A> {
+    pub(super) fn new(users: Rc<RefCell<Users<A>>>) -> Self {
+        Self { users, verdict: None }
+    }
+}
+
+impl<A: Adapter, N: Agent> Checker<N> for Judge<A> {
+    fn name(&self) -> &'static str {
+        A::WORKLOAD
+    }
+
+    fn check(&mut self, world: &World<N>) -> Result<(), String> {
+        let mut users = self.users.borrow_mut();
+        users.observe(world);
+        if let Some(trouble) = users.run.trouble() {
+            return Err(trouble.to_owned());
+        }
+        if users.run.phase() != Phase::Over || self.verdict.is_some() {
+            return Ok(());
+        }
+        let verdict = self.verdict.insert(users.verdict());
+        match verdict.findings.first() {
+            Some(first) if verdict.validity == Validity::Invalid => {
+                let shown = first.operations.iter().map(|&place| users.run.load().describe(place));
+                let shown: Vec<String> = shown.map(|line| line.trim().to_owned()).collect();
+                Err(format!("{} ({})", first.what, shown.join("; ")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn undecided(&self) -> Option<String> {
+        let verdict = self.verdict.as_ref().filter(|verdict| verdict.validity == Validity::Unknown)?;
+        Some(verdict.findings.first().map(|gap| gap.what.clone()).unwrap_or_default())
+    }
+}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from dataclasses import dataclass, field
-from typing import ClassVar
+from typing import Any, ClassVar
 
 import comparison
 import lab_model
@@ -60,7 +60,7 @@ class GradedLab:
         built = [os.path.join(CHECKOUT, path) for path in own_program.BUILT]
         return [self.reference(), *built] if self.owns(submission) else []
 
-    def points(self) -> tuple[str, dict] | None:
+    def points(self) -> tuple[str, dict[str, Any]] | None:
         """The points that the lab's description has, with the file's path for messages."""
         if self.folder is None or self.file is None or not (self.file.points or self.file.visibility):
             return None

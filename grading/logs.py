@@ -38,8 +38,8 @@ def _read(descriptor: int, size: int) -> tuple[dict[int, bytes], int]:
     """The lines at both ends of a file by their numbers, and how many there are in all."""
     head = os.pread(descriptor, PART_BYTES, 0)
     if size <= PART_BYTES:
-        lines = head.rstrip().split(b"\n")
-        return dict(enumerate(lines)), len(lines)
+        whole = head.rstrip().split(b"\n")
+        return dict(enumerate(whole)), len(whole)
     tail_at = max(PART_BYTES, size - PART_BYTES)
     tail = os.pread(descriptor, PART_BYTES, tail_at).rstrip().split(b"\n")
     between = head.count(b"\n")

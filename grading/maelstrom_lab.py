@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import shlex
 from dataclasses import dataclass, field
+from typing import Any
 
 import tables
 from cases import Case, UsageError, check_encoding
@@ -69,7 +70,7 @@ def _read(path: str) -> list[Case]:
         text = plain(file.read())
     check_encoding(path, text)
     try:
-        found = []
+        found: list[Case] = []
         for name, challenge in _entries(tables.parse(text, is_toml=False), None, "challenges").items():
             values = _entries(challenge, ENTRIES_OF_CHALLENGE, name)
             tests = _entries(values.get("tests", {"valid": {}}), None, f"{name}.tests")
@@ -79,7 +80,7 @@ def _read(path: str) -> list[Case]:
         raise UsageError(f"{printable(path)}: {printable(str(error))}") from error
 
 
-def _case(name: str, challenge: dict, test: object) -> MaelstromCase:
+def _case(name: str, challenge: dict[str, Any], test: object) -> MaelstromCase:
     values = _entries(test, ENTRIES_OF_TEST, name)
     words = [challenge.get("run"), values.get("more", "")]
     if not all(isinstance(part, str) for part in words):
@@ -93,7 +94,7 @@ def _case(name: str, challenge: dict, test: object) -> MaelstromCase:
     return MaelstromCase(name, "", script, "", float(points or 0), below=below)
 
 
-def _entries(value: object, known: set[str] | None, place: str) -> dict:
+def _entries(value: object, known: set[str] | None, place: str) -> dict[str, Any]:
     if not isinstance(value, dict):
         raise ValueError(f"{place}: this must be an object")
     unknown = set(value) - known if known is not None else set()

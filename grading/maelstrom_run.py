@@ -8,6 +8,7 @@ import threading
 from collections import Counter
 from concurrent.futures import Future
 from dataclasses import dataclass, field
+from typing import Any
 
 import verdict
 from cases import Case
@@ -122,7 +123,7 @@ def judge(finished: Finished, below: dict[str, float | None], limits: Limits) ->
     return attempt
 
 
-def _compare(results: dict, name: str, number: float | None) -> tuple[bool, str]:
+def _compare(results: dict[str, Any], name: str, number: float | None) -> tuple[bool, str]:
     """Whether a figure is good enough, and the line that shows it."""
     path, title, unit = FIGURES[name]
     value: object = results

@@ -10,6 +10,7 @@ import math
 import re
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import NoReturn
 
 import faults
 from text import plain, printable
@@ -266,14 +267,15 @@ class _Reader:
 
     def _ports(self, value: object) -> tuple[tuple[int, int], ...]:
         def is_range(pair: object) -> bool:
-            is_pair = isinstance(pair, list) and [type(port) for port in pair] == [int, int]
-            return is_pair and 1 <= pair[0] <= pair[1] <= faults.ALL_PORTS[0][1]
+            if not isinstance(pair, list) or [type(port) for port in pair] != [int, int]:
+                return False
+            return bool(1 <= pair[0] <= pair[1] <= faults.ALL_PORTS[0][1])
 
         if not isinstance(value, list) or not value or not all(map(is_range, value)):
             self._fail(("ports",), f"this must be ranges of ports: [[20000, 29999]], not {_shown(value)}")
         return tuple((low, high) for low, high in value)
 
-    def _fault_model(self, table: dict) -> faults.FaultModel:
+    def _fault_model(self, table: dict[str, object]) -> faults.FaultModel:
         allowed = self._words(table.pop("faults", list(faults.KINDS)), ("faults",))
         for word in allowed:
             self._choice(word, faults.KINDS, ("faults",))
@@ -291,7 +293,7 @@ class _Reader:
 
     # The kinds of values
 
-    def _table(self, value: object, place: tuple[str, ...]) -> dict:
+    def _table(self, value: object, place: tuple[str, ...]) -> dict[str, object]:
         if not isinstance(value, dict):
             self._fail(place, "this must be an object: {...}")
         return dict(value)
@@ -300,8 +302,7 @@ class _Reader:
         return {name: self._number(each, (*place, name)) for name, each in self._table(value, place).items()}
 
     def _number(self, value: object, place: tuple[str, ...]) -> float:
-        is_number = isinstance(value, (int, float)) and not isinstance(value, bool)
-        if not is_number or not math.isfinite(value) or value < 0:
+        if isinstance(value, bool) or not isinstance(value, (int, float)) or not 0 <= value < math.inf:
             self._fail(place, f"this must be a number, zero or more, not {_shown(value)}")
         return float(value)
 
@@ -325,16 +326,16 @@ class _Reader:
             self._fail(place, f"there is no {_shown(value)} here, but {_either(choices)}")
         return str(value)
 
-    def _no_more(self, rest: dict, place: tuple[str, ...]) -> None:
+    def _no_more(self, rest: dict[str, object], place: tuple[str, ...]) -> None:
         for name in rest:
             self._fail((*place, name), "there is no such entry")
 
-    def _fail(self, place: tuple[str, ...], reason: str) -> None:
+    def _fail(self, place: tuple[str, ...], reason: str) -> NoReturn:
         where = f"{self._path}:{_line_of(self._text, place)}"
         raise LabMistake(printable(f"{where}: {'.'.join(place) or 'the description'}: {reason}"))
 
 
-def _without_repeats(pairs: list[tuple[str, object]]) -> dict:
+def _without_repeats(pairs: list[tuple[str, object]]) -> dict[str, object]:
     found: dict[str, object] = {}
     for name, value in pairs:
         if name in found:

@@ -221,8 +221,8 @@ class LabRun:
     def _give_up(self, text: str, server: int | None = None) -> None:
         """The course's master would wait until its time is over, so nothing of the script follows."""
         unended = ""
-        if server in self.grid.servers and self.grid.servers[server].connection is not None:
-            unended = self.grid.servers[server].connection.unended()
+        if server in self.grid.servers and (connection := self.grid.servers[server].connection) is not None:
+            unended = connection.unended()
         self.out.problem(report.NO_ANSWER, f"{text}; the script ends here{unended}", server)
         self._forget_questions()
 

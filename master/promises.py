@@ -73,13 +73,13 @@ class Promises:
 
     def _crash(self, server: int) -> None:
         del self._logs[server]
-        cut_off = self._recent.get(server)
-        for log in self._logs.values() if cut_off else ():
-            self._note(
-                log,
+        if cut_off := self._recent.get(server):
+            reason = (
                 f"server {server} is crashed less than {self._lab.quiet_seconds:g} s after its broadcast of line "
-                f"{cut_off.line}, which may be in some logs and not in others: put {self._remedy()} before the crash",
+                f"{cut_off.line}, which may be in some logs and not in others: put {self._remedy()} before the crash"
             )
+            for log in self._logs.values():
+                self._note(log, reason)
         if not self._logs:
             self._recent.clear()  # Nobody is left who could pass them on.
 

@@ -141,7 +141,7 @@ class Installed(unittest.TestCase):
         self.assertIn("hello from ann", done.stdout.partition("-- bob")[2])
 
     def test_the_version_is_that_of_the_servers(self) -> None:
-        ask = "from importlib.metadata import version; print(version('ovid'))"
+        ask = "from importlib.metadata import version; print(version('ovid-toolkit'))"
         found = re.search(r'^version = "(.+)"', (CHECKOUT / "Cargo.toml").read_text(), re.MULTILINE)
         self.assertIsNotNone(found)
         self.assertEqual(self.run_command("python", "-c", ask).stdout.strip(), found[1])
@@ -152,6 +152,11 @@ class Installed(unittest.TestCase):
 
 
 class Dependencies(unittest.TestCase):
+    def test_the_chat_client_has_the_version_of_the_servers(self) -> None:
+        wanted = re.compile(r'^version = ".+"', re.MULTILINE)
+        files = ("Cargo.toml", "clients/python/pyproject.toml")
+        self.assertEqual(*(wanted.search((CHECKOUT / name).read_text())[0] for name in files))
+
     def test_they_are_those_of_the_chat_client(self) -> None:
         wanted = re.compile(r"^(?:dependencies|terminal) = .*", re.MULTILINE)
         both = [

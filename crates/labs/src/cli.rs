@@ -11,7 +11,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use clap::Args;
 
 pub use self::lab::{LabCommand, run as run_lab};
@@ -68,11 +68,11 @@ fn become_script(
     Err(command.exec()).context("Python cannot be started")
 }
 
-/// The first Python that is new enough. `python3` may be an older one.
-fn find_python() -> anyhow::Result<&'static str> {
+/// The first Python that is new enough. `python3` may be an older one. An installed wheel has one beside this program.
+fn find_python() -> anyhow::Result<PathBuf> {
     const NAMES: [&str; 7] =
         ["python3", "python3.14", "python3.13", "python3.12", "python3.11", "python3.10", "python3.9"];
-    let is_new_enough = |name: &&&str| {
+    let is_new_enough = |name: &PathBuf| {
         Command::new(name)
             .args(["-c", "import sys; sys.exit(sys.version_info < (3, 9))"])
             .stdin(Stdio::null())
@@ -80,10 +80,9 @@ fn find_python() -> anyhow::Result<&'static str> {
             .status()
             .is_ok_and(|status| status.success())
     };
-    match NAMES.iter().find(is_new_enough) {
-        Some(name) => Ok(name),
-        None => bail!("this command needs Python 3.9 or later on the PATH"),
-    }
+    let beside = std::env::current_exe().ok().map(|this| this.with_file_name("python3"));
+    let found = NAMES.into_iter().map(PathBuf::from).chain(beside).find(is_new_enough);
+    found.context("this command needs Python 3.9 or later on the PATH")
 }
 
 /// The folder for the records of running processes.

@@ -3,7 +3,7 @@
 mod network;
 mod steps;
 
-use ovid::agents::raft::RuleSwitches;
+use ovid_log::raft::RuleSwitches;
 
 pub use self::steps::Counts;
 use self::steps::Schedule;

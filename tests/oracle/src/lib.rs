@@ -53,7 +53,7 @@ mod theirs;
 pub mod walk;
 
 use bytes::Bytes;
-use ovid::agents::replicated::MemberId;
+use ovid_log::replicated::MemberId;
 
 pub use self::ours::Ours;
 pub use self::theirs::Theirs;

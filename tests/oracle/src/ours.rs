@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use ovid::agent::{Entry, Found, Index, Lsn, Read, Recovered, Write};
-use ovid::agents::raft::{Message, Options, Raft, RuleSwitches};
-use ovid::agents::replicated::{LogInput, LogOutbox, LogOutput, MemberId, MemberRole, ReplicatedLog, Status};
-use ovid::time::Time;
+use ovid_agent::time::Time;
+use ovid_agent::{Entry, Found, Index, Lsn, Read, Recovered, Write};
+use ovid_log::raft::{Message, Options, Raft, RuleSwitches};
+use ovid_log::replicated::{LogInput, LogOutbox, LogOutput, MemberId, MemberRole, ReplicatedLog, Status};
 
 use crate::Line;
 

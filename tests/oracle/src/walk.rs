@@ -4,7 +4,7 @@ mod others;
 mod pair;
 mod steps;
 
-use ovid::agents::raft::RuleSwitches;
+use ovid_log::raft::RuleSwitches;
 
 pub use self::steps::Counts;
 use self::steps::Walk;

@@ -2,7 +2,7 @@
 
 use std::panic::catch_unwind;
 
-use ovid::agents::raft::RuleSwitches;
+use ovid_log::raft::RuleSwitches;
 use ovid_oracle::cluster::{Counts, cluster};
 use ovid_oracle::{first_seed, seeds};
 

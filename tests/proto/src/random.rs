@@ -2,7 +2,7 @@
 
 use std::ops::AddAssign;
 
-use ovid::rng::Rng;
+use ovid_agent::rng::Rng;
 use prost_reflect::{Cardinality, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, Value};
 
 /// How far random messages reach: how many fields were set.

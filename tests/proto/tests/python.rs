@@ -11,8 +11,8 @@ use std::io::{Read, Write};
 use std::process::{Command, Stdio};
 
 use self::chat::Route;
-use ovid::rng::Rng;
-use ovid::wire::LengthFrames;
+use ovid_agent::rng::Rng;
+use ovid_agent::wire::LengthFrames;
 use ovid_proto::{Reach, descriptors, random};
 use prost::Message as _;
 

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use ovid::agents::raft::Message;
-use ovid::agents::replicated::{LogInput, MemberId};
-use ovid::rng::Rng;
+use ovid_agent::rng::Rng;
+use ovid_log::raft::Message;
+use ovid_log::replicated::{LogInput, MemberId};
 use raft::eraftpb::{self, MessageType};
 
 use crate::{Ours, Theirs, id, number};

@@ -1,10 +1,10 @@
 //! The events of a schedule, and the comparison after each.
 
 use bytes::Bytes;
-use ovid::agent::Why;
-use ovid::agents::raft::RuleSwitches;
-use ovid::agents::replicated::LogInput;
-use ovid::rng::Rng;
+use ovid_agent::Why;
+use ovid_agent::rng::Rng;
+use ovid_log::raft::RuleSwitches;
+use ovid_log::replicated::LogInput;
 
 use super::network::Network;
 use crate::{Line, NOTHING, Ours, Theirs, differences, follow_proposals, id, name, names, numbers};

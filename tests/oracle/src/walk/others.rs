@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use ovid::rng::Rng;
+use ovid_agent::rng::Rng;
 
 use crate::Line;
 

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use ovid::agent::{Entry, Index, Term};
-use ovid::agents::raft::{Append, Candidacy, Message, RuleSwitches};
-use ovid::agents::replicated::{LogInput, MemberRole};
+use ovid_agent::{Entry, Index, Term};
+use ovid_log::raft::{Append, Candidacy, Message, RuleSwitches};
+use ovid_log::replicated::{LogInput, MemberRole};
 use raft::eraftpb::{self, MessageType};
 
 use crate::{Line, Ours, Theirs, differences, follow_proposals, id, name, names, number, numbers};

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use ovid::agents::raft::RuleSwitches;
-use ovid::agents::replicated::MemberRole;
-use ovid::rng::Rng;
-use ovid::time::Time;
+use ovid_agent::rng::Rng;
+use ovid_agent::time::Time;
+use ovid_log::raft::RuleSwitches;
+use ovid_log::replicated::MemberRole;
 
 use super::others::Others;
 use super::pair::{Pair, PeerMessage};

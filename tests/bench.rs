@@ -1,59 +1,29 @@
 //! Runs each benchmark with the smallest possible options and real processes. The figures do not matter: a benchmark has to end, count correctly, detect
 //! a faulty grid, and leave no processes behind.
 
-#![expect(clippy::disallowed_methods, reason = "the one wait is for a condition, with a limit")]
+use std::net::{TcpListener, TcpStream};
+use std::process::{Command, Stdio};
 
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
-use std::process::{Child, Command, Output, Stdio};
-use std::sync::atomic::{AtomicU16, Ordering};
-use std::thread;
-use std::time::{Duration, Instant};
-
+use rustix::process::Signal;
 use serde_json::Value;
 
-const LIMIT: Duration = Duration::from_secs(60);
+use crate::support::{Run, free_ports, localhost, ovid, temp_dir, wait_until};
+
 /// The number of master ports, and of link ports, for one test.
 const PORTS: u16 = 20;
 
-/// Two ranges of free ports for this test alone: one for masters, and one below 10000 for links. Several tests, and several checkouts, can run at the same
-/// time.
-fn free_bases() -> (u16, u16) {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let first = u16::try_from(std::process::id() % 300).expect("a small number");
-    loop {
-        let place = (first + NEXT.fetch_add(1, Ordering::Relaxed)) % 300 * PORTS;
-        let bases = (12_000 + place, 3_900 + place);
-        let is_free = |base: u16| {
-            (base..base + PORTS).all(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok())
-        };
-        if is_free(bases.0) && is_free(bases.1) {
-            return bases;
-        }
-    }
-}
-
-fn bench(words: &str, (master_base, link_base): (u16, u16)) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_ovid"));
-    command.arg("bench").args(words.split(' ')).env("NO_COLOR", "1").stdin(Stdio::null());
+fn bench(words: &str, (link_base, master_base): (u16, u16)) -> Command {
+    let mut command = ovid(&["bench"]);
+    command.args(words.split(' ')).env("NO_COLOR", "1");
     command.args(["--master-base", &master_base.to_string(), "--link-base", &link_base.to_string()]);
     command
 }
 
 /// Runs a benchmark that has to succeed, and returns its samples.
 fn samples(words: &str) -> Vec<Value> {
-    let output = bench(words, free_bases()).args(["--json", "-"]).output().expect("the bench starts");
-    assert!(output.status.success(), "{words}: {}", String::from_utf8_lossy(&output.stderr));
-    let json: Value = serde_json::from_slice(&output.stdout).expect("standard output is JSON alone");
+    let json = bench(words, free_ports(PORTS)).args(["--json", "-"]).run().json();
     assert!(json["machine"]["cores"].as_u64() >= Some(1), "{json}");
     json["samples"].as_array().expect("a list of samples").clone()
-}
-
-fn fails(output: &Output, status: i32, parts: &[&str]) {
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(status), "{stderr}");
-    for part in parts {
-        assert!(stderr.contains(part), "`{part}` is missing in: {stderr}");
-    }
 }
 
 #[test]
@@ -181,16 +151,16 @@ fn a_replicated_log_outlives_its_leader_and_a_restart() {
 
 #[test]
 fn a_port_in_use_is_reported_before_anything_starts() {
-    let bases = free_bases();
-    let port = bases.1 + 1;
-    let _holder = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).expect("the port is free");
-    let output =
-        bench("startup --systems bare --servers 2 --repeats 1", bases).output().expect("the bench starts");
-    fails(&output, 2, &[&format!("port {port}"), "server 1", "--link-base"]);
+    let bases = free_ports(PORTS);
+    let port = bases.0 + 1;
+    let _holder = TcpListener::bind(localhost(port)).expect("the port is free");
+    let output = bench("startup --systems bare --servers 2 --repeats 1", bases).run();
+    output.fails(2, &[&format!("port {port}"), "server 1", "--link-base"]);
 }
 
 #[test]
 fn impossible_options_are_rejected() {
+    let bases = free_ports(PORTS);
     for (words, part) in [
         ("broadcast --systems bare --bytes 5", "--bytes"),
         ("broadcast --systems nats", "--peer nats"),
@@ -205,15 +175,15 @@ fn impossible_options_are_rejected() {
         ("log --systems echo --data /nowhere", "--data"),
         ("idle --process 'unclosed", "a quote is not closed"),
     ] {
-        fails(&bench(words, free_bases()).output().expect("the bench starts"), 2, &[part]);
+        bench(words, bases).run().fails(2, &[part]);
     }
 }
 
 #[test]
 fn the_error_of_a_dead_server_has_its_output() {
-    let mut command = bench("startup --servers 2 --repeats 1", free_bases());
+    let mut command = bench("startup --servers 2 --repeats 1", free_ports(PORTS));
     command.args(["--process", "sh -c 'echo it is broken >&2; exit 7'"]);
-    fails(&command.output().expect("the bench starts"), 1, &["server 0", "status 7", "it is broken"]);
+    command.run().fails(1, &["server 0", "status 7", "it is broken"]);
 }
 
 /// A grid with one server, which swaps its first two messages.
@@ -239,48 +209,27 @@ socketserver.ThreadingTCPServer(("127.0.0.1", int(sys.argv[3])), Master).serve_f
 
 #[test]
 fn a_wrong_order_is_an_error() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = temp_dir();
     let script = folder.path().join("swapping server.py");
     std::fs::write(&script, SWAPPING_SERVER).expect("the script is written");
-    let mut command =
-        bench("broadcast --systems process --servers 1 --bytes 20 --messages 10 --repeats 1", free_bases());
-    command.arg("--process").arg(format!("python3 '{}'", script.display()));
-    fails(
-        &command.output().expect("the bench starts"),
-        1,
-        &["wrong log of server 0", "number 1 of server 0"],
+    let mut command = bench(
+        "broadcast --systems process --servers 1 --bytes 20 --messages 10 --repeats 1",
+        free_ports(PORTS),
     );
-}
-
-/// A running benchmark, which is killed when the test ends.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+    command.arg("--process").arg(format!("python3 '{}'", script.display()));
+    command.run().fails(1, &["wrong log of server 0", "number 1 of server 0"]);
 }
 
 #[test]
 fn an_interrupted_benchmark_leaves_no_processes() {
-    let bases = free_bases();
+    let bases = free_ports(PORTS);
     let mut command = bench("idle --systems naive --servers 2 --seconds 600 --repeats 1", bases);
-    let mut running = Running(command.stdout(Stdio::null()).spawn().expect("the bench starts"));
-    let listens = |port| TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_ok();
+    let mut running = command.stdout(Stdio::null()).start();
+    let listens = |port| TcpStream::connect(localhost(port)).is_ok();
     let ports = [bases.0, bases.0 + 1, bases.1, bases.1 + 1];
-    await_condition("the servers listen", || ports.iter().all(|&port| listens(port)));
+    wait_until("the servers listen", || ports.iter().all(|&port| listens(port)));
 
-    let pid = rustix::process::Pid::from_child(&running.0);
-    rustix::process::kill_process(pid, rustix::process::Signal::INT).expect("the bench runs");
-    await_condition("the servers are gone", || ports.iter().all(|&port| !listens(port)));
-    assert_eq!(running.0.wait().expect("the bench ended").code(), Some(130));
-}
-
-fn await_condition(what: &str, is_true: impl Fn() -> bool) {
-    let deadline = Instant::now() + LIMIT;
-    while !is_true() {
-        assert!(Instant::now() < deadline, "waited in vain: {what}");
-        thread::sleep(Duration::from_millis(5));
-    }
+    running.signal(Signal::INT);
+    wait_until("the servers are gone", || ports.iter().all(|&port| !listens(port)));
+    assert_eq!(running.wait_for_exit().code(), Some(130));
 }

@@ -4,8 +4,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::PathBuf;
 
 use ovid::agent::{
     AgentBytes, Commands, Dest, ErasedAgent, Index, Input, Outbox, Output, Peer, Port, Registry, Request,
@@ -14,8 +13,10 @@ use ovid::agent::{
 use ovid::config::{self, AgentId, Configuration, Format, LOG_ATTR};
 use ovid::time::Time;
 
+use crate::support::{Finished, Run, ovid, root, temp_dir};
+
 fn folder() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("configs")
+    root().join("configs")
 }
 
 fn example(name: &str) -> Configuration {
@@ -145,19 +146,11 @@ fn every_example_is_valid_and_printed_by_check() {
     names.sort();
     assert!(names.len() >= 4, "{names:?}");
     for path in names {
-        let scratch = tempfile::tempdir().expect("a folder");
+        let scratch = temp_dir();
         let picture = scratch.path().join("grid.svg");
-        let output = Command::new(env!("CARGO_BIN_EXE_ovid"))
-            .args(["grid", "check"])
-            .arg(&path)
-            .arg("--svg")
-            .arg(&picture)
-            .output()
-            .expect("the binary runs");
-        assert!(output.status.success(), "{}: {output:?}", path.display());
+        let shown = ovid(&["grid", "check"]).arg(&path).arg("--svg").arg(&picture).run().ok();
         let name = path.file_name().expect("a name").to_string_lossy().into_owned();
         let agents = example(&name).agents.len();
-        let shown = String::from_utf8_lossy(&output.stdout).into_owned();
         assert!(shown.contains(&format!(", {agents} agents\n")), "{shown}");
         let picture = fs::read_to_string(&picture).expect("a picture");
         assert_eq!(picture.matches("class=\"agent\"").count(), agents);
@@ -166,7 +159,7 @@ fn every_example_is_valid_and_printed_by_check() {
 
 #[test]
 fn mistakes_are_printed_with_their_places_and_end_with_status_1() {
-    let scratch = tempfile::tempdir().expect("a folder");
+    let scratch = temp_dir();
     let path = scratch.path().join("grid.json");
     let text = fs::read_to_string(folder().join("dummy.json")).expect("an example");
     fs::write(
@@ -174,10 +167,8 @@ fn mistakes_are_printed_with_their_places_and_end_with_status_1() {
         text.replace("\"type\": \"dummy\"", "\"type\": \"dumy\"").replace("\"there\": 1", "\"thre\": 1"),
     )
     .expect("written");
-    let output = Command::new(env!("CARGO_BIN_EXE_ovid")).args(["grid", "check"]).arg(&path).output();
-    let output = output.expect("the binary runs");
-    assert_eq!(output.status.code(), Some(1));
-    let shown = String::from_utf8_lossy(&output.stdout).into_owned();
+    let Finished { code, stdout: shown, .. } = ovid(&["grid", "check"]).arg(&path).run();
+    assert_eq!(code, Some(1));
     let lines: Vec<&str> = shown.lines().collect();
     assert_eq!(lines.len(), 4, "{shown}");
     let place = format!(
@@ -266,13 +257,10 @@ fn a_ledger_needs_a_log_on_a_disk_to_keep_rows() {
 
 /// The output of `ovid grid check` for a file, and its exit status.
 fn checked(name: &str, bytes: &[u8]) -> (String, Option<i32>) {
-    let scratch = tempfile::tempdir().expect("a folder");
+    let scratch = temp_dir();
     fs::write(scratch.path().join(name), bytes).expect("written");
-    let mut command = Command::new(env!("CARGO_BIN_EXE_ovid"));
-    let output =
-        command.args(["grid", "check", name]).current_dir(scratch.path()).output().expect("ovid runs");
-    let printed = [output.stdout, output.stderr].concat();
-    (String::from_utf8(printed).expect("text"), output.status.code())
+    let output = ovid(&["grid", "check", name]).current_dir(scratch.path()).run();
+    (output.to_string(), output.code)
 }
 
 #[test]

@@ -1,12 +1,14 @@
 //! Tests the commands for a course, which have to work in an empty folder, without a checkout.
 
 use std::collections::BTreeSet;
-use std::ffi::OsStr;
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Command;
 
 use tempfile::TempDir;
+
+use crate::server::grid::with_master_ports;
+use crate::support::{Finished, Run, free_ports, ovid, replace_file, root, skip};
 
 /// The files that `src/main.rs` includes.
 const FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/course.rs"));
@@ -25,39 +27,31 @@ impl Scratch {
         self.folder.path()
     }
 
-    fn ovid<S: AsRef<OsStr>>(&self, folder: &str, arguments: &[S]) -> Output {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_ovid"));
+    fn command(&self, folder: &str, arguments: &[&str]) -> Command {
+        let mut command = ovid(arguments);
         for name in ["OVID_BIN", "OVID_RUN_DIR", "XDG_CACHE_HOME", "XDG_STATE_HOME"] {
             command.env_remove(name);
         }
         command.env("HOME", self.path().join("home")).current_dir(self.path().join(folder));
-        command.args(arguments).output().expect("ovid runs")
+        command
     }
 
     /// Runs a command that has to succeed, and returns its output.
-    fn run<S: AsRef<OsStr>>(&self, folder: &str, arguments: &[S]) -> String {
-        let output = self.ovid(folder, arguments);
-        assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
-        text(&output.stdout)
+    fn run(&self, folder: &str, arguments: &[&str]) -> String {
+        self.command(folder, arguments).run().ok()
     }
 
-    /// Runs a command that has to fail with `status`, and returns its standard error.
-    fn run_failing(&self, folder: &str, arguments: &[&str], status: i32) -> String {
-        let output = self.ovid(folder, arguments);
-        assert_eq!(output.status.code(), Some(status), "{}{}", text(&output.stdout), text(&output.stderr));
-        text(&output.stderr)
+    /// Runs a command that has to fail with status 2 and an error that contains `parts`.
+    #[track_caller]
+    fn refuses(&self, arguments: &[&str], parts: &[&str]) {
+        self.command("", arguments).run().fails(2, parts);
     }
-}
-
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
 }
 
 #[test]
 fn the_program_has_the_files_of_the_checkout() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    if !root.join(".git").exists() {
-        return; // a published crate has no git index to compare with
+    if !root().join(".git").exists() {
+        return skip("this is not a git checkout, so there is no index to compare with");
     }
     let listed = Command::new("git")
         .args([
@@ -69,10 +63,9 @@ fn the_program_has_the_files_of_the_checkout() {
             "examples/starters/*/*",
             "docs/lab/chatroom.md",
         ])
-        .current_dir(root)
-        .output()
-        .expect("git runs");
-    let listed = text(&listed.stdout);
+        .current_dir(root())
+        .run()
+        .ok();
     let others = ["tests/chatroom/README.md", "tests/chatroom/generate.py"];
     let listed: BTreeSet<&str> = listed.lines().filter(|name| !others.contains(name)).collect();
     let brought: BTreeSet<&str> = FILES.iter().map(|(name, _)| *name).collect();
@@ -90,12 +83,20 @@ fn the_starter_code_of_a_lab_passes_a_test() {
     for name in ["ASSIGNMENT.md", "build", "process", "stopall", "tests/story.input", "tests/story.output"] {
         assert!(scratch.path().join("mine").join(name).is_file(), "{name}");
     }
+    let (_, master_base) = free_ports(3);
+    for name in ["alive-single", "alive-three"] {
+        let script = scratch.path().join(format!("mine/tests/{name}.input"));
+        replace_file(
+            &script,
+            &with_master_ports(&fs::read_to_string(&script).expect("a script"), master_base),
+        );
+    }
     let table = scratch.run("mine", &["grade", "-k", "alive-single"]);
     assert!(table.contains("1 of 1 correct"), "{table}");
     // A failed test is explained, with the command that repeats it in this folder.
-    let wrong = scratch.ovid("mine", &["grade", "-k", "alive-three", "--one-pace"]);
-    assert_eq!(wrong.status.code(), Some(1));
-    let wrong = text(&wrong.stdout);
+    let Finished { code, stdout: wrong, .. } =
+        scratch.command("mine", &["grade", "-k", "alive-three", "--one-pace"]).run();
+    assert_eq!(code, Some(1), "{wrong}");
     assert!(
         wrong.contains(": ovid grade --submission . --tests tests --one-pace -k alive-three\n"),
         "{wrong}"
@@ -119,8 +120,7 @@ fn every_lab_can_be_begun_and_copied() {
         scratch.run("", &["lab", "init", &copy, "--lab", name, "--whole"]);
         assert!(scratch.path().join(&copy).join("solution").is_dir(), "{name}");
     }
-    let stderr = scratch.run_failing("", &["lab", "init", "x", "--lab", "paxis"], 2);
-    assert!(stderr.contains("--lab paxis: there is no such lab"), "{stderr}");
+    scratch.refuses(&["lab", "init", "x", "--lab", "paxis"], &["--lab paxis: there is no such lab"]);
 }
 
 #[test]
@@ -128,8 +128,10 @@ fn a_new_lab_overwrites_no_files() {
     let scratch = Scratch::new();
     fs::create_dir(scratch.path().join("mine")).expect("a folder");
     fs::write(scratch.path().join("mine/build"), "precious").expect("written");
-    let stderr = scratch.run_failing("", &["lab", "init", "mine", "--language", "java"], 2);
-    assert!(stderr.contains("mine/build exists already, and nothing was written"), "{stderr}");
+    scratch.refuses(
+        &["lab", "init", "mine", "--language", "java"],
+        &["mine/build exists already, and nothing was written"],
+    );
     assert_eq!(fs::read_dir(scratch.path().join("mine")).expect("a folder").count(), 1);
 }
 
@@ -157,11 +159,16 @@ fn every_language_has_what_a_submission_needs() {
 #[test]
 fn the_master_starts_servers_of_this_program() {
     let scratch = Scratch::new();
-    let (_, script) = FILES.iter().find(|(name, _)| *name == "tests/chatroom/story.input").expect("a script");
-    let (_, answers) =
-        FILES.iter().find(|(name, _)| *name == "tests/chatroom/story.output").expect("answers");
+    let file = |path| {
+        let (_, bytes) = FILES.iter().find(|(name, _)| *name == path).expect("a file");
+        str::from_utf8(bytes).expect("UTF-8")
+    };
+    let (link_base, master_base) = free_ports(16);
+    let script = with_master_ports(file("tests/chatroom/story.input"), master_base);
     fs::write(scratch.path().join("story"), script).expect("written");
-    assert_eq!(scratch.run("", &["master", "story"]), text(answers));
+    let mut master = scratch.command("", &["master", "story"]);
+    master.env("OVID_SERVER_FLAGS", format!("--link-base {link_base}"));
+    assert_eq!(master.run().ok(), file("tests/chatroom/story.output"));
     // The processes are recorded in the user's state folder, and have ended.
     assert!(scratch.path().join("home/.local/state/ovid/run").is_dir());
     assert_eq!(scratch.run("", &["killall", "--dry-run"]), "");
@@ -172,13 +179,9 @@ fn the_scripts_use_the_names_of_the_commands_in_their_messages() {
     let scratch = Scratch::new();
     for name in ["master", "grade"] {
         assert!(scratch.run("", &[name, "--help"]).starts_with(&format!("usage: ovid {name} ")));
-        assert!(scratch.run_failing("", &[name, "--nonsense"], 2).contains(&format!("ovid {name}: ")));
+        scratch.refuses(&[name, "--nonsense"], &[&format!("ovid {name}: ")]);
     }
-    let stderr = scratch.run_failing("", &["grade"], 2);
-    assert!(
-        stderr.contains("there is no submission in this folder") && stderr.contains("--submission DIR"),
-        "{stderr}"
-    );
+    scratch.refuses(&["grade"], &["there is no submission in this folder", "--submission DIR"]);
 }
 
 #[test]
@@ -195,8 +198,7 @@ fn example_configurations_are_valid() {
         let agent = attach.split_whitespace().nth(1).expect("an agent");
         assert!(checked.contains(&format!("  {agent} ")), "{agent}: {checked}");
     }
-    let stderr = scratch.run_failing("", &["grid", "init", "chat.json"], 2);
-    assert!(stderr.contains("chat.json exists already"), "{stderr}");
+    scratch.refuses(&["grid", "init", "chat.json"], &["chat.json exists already"]);
 }
 
 #[test]
@@ -209,9 +211,8 @@ fn completions_and_manual_pages_cover_every_command() {
     // Where a file is expected, the script offers nothing, so that bash completes file names.
     fs::write(scratch.path().join("script"), scratch.run("", &["completions", "bash"])).expect("written");
     let asked = "source ./script; COMP_WORDS=(ovid grid check ''); COMP_CWORD=3; _ovid_or_files ovid '' check; echo \"${COMPREPLY[@]}\"";
-    let offered =
-        Command::new("bash").args(["-c", asked]).current_dir(scratch.path()).output().expect("bash runs");
-    assert_eq!((text(&offered.stdout), text(&offered.stderr)), ("\n".to_owned(), String::new()));
+    let offered = Command::new("bash").args(["-c", asked]).current_dir(scratch.path()).run();
+    assert_eq!((&*offered.stdout, &*offered.stderr), ("\n", ""));
     scratch.run("", &["man", "pages"]);
     let page = |name: &str| fs::read_to_string(scratch.path().join("pages").join(name)).expect("a page");
     assert!(page("ovid.1").contains("ovid\\-grid(1)"));

@@ -2,24 +2,17 @@
 //!
 //! The examples have their own tests in the simulated world.
 
-#[expect(dead_code, reason = "the tests of lab servers need more of it")]
-#[path = "server/grid.rs"]
-mod grid;
-
 use std::fmt::Write as _;
 use std::fs;
 use std::io::Write as _;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
+use tempfile::TempDir;
 
-use crate::grid::{Master, connect, free_ports, wait_for_exit, wait_until};
-
-fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-}
+use crate::support::{Master, OVID, Process, Run, free_ports, localhost, root, temp_dir, wait_until};
 
 fn text(path: &str) -> String {
     fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
@@ -93,7 +86,7 @@ fn an_agent_with_a_documented_api_is_as_short_as_the_guide_says() {
 
 /// Builds the example if needed, and returns its path. Cargo builds it for `cargo test`, but not if only this test is selected.
 fn program() -> PathBuf {
-    let target = Path::new(env!("CARGO_BIN_EXE_ovid")).parent().expect("a folder");
+    let target = Path::new(OVID).parent().expect("a folder");
     let profile = if target.ends_with("debug") { "dev" } else { "release" };
     let mut cargo = Command::new(env!("CARGO"));
     // These variables, which cargo sets for a test, would make build scripts run again and rebuild half of all crates.
@@ -103,23 +96,24 @@ fn program() -> PathBuf {
             cargo.env_remove(&*name);
         }
     }
-    let status = cargo
+    cargo
         .args(["build", "--quiet", "--locked", "--offline", "--example", "counter", "--profile", profile])
         .arg("--target-dir")
         .arg(target.parent().expect("a folder"))
         .current_dir(root())
-        .status();
-    assert!(status.expect("cargo runs").success());
+        .run()
+        .ok();
     target.join("examples/counter")
 }
 
 /// The example's grid on free ports, with its data in a temporary folder.
 struct CounterGrid {
+    /// The boxes end with this process.
+    up: Option<Process>,
     program: PathBuf,
-    folder: tempfile::TempDir,
+    folder: TempDir,
     control: u16,
     links: u16,
-    up: Option<Child>,
 }
 
 const AGENTS: [&str; 3] = ["anna", "ben", "cleo"];
@@ -141,7 +135,7 @@ impl CounterGrid {
         }
         let end = configuration.rfind('}').expect("an object");
         configuration.insert_str(end, &settings);
-        let folder = tempfile::tempdir().expect("a folder");
+        let folder = temp_dir();
         fs::write(folder.path().join("counter.json"), configuration).expect("written");
         Self { program: program(), folder, control, links, up: None }
     }
@@ -155,8 +149,7 @@ impl CounterGrid {
     fn start(&mut self) {
         let mut command = self.command("up");
         command.arg("--data").arg(self.folder.path().join("data")).arg("--trace").arg(self.traces());
-        let up = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-        self.up = Some(up.expect("the example runs"));
+        self.up = Some(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).start());
     }
 
     fn traces(&self) -> PathBuf {
@@ -166,21 +159,16 @@ impl CounterGrid {
     /// Stops the grid as Ctrl-C does, and checks that all boxes have ended.
     fn stop(&mut self) {
         let mut up = self.up.take().expect("started");
-        let pid = Pid::from_raw(i32::try_from(up.id()).expect("a pid")).expect("a pid");
-        kill_process(pid, Signal::INT).expect("it runs");
-        assert_eq!(wait_for_exit(&mut up).code(), Some(0));
+        up.signal(Signal::INT);
+        assert_eq!(up.wait_for_exit().code(), Some(0));
         for port in (0..3).flat_map(|number| [self.links + number, self.control + number]) {
-            assert!(TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok(), "port {port} is still in use");
+            assert!(TcpListener::bind(localhost(port)).is_ok(), "port {port} is still in use");
         }
     }
 
     /// A session with an agent. Waits until it answers.
     fn session(&self, number: u16) -> Master {
-        let mut session =
-            Master::new(connect(SocketAddr::from((Ipv4Addr::LOCALHOST, self.control + number))));
-        let id = AGENTS[usize::from(number)];
-        assert_eq!(session.ask(&format!("attach {id}")), format!("attached {id}"));
-        session
+        Master::connect(self.control + number).attach(AGENTS[usize::from(number)])
     }
 
     fn wait_until_all_say(&self, value: &str) {
@@ -193,20 +181,10 @@ impl CounterGrid {
     }
 }
 
-impl Drop for CounterGrid {
-    /// The boxes end with this process.
-    fn drop(&mut self) {
-        if let Some(up) = &mut self.up {
-            let _ = up.kill();
-            let _ = up.wait();
-        }
-    }
-}
-
 #[test]
 fn counters_of_a_real_grid_agree_and_survive_a_restart() {
     let mut grid = CounterGrid::new();
-    assert!(grid.command("check").stdout(Stdio::null()).status().expect("it runs").success());
+    grid.command("check").run().ok();
     grid.start();
     grid.wait_until_all_say("0");
     grid.session(0).send("add 3");
@@ -216,24 +194,20 @@ fn counters_of_a_real_grid_agree_and_survive_a_restart() {
     grid.wait_until_all_say("7");
     grid.stop();
     // The traces match all sent and received messages, and a stopped box does not count as crashed.
-    let stats = Command::new(&grid.program).args(["trace", "stats"]).arg(grid.traces()).output();
-    let stats = stats.expect("it runs");
-    let report = String::from_utf8_lossy(&stats.stdout);
+    let stats = Command::new(&grid.program).args(["trace", "stats"]).arg(grid.traces()).run();
+    let report = &stats.stdout;
     assert!(report.contains("at 3 servers") && report.contains("crashes: 0"), "{report}");
     // The clocks of processes can differ by as long as a busy machine suspends one of them.
     let odd: Vec<&str> =
         report.lines().filter(|line| line.contains("odd:") && !line.contains("clocks")).collect();
     assert!(odd.is_empty(), "{odd:#?}");
-    assert!(!String::from_utf8_lossy(&stats.stderr).contains("last word"), "{stats:?}");
+    assert!(!stats.stderr.contains("last word"), "{stats:?}");
     // The added numbers are in the logs.
     grid.start();
     grid.wait_until_all_say("7");
-    let mut attach = grid.command("attach");
     let mut attached =
-        attach.arg("cleo").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it runs");
-    let mut input = attached.stdin.take().expect("a pipe");
-    input.write_all(b"value\n").expect("taken");
-    drop(input);
-    assert_eq!(attached.wait_with_output().expect("it ends").stdout, b"7\n");
+        grid.command("attach").arg("cleo").stdin(Stdio::piped()).stdout(Stdio::piped()).start();
+    attached.stdin.take().expect("a pipe").write_all(b"value\n").expect("taken");
+    assert_eq!(attached.finish().stdout, "7\n");
     grid.stop();
 }

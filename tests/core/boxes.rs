@@ -11,7 +11,7 @@ use ovid::server::{BoxStatus, ExperimentSetup, PortKind, Server};
 use ovid::sim::servers::{ServerWorld, Visitor, boxes};
 use ovid::time::Time;
 
-use crate::world::World;
+use crate::core::world::World;
 
 /// An agent that sends the lines of its sessions to the route `to`, and prints received messages, link changes and committed records.
 struct Relay {

@@ -10,8 +10,8 @@ use ovid::rng::Probability;
 use ovid::sim::Delay;
 use ovid::sim::servers::{Datagrams, ServerWorld, Streams, Visitor, box_addresses, boxes};
 
-use crate::boxes::{attach, lines};
-use crate::outside::doorkeeper::{Doorkeeper, frame};
+use crate::core::boxes::{attach, lines};
+use crate::core::outside::doorkeeper::{Doorkeeper, frame};
 
 /// Boxes with a doorkeeper each, from 10.0.0.1 on. They listen on port 80 of all addresses.
 fn keepers(count: u16, streams: Streams, seed: u64) -> ServerWorld {

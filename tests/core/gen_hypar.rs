@@ -12,7 +12,7 @@ use ovid::sim::servers::overlay_lab;
 use ovid::time::Time;
 use ovid::wire::{HyparCutter, HyparFrame};
 
-use crate::world::World;
+use crate::core::world::World;
 
 /// A single server, and the actions that it has requested from its host.
 struct Alone {

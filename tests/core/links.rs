@@ -5,7 +5,7 @@ use std::time::Duration;
 use ovid::server::{PeerState, PortKind};
 use proptest::prelude::*;
 
-use crate::world::World;
+use crate::core::world::World;
 
 fn broadcast(world: &mut World, id: u16, messages: impl IntoIterator<Item = String>) {
     let master = world.connect(id, PortKind::Masters);

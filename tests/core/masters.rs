@@ -3,7 +3,7 @@
 use ovid::server::{PortKind, ReplyFraming};
 use proptest::prelude::*;
 
-use crate::world::World;
+use crate::core::world::World;
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]

@@ -13,7 +13,7 @@ use ovid::time::Time;
 use proptest::prelude::*;
 
 use self::doorkeeper::{Doorkeeper, frame};
-use crate::boxes::box_with;
+use crate::core::boxes::box_with;
 
 /// The port for connections, which is the first one that the box opens.
 const PORT: ListenerId = ListenerId(1);
@@ -81,7 +81,7 @@ impl Host {
 
     fn reload(&mut self, configuration: &str) {
         let registry = Registry::builtin().with::<Doorkeeper>("doorkeeper");
-        let configuration = crate::boxes::read_with(configuration, &registry);
+        let configuration = crate::core::boxes::read_with(configuration, &registry);
         let control = self.server.accepted(PortKind::Masters, self.now);
         let line = format!("reload {}\n", configuration.to_line());
         self.server.received(control, line.as_bytes(), self.now);

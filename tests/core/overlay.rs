@@ -14,7 +14,7 @@ use ovid::sim::servers::{Visitor, overlay_lab};
 use ovid::time::Time;
 use sha2::{Digest, Sha256};
 
-use crate::world::World;
+use crate::core::world::World;
 
 /// A difference between the connections and the active views of servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

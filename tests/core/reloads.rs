@@ -6,8 +6,8 @@ use ovid::agent::{Index, Recovered};
 use ovid::server::{Action, ConnId, LogId, PortKind, Server};
 use ovid::time::Time;
 
-use crate::boxes::{address, attach, box_of, lines, read, relays, start, status};
-use crate::world::World;
+use crate::core::boxes::{address, attach, box_of, lines, read, relays, start, status};
+use crate::core::world::World;
 
 /// A single box without a simulated world. The test is its host.
 struct SingleBox {

@@ -2,8 +2,8 @@
 
 use ovid::sim::servers::Visitor;
 
-use crate::boxes::{address, attach, lines, read, start, status};
-use crate::world::World;
+use crate::core::boxes::{address, attach, lines, read, start, status};
+use crate::core::world::World;
 
 /// The boxes of the log. The client's box follows them.
 const MEMBERS: [u16; 3] = [0, 1, 2];

@@ -7,8 +7,8 @@ use ovid::server::{Action, BoxStatus, ListenerId, PeerState, PortKind, Server};
 use ovid::time::Time;
 use serde_json::Value;
 
-use crate::boxes::{box_of, read, relays, start, status};
-use crate::world::World;
+use crate::core::boxes::{box_of, read, relays, start, status};
+use crate::core::world::World;
 
 struct Host {
     server: Server,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ovid::server::{PeerState, PortKind};
 use ovid::sim::servers::Streams;
 
-use crate::world::World;
+use crate::core::world::World;
 
 /// Server `id` broadcasts `count` messages.
 fn broadcast(world: &mut World, id: u16, count: usize) {

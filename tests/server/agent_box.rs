@@ -1,6 +1,6 @@
 //! A box that runs in a thread of the test, with agents of the test.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use ovid::grid::BoxAddress;
 use ovid::reactor::{Credentials, End, ListenAddresses, Reactor};
 use ovid::server::{BoxSetup, ExperimentSetup, LinkSettings, ReplyFraming, Roster, Server, Settings};
 
-use crate::grid::{Master, connect, free_ports, wait_until};
+use crate::support::{Master, free_ports, localhost, wait_for};
 
 pub(crate) struct AgentBox {
-    control: SocketAddr,
+    control: u16,
     thread: Option<JoinHandle<End>>,
 }
 
@@ -25,27 +25,23 @@ impl AgentBox {
         credentials: Option<Credentials>,
     ) -> Self {
         let (link_port, control_port) = free_ports(1);
-        let at = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let (links, control) = (at(link_port), at(control_port));
+        let (links, control) = (localhost(link_port), localhost(control_port));
         let entry = |(name, kind, attrs): &(&str, &str, &str)| {
             format!(r#""{name}": {{"type": "{kind}", "box": "{links}", "attrs": {attrs}}}"#)
         };
         let text = format!("{{{}}}", agents.iter().map(entry).collect::<Vec<_>>().join(", "));
         let thread = thread::spawn(move || run(links, control, &text, registry, credentials));
-        Self { control, thread: Some(thread) }
+        Self { control: control_port, thread: Some(thread) }
     }
 
     /// A session that is attached to an agent.
     pub(crate) fn session(&self, agent: &str) -> Master {
-        let mut session = Master::new(connect(self.control));
-        assert_eq!(session.ask(&format!("attach {agent}")), format!("attached {agent}"));
-        session
+        Master::connect(self.control).attach(agent)
     }
 
     /// The status of an agent's port `number`, counted from 0.
     pub(crate) fn port(&self, agent: &str, number: usize) -> serde_json::Value {
-        let status = Master::new(connect(self.control)).ask("status");
-        let status: serde_json::Value = serde_json::from_str(&status).expect("JSON");
+        let status = Master::connect(self.control).status();
         let agents = status["agents"].as_array().expect("a list");
         let found = agents.iter().find(|entry| entry["id"] == agent).expect("it is on the box");
         found["ports"][number].clone()
@@ -53,18 +49,13 @@ impl AgentBox {
 
     /// The address of that port. Waits until it is open.
     pub(crate) fn address(&self, agent: &str, number: usize) -> SocketAddr {
-        let mut at = None;
-        wait_until("the port is open", || {
-            at = self.port(agent, number)["at"].as_str().map(|at| at.parse().expect("an address"));
-            at.is_some()
-        });
-        at.expect("it is open")
+        wait_for("the port is open", || self.port(agent, number)["at"].as_str()?.parse().ok())
     }
 }
 
 impl Drop for AgentBox {
     fn drop(&mut self) {
-        Master::new(connect(self.control)).send("stop");
+        Master::connect(self.control).send("stop");
         let end = self.thread.take().expect("it runs").join();
         assert!(thread::panicking() || end.expect("no panic") == End::Stop);
     }

@@ -4,33 +4,19 @@ pub(crate) mod seaweed;
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
-use std::process::Command;
 
 use jiff::Timestamp;
 use rustix::process::Signal;
-use serde_json::Value;
 
 use self::seaweed::Seaweed;
-use crate::boxes::Boxes;
-use crate::grid::wait_until;
-use crate::replicated::{MEMBERS, configuration_with, leader, start};
+use crate::server::boxes::Boxes;
+use crate::server::replicated::{MEMBERS, configuration_with, leader, start};
+use crate::support::{Finished, wait_until};
 
-/// Runs `ovid` in a folder. Returns all that it prints.
-pub(crate) fn ovid_in(
-    folder: &Path,
-    variables: &[(&str, String)],
-    arguments: &str,
-) -> Result<String, String> {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_ovid"));
-    command.current_dir(folder).envs(variables.to_vec()).args(arguments.split_whitespace());
-    let output = command.output().expect("the binary runs");
-    let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("UTF-8");
-    if output.status.success() { Ok(text) } else { Err(text) }
-}
-
-fn ovid(boxes: &Boxes, arguments: &str) -> Result<String, String> {
-    ovid_in(boxes.folder(), &boxes.variables, arguments)
+/// Checks that a command failed, and gave this reason.
+#[track_caller]
+pub(crate) fn assert_refused(output: &Finished, reason: &str) {
+    assert!(!output.is_ok() && output.to_string().contains(reason), "{output}");
 }
 
 /// A moment after all that has happened, and before all that will.
@@ -44,18 +30,18 @@ pub(crate) fn moment() -> Timestamp {
 pub(crate) fn wait_for_all_shards(boxes: &Boxes) {
     let now = moment();
     wait_until("the backups of all shards reach the present", || {
-        let text = ovid(boxes, "backup verify grid.json").unwrap_or_default();
+        let output = boxes.ovid("backup verify grid.json");
+        let text = output.to_string();
         let common = text.lines().find_map(|line| line.strip_prefix("note: ")?.split_once(" is the last"));
-        common.is_some_and(|(at, _)| at.parse::<Timestamp>().expect("a time") >= now)
+        output.is_ok() && common.is_some_and(|(at, _)| at.parse::<Timestamp>().expect("a time") >= now)
     });
 }
 
 /// The counter `name` of all agents on these boxes that lead a log with a backup.
 fn counters(boxes: &Boxes, ids: &[u16], name: &str) -> Vec<u64> {
-    let agents = ids.iter().flat_map(|id| {
-        let status: Value = serde_json::from_str(&boxes.control_session(*id).ask("status")).expect("JSON");
-        status["agents"].as_array().expect("a list").clone()
-    });
+    let agents = ids
+        .iter()
+        .flat_map(|id| boxes.control_session(*id).status()["agents"].as_array().expect("a list").clone());
     agents.filter_map(|agent| agent["counters"][name].as_u64()).collect()
 }
 
@@ -75,7 +61,7 @@ pub(crate) fn lose(boxes: &mut Boxes, running: &[u16]) {
 fn services_come_back_from_a_real_store() {
     let Some(store) = Seaweed::start() else { return };
     std::thread::scope(|scope| {
-        scope.spawn(|| crate::chat::backup::a_chat_comes_back_as_it_was_at_a_chosen_moment(&store));
+        scope.spawn(|| crate::server::chat::backup::a_chat_comes_back_as_it_was_at_a_chosen_moment(&store));
         keys_come_back_at_a_chosen_moment_and_the_old_history_stays(&store);
     });
 }
@@ -91,7 +77,7 @@ fn keys_come_back_at_a_chosen_moment_and_the_old_history_stays(store: &Seaweed) 
     wait_for_upload(&boxes, &MEMBERS);
     let early = moment();
 
-    store.signal(Signal::STOP);
+    store.server.signal(Signal::STOP);
     // The store may take an upload before the signal has stopped it.
     wait_until("the lag shows", || {
         assert_eq!(client.ask("put city Rome"), "ok");
@@ -100,7 +86,7 @@ fn keys_come_back_at_a_chosen_moment_and_the_old_history_stays(store: &Seaweed) 
     let first = leader(&boxes, &MEMBERS);
     boxes.kill(first);
     assert_eq!(client.ask("put city Tomis"), "ok");
-    store.signal(Signal::CONT);
+    store.server.signal(Signal::CONT);
     let mut running: Vec<u16> = (0..4).filter(|id| *id != first).collect();
     wait_for_upload(&boxes, &running);
     let late = moment();
@@ -109,7 +95,7 @@ fn keys_come_back_at_a_chosen_moment_and_the_old_history_stays(store: &Seaweed) 
         [(format!("--at {early}"), "Sulmo"), (String::new(), "Athens"), (format!("--at {late}"), "Tomis")]
     {
         lose(&mut boxes, &running);
-        ovid(&boxes, &format!("backup restore grid.json {at}")).expect("restored");
+        boxes.ovid(&format!("backup restore grid.json {at}")).ok();
         running = vec![0, 1, 2, 3];
         start(&mut boxes, &running);
         let mut client = boxes.attach(3, "client");
@@ -117,11 +103,11 @@ fn keys_come_back_at_a_chosen_moment_and_the_old_history_stays(store: &Seaweed) 
         assert_eq!(client.ask("put city Athens"), "ok");
         wait_for_upload(&boxes, &MEMBERS);
     }
-    let list = ovid(&boxes, "backup list grid.json").expect("listed");
+    let list = boxes.ovid("backup list grid.json").ok();
     let logs: BTreeSet<_> = list.lines().filter_map(|line| line.split_once('-')?.1.get(..16)).collect();
     assert_eq!(logs.len(), 4, "each restore makes a new log: {list}");
     boxes.variables.push(("AWS_SECRET_ACCESS_KEY", "wrong".to_owned()));
-    assert!(ovid(&boxes, "backup list grid.json").expect_err("refused").contains("SignatureDoesNotMatch"));
+    assert_refused(&boxes.ovid("backup list grid.json"), "SignatureDoesNotMatch");
 }
 
 #[test]
@@ -141,20 +127,18 @@ fn shards_are_restored_to_one_moment_box_by_box_and_with_more_replicas() {
     wait_for_all_shards(&boxes);
     lose(&mut boxes, &MEMBERS);
     boxes.write(3, &service(3).replace(r#""shards": 2"#, r#""shards": 1"#));
-    let refused = ovid(&boxes, "backup verify grid.json").expect_err("refused");
-    assert!(refused.contains("it had 2 shards then"), "{refused}");
+    assert_refused(&boxes.ovid("backup verify grid.json"), "it had 2 shards then");
     boxes.write(3, &service(3));
     for name in ["store-1.s3.store", "store-1.s3.store.restoring"] {
         let left = boxes.data_of(0).join(name);
         fs::create_dir_all(&left).expect("made");
-        let refused = ovid(&boxes, "backup restore grid.json").expect_err("refused");
-        assert!(refused.contains(&format!("{name} is left")), "{refused}");
+        assert_refused(&boxes.ovid("backup restore grid.json"), &format!("{name} is left"));
         fs::remove_dir(left).expect("removed");
     }
     // The last box starts empty, and copies from the others.
     for id in [0, 1] {
-        let text = ovid(&boxes, &format!("backup restore grid.json --box {}", boxes.address(id)));
-        assert!(text.expect("restored").contains("the last moment that all shards of store have"));
+        let text = boxes.ovid(&format!("backup restore grid.json --box {}", boxes.address(id)));
+        assert!(text.ok().contains("the last moment that all shards of store have"));
     }
     start(&mut boxes, &MEMBERS);
     let mut front = boxes.attach(2, "store@3");
@@ -173,21 +157,23 @@ fn a_restore_of_local_logs_replaces_nothing_and_can_be_repeated_after_a_kill() {
     boxes.start(0, &[]);
     assert_eq!(boxes.attach(0, "a").ask("append before the backup"), "ok 1");
     boxes.write(1, &ledgers(r#", "backup": "copies""#));
-    ovid(&boxes, "grid reload grid.json").expect("reloaded");
-    wait_until("both have a backup", || ovid(&boxes, "backup list grid.json").is_ok());
+    boxes.ovid("grid reload grid.json").ok();
+    wait_until("both have a backup", || boxes.ovid("backup list grid.json").is_ok());
     let restore = "backup restore grid.json";
-    assert!(ovid(&boxes, restore).expect_err("refused").contains("a.local exists"));
+    assert_refused(&boxes.ovid(restore), "a.local exists");
     lose(&mut boxes, &[0]);
 
     // What a kill leaves while logs are written, and then while they get their names.
     let folder = boxes.data_of(0);
     fs::create_dir_all(folder.join("a.local.restoring")).expect("made");
     fs::write(folder.join("a.local.restoring/rows.redb"), "half").expect("written");
-    let refused = ovid(&boxes, &format!("grid run grid.json {}", boxes.address(0))).expect_err("refused");
-    assert!(refused.contains("the restore of a has not ended"), "{refused}");
-    ovid(&boxes, restore).expect("restored");
+    assert_refused(
+        &boxes.ovid(&format!("grid run grid.json {}", boxes.address(0))),
+        "the restore of a has not ended",
+    );
+    boxes.ovid(restore).ok();
     fs::rename(folder.join("b.local"), folder.join("b.local.restoring")).expect("renamed");
-    assert!(ovid(&boxes, restore).expect("restored").contains("finishing"));
+    assert!(boxes.ovid(restore).ok().contains("finishing"));
     boxes.start(0, &[]);
     assert_eq!(boxes.attach(0, "a").ask("read 1"), "ok before the backup");
     assert_eq!(boxes.attach(0, "b").ask("append first"), "ok 1");

@@ -4,24 +4,22 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
-use crate::grid::{free_ports, wait_for_exit, wait_until};
+use crate::support::{Finished, Run, free_ports, ovid, temp_dir, wait_until};
 
-fn chaos(arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_ovid"));
-    command.arg("chaos").args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+/// `ovid chaos` on `ports` free ports. The arguments are separated by spaces.
+fn chaos(ports: u16, arguments: &str) -> Command {
+    let mut command = ovid(&["chaos", "--base-port", &free_ports(ports).0.to_string()]);
+    command.args(arguments.split(' ')).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }
 
-/// A base port for two clusters with this many servers each.
-fn chat_port(servers: u16) -> String {
-    free_ports(4 * servers + 2).1.to_string()
-}
-
-/// A base port for a single server and its clients' box.
-fn base_port() -> String {
-    free_ports(2).1.to_string()
+/// Checks that a run found a violation, whose description contains `parts`, and kept its files in `folder`.
+fn assert_violation(output: &Finished, parts: &[&str], folder: &Path) {
+    assert_eq!(output.code, Some(1), "{output}");
+    assert!(parts.iter().all(|part| output.stdout.contains(part)), "{output}");
+    assert!(output.stdout.contains(&format!("what was written is in {}", folder.display())), "{output}");
 }
 
 /// The folders of all logs below `folder` that contain records.
@@ -41,72 +39,45 @@ fn holds_records(log: &Path) -> bool {
 
 #[test]
 fn lost_writes_of_a_store_are_found() {
-    let folder = tempfile::tempdir().expect("a scratch folder");
-    let path = folder.path().to_str().expect("UTF-8");
-    let port = base_port();
-    let words = ["--servers", "1", "--faults", "kill", "--seconds", "5", "--base-port", &port, "--dir", path];
-    let mut run = chaos(&words).spawn().expect("the binary runs");
+    let folder = temp_dir();
+    let mut run = chaos(2, "--servers 1 --faults kill --seconds 5 --dir").arg(folder.path()).start();
     let mut lost = 0;
     wait_until("it has ended", || {
         // The running server keeps writing to its deleted files, and finds no log after the next kill.
         for log in logs_in(&folder.path().join("data")) {
             lost += usize::from(fs::remove_dir_all(log).is_ok());
         }
-        run.try_wait().expect("our child").is_some()
+        run.has_ended()
     });
-    let output = run.wait_with_output().expect("it has ended");
-    let output_text = String::from_utf8_lossy(&output.stdout);
-    assert!(lost > 0, "no log was deleted: {}", String::from_utf8_lossy(&output.stderr));
-    assert_eq!(output.status.code(), Some(1), "{output_text}");
-    assert!(output_text.contains("WRONG: no order of the calls explains that Get of k"), "{output_text}");
-    assert!(output_text.contains(&format!("what was written is in {path}")), "{output_text}");
+    let output = run.finish();
+    assert!(lost > 0, "no log was deleted: {output}");
+    assert_violation(&output, &["WRONG: no order of the calls explains that Get of k"], folder.path());
 }
 
 #[test]
 fn lost_data_of_a_chat_is_found() {
-    let folder = tempfile::tempdir().expect("a scratch folder");
-    let path = folder.path().to_str().expect("UTF-8");
-    let port = chat_port(1);
-    let words =
-        ["--service", "chat", "--servers", "1", "--clients", "4", "--faults", "kill", "--seconds", "5"];
-    let words = [&words[..], &["--base-port", &port, "--dir", path]].concat();
-    let run = chaos(&words).spawn().expect("the binary runs");
+    let folder = temp_dir();
+    let words = "--service chat --servers 1 --clients 4 --faults kill --seconds 5 --dir";
+    let run = chaos(6, words).arg(folder.path()).start();
     wait_until("users are there", || folder.path().join("strikes.log").exists());
     // The running servers keep writing to their deleted files, and find no data after the next kill.
     let stores = fs::read_dir(folder.path().join("data")).into_iter().flatten().flatten();
     let lost = stores.filter(|store| fs::remove_dir_all(store.path()).is_ok()).count();
-    let output = run.wait_with_output().expect("it has ended");
-    let output_text = String::from_utf8_lossy(&output.stdout);
-    assert!(lost > 0, "no data was deleted: {}", String::from_utf8_lossy(&output.stderr));
-    assert_eq!(output.status.code(), Some(1), "{output_text}");
-    assert!(output_text.contains("WRONG: ") && output_text.contains(" cannot log in: "), "{output_text}");
-    assert!(output_text.contains(&format!("what was written is in {path}")), "{output_text}");
+    let output = run.finish();
+    assert!(lost > 0, "no data was deleted: {output}");
+    assert_violation(&output, &["WRONG: ", " cannot log in: "], folder.path());
 }
 
 #[test]
 fn a_chat_survives_faults() {
-    let port = chat_port(3);
-    let words = ["--service", "chat", "--clients", "8", "--seconds", "5", "--base-port", &port, "--json"];
-    let output = chaos(&words).output().expect("the binary runs");
-    let output_text = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "{output_text}{}", String::from_utf8_lossy(&output.stderr));
-    assert!(
-        output_text.contains("\"service\":\"chat\"") && output_text.contains("\"violations\":[]"),
-        "{output_text}"
-    );
+    let report = chaos(14, "--service chat --clients 8 --seconds 5 --json").run().ok();
+    assert!(report.contains("\"service\":\"chat\"") && report.contains("\"violations\":[]"), "{report}");
 }
 
 #[test]
 fn gossip_daemons_survive_faults() {
-    let port = free_ports(40).1.to_string();
-    let faults = "kill,freeze,wipe,move";
-    let words =
-        ["--service", "gossip", "--servers", "5", "--seconds", "8", "--faults", faults, "--seed", "3"];
-    let output = chaos(&[&words[..], &["--base-port", &port, "--json"]].concat()).output();
-    let output = output.expect("the binary runs");
-    let output_text = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "{output_text}{}", String::from_utf8_lossy(&output.stderr));
-    let result: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
+    let words = "--service gossip --servers 5 --seconds 8 --faults kill,freeze,wipe,move --seed 3 --json";
+    let result = chaos(40, words).run().json();
     for part in ["registered", "published", "noticed"] {
         assert!(result[part].as_u64().is_some_and(|count| count > 0), "{part}: {result}");
     }
@@ -114,26 +85,22 @@ fn gossip_daemons_survive_faults() {
 
 #[test]
 fn a_run_that_is_interrupted_leaves_nothing_behind() {
-    let temporary = tempfile::tempdir().expect("a scratch folder");
-    let port = base_port();
-    let words = ["--servers", "1", "--faults", "kill", "--seconds", "600", "--base-port", &port];
-    let mut run = chaos(&words).env("TMPDIR", temporary.path()).spawn().expect("the binary runs");
+    let temporary = temp_dir();
+    let mut run = chaos(2, "--servers 1 --faults kill --seconds 600").env("TMPDIR", temporary.path()).start();
     let is_empty = || fs::read_dir(temporary.path()).expect("there").next().is_none();
     wait_until("a server has written something", || !logs_in(temporary.path()).is_empty());
-    kill_process(Pid::from_child(&run), Signal::INT).expect("it runs");
-    assert_eq!(wait_for_exit(&mut run).code(), Some(128 + Signal::INT.as_raw()));
+    run.signal(Signal::INT);
+    assert_eq!(run.wait_for_exit().code(), Some(128 + Signal::INT.as_raw()));
     assert!(is_empty(), "{:?}", logs_in(temporary.path()));
 }
 
 #[test]
 fn impossible_ports_are_rejected_before_anything_is_started() {
     for (port, servers) in [("0", "3"), ("55533", "3"), ("55535", "1"), ("65535", "9")] {
-        let temporary = tempfile::tempdir().expect("a scratch folder");
-        let mut run = chaos(&["--base-port", port, "--servers", servers]);
-        let output = run.env("TMPDIR", temporary.path()).output().expect("the binary runs");
-        let output_text = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(2), "{output_text}");
-        assert!(output_text.contains(&format!("--base-port {port}: expected 1 to 555")), "{output_text}");
+        let temporary = temp_dir();
+        let output =
+            ovid(&["chaos", "--base-port", port, "--servers", servers]).env("TMPDIR", temporary.path()).run();
+        output.fails(2, &[&format!("--base-port {port}: expected 1 to 555")]);
         assert!(fs::read_dir(temporary.path()).expect("there").next().is_none(), "nothing is left");
     }
 }

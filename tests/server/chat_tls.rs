@@ -1,10 +1,8 @@
 //! Tests `ovid chat` with TLS: connections are encrypted as the nodes file requires, and both sides report what is wrong with a connection.
 
 use std::fs::{self, File};
-use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
-use std::time::Duration;
+use std::process::Command;
 
 use ovid::reactor::Trust;
 use ovid::talk::{Line, user_route};
@@ -13,21 +11,21 @@ use ovid::wire::proto::route::Payload;
 use ovid::wire::proto::user::Action;
 use tempfile::TempDir;
 
-use crate::chat::{chat, demonstrate};
-use crate::grid::{LIMIT, free_ports, wait_for_exit, wait_until};
-use crate::tls::{certificates, self_signed};
+use crate::server::chat::{chat, demonstrate};
+use crate::server::tls::{certificates, self_signed};
+use crate::support::{LIMIT, Process, Run, free_ports, localhost, temp_dir, wait_until};
 
 /// A chat with one server, in a temporary folder.
 struct Solo {
+    server: Option<Process>,
     folder: TempDir,
     base: u16,
-    server: Option<Child>,
 }
 
 impl Solo {
     /// `more` is added to the nodes file.
     fn new(host: &str, more: &str) -> Self {
-        let (folder, (base, _)) = (tempfile::tempdir().expect("a folder"), free_ports(2));
+        let (folder, (base, _)) = (temp_dir(), free_ports(2));
         let text = format!(
             r#"{{"groupTag": "solo", {more}
                 "nodes": [{{"id": 1, "host": "{host}", "internalPort": {base}, "clientPort": {}}}]}}"#,
@@ -49,30 +47,29 @@ impl Solo {
 
     fn start(&mut self) {
         let log = File::create(self.path("log")).expect("written");
-        self.server = Some(self.serve(&[]).stderr(log).spawn().expect("the binary runs"));
+        self.server = Some(self.serve(&[]).stderr(log).start());
     }
 
     fn log(&self) -> String {
         fs::read_to_string(self.path("log")).expect("it was begun")
     }
 
-    /// The standard error of a server that must fail to start.
-    fn start_error(&self, more: &[&str]) -> String {
-        let output = self.serve(more).output().expect("the binary runs");
-        assert_eq!(output.status.code(), Some(2));
-        String::from_utf8(output.stderr).expect("UTF-8")
+    /// Checks that the server does not start, with an error that contains `parts`.
+    #[track_caller]
+    fn refuses(&self, more: &[&str], parts: &[&str]) {
+        self.serve(more).run().fails(2, parts);
     }
 
     fn connect(&self, trust: Option<&Trust>) -> anyhow::Result<Line> {
-        Line::connect(SocketAddr::from((Ipv4Addr::LOCALHOST, self.base + 1)), LIMIT, trust)
+        Line::connect(localhost(self.base + 1), LIMIT, trust)
     }
 
     /// Registers a user, as soon as there is a leader.
     fn register(&self, trust: Option<&Trust>) {
         wait_until("a user is registered", || {
-            let asked = self.connect(trust).and_then(|mut line| {
-                line.ask(&user_route("ann", "secret", Action::Register), Duration::from_secs(5))
-            });
+            let asked = self
+                .connect(trust)
+                .and_then(|mut line| line.ask(&user_route("ann", "secret", Action::Register), LIMIT));
             let Ok(Some(Payload::Response(response))) = asked.map(|route| route.payload) else {
                 return false;
             };
@@ -82,22 +79,13 @@ impl Solo {
     }
 }
 
-impl Drop for Solo {
-    fn drop(&mut self) {
-        if let Some(mut server) = self.server.take() {
-            server.kill().expect("it still runs");
-            wait_for_exit(&mut server);
-        }
-    }
-}
-
 fn trust(folder: &Path) -> Trust {
     Trust::load(&folder.join("authority.pem")).expect("it was made")
 }
 
 #[test]
 fn everything_is_encrypted_within_and_between_two_clusters() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = temp_dir();
     demonstrate(&["--tls", "--dir", folder.path().to_str().expect("UTF-8")]);
 }
 
@@ -134,38 +122,26 @@ fn both_sides_report_missing_encryption_and_untrusted_certificates() {
 #[test]
 fn servers_with_an_invalid_certificate_do_not_start() {
     let solo = Solo::new("127.0.0.1", r#""tls": "tls","#);
-    let error = solo.start_error(&[]);
-    assert!(error.contains("tls.certificate: cannot read") && error.contains("`ovid cert`"), "{error}");
-    let error = solo.start_error(&["--plain"]);
-    assert!(
-        error.contains("--plain says that nothing is encrypted") && error.contains("leave one"),
-        "{error}"
-    );
+    solo.refuses(&[], &["tls.certificate: cannot read", "`ovid cert`"]);
+    solo.refuses(&["--plain"], &["--plain says that nothing is encrypted", "leave one"]);
     for (name, until, expected) in [
         ("127.0.0.1", 2001, "certificate expired"),
         ("127.0.0.9", 4000, "other servers reach this one at 127.0.0.1; `ovid cert --name 127.0.0.1`"),
     ] {
         fs::create_dir_all(solo.path("tls")).expect("made");
         self_signed(&solo.path("tls"), name, until);
-        let error = solo.start_error(&[]);
-        assert!(
-            error.contains("tls.certificate: nobody would believe") && error.contains(expected),
-            "{error}"
-        );
+        solo.refuses(&[], &["tls.certificate: nobody would believe", expected]);
     }
     let others = certificates();
     self_signed(&solo.path("tls"), "127.0.0.1", 4000);
     fs::copy(others.path().join("authority.pem"), solo.path("tls/authority.pem")).expect("copied");
-    let error = solo.start_error(&[]);
-    assert!(error.contains("tls.authority has to be the one that it comes from"), "{error}");
+    solo.refuses(&[], &["tls.authority has to be the one that it comes from"]);
     fs::copy(others.path().join("key.pem"), solo.path("tls/key.pem")).expect("copied");
-    let error = solo.start_error(&[]);
-    assert!(error.contains("tls.certificate and tls.key"), "{error}");
+    solo.refuses(&[], &["tls.certificate and tls.key"]);
 }
 
 #[test]
 fn a_server_on_the_network_needs_tls_or_plain() {
-    let error = Solo::new("10.1.2.3", "").start_error(&[]);
-    let hints = ["10.1.2.3 is not on this machine alone", "let \"tls\" in that file", "--plain"];
-    assert!(hints.iter().all(|what| error.contains(what)), "{error}");
+    Solo::new("10.1.2.3", "")
+        .refuses(&[], &["10.1.2.3 is not on this machine alone", "let \"tls\" in that file", "--plain"]);
 }

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::boxes::Boxes;
-use crate::grid::{Master, wait_until};
-use crate::replicated::{MEMBERS, configuration_with, leader, start};
-use crate::small_disks::SmallDisks;
+use crate::server::boxes::Boxes;
+use crate::server::replicated::{MEMBERS, configuration_with, leader, start};
+use crate::server::small_disks::SmallDisks;
+use crate::support::{Master, wait_until};
 
 /// The size of each small file system, which is enough for a few log segments.
 const DISK_BYTES: u64 = 24 * 1024 * 1024;
@@ -16,8 +16,7 @@ const LINE_BYTES: usize = 4000;
 /// More lines than fit on a disk.
 const LINES_MAX: u64 = 4000;
 
-/// Boxes with the configuration `text`, of which those in `small` have their own small file systems. `None` if this user cannot mount any; then a message is
-/// printed.
+/// Boxes with the configuration `text`, of which those in `small` have their own small file systems. If this user cannot mount any, the test is skipped.
 fn on_small_disks(text: &str, small: &[u16]) -> Option<Boxes> {
     let mut boxes = Boxes::new(3, text);
     let folders: Vec<_> = small.iter().map(|id| boxes.data_of(*id)).collect();
@@ -128,7 +127,7 @@ fn a_leader_with_a_full_disk(attrs: &str) {
     // A full disk is not damage, and once there is free space no record is missing.
     boxes.kill(0);
     let verified = boxes.log("verify", 0, "s0.store");
-    assert!(verified.status.success(), "{}", String::from_utf8_lossy(&verified.stdout));
+    assert!(verified.is_ok(), "{verified}");
     make_room(&boxes, 0);
     start(&mut boxes, &[0]);
     lines.check(&boxes, &[0]);

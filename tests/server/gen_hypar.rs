@@ -2,11 +2,11 @@
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, TcpStream};
-use std::process::Stdio;
 
 use ovid::wire::{HYPAR_OPENER, HyparCutter, HyparFrame};
 
-use crate::grid::{LIMIT, TestGrid, wait_until};
+use crate::server::grid::TestGrid;
+use crate::support::{LIMIT, Run, localhost, wait_until};
 
 fn frame(frame: &HyparFrame<'_>) -> Vec<u8> {
     let mut bytes = Vec::new();
@@ -29,7 +29,7 @@ fn expect_frame(stream: &mut TcpStream, cutter: &mut HyparCutter, wanted: &Hypar
 
 #[test]
 fn servers_join_an_erlang_node_and_each_other() {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
+    let listener = TcpListener::bind(localhost(0)).expect("a port");
     let node = SocketAddrV4::new(Ipv4Addr::LOCALHOST, listener.local_addr().expect("an address").port());
     let mut grid = TestGrid::new(2, &["--overlay", "--wire", "gen_hypar"]);
     let [first, second] = [0, 1].map(|id| SocketAddrV4::new(Ipv4Addr::LOCALHOST, grid.link_base + id));
@@ -65,10 +65,7 @@ fn options_that_the_protocol_does_not_support_are_rejected() {
         (&["--overlay", "--wire", "gen_hypar", "--join", "[::1]:3000"][..], "[::1]:3000: --wire gen_hypar"),
         (&["--wire", "gen_hypar"], "--overlay"),
     ] {
-        let grid = TestGrid::new(2, flags);
-        let child = grid.command(0).stderr(Stdio::piped()).spawn().expect("it runs");
-        let output = child.wait_with_output().expect("an end");
-        let error = String::from_utf8_lossy(&output.stderr);
-        assert!(!output.status.success() && error.contains(complaint), "{error}");
+        let output = TestGrid::new(2, flags).command(0).run();
+        assert!(!output.is_ok() && output.stderr.contains(complaint), "{output}");
     }
 }

@@ -11,8 +11,8 @@ use ovid::embed::Embedded;
 use ovid::time::Time;
 use serde_json::Value;
 
-use crate::browser::{Browser, browser};
-use crate::grid::wait_until;
+use crate::support::browser::{Browser, browser};
+use crate::support::{wait_for, wait_until};
 
 struct Host {
     page: Page,
@@ -64,12 +64,8 @@ fn open(members: &[&str]) -> Option<(Embedded<Host>, Browser)> {
     for name in members {
         set_state(&daemon, name, MemberState::Alive);
     }
-    let mut at = None;
-    wait_until("the port is open", || {
-        at = daemon.call(|host, _| host.at).expect("it runs");
-        at.is_some()
-    });
-    browser.open_address(&format!("http://{}/", at.expect("an address")));
+    let at = wait_for("the port is open", || daemon.call(|host, _| host.at).expect("it runs"));
+    browser.open_address(&format!("http://{at}/"));
     wait_until("all members are listed", || count(&mut browser, "#member-rows a") == members.len());
     Some((daemon, browser))
 }
@@ -95,37 +91,30 @@ fn count(browser: &mut Browser, selector: &str) -> usize {
     browser.numbers(&format!("[document.querySelectorAll({selector:?}).length]"))[0]
 }
 
-/// The text of an element as it is seen: empty if the element is hidden.
-fn text(browser: &mut Browser, selector: &str) -> String {
-    let seen = "((element) => element?.checkVisibility() ? element.innerText : '')";
-    let text = browser.evaluate(&format!("{seen}(document.querySelector({selector:?}))"));
-    text.as_str().expect("text").to_owned()
-}
-
 #[test]
 fn the_page_follows_the_overlay() {
     let Some((daemon, mut browser)) = open(&["anna", "ben", "clara"]) else { return };
-    assert_eq!(text(&mut browser, "#verdict-title"), "No failures");
+    assert_eq!(browser.text("#verdict-title"), "No failures");
     browser.evaluate("location.hash = '#member/ben'");
-    wait_until("details are open", || text(&mut browser, "#history").contains("joined"));
+    wait_until("details are open", || browser.text("#history").contains("joined"));
     set_state(&daemon, "ben", MemberState::Failed);
     wait_until("the page says that a member failed", || {
-        text(&mut browser, "#problems").contains("ben failed")
-            && text(&mut browser, "#log").contains("ben failed")
-            && text(&mut browser, "#history").contains("failed")
-            && text(&mut browser, "#detail-state") == "failed"
+        browser.text("#problems").contains("ben failed")
+            && browser.text("#log").contains("ben failed")
+            && browser.text("#history").contains("failed")
+            && browser.text("#detail-state") == "failed"
     });
     set_state(&daemon, "ben", MemberState::Alive);
-    wait_until("the member is back", || text(&mut browser, "#verdict-title") == "No failures");
+    wait_until("the member is back", || browser.text("#verdict-title") == "No failures");
     change(&daemon, |page, now| page.member_forgotten(now, "ben"));
     wait_until("the member is forgotten", || count(&mut browser, "#member-rows a") == 2);
     browser.press("Escape");
-    assert_eq!(text(&mut browser, "#detail"), "");
+    assert_eq!(browser.text("#detail"), "");
 
     browser.press("/");
     browser.write("role=CLARA");
     assert_eq!(count(&mut browser, "#member-rows a"), 1);
-    wait_until("the search has found her", || text(&mut browser, "#member-rows a") == "clara");
+    wait_until("the search has found her", || browser.text("#member-rows a") == "clara");
     browser.press("Escape");
     assert_eq!(count(&mut browser, "#member-rows a"), 2);
     browser.press("ArrowDown");
@@ -137,10 +126,10 @@ fn the_page_follows_the_overlay() {
 #[test]
 fn a_chosen_overlay_stays_in_the_address() {
     let Some((daemon, mut browser)) = open(&["anna"]) else { return };
-    assert_eq!(text(&mut browser, "#title"), "test");
+    assert_eq!(browser.text("#title"), "test");
     let overlays = ["test", "a & b"].map(|name| Directory::new("anna", name));
     daemon.call(|host, _| host.overlays = overlays.into()).expect("it runs");
-    wait_until("there is a choice", || text(&mut browser, "#choice").contains("a & b"));
+    wait_until("there is a choice", || browser.text("#choice").contains("a & b"));
     assert_eq!(browser.evaluate("document.querySelector('#choice').value"), "test");
     browser.evaluate("(choice => { choice.value = 'a & b'; choice.dispatchEvent(new Event('change')); })(document.querySelector('#choice'))");
     let asked = "performance.getEntriesByType('resource').some(({ name }) => name.endsWith('ui/state?overlay=a+%26+b'))";
@@ -175,7 +164,7 @@ fn texts_of_users_stay_text() {
     ] {
         browser.evaluate(&format!("location.hash = '#{kind}/' + encodeURIComponent({attack:?})"));
         for place in places {
-            wait_until(place, || text(&mut browser, place).contains("<img src=x"));
+            wait_until(place, || browser.text(place).contains("<img src=x"));
         }
     }
     assert_eq!(browser.evaluate("'broken' in window"), false);
@@ -186,18 +175,18 @@ fn texts_of_users_stay_text() {
 #[test]
 fn the_page_says_when_the_connection_is_lost_and_when_it_is_back() {
     let Some((daemon, mut browser)) = open(&["anna"]) else { return };
-    wait_until("the page is live", || text(&mut browser, "#connection") == "live");
-    assert_eq!(text(&mut browser, "#lost"), "");
+    wait_until("the page is live", || browser.text("#connection") == "live");
+    assert_eq!(browser.text("#lost"), "");
     daemon.call(|host, _| host.is_silent = true).expect("it runs");
     wait_until("the loss is noticed", || {
-        text(&mut browser, "#lost").starts_with("No connection to this daemon since")
-            && text(&mut browser, "#connection") == "no connection"
+        browser.text("#lost").starts_with("No connection to this daemon since")
+            && browser.text("#connection") == "no connection"
     });
     set_state(&daemon, "ben", MemberState::Alive);
     daemon.call(|host, _| host.is_silent = false).expect("it runs");
     wait_until("the page is up to date", || {
-        text(&mut browser, "#lost") == "Connected to this daemon again."
+        browser.text("#lost") == "Connected to this daemon again."
             && count(&mut browser, "#member-rows a") == 2
     });
-    wait_until("the sign goes", || text(&mut browser, "#lost").is_empty());
+    wait_until("the sign goes", || browser.text("#lost").is_empty());
 }

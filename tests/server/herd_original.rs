@@ -4,14 +4,14 @@
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 
 use ovid::agent::Registry;
 use serde_json::Value;
 
-use crate::agent_box::AgentBox;
-use crate::boxes::Boxes;
-use crate::grid::{LIMIT, wait_until};
+use crate::server::agent_box::AgentBox;
+use crate::server::boxes::Boxes;
+use crate::support::{connect, loopback_network, wait_until};
 
 /// Two managers, 1 and 4, and two nodes, 2 and 3.
 struct Herd {
@@ -25,9 +25,8 @@ const NODE: u16 = 7870;
 const GROUPS: &str = r#"{"data": null, "command": "groups"}"#;
 
 impl Herd {
-    fn new(scenario: u8) -> Self {
-        let process = u8::try_from(std::process::id() % 254).expect("small") + 1;
-        let network = [127, process, scenario];
+    fn new() -> Self {
+        let network = loopback_network();
         let [a, b, c] = network;
         let managers = format!(
             r#""one": {{"type": "herd-manager", "box": "{{0}}", "attrs": {{"at": "{a}.{b}.{c}.1:8338"}}}},
@@ -37,8 +36,8 @@ impl Herd {
     }
 
     /// With both managers, which know each other.
-    fn with_managers(scenario: u8) -> Self {
-        let mut herd = Self::new(scenario);
+    fn with_managers() -> Self {
+        let mut herd = Self::new();
         herd.managers.start(0, &[]);
         herd.managers.start(1, &[]);
         for manager in [1, 4] {
@@ -50,8 +49,8 @@ impl Herd {
         herd
     }
 
-    fn with_all(scenario: u8) -> Self {
-        let mut herd = Self::with_managers(scenario);
+    fn with_all() -> Self {
+        let mut herd = Self::with_managers();
         herd.start_node(2, &["phalliday"]);
         herd.start_node(3, &["drizzt51", "phalliday"]);
         herd
@@ -73,15 +72,13 @@ impl Herd {
             "managers": [self.address(1, 8338)],
         });
         let node = AgentBox::start(&[("node", "herd", &attrs.to_string())], Registry::builtin(), None);
-        let control = self.address(host, 8888);
-        wait_until("the node listens", || TcpStream::connect(control).is_ok());
+        connect(self.address(host, 8888));
         self.nodes.insert(host, node);
     }
 
     /// As `HerdClient`: reads until the manager ends the connection. `null` stands for no answer.
     fn ask_manager(&self, host: u8, request: &str) -> Value {
-        let Ok(mut stream) = TcpStream::connect(self.address(host, 8338)) else { return Value::Null };
-        stream.set_read_timeout(Some(LIMIT)).expect("a socket");
+        let mut stream = connect(self.address(host, 8338));
         stream.write_all(format!("{request}\n").as_bytes()).expect("taken");
         let mut answer = String::new();
         stream.read_to_string(&mut answer).expect("an end in order");
@@ -107,8 +104,7 @@ impl Herd {
 
     /// As `HerdClusterClient`: reads until an empty line, and closes.
     fn ask_node(&self, host: u8, key: &str, value: &str) -> Value {
-        let mut stream = TcpStream::connect(self.address(host, 8888)).expect("the node listens");
-        stream.set_read_timeout(Some(LIMIT)).expect("a socket");
+        let mut stream = connect(self.address(host, 8888));
         stream.write_all(format!("{{\"{key}\": {value}}}\n\n").as_bytes()).expect("taken");
         let (mut answer, mut buffer) = (Vec::new(), [0; 1_000]);
         while !answer.ends_with(b"\n\n") {
@@ -140,7 +136,7 @@ impl Herd {
 
 #[test]
 fn scenario_1_starting_the_nodes_creates_their_groups() {
-    let mut herd = Herd::with_managers(1);
+    let mut herd = Herd::with_managers();
     assert_eq!(herd.groups(1), Value::Null);
     herd.start_node(2, &["phalliday"]);
     herd.start_node(3, &["drizzt51", "phalliday"]);
@@ -153,7 +149,7 @@ fn scenario_1_starting_the_nodes_creates_their_groups() {
 
 #[test]
 fn scenario_2_a_node_finds_the_only_other_member_of_its_group() {
-    let mut herd = Herd::with_managers(2);
+    let mut herd = Herd::with_managers();
     let other = herd.address(8, 8338);
     herd.ping(4, other);
     assert_eq!(herd.groups(1), serde_json::json!(["phalliday"]));
@@ -165,7 +161,7 @@ fn scenario_2_a_node_finds_the_only_other_member_of_its_group() {
 
 #[test]
 fn scenario_3_a_message_that_is_given_to_one_member_reaches_the_other() {
-    let herd = Herd::with_all(3);
+    let herd = Herd::with_all();
     herd.wait_for_followers(2, "phalliday");
     herd.say(2, "phalliday", "What about now?");
     herd.wait_for_text(2, "phalliday", "What about now?");
@@ -174,7 +170,7 @@ fn scenario_3_a_message_that_is_given_to_one_member_reaches_the_other() {
 
 #[test]
 fn scenario_4_a_manager_dies_and_the_other_still_answers() {
-    let mut herd = Herd::new(4);
+    let mut herd = Herd::new();
     herd.managers.start(0, &[]);
     wait_until("the manager answers", || herd.ask_manager(1, GROUPS) != Value::Null);
     let member = herd.address(2, 8338);
@@ -188,7 +184,7 @@ fn scenario_4_a_manager_dies_and_the_other_still_answers() {
 
 #[test]
 fn scenario_5_a_message_outlives_the_node_that_it_was_given_to() {
-    let mut herd = Herd::with_all(5);
+    let mut herd = Herd::with_all();
     let other = serde_json::json!([herd.address(2, NODE)]);
     wait_until("the node knows the other one", || herd.ask_node(3, "get_seeds", "null") == other);
     // Right after two nodes have found each other, a message can need a moment longer. In the demonstration there are two seconds.
@@ -204,7 +200,7 @@ fn scenario_5_a_message_outlives_the_node_that_it_was_given_to() {
 
 #[test]
 fn scenario_6_a_node_gets_the_messages_of_a_group_from_when_it_follows_it() {
-    let herd = Herd::with_all(6);
+    let herd = Herd::with_all();
     herd.wait_for_followers(2, "phalliday");
     herd.say(3, "drizzt51", "What about now?");
     // What is sent later to a group of both has arrived, so the first message would be there, too.
@@ -218,7 +214,7 @@ fn scenario_6_a_node_gets_the_messages_of_a_group_from_when_it_follows_it() {
 
 #[test]
 fn scenario_7_a_node_gets_no_more_messages_of_a_group_that_it_has_left() {
-    let herd = Herd::with_all(7);
+    let herd = Herd::with_all();
     herd.say(2, "phalliday", "What about now?");
     herd.wait_for_text(3, "phalliday", "What about now?");
     assert_eq!(herd.ask_node(2, "remove_group", "\"phalliday\""), true);

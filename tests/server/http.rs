@@ -5,14 +5,13 @@ mod web;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::thread;
-use std::time::Duration;
 
 use ovid::agent::Registry;
 
 use self::web::Web;
-use crate::agent_box::AgentBox;
-use crate::grid::{LIMIT, connect, free_ports};
-use crate::tls::{certificates, client_of, credentials};
+use crate::server::agent_box::AgentBox;
+use crate::server::tls::{certificates, client_of, credentials};
+use crate::support::{connect, free_ports, http, in_own_process, localhost, wait_until};
 
 /// A box with one agent `web`.
 fn web(attrs: &str) -> AgentBox {
@@ -23,12 +22,6 @@ fn registry() -> Registry {
     Registry::builtin().with::<Web>("web")
 }
 
-fn open(at: SocketAddr) -> TcpStream {
-    let stream = connect(at);
-    stream.set_read_timeout(Some(LIMIT)).expect("a socket");
-    stream
-}
-
 /// A request with its head, without the line that ends it.
 fn send(mut stream: impl Write, first_line: &str, more: &str) {
     let request = format!("{first_line} HTTP/1.1\r\nhost: localhost\r\n{more}");
@@ -37,11 +30,7 @@ fn send(mut stream: impl Write, first_line: &str, more: &str) {
 
 /// Sends a request on a connection of its own. Returns the response.
 fn ask(at: SocketAddr, first_line: &str, more: &str) -> String {
-    let mut stream = open(at);
-    send(&stream, first_line, &format!("connection: close\r\n{more}"));
-    let mut response = String::new();
-    stream.read_to_string(&mut response).expect("a response in time");
-    response
+    http(at, first_line, more).expect("a response in time")
 }
 
 fn get(at: SocketAddr, path: &str) -> String {
@@ -84,7 +73,7 @@ fn each_agent_answers_requests_to_its_port() {
 #[test]
 fn a_connection_carries_several_requests_and_a_head_has_no_body() {
     let agents = web("{}");
-    let stream = open(agents.address("web", 0));
+    let stream = connect(agents.address("web", 0));
     send(&stream, "HEAD /", "\r\n");
     send(&stream, "POST /echo", "transfer-encoding: chunked\r\n\r\n3\r\none\r\n3\r\ntwo\r\n0\r\n\r\n");
     let mut stream = BufReader::new(stream);
@@ -126,7 +115,7 @@ fn a_request_that_is_not_answered_in_time_gets_an_error_and_the_agent_is_notifie
 fn the_agent_is_notified_if_a_client_leaves_before_the_answer() {
     let agents = web("{}");
     let mut session = agents.session("web");
-    let stream = open(agents.address("web", 0));
+    let stream = connect(agents.address("web", 0));
     send(&stream, "GET /never", "\r\n");
     assert_eq!(session.answer(), "asked");
     drop(stream);
@@ -157,7 +146,7 @@ fn a_stream_of_events_goes_on_until_the_agent_ends_it_or_the_client_leaves() {
     let mut session = agents.session("web");
     let at = agents.address("web", 0);
     let mut clients = [(); 2].map(|()| {
-        let stream = open(at);
+        let stream = connect(at);
         send(&stream, "GET /events", "\r\n");
         let mut stream = BufReader::new(stream);
         assert!(lines(&mut stream, str::is_empty).contains(&"content-type: text/event-stream".to_owned()));
@@ -182,7 +171,7 @@ fn a_stream_of_events_goes_on_until_the_agent_ends_it_or_the_client_leaves() {
 fn a_client_that_does_not_read_is_cut_off() {
     let agents = web("{}");
     let mut session = agents.session("web");
-    let mut stream = open(agents.address("web", 0));
+    let mut stream = connect(agents.address("web", 0));
     send(&stream, "GET /flood", "\r\n");
     assert_eq!(session.answer(), "closed");
     let mut received = Vec::new();
@@ -210,25 +199,27 @@ fn invalid_responses_of_agents_become_valid_ones() {
 
 #[test]
 fn a_port_can_be_opened_again_at_once_and_errors_name_the_reason() {
-    let at = SocketAddr::from(([127, 0, 0, 1], free_ports(1).0));
-    let agents = web(&format!(r#"{{"at": "{at}"}}"#));
-    assert_eq!(agents.address("web", 0), at);
-    // An idle connection does not prevent it, and ends.
-    let stream = open(at);
-    send(&stream, "GET /", "\r\n");
-    let mut stream = BufReader::new(stream);
-    lines(&mut stream, str::is_empty);
-    let mut session = agents.session("web");
-    session.send("reopen");
-    let mut rest = String::new();
-    stream.read_to_string(&mut rest).expect("closed in order");
-    assert_eq!(rest, "hello you");
-    assert_eq!(agents.address("web", 0), at);
-    assert!(get(at, "/").ends_with("hello you"));
-    let second = web(&format!(r#"{{"at": "{at}"}}"#));
-    let mut session = second.session("web");
-    session.send("reopen");
-    assert!(session.answer().contains("in use"));
+    in_own_process(|| {
+        let at = localhost(free_ports(1).0);
+        let agents = web(&format!(r#"{{"at": "{at}"}}"#));
+        assert_eq!(agents.address("web", 0), at);
+        // An idle connection does not prevent it, and ends.
+        let stream = connect(at);
+        send(&stream, "GET /", "\r\n");
+        let mut stream = BufReader::new(stream);
+        lines(&mut stream, str::is_empty);
+        let mut session = agents.session("web");
+        session.send("reopen");
+        let mut rest = String::new();
+        stream.read_to_string(&mut rest).expect("closed in order");
+        assert_eq!(rest, "hello you");
+        assert_eq!(agents.address("web", 0), at);
+        assert!(get(at, "/").ends_with("hello you"));
+        let second = web(&format!(r#"{{"at": "{at}"}}"#));
+        let mut session = second.session("web");
+        session.send("reopen");
+        assert!(session.answer().contains("in use"));
+    });
 }
 
 #[test]
@@ -253,7 +244,7 @@ fn encrypted_clients_are_served_while_others_do_not_finish_their_handshake() {
     let credentials = credentials(folder.path(), folder.path());
     let agents = AgentBox::start(&[("web", "web", r#"{"tls": true}"#)], registry(), Some(credentials));
     let at = agents.address("web", 0);
-    let _slow = open(at);
+    let _slow = connect(at);
     let mut client = client_of(at, folder.path());
     send(&mut client, "GET /", "connection: close\r\n\r\n");
     let mut response = String::new();
@@ -265,12 +256,13 @@ fn encrypted_clients_are_served_while_others_do_not_finish_their_handshake() {
 fn a_response_is_sent_to_the_end_although_the_process_stops() {
     const MEGABYTES: usize = 24;
     let agents = web("{}");
-    let mut stream = open(agents.address("web", 0));
+    let at = agents.address("web", 0);
+    let mut stream = connect(at);
     send(&stream, &format!("GET /long/{MEGABYTES}"), "connection: close\r\n\r\n");
     stream.peek(&mut [0]).expect("the response has begun");
     let stopping = thread::spawn(move || drop(agents));
     // Much more than the buffers of both sides are left when the box stops.
-    thread::park_timeout(Duration::from_millis(200));
+    wait_until("the box has closed its port", || TcpStream::connect(at).is_err());
     let mut response = Vec::new();
     stream.read_to_end(&mut response).expect("closed in order");
     stopping.join().expect("no panic");

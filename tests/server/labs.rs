@@ -2,7 +2,8 @@
 
 use std::io::Read as _;
 
-use crate::grid::{TestGrid, wait_until};
+use crate::server::grid::TestGrid;
+use crate::support::{Run, temp_dir, wait_until};
 
 /// Servers of the lab `commit` that are connected. Their logs are in a folder of their own.
 fn servers(n: u16, folder: &tempfile::TempDir) -> TestGrid {
@@ -14,7 +15,7 @@ fn servers(n: u16, folder: &tempfile::TempDir) -> TestGrid {
 
 #[test]
 fn masters_speak_to_the_agent_of_a_lab() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = temp_dir();
     let mut grid = servers(2, &folder);
     let mut master = grid.master(0);
     assert_eq!(master.answer(), "coordinator 0", "even if it was said before the master came");
@@ -28,7 +29,7 @@ fn masters_speak_to_the_agent_of_a_lab() {
 
 #[test]
 fn answers_can_begin_with_their_length() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = temp_dir();
     let mut grid = servers(1, &folder);
     grid.kill(0);
     grid.start_with(0, &["--reply-framing", "length"]);
@@ -40,7 +41,7 @@ fn answers_can_begin_with_their_length() {
 
 #[test]
 fn what_precedes_the_end_of_a_process_leaves() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = temp_dir();
     for (verb, expected) in [("crashPartialPreCommit 2", "resp URL"), ("crashPartialPreCommit", "resp NONE")]
     {
         let mut grid = servers(3, &folder);
@@ -61,10 +62,7 @@ fn what_precedes_the_end_of_a_process_leaves() {
 
 #[test]
 fn mistakes_in_the_command_line_are_explained() {
-    let error = |flags: &[&str]| {
-        let output = TestGrid::new(1, flags).command(0).stderr(std::process::Stdio::piped()).output();
-        String::from_utf8(output.expect("it runs").stderr).expect("text")
-    };
+    let error = |flags: &[&str]| TestGrid::new(1, flags).command(0).run().stderr;
     assert!(error(&["--lab", "comit"]).contains("there is no such lab; known are "));
     assert!(error(&["--lab", "commit", "--mistake", "none"]).starts_with("ovid: --mistake: "));
     assert!(error(&["--mistake", "none"]).contains("--mistake needs --lab"));

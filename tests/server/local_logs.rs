@@ -5,7 +5,8 @@ use std::fs;
 use ovid::agent::Index;
 use ovid::store::encode;
 
-use crate::boxes::{Boxes, KVS};
+use crate::server::boxes::{Boxes, KVS};
+use crate::support::Finished;
 
 /// A ledger with a local log. `more` is added to its attributes.
 fn ledger(more: &str) -> String {
@@ -32,9 +33,8 @@ fn a_store_survives_a_torn_tail_and_a_damaged_record() {
     bytes[second + 9] ^= 1;
     bytes.truncate(last + 8);
     fs::write(&segment, &bytes).expect("written");
-    let verified = boxes.log("verify", 0, "store.local");
-    let report = String::from_utf8_lossy(&verified.stdout);
-    assert_eq!(verified.status.code(), Some(1), "{report}");
+    let Finished { code, stdout: report, .. } = boxes.log("verify", 0, "store.local");
+    assert_eq!(code, Some(1), "{report}");
     assert!(report.contains("its agent goes on without these records"), "{report}");
     boxes.start(0, &[]);
     assert_eq!(client.ask("get a"), "value value-of-a");
@@ -90,8 +90,7 @@ fn records_covered_by_rows_are_deleted_and_can_still_be_read() {
     }
     let counted = session.ask("count");
     boxes.kill(0);
-    let shown = boxes.log("inspect", 0, "l.local");
-    let shown = String::from_utf8_lossy(&shown.stdout);
+    let shown = boxes.log("inspect", 0, "l.local").stdout;
     assert!(
         shown
             .lines()

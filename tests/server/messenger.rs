@@ -2,10 +2,10 @@
 
 use ovid::wire::proto::{History, MessagesRequest, Position, Route, messages_request, route};
 
-use crate::boxes::Boxes;
-use crate::chat::client::{Client, Received, messages_of, post, texts};
-use crate::grid::wait_until;
-use crate::replicated::{MEMBERS, configuration_with, leader, start};
+use crate::server::boxes::Boxes;
+use crate::server::chat::client::{Client, Received, messages_of, post, texts};
+use crate::server::replicated::{MEMBERS, configuration_with, leader, start};
+use crate::support::wait_for;
 
 /// Attributes with cheap password hashes, and ports that the kernel chooses.
 const ATTRS: &str =
@@ -14,12 +14,10 @@ const ATTRS: &str =
 /// Logs a user in to the server on box `id`.
 fn log_in(boxes: &Boxes, id: u16, name: &str, have: &[Position]) -> Client {
     let mut session = boxes.attach(id, &format!("s{id}"));
-    let mut at = String::new();
-    wait_until("the server has a port for clients", || {
-        at = session.ask("clients");
-        at.starts_with("ok ")
+    let at = wait_for("the server has a port for clients", || {
+        session.ask("clients").strip_prefix("ok ").map(str::to_owned)
     });
-    Client::log_in(&at[3..], name, have)
+    Client::log_in(&at, name, have)
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Tests multicast groups between agents. Everything stays on the loopback interface.
 
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
 
 use ovid::agent::{
     Agent, Carries, Configure, Input, Mistake, NetworkEvent, NetworkRequest, NoMessage, Outbox, PortId,
@@ -8,8 +8,8 @@ use ovid::agent::{
 };
 use ovid::time::Time;
 
-use crate::agent_box::AgentBox;
-use crate::grid::free_ports;
+use crate::server::agent_box::AgentBox;
+use crate::support::{free_ports, has_ipv6};
 
 /// An agent in a group. It sends to the group what a session types, and prints what it receives.
 struct Member {
@@ -87,7 +87,7 @@ fn all_members_of_a_group_on_one_machine_get_its_datagrams() {
 
 #[test]
 fn groups_of_ipv6_can_be_joined() {
-    if UdpSocket::bind("[::1]:0").is_ok() {
+    if has_ipv6() {
         let agents = members(&[("one", "[ff11::77:1]:0".to_owned(), "ff11::77:1")]);
         assert_eq!(agents.session("one").ask("join"), "joined");
     }

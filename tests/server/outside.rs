@@ -1,7 +1,7 @@
 //! Tests connections between agents and other programs over real sockets. Each box hosts the agent [`Echo`].
 
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
+use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::thread;
 use std::time::Duration;
 
@@ -13,8 +13,8 @@ use ovid::agent::{
 use ovid::reactor::Credentials;
 use ovid::time::Time;
 
-use crate::agent_box::AgentBox;
-use crate::grid::{LIMIT, Master, connect, wait_until};
+use crate::server::agent_box::AgentBox;
+use crate::support::{Master, connect, in_own_process, localhost, temp_dir, wait_until};
 
 /// An agent that echoes frames and datagrams, and prints network events to its sessions.
 struct Echo {
@@ -33,7 +33,7 @@ impl Agent for Echo {
     fn handle(&mut self, _: Time, input: Input<'_, NoMessage>, out: &mut Outbox<NoMessage>) {
         match input {
             Input::Start => {
-                let at = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+                let at = localhost(0);
                 let carries = Carries::Frames { frame_bytes_max: 1 << 20, tls: self.tls };
                 out.outside(NetworkRequest::Listen { port: PortId(1), at, carries });
                 out.outside(NetworkRequest::Listen { port: PortId(2), at, carries: Carries::Datagrams });
@@ -130,9 +130,7 @@ impl EchoBox {
     }
 
     fn client(&self) -> TcpStream {
-        let stream = connect(self.address(0));
-        stream.set_read_timeout(Some(LIMIT)).expect("a socket");
-        stream
+        connect(self.address(0))
     }
 }
 
@@ -194,7 +192,7 @@ fn a_client_gets_all_answers_before_the_box_closes_the_connection() {
 #[test]
 fn datagrams_are_echoed() {
     let echo = EchoBox::start();
-    let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("some port is free");
+    let socket = UdpSocket::bind(localhost(0)).expect("some port is free");
     socket.set_read_timeout(Some(Duration::from_millis(200))).expect("a socket");
     let (at, mut buffer) = (echo.address(1), [0; 100]);
     wait_until("one has come back", || {
@@ -205,16 +203,18 @@ fn datagrams_are_echoed() {
 
 #[test]
 fn agents_connect_to_each_other_and_are_notified_of_the_end() {
-    let (one, other) = (EchoBox::start(), EchoBox::start());
-    let (mut session, mut other_session) = (one.session(), other.session());
-    session.send(&format!("dial {}", other.address(0)));
-    assert_eq!(session.answer(), "dialled");
-    assert_eq!(other_session.answer(), "hello");
-    let gone = other.address(0);
-    drop((other_session, other));
-    assert!(session.answer().starts_with("closed"));
-    session.send(&format!("dial {gone}"));
-    assert!(session.answer().starts_with("unreachable 5: "));
+    in_own_process(|| {
+        let (one, other) = (EchoBox::start(), EchoBox::start());
+        let (mut session, mut other_session) = (one.session(), other.session());
+        session.send(&format!("dial {}", other.address(0)));
+        assert_eq!(session.answer(), "dialled");
+        assert_eq!(other_session.answer(), "hello");
+        let gone = other.address(0);
+        drop((other_session, other));
+        assert!(session.answer().starts_with("closed"));
+        session.send(&format!("dial {gone}"));
+        assert!(session.answer().starts_with("unreachable 5: "));
+    });
 }
 
 #[test]
@@ -234,7 +234,7 @@ fn passwords_are_hashed_without_blocking_the_event_loop() {
 
 #[test]
 fn a_command_that_takes_long_holds_up_neither_passwords_nor_other_commands() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = temp_dir();
     let go = folder.path().join("go");
     let echo = EchoBox::start();
     let mut session = echo.session();

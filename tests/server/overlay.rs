@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::Write;
-use std::path::Path;
 use std::process::{Command, Stdio};
 
 use rustix::process::Signal;
 
-use crate::grid::{Master, TestGrid, wait_until};
+use crate::server::grid::{TestGrid, with_master_ports};
+use crate::support::{Master, OVID, Run, free_ports, root, temp_dir, wait_until};
 
 /// Short periods, so that tests are fast. The keep-alive period keeps its default: on a busy machine a server may not run for a while, and would be dropped.
 const QUICK: [&str; 6] = ["--shuffle-period-ms", "1000", "--probe-period-ms", "500", "--timeout-ms", "2000"];
@@ -44,11 +44,11 @@ fn peers(master: &mut Master) -> BTreeSet<String> {
 
 /// Reads until `line` arrives.
 fn wait_for_line(master: &mut Master, line: &str) {
-    wait_for(master, |received| received == line);
+    read_until(master, |received| received == line);
 }
 
 /// Reads until a matching line arrives, and returns it.
-fn wait_for(master: &mut Master, is_wanted: impl Fn(&str) -> bool) -> String {
+fn read_until(master: &mut Master, is_wanted: impl Fn(&str) -> bool) -> String {
     loop {
         let line = master.answer();
         if is_wanted(&line) {
@@ -135,7 +135,7 @@ fn programs_watch_a_server_and_send_to_its_neighbours() {
     grid.kill(0);
     // A reset reports the failure, long before the silence limit.
     let down = format!("link_down {contact} ");
-    let line = wait_for(&mut watcher, |line| line.starts_with(&down));
+    let line = read_until(&mut watcher, |line| line.starts_with(&down));
     assert_ne!(line, format!("{down}silent"));
     grid.start(0);
     // The restarted server has no contact. The others remember it.
@@ -217,31 +217,24 @@ fn a_stopped_server_is_silent_until_it_continues() {
 
 #[test]
 fn a_script_of_the_lab_has_the_same_output_on_an_overlay() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let story = folder.join("tests/chatroom/sixteen-servers-half-crash");
+    let story = root().join("tests/chatroom/sixteen-servers-half-crash");
     let read = |kind: &str| fs::read_to_string(story.with_extension(kind)).expect("a script of the lab");
-    let grid = TestGrid::new(16, &[]);
-    let elsewhere = |line: &str| match line.split(' ').collect::<Vec<_>>()[..] {
-        [id, "start", n, _] => format!("{id} start {n} {}\n", grid.master_port(id.parse().expect("an id"))),
-        _ => format!("{line}\n"),
-    };
-    let script: String = read("input").lines().map(elsewhere).collect();
+    let ((link_base, master_base), records) = (free_ports(16), temp_dir());
+    let script = with_master_ports(&read("input"), master_base);
     let mut master = Command::new("python3")
-        .arg(folder.join("master/master.py"))
+        .arg(root().join("master/master.py"))
         .arg("--directory")
-        .arg(folder.join("master"))
-        .env("OVID_BIN", env!("CARGO_BIN_EXE_ovid"))
-        .env("OVID_SERVER_FLAGS", format!("--overlay --link-base {} {}", grid.link_base, QUICK.join(" ")))
+        .arg(root().join("master"))
+        .env("OVID_BIN", OVID)
+        .env("OVID_RUN_DIR", records.path())
+        .env("OVID_SERVER_FLAGS", format!("--overlay --link-base {link_base} {}", QUICK.join(" ")))
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
-        .spawn()
-        .expect("python3 is installed");
+        .start();
     master.stdin.take().expect("piped").write_all(script.as_bytes()).expect("taken");
-    let output = master.wait_with_output().expect("it ends");
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{stderr}");
-    assert_eq!(String::from_utf8_lossy(&output.stdout), read("output"), "{stderr}");
+    let output = master.finish();
+    assert_eq!((output.code, output.stdout), (Some(0), read("output")), "{}", output.stderr);
 }
 
 #[test]

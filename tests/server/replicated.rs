@@ -1,9 +1,10 @@
 //! Tests replicated logs with three box processes: kills at critical moments, files and control ports.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 
-use crate::boxes::Boxes;
-use crate::grid::{Master, wait_until};
+use crate::server::boxes::Boxes;
+use crate::support::{Master, wait_for, wait_until};
 
 pub(crate) const MEMBERS: [u16; 3] = [0, 1, 2];
 
@@ -26,21 +27,20 @@ pub(crate) fn start(boxes: &mut Boxes, ids: &[u16]) {
     }
 }
 
-/// Waits until all of these members report the same leader, and returns it.
+/// Waits until all of these members report the same one of them as their leader, and returns it.
 pub(crate) fn leader(boxes: &Boxes, among: &[u16]) -> u16 {
-    let mut sessions: Vec<Master> = among.iter().map(|id| boxes.attach(*id, &format!("s{id}"))).collect();
-    let mut leader = String::new();
-    wait_until("all see one leader", || {
-        let status = sessions.iter_mut().map(|session| session.ask("log status"));
-        let seen =
-            status.filter_map(|line| Some(line.split_once(" leader=s")?.1.split(' ').next()?.to_owned()));
-        let mut seen: Vec<String> = seen.collect();
-        let all = seen.len() == among.len();
-        seen.dedup();
-        leader = seen[..].first().cloned().unwrap_or_default();
-        all && seen.len() == 1
-    });
-    leader.parse().expect("a number")
+    wait_for_leader(among.iter().map(|id| boxes.attach(*id, &format!("s{id}"))).collect(), "s", among)
+}
+
+/// Like [`leader`], for sessions with members whose names are `prefix` and a number.
+pub(crate) fn wait_for_leader<N: Copy + Display>(mut sessions: Vec<Master>, prefix: &str, among: &[N]) -> N {
+    wait_for("all see one leader", || {
+        let statuses: Vec<String> = sessions.iter_mut().map(|session| session.ask("log status")).collect();
+        among.iter().copied().find(|number| {
+            let wanted = format!("leader={prefix}{number}");
+            statuses.iter().all(|status| status.split(' ').any(|word| word == wanted))
+        })
+    })
 }
 
 #[test]
@@ -103,8 +103,7 @@ fn a_store_is_replicated_by_its_configuration_and_a_status_shows_its_log() {
     let mut client = boxes.attach(3, "client");
     assert_eq!(client.ask("put city Tomis by the sea"), "ok");
     let first = leader(&boxes, &MEMBERS);
-    let status = boxes.ovid(&["status", "grid.json"]);
-    let status = String::from_utf8(status.stdout).expect("UTF-8");
+    let status = boxes.ovid("grid status grid.json").stdout;
     let says = format!("s{first}     standing=leader term=");
     assert!(status.lines().any(|line| line.starts_with(&says)), "{status}");
     boxes.kill(first);

@@ -2,20 +2,26 @@
 //! them.
 
 use std::fs::{self, File};
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::Read;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
+
+use crate::support::{Process, Run, find_program, skip};
 
 /// Small file systems, which exist until this is dropped.
 pub(crate) struct SmallDisks {
     /// Keeps the namespace alive until its standard input ends.
-    keeper: Child,
+    keeper: Process,
     as_root: bool,
 }
 
 impl SmallDisks {
-    /// Mounts a file system of `bytes` at each of these folders. Prints a message and returns `None` if that is not allowed.
+    /// Mounts a file system of `bytes` at each of these folders. If that is not allowed, the test is skipped.
     pub(crate) fn mount(folders: &[PathBuf], bytes: u64) -> Option<Self> {
+        if find_program(&["unshare"]).is_none() {
+            skip("`unshare` is not installed");
+            return None;
+        }
         let as_root = rustix::process::geteuid().is_root();
         let mut command = Command::new("unshare");
         if !as_root {
@@ -26,26 +32,14 @@ impl SmallDisks {
         for folder in folders {
             fs::create_dir_all(folder).expect("a folder to put it at");
         }
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let why = match command.spawn() {
-            Err(error) => format!("`unshare` cannot be run: {error}"),
-            Ok(mut keeper) => {
-                let mut line = String::new();
-                let _ = BufReader::new(keeper.stdout.take().expect("piped")).read_line(&mut line);
-                if line == "ready\n" {
-                    return Some(Self { keeper, as_root });
-                }
-                let _ = keeper.wait();
-                let mut why = String::new();
-                let _ = keeper.stderr.take().expect("piped").read_to_string(&mut why);
-                why.trim().to_owned()
-            }
-        };
-        // Written directly: the test harness hides the output of `eprintln!` if the test passes.
-        let message = format!(
-            "\nSKIPPED: no small file systems for this user, so no disk is filled; try as root: {why}\n"
-        );
-        std::io::stderr().write_all(message.as_bytes()).expect("standard error is open");
+        let mut keeper = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).start();
+        if keeper.stdout.as_mut().expect("piped").read_exact(&mut [0]).is_ok() {
+            return Some(Self { keeper, as_root });
+        }
+        skip(&format!(
+            "this user cannot mount a file system; try as root: {}",
+            keeper.finish().stderr.trim()
+        ));
         None
     }
 
@@ -78,22 +72,13 @@ impl SmallDisks {
     /// Makes the file system at `folder` read-only, or writable again.
     pub(crate) fn set_read_only(&self, folder: &Path, read_only: bool) {
         let how = if read_only { "remount,bind,ro" } else { "remount,bind,rw" };
-        let done = self.command(Path::new("/"), "mount").args(["-o", how]).arg(folder).output();
-        let done = done.expect("mount runs");
-        assert!(done.status.success(), "{how}: {}", String::from_utf8_lossy(&done.stderr));
+        self.command(Path::new("/"), "mount").args(["-o", how]).arg(folder).run().ok();
     }
 
     /// The path of a file inside the namespace for processes outside of it.
     fn path_from_outside(&self, path: &Path) -> PathBuf {
         let root = PathBuf::from(format!("/proc/{}/root", self.keeper.id()));
         root.join(path.strip_prefix("/").expect("an absolute path"))
-    }
-}
-
-impl Drop for SmallDisks {
-    fn drop(&mut self) {
-        let _ = self.keeper.kill();
-        let _ = self.keeper.wait();
     }
 }
 

@@ -2,23 +2,15 @@
 
 use serde_json::Value;
 
-use crate::boxes::Boxes;
-use crate::browser::{Browser, browser};
-use crate::grid::{free_ports, wait_until};
+use crate::server::boxes::Boxes;
+use crate::support::browser::browser;
+use crate::support::{free_ports, wait_until};
 
 /// A store on three boxes with one log.
 const STORE: &str = r#"
     "a": {"type": "kvs", "box": "{0}", "attrs": {"log": {"members": ["a", "b", "c"]}}},
     "b": {"type": "kvs", "box": "{1}", "attrs": {"log": {"members": ["a", "b", "c"]}}},
     "c": {"type": "kvs", "box": "{2}", "attrs": {"log": {"members": ["a", "b", "c"]}}}"#;
-
-/// The text of an element as it is seen: empty if the element is hidden.
-fn text(browser: &mut Browser, id: &str) -> String {
-    let text = browser.evaluate(&format!(
-        "((element) => element.checkVisibility() ? element.innerText : '')(document.getElementById('{id}'))"
-    ));
-    text.as_str().expect("text").to_owned()
-}
 
 #[test]
 fn the_page_says_what_is_wrong_and_notices_when_that_is_over() {
@@ -32,8 +24,7 @@ fn the_page_says_what_is_wrong_and_notices_when_that_is_over() {
         browser.evaluate("document.getElementById('verdict') !== null") == Value::Bool(true)
     });
     wait_until("all is well", || {
-        text(&mut browser, "verdict").starts_with("All is well")
-            && text(&mut browser, "logs").contains(" leads")
+        browser.text("#verdict").starts_with("All is well") && browser.text("#logs").contains(" leads")
     });
     let metrics = browser.evaluate("fetch('/metrics').then((answer) => answer.text())");
     assert!(
@@ -43,19 +34,19 @@ fn the_page_says_what_is_wrong_and_notices_when_that_is_over() {
 
     boxes.kill(2);
     wait_until("the box is missed", || {
-        let verdict = text(&mut browser, "verdict");
+        let verdict = browser.text("#verdict");
         verdict.contains("absent for") && verdict.contains("There: c.")
     });
     boxes.start(2, &[]);
-    wait_until("all is well again", || text(&mut browser, "verdict").starts_with("All is well"));
+    wait_until("all is well again", || browser.text("#verdict").starts_with("All is well"));
 
-    assert_eq!(text(&mut browser, "lost"), "");
+    assert_eq!(browser.text("#lost"), "");
     boxes.kill(0);
     wait_until("the page has lost its box", || {
-        text(&mut browser, "lost").starts_with("No connection to this box since")
+        browser.text("#lost").starts_with("No connection to this box since")
     });
     boxes.start(0, &[]);
     wait_until("the page goes on", || {
-        text(&mut browser, "lost").is_empty() && text(&mut browser, "connection") == "live"
+        browser.text("#lost").is_empty() && browser.text("#connection") == "live"
     });
 }

@@ -4,12 +4,13 @@ use std::ffi::CString;
 use std::fs::File;
 use std::io::{Read, Write};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use rustix::fs::{Mode, OFlags};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
-use crate::grid::{free_ports, wait_for_exit};
+use crate::server::grid::TestGrid;
+use crate::support::{Process, Run, ovid, temp_dir};
 
 /// Text with control characters that clear the screen and reverse the text direction.
 const CONTROL_TEXT: &str = "\x1b[2J,\u{202e}abc";
@@ -17,7 +18,7 @@ const CONTROL_TEXT: &str = "\x1b[2J,\u{202e}abc";
 /// A pseudo-terminal, and a program that writes to it.
 struct Terminal {
     screen: File,
-    child: Child,
+    child: Process,
 }
 
 impl Terminal {
@@ -25,10 +26,11 @@ impl Terminal {
         let screen = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal");
         grantpt(&screen).and_then(|()| unlockpt(&screen)).expect("it is ours");
         let name: CString = ptsname(&screen, Vec::new()).expect("it has a name");
-        let other =
-            rustix::fs::open(name, OFlags::RDWR | OFlags::NOCTTY, Mode::empty()).expect("its other side");
+        // Processes of other tests must not inherit this side: they would keep the terminal open.
+        let other = rustix::fs::open(name, OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::empty())
+            .expect("its other side");
         let errors = other.try_clone().expect("another one");
-        let child = command.stdin(Stdio::piped()).stdout(other).stderr(errors).spawn().expect("it runs");
+        let child = command.stdin(Stdio::piped()).stdout(other).stderr(errors).start();
         // The command holds copies of the other side, which would keep the terminal open.
         command.stdout(Stdio::null()).stderr(Stdio::null());
         Self { screen: screen.into(), child }
@@ -49,38 +51,28 @@ impl Terminal {
     }
 }
 
-fn ovid() -> Command {
-    Command::new(env!("CARGO_BIN_EXE_ovid"))
-}
-
 #[test]
 fn messages_on_a_servers_terminal_are_escaped() {
-    let (link_base, port) = free_ports(1);
-    let mut command = ovid();
-    command.args(["server", "0", "1", &port.to_string(), "--link-base", &link_base.to_string(), "--stdin"]);
-    let mut terminal = Terminal::start(&mut command);
+    let mut terminal = Terminal::start(&mut TestGrid::new(1, &["--stdin"]).command(0));
     let mut input = terminal.child.stdin.take().expect("piped");
     write!(input, "broadcast {CONTROL_TEXT}\nget\n").expect("written");
     let seen = terminal.read_until("abc");
     assert!(seen.contains("messages \\u{1b}[2J,\\u{202e}abc"), "{seen:?}");
     assert!(!seen.contains('\x1b'), "{seen:?}");
-    drop(input);
-    let _ = terminal.child.kill();
-    wait_for_exit(&mut terminal.child);
 }
 
 /// Runs `ovid` with a file on a terminal, and returns its output.
 fn shown(words: &[&str], path: &Path) -> String {
-    let mut terminal = Terminal::start(ovid().args(words).arg(path));
+    let mut terminal = Terminal::start(ovid(words).arg(path));
     let seen = terminal.read_until("never printed");
-    wait_for_exit(&mut terminal.child);
+    terminal.child.wait_for_exit();
     assert!(!seen.contains('\x1b') && !seen.contains('\u{202e}'), "{words:?}: {seen:?}");
     seen
 }
 
 #[test]
 fn names_and_contents_of_files_are_escaped() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = temp_dir();
     let event = serde_json::json!({"at_ns": 1, "server": CONTROL_TEXT, "event": "send", "to": CONTROL_TEXT, "kind": CONTROL_TEXT, "text": CONTROL_TEXT});
     let trace = folder.path().join("trace.jsonl");
     std::fs::write(&trace, format!("{event}\n")).expect("written");

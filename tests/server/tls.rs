@@ -6,7 +6,6 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::{Command, Output};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,20 +16,18 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
-use crate::boxes::Boxes;
-use crate::grid::{connect, wait_until};
-use crate::outside::{EchoBox, frame, read_frames};
+use crate::server::boxes::Boxes;
+use crate::server::outside::{EchoBox, frame, read_frames};
+use crate::support::{Finished, Run, connect, ovid, temp_dir, wait_until};
 
-fn make(folder: &Path, more: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_ovid"));
-    command.arg("cert").arg("--out").arg(folder).args(more).output().expect("the binary runs")
+fn make(folder: &Path, more: &[&str]) -> Finished {
+    ovid(&["cert", "--out"]).arg(folder).args(more).run()
 }
 
 /// A folder with a new authority and a certificate.
 pub(crate) fn certificates() -> tempfile::TempDir {
-    let folder = tempfile::tempdir().expect("a scratch folder");
-    let made = make(folder.path(), &[]);
-    assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+    let folder = temp_dir();
+    make(folder.path(), &[]).ok();
     folder
 }
 
@@ -77,13 +74,11 @@ fn certificates_are_never_overwritten_and_their_keys_are_private() {
         assert_eq!(found & 0o777, mode, "{name}");
     }
     let key = fs::read(folder.path().join("key.pem")).expect("it was made");
-    let again = make(folder.path(), &[]);
-    assert_eq!(again.status.code(), Some(2));
-    assert!(String::from_utf8_lossy(&again.stderr).contains("exists already"));
+    make(folder.path(), &[]).fails(2, &["exists already"]);
     assert_eq!(fs::read(folder.path().join("key.pem")).expect("it is there"), key);
-    let elsewhere = tempfile::tempdir().expect("a scratch folder");
+    let elsewhere = temp_dir();
     let wrong = make(elsewhere.path(), &["--name", "no name"]);
-    assert!(String::from_utf8_lossy(&wrong.stderr).contains("--name"), "{wrong:?}");
+    assert!(wrong.stderr.contains("--name"), "{wrong:?}");
 }
 
 #[test]
@@ -142,7 +137,7 @@ fn agents_connect_only_to_peers_with_a_valid_certificate() {
     // These certificates come from the right authority, but one has expired and the other is for another address.
     for (name, year, expected) in [("127.0.0.1", 2001, "expired"), ("127.0.0.9", 4000, "not valid for name")]
     {
-        let worse = tempfile::tempdir().expect("a scratch folder");
+        let worse = temp_dir();
         self_signed(worse.path(), name, year);
         let dialler = EchoBox::with(Some(credentials(folder.path(), worse.path())));
         let called = own(worse.path());
@@ -185,7 +180,7 @@ fn boxes_without_a_certificate_of_the_authority_get_no_encrypted_links() {
         "plain": {"type": "client", "box": "{3}", "routes": {"kvs": {"store": 1}}}"#;
     let mut boxes = Boxes::with(4, text, more);
     for folder in ["tls", "other"] {
-        assert!(make(&boxes.folder().join(folder), &[]).status.success());
+        make(&boxes.folder().join(folder), &[]).ok();
     }
     for id in 0..4 {
         boxes.start(id, &[]);
@@ -193,8 +188,7 @@ fn boxes_without_a_certificate_of_the_authority_get_no_encrypted_links() {
     let mut session = boxes.attach(1, "client");
     wait_until("the store answers", || session.ask("put a 1") == "ok");
     let states = || {
-        let status: serde_json::Value =
-            serde_json::from_str(&boxes.control_session(0).ask("status")).expect("JSON");
+        let status = boxes.control_session(0).status();
         let others = status["boxes"].as_array().expect("a list");
         others.iter().map(|other| other["state"].as_str().expect("a word").to_owned()).collect::<Vec<_>>()
     };

@@ -3,7 +3,7 @@
 use ovid::agent::{Peer, Session, Why};
 use ovid::sim::{Carrier, CommandOutcome, FailureModel, World};
 
-use crate::probe::{Event, NOTHING, Probe, caught, command, events, wait, world};
+use crate::sim::probe::{Event, NOTHING, Probe, caught, command, events, wait, world};
 
 const A: Peer = Peer(0);
 const B: Peer = Peer(1);

@@ -6,7 +6,7 @@ use ovid::agent::Peer;
 use ovid::rng::Probability;
 use ovid::sim::{Carrier, Delay, Settings, World};
 
-use crate::probe::{Event, NOTHING, Probe, caught, command, events, wait, world};
+use crate::sim::probe::{Event, NOTHING, Probe, caught, command, events, wait, world};
 
 const COUNT: u64 = 10_000;
 

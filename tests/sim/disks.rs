@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use ovid::agent::Peer;
 use ovid::sim::{Settings, World};
 
-use crate::probe::{Event, Probe, command, events, ms, wait, world};
+use crate::sim::probe::{Event, Probe, command, events, ms, wait, world};
 
 const A: Peer = Peer(0);
 

@@ -1,16 +1,11 @@
 //! The papers' experiments on the command line, with few nodes.
 
-use std::process::{Command, Output};
-
 use serde_json::Value;
 
-fn overlay(args: &[&str]) -> Output {
-    let sim = ["sim", "overlay"].iter().chain(args);
-    Command::new(env!("CARGO_BIN_EXE_ovid")).args(sim).output().expect("the binary runs")
-}
+use crate::support::{Finished, Run, ovid, temp_dir};
 
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8(bytes.to_vec()).expect("UTF-8")
+fn overlay(args: &[&str]) -> Finished {
+    ovid(&["sim", "overlay"]).args(args).run()
 }
 
 /// The only value of `what` at `at` in a report of one seed.
@@ -22,7 +17,7 @@ fn value(report: &Value, what: &str, at: &str) -> f64 {
 fn a_small_overlay_is_one_graph_of_short_paths_and_the_jobs_change_nothing() {
     let report = |jobs: &str| {
         let args = ["--experiment", "paths", "--nodes", "100", "--seeds", "2", "--jobs", jobs, "--json"];
-        let mut report: Value = serde_json::from_slice(&overlay(&args).stdout).expect("one line of JSON");
+        let mut report = overlay(&args).json();
         assert!(report.as_object_mut().expect("an object").remove("elapsed_ms").is_some());
         report
     };
@@ -35,20 +30,18 @@ fn a_small_overlay_is_one_graph_of_short_paths_and_the_jobs_change_nothing() {
 
 #[test]
 fn a_report_has_the_papers_figures_the_model_the_goals_and_a_plot() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = temp_dir();
     let plots = folder.path().join("plots");
     let args = ["--experiment", "degree", "--nodes", "60", "--seeds", "1", "--failure-model", "send"];
     let plots_arg = ["--svg", plots.to_str().expect("UTF-8")];
-    let output = overlay(&[&args[..], &plots_arg].concat());
-    assert_eq!(output.status.code(), Some(0), "{output:?}");
-    let report = text(&output.stdout);
+    let report = overlay(&[&args[..], &plots_arg].concat()).ok();
     for part in
         ["60 nodes, seed 1; failure model send", "| 99.80 ", "nodes with full in-degree", "at least 99.8 %"]
     {
         assert!(report.contains(part), "{part}: {report}");
     }
     let args = ["--experiment", "paths", "--nodes", "60", "--seeds", "1"];
-    assert_eq!(overlay(&[&args[..], &plots_arg].concat()).status.code(), Some(0));
+    overlay(&[&args[..], &plots_arg].concat()).ok();
     let svg = std::fs::read_to_string(plots.join("overlay-paths.svg")).expect("a plot");
     assert!(svg.starts_with("<svg ") && svg.contains("pairs of nodes, %"), "{svg}");
 }
@@ -56,7 +49,7 @@ fn a_report_has_the_papers_figures_the_model_the_goals_and_a_plot() {
 #[test]
 fn halves_that_were_cut_off_become_one_overlay_again() {
     let args = ["--experiment", "partition", "--nodes", "60", "--seeds", "1", "--json"];
-    let report: Value = serde_json::from_slice(&overlay(&args).stdout).expect("one line of JSON");
+    let report = overlay(&args).json();
     assert!(value(&report, "islands", "60") >= 2.0, "nobody heard the other half: {report}");
     assert!(value(&report, "together", "0") <= 30.0, "{report}");
     assert!((value(&report, "reached", "0") - 100.0).abs() < f64::EPSILON, "{report}");
@@ -76,9 +69,6 @@ fn mistakes_are_explained() {
         (&["--experiment", "degree", "--svg", "/dev/null/plots"], "folder for plots /dev/null/plots"),
     ];
     for (args, what) in mistakes {
-        let output = overlay(args);
-        assert_eq!(output.status.code(), Some(2), "{args:?}");
-        assert!(text(&output.stderr).contains(what), "{args:?}: {}", text(&output.stderr));
-        assert_eq!(text(&output.stdout), "");
+        assert_eq!(overlay(args).fails(2, &[what]).stdout, "");
     }
 }

@@ -3,7 +3,7 @@
 use ovid::agent::{Peer, Port, Session, Why};
 use ovid::sim::{CommandOutcome, Delay};
 
-use crate::probe::{Event, NOTHING, UNREADABLE, caught, command, events, ms, wait, world};
+use crate::sim::probe::{Event, NOTHING, UNREADABLE, caught, command, events, ms, wait, world};
 
 const A: Peer = Peer(0);
 const B: Peer = Peer(1);

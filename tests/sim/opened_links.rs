@@ -3,7 +3,7 @@
 use ovid::agent::{Peer, Session, Why};
 use ovid::sim::{Carrier, FailureModel, World};
 
-use crate::probe::{Event, NOTHING, Probe, apart, caught, command, events, ms, wait};
+use crate::sim::probe::{Event, NOTHING, Probe, apart, caught, command, events, ms, wait};
 
 const A: Peer = Peer(0);
 const B: Peer = Peer(1);

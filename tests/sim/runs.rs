@@ -9,7 +9,7 @@ use ovid::sim::{
 };
 use ovid::trace::{Event, What};
 
-use crate::traffic::{self, Flaw};
+use crate::sim::traffic::{self, Flaw};
 
 fn scenario(name: &str) -> Box<dyn Scenario> {
     scenarios().into_iter().find(|scenario| scenario.name() == name).expect("known")

@@ -1,22 +1,13 @@
 //! The command line of `ovid trace`.
 
 use std::path::Path;
-use std::process::{Command, Output};
 
-use crate::chatroom;
+use crate::support::{Finished, Run, ovid, temp_dir};
+use crate::trace::chatroom;
 
-/// Calls `ovid trace` in a folder.
-fn trace(folder: &Path, words: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_ovid"))
-        .arg("trace")
-        .args(words)
-        .current_dir(folder)
-        .output()
-        .expect("it runs")
-}
-
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8(bytes.to_vec()).expect("text")
+/// Runs `ovid trace` in a folder.
+fn trace(folder: &Path, words: &[&str]) -> Finished {
+    ovid(&["trace"]).args(words).current_dir(folder).run()
 }
 
 /// Writes one file for each server, as real servers do: the clock of each begins with its process.
@@ -38,26 +29,22 @@ fn write_traces(folder: &Path) -> usize {
 
 #[test]
 fn traces_of_several_servers_become_one() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = temp_dir();
     let count = write_traces(folder.path());
     let stats = trace(folder.path(), &["stats", "."]);
-    assert!(
-        text(&stats.stdout).starts_with(&format!("{count} events at 3 servers in 1.")),
-        "{}",
-        text(&stats.stdout)
-    );
+    assert!(stats.stdout.starts_with(&format!("{count} events at 3 servers in 1.")), "{stats}");
 
     let html = trace(
         folder.path(),
         &["html", "server-0.jsonl", "server-1.jsonl", "server-2.jsonl", "-o", "run.html"],
     );
-    assert!(html.status.success() && html.stdout.is_empty() && html.stderr.is_empty(), "{html:?}");
+    assert!(html.is_ok() && html.stdout.is_empty() && html.stderr.is_empty(), "{html:?}");
     let page = std::fs::read_to_string(folder.path().join("run.html")).expect("written");
     assert!(
         page.starts_with("<!DOCTYPE html>") && page.contains("\"title\":\"server-0, server-1, server-2\"")
     );
 
-    let log = text(&trace(folder.path(), &["shiviz", "."]).stdout);
+    let log = trace(folder.path(), &["shiviz", "."]).stdout;
     let lines: Vec<&str> = log.lines().collect();
     assert_eq!(lines[..2], ["(?<event>.*)\\n(?<host>\\S+) (?<clock>\\{.*\\})", ""]);
     let drops = log.matches("is lost").count();
@@ -76,38 +63,35 @@ fn traces_of_several_servers_become_one() {
 
 #[test]
 fn mistakes_are_reported_with_their_position() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = temp_dir();
     write_traces(folder.path());
     let cut = folder.path().join("server-1.jsonl");
     let whole = std::fs::read_to_string(&cut).expect("written");
     std::fs::write(&cut, &whole[..whole.len() - 9]).expect("written");
     let stats = trace(folder.path(), &["stats", "."]);
-    assert!(stats.status.success());
+    assert!(stats.is_ok());
     let line = whole.lines().count();
     assert_eq!(
-        text(&stats.stderr),
+        stats.stderr,
         format!("ovid: ./server-1.jsonl:{line}: the last line is cut off; it was left out\n")
     );
 
     std::fs::write(&cut, "hello\n").expect("written");
     let html = trace(folder.path(), &["html", ".", "-o", "run.html"]);
-    assert_eq!(html.status.code(), Some(2));
-    assert!(
-        text(&html.stderr).starts_with("ovid: ./server-1.jsonl:1: this is no event of a trace: "),
-        "{html:?}"
-    );
+    assert_eq!(html.code, Some(2));
+    assert!(html.stderr.starts_with("ovid: ./server-1.jsonl:1: this is no event of a trace: "), "{html:?}");
     assert!(!folder.path().join("run.html").exists(), "nothing half done is left");
 
     let html = trace(folder.path(), &["html", "server-0.jsonl", "-o", "no/such/folder.html"]);
-    assert!(text(&html.stderr).starts_with("ovid: cannot write no/such/folder.html: "), "{html:?}");
+    assert!(html.stderr.starts_with("ovid: cannot write no/such/folder.html: "), "{html:?}");
 }
 
 #[test]
 fn a_trace_is_the_same_however_it_was_saved() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = temp_dir();
     write_traces(folder.path());
     let name = folder.path().join("server-0.jsonl");
-    let stats = || text(&trace(folder.path(), &["stats", "server-0.jsonl"]).stdout);
+    let stats = || trace(folder.path(), &["stats", "server-0.jsonl"]).stdout;
     let (plain, expected) = (std::fs::read_to_string(&name).expect("written"), stats());
     assert!(expected.contains(" events at "), "{expected}");
     let windows = plain.replace('\n', "\r\n");

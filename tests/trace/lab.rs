@@ -2,7 +2,8 @@
 
 use ovid::trace::{Event, History, Trace, What, page};
 
-use crate::browser::browser;
+use crate::support::browser::browser;
+use crate::support::temp_dir;
 
 /// Ten seconds of a run with periodic `status` messages, in which server 1 gives a wrong answer.
 fn run() -> Vec<Event> {
@@ -38,7 +39,7 @@ fn run() -> Vec<Event> {
 #[test]
 fn the_page_opens_at_the_failure_and_hides_heartbeats() {
     let Some(mut browser) = browser() else { return };
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = temp_dir();
     let path = folder.path().join("page.html");
     let file = std::fs::File::create(&path).expect("a file");
     page::write(&History::of(Trace::new(run())), "a test", file).expect("written");

@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use ovid::trace::{Event, History, Trace, What, page};
 use tempfile::TempDir;
 
-use crate::browser::{Browser, browser};
-use crate::chatroom;
+use crate::support::browser::{Browser, browser};
+use crate::support::temp_dir;
+use crate::trace::chatroom;
 
 /// A history, and the browser that shows its page.
 struct Shown {
@@ -18,7 +19,7 @@ struct Shown {
 /// Shows a trace; `None` where there is no browser.
 fn show(events: Vec<Event>) -> Option<Shown> {
     let mut browser = browser()?;
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = temp_dir();
     let history = History::of(Trace::new(events));
     let place: PathBuf = folder.path().join("page.html");
     let file = std::fs::File::create(&place).expect("a file");

@@ -12,7 +12,7 @@ use self::database::{PASSWORD, Postgres};
 use super::client::{Client, Received, messages_of, texts};
 use super::nodes::Nodes;
 use super::shards::Chat;
-use crate::grid::{LIMIT, wait_until};
+use crate::support::{LIMIT, Run, wait_for, wait_until};
 
 const MESSAGES: &str = "SELECT count(*), max(number), bool_and(text = 'message ' || number) FROM messages";
 
@@ -25,9 +25,7 @@ fn search(client: &mut Client, words: &str) -> Vec<String> {
 
 fn wait_for_status(nodes: &Nodes, part: &str) {
     wait_until(&format!("the status has {part:?}"), || {
-        let output =
-            super::chat(&["status", "--nodes"]).arg(nodes.write()).output().expect("the binary runs");
-        let text = String::from_utf8_lossy(&output.stdout);
+        let text = super::chat(&["status", "--nodes"]).arg(nodes.write()).run().stdout;
         assert!(!text.contains(PASSWORD), "{text}");
         text.contains(part)
     });
@@ -103,12 +101,7 @@ fn the_archive_goes_on_when_a_chat_gets_shards_and_loses_the_front_that_writes()
     // The next writer reads from the shards what it has not seen.
     chat.boxes.wait_for_all_members(4);
     let shows_archive = |id: &u16| chat.boxes.control_session(*id).ask("status").contains(", archive ");
-    let mut writer = None;
-    wait_until("a front writes", || {
-        writer = (0..4).find(shows_archive);
-        writer.is_some()
-    });
-    let writer = writer.expect("just found");
+    let writer = wait_for("a front writes", || (0..4).find(shows_archive));
     postgres.crash();
     chat.boxes.kill(writer);
     Client::log_in(&at[usize::from(writer + 1) % 4], "ann", &[]).post_many("dan", 1531..=3000);

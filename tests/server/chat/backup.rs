@@ -4,9 +4,9 @@ use serde_json::json;
 
 use super::client::{Client, Received, texts};
 use super::nodes::Nodes;
-use crate::backups::seaweed::Seaweed;
-use crate::backups::{moment, ovid_in};
-use crate::grid::wait_until;
+use crate::server::backups::moment;
+use crate::server::backups::seaweed::Seaweed;
+use crate::support::{Run, ovid, wait_until};
 
 pub(crate) fn a_chat_comes_back_as_it_was_at_a_chosen_moment(store: &Seaweed) {
     let mut nodes = Nodes::new("east", 3);
@@ -14,7 +14,8 @@ pub(crate) fn a_chat_comes_back_as_it_was_at_a_chosen_moment(store: &Seaweed) {
     nodes.variables = store.variables();
     nodes.start_all();
     let folder = nodes.data(0).ancestors().nth(2).expect("that of the nodes file").to_owned();
-    let ovid = |arguments: &str| ovid_in(&folder, &store.variables(), arguments);
+    let ovid =
+        |words: &str| ovid(&[]).args(words.split(' ')).current_dir(&folder).envs(store.variables()).run();
     drop(Client::log_in(&nodes.at(1), "bob", &[]));
     let mut ann = Client::log_in(&nodes.at(0), "ann", &[]);
     wait_until("there is a backup", || ovid("backup list nodes.conf").is_ok());
@@ -26,11 +27,14 @@ pub(crate) fn a_chat_comes_back_as_it_was_at_a_chosen_moment(store: &Seaweed) {
     let at = moment();
     ann.post_all("bob", 4..=6);
     let verify = format!("backup verify nodes.conf --at {at}");
-    wait_until("it has that moment", || ovid(&verify).is_ok_and(|text| text.starts_with("east: ")));
+    wait_until("it has that moment", || {
+        let output = ovid(&verify);
+        output.is_ok() && output.stdout.starts_with("east: ")
+    });
 
     (0..3).for_each(|number| nodes.kill(number));
     std::fs::remove_dir_all(folder.join("data")).expect("removed");
-    ovid(&format!("backup restore nodes.conf --data data --at {at}")).expect("restored");
+    ovid(&format!("backup restore nodes.conf --data data --at {at}")).ok();
     nodes.start_all();
     Client::log_in(&nodes.at(2), "ann", &[]).post_all("bob", [4]);
     let (mut bob, mut received) = (Client::log_in(&nodes.at(2), "bob", &[]), Received::default());

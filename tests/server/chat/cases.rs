@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::client::{Client, Received, is_done, post, refusal, texts, user_route};
 use super::nodes::{Nodes, socket_at};
-use crate::grid::wait_until;
+use crate::support::{loopback_network, wait_for, wait_until};
 
 /// The line that a server logs when it becomes the leader.
 const BECAME_LEADER: &str = "log: became leader";
@@ -29,12 +29,7 @@ fn no_leader_is_elected_without_a_majority() {
     let mut nodes = Nodes::new("east", 5);
     nodes.start(0);
     nodes.start(1);
-    let mut client = None;
-    wait_until("the server accepts clients", || {
-        client = Client::connect(&nodes.at(0));
-        client.is_some()
-    });
-    let mut client = client.expect("just connected");
+    let mut client = wait_for("the server accepts clients", || Client::connect(&nodes.at(0)));
     let answer = client.ask(register("ann")).expect("the server lives");
     assert_eq!(refusal(&answer), Some(ErrorCode::Unknown));
     let socket = socket_at(Ipv4Addr::LOCALHOST, 0).expect("a port");
@@ -190,12 +185,9 @@ fn clients_are_distributed_round_robin_and_find_another_server() {
     let lost = nodes.at(gone);
     for (number, (at, client)) in clients.iter_mut().enumerate().filter(|(_, (at, _))| *at == lost) {
         while client.next().is_some() {}
-        let mut found = None;
-        wait_until("discovery names another server", || {
-            found = nodes.ask_for_server(&socket, "127.0.0.1");
-            found.as_ref().is_some_and(|found| *found != lost)
+        *at = wait_for("discovery names another server", || {
+            nodes.ask_for_server(&socket, "127.0.0.1").filter(|found| *found != lost)
         });
-        *at = found.expect("just found");
         *client = Client::log_in(at, &format!("user-{number}"), &[]);
     }
     let (_, first) = &mut clients[0];
@@ -216,13 +208,11 @@ fn discovery_also_answers_on_the_fixed_port_of_the_2017_class() {
     let mut nodes = Nodes::new("east", 1);
     nodes.start(0);
     let socket = socket_at(Ipv4Addr::LOCALHOST, 0).expect("a port");
-    let own = u8::try_from(std::process::id() % 200).expect("small");
-    let (ip, listening) = (0..=255)
-        .map(|last| Ipv4Addr::new(127, 8, own, last))
-        .find_map(|ip| Some((ip, socket_at(ip, 8888).ok()?)))
-        .expect("no other test takes all of them");
+    let [a, b, c] = loopback_network();
+    let ip = Ipv4Addr::new(a, b, c, 1);
+    let listening = socket_at(ip, 8888).expect("no other test uses this address");
     wait_until("the server answers", || nodes.ask_for_server(&socket, &ip.to_string()) == Some(nodes.at(0)));
-    assert_eq!(nodes.answer_on(&listening), Some(nodes.at(0)));
+    assert_eq!(wait_for("the fixed port gets the answer", || nodes.answer_on(&listening)), nodes.at(0));
 }
 
 /// 10,000 messages between clients on different servers are accepted, received in order and acknowledged. (`ovid bench chat` measures 100,000.)

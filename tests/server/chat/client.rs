@@ -11,7 +11,7 @@ use ovid::wire::proto::{
 };
 use prost::Message as _;
 
-use crate::grid::{LIMIT, wait_until};
+use crate::support::{LIMIT, wait_for, wait_until};
 
 /// A client's connection to a server.
 pub(crate) struct Client {
@@ -34,18 +34,14 @@ impl Client {
     /// Logs the user `name` in to a server, and registers the user if needed. Retries until it succeeds, as clients do after "busy" or "unknown".
     pub(crate) fn log_in(at: &str, name: &str, have: &[Position]) -> Self {
         let mut action = user::Action::Register;
-        let mut client = None;
-        wait_until(&format!("{name} is logged in at {at}"), || {
-            let Some(mut fresh) = Self::connect(at) else { return false };
-            let answer = fresh.ask(user_route(name, action, have.to_vec()));
-            if answer.as_ref().and_then(refusal) == Some(ErrorCode::NameTaken) {
+        wait_for(&format!("{name} is logged in at {at}"), || {
+            let mut client = Self::connect(at)?;
+            let answer = client.ask(user_route(name, action, have.to_vec()))?;
+            if refusal(&answer) == Some(ErrorCode::NameTaken) {
                 action = user::Action::Access;
             }
-            let is_in = answer.as_ref().is_some_and(is_done);
-            client = Some(fresh);
-            is_in
-        });
-        client.expect("just made")
+            is_done(&answer).then_some(client)
+        })
     }
 
     /// Sends a request and returns its id.

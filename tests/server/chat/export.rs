@@ -1,14 +1,12 @@
 //! Tests `ovid chat export` with a real server.
 
-use std::path::Path;
-use std::process::Output;
-
 use ovid::wire::proto::{Group, Message, Route, group, message, route, user};
 use serde_json::{Value, json};
 
 use super::chat;
 use super::client::{Client, is_done, user_route};
 use super::nodes::Nodes;
+use crate::support::{Finished, Run, temp_dir};
 
 /// Texts that a format for text could damage.
 const AWKWARD: [&str; 7] = [
@@ -43,16 +41,16 @@ fn ask(client: &mut Client, payload: route::Payload) {
     assert!(is_done(&answer), "{answer:?}");
 }
 
-pub(super) fn export(user: &str, arguments: &[&str]) -> Output {
-    let mut command = chat(&["export", "--format", "jsonl"]);
-    command.args(arguments).env("OVID_CHAT_PASSWORD", format!("password of {user}"));
-    command.output().expect("the binary runs")
+pub(super) fn export(user: &str, arguments: &[&str]) -> Finished {
+    chat(&["export", "--format", "jsonl"])
+        .args(arguments)
+        .env("OVID_CHAT_PASSWORD", format!("password of {user}"))
+        .run()
 }
 
 /// The lines of a successful export, without the first one.
-pub(super) fn lines(output: &Output) -> Vec<Value> {
-    let text = std::str::from_utf8(&output.stdout).expect("UTF-8");
-    assert!(output.status.success(), "{text}{}", String::from_utf8_lossy(&output.stderr));
+pub(super) fn lines(output: Finished) -> Vec<Value> {
+    let text = output.ok();
     let mut lines = text.lines().map(|line| serde_json::from_str::<Value>(line).expect("an object a line"));
     let head = lines.next().expect("a first line");
     assert_eq!(
@@ -86,21 +84,21 @@ fn an_export_has_everything_and_a_user_gets_their_part() {
     post(&mut carl, "tea", true, "I leave");
     ask(&mut carl, user_route("carl", user::Action::Delete, Vec::new()).payload.expect("a user"));
 
-    let [anns, bobs] = ["ann", "bob"].map(|user| lines(&export(user, &["--server", &at, "--user", user])));
+    let [anns, bobs] = ["ann", "bob"].map(|user| lines(export(user, &["--server", &at, "--user", user])));
     assert_eq!(texts(&anns, 1), written);
     assert_eq!(texts(&anns, 2), ["I leave"], "only what was written since");
     assert_eq!(texts(&bobs, 2), ["before ann came", "I leave"]);
     assert_eq!(bob.unread(), written.len() as u64 + 1, "an export does not count as reading");
     let wrong = export("bob", &["--server", &at, "--user", "ann"]);
-    assert!(!wrong.status.success() && wrong.stdout.is_empty());
-    assert!(String::from_utf8_lossy(&wrong.stderr).contains("WrongPassword"));
+    assert!(!wrong.is_ok() && wrong.stdout.is_empty());
+    assert!(wrong.stderr.contains("WrongPassword"));
 
     let data = nodes.data(0);
     let folder = data.to_str().expect("UTF-8");
     let busy = export("", &["--folder", folder]);
-    assert!(String::from_utf8_lossy(&busy.stderr).contains("stop it first"));
+    assert!(busy.stderr.contains("stop it first"));
     nodes.kill(0);
-    let all = lines(&export("", &["--folder", folder]));
+    let all = lines(export("", &["--folder", folder]));
     assert_eq!(texts(&all, 1), written);
     let group = all.iter().find(|line| line["kind"] == "group").expect("the group");
     let members = json!([{"name": "ann", "read": 1, "first": 2}, {"name": "bob", "read": 1}]);
@@ -113,7 +111,7 @@ fn an_export_has_everything_and_a_user_gets_their_part() {
     let end = json!({"type": "end", "users": 2, "conversations": 2, "messages": written.len() + 2});
     assert_eq!(all.last(), Some(&end));
     // The operator gives a user the same as the user gets. Only the operator sees the ids of users and who was deleted.
-    let mut part = lines(&export("", &["--folder", folder, "--user", "ann"]));
+    let mut part = lines(export("", &["--folder", folder, "--user", "ann"]));
     for line in &mut part {
         let hidden = if line["type"] == "user" { "id" } else { "deleted" };
         line.as_object_mut().expect("an object").remove(hidden);
@@ -124,17 +122,17 @@ fn an_export_has_everything_and_a_user_gets_their_part() {
 
 /// Checks that an export replaces no file unless told to.
 fn check_files(folder: &str) {
-    let place = tempfile::tempdir().expect("a folder");
+    let place = temp_dir();
     let file = place.path().join("chat.jsonl");
     let path = file.to_str().expect("UTF-8");
     std::fs::write(&file, "mine").expect("written");
     let kept = export("", &["--folder", folder, "--output", path]);
-    assert!(!kept.status.success() && String::from_utf8_lossy(&kept.stderr).contains("--force"));
+    assert!(!kept.is_ok() && kept.stderr.contains("--force"));
     assert_eq!(std::fs::read_to_string(&file).expect("there"), "mine");
-    assert!(export("", &["--folder", folder, "--output", path, "--force"]).status.success());
+    assert!(export("", &["--folder", folder, "--output", path, "--force"]).is_ok());
     assert!(std::fs::read_to_string(&file).expect("there").contains("\"type\":\"end\""));
-    if Path::new("/dev/full").exists() {
+    if cfg!(target_os = "linux") {
         let full = export("", &["--folder", folder, "--output", "/dev/full"]);
-        assert!(!full.status.success() && String::from_utf8_lossy(&full.stderr).contains("not complete"));
+        assert!(!full.is_ok() && full.stderr.contains("not complete"));
     }
 }

@@ -11,6 +11,7 @@ use super::client::{Client, is_done, user_route};
 use super::export::{export, lines};
 use super::nodes::Nodes;
 use super::shards::Chat;
+use crate::support::Run;
 
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/server/chat/export.jsonl");
 
@@ -21,9 +22,8 @@ fn import(nodes: &Nodes) -> Command {
 }
 
 fn expect(command: &mut Command, succeeds: bool, wanted: &str) {
-    let output = command.output().expect("the binary runs");
-    let said = String::from_utf8([output.stdout, output.stderr].concat()).expect("UTF-8");
-    assert!(output.status.success() == succeeds && said.contains(wanted), "{said}");
+    let output = command.run();
+    assert!(output.is_ok() == succeeds && output.to_string().contains(wanted), "{output}");
 }
 
 #[test]
@@ -41,7 +41,7 @@ fn an_import_is_exported_as_it_was_even_if_it_is_repeated_after_a_kill() {
     let text = fs::read_to_string(FILE).expect("there");
     let wanted: Vec<Value> =
         text.lines().skip(1).map(|line| serde_json::from_str(line).expect("JSON")).collect();
-    assert_eq!(lines(&export("", &["--folder", nodes.data(0).to_str().expect("UTF-8")])), wanted);
+    assert_eq!(lines(export("", &["--folder", nodes.data(0).to_str().expect("UTF-8")])), wanted);
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn a_chat_with_shards_takes_an_import_and_gives_it_back_at_any_box() {
     Client::log_in(&grown.at[0], "ann", &[]).post_all("bob", [1]);
     let mut import = chat(&["import", FILE, "--nodes", "grid.json", "--merge", "ann", "--merge", "bob"]);
     expect(import.current_dir(grown.boxes.folder()), true, "conversations: 6, messages: 8");
-    let of_bob = |at: &str| lines(&export("bob", &["--server", at, "--user", "bob"]));
+    let of_bob = |at: &str| lines(export("bob", &["--server", at, "--user", "bob"]));
     let before = of_bob(&grown.at[3]);
     assert_eq!(before.iter().filter(|line| line["type"] == "message").count(), 8, "{before:?}");
     grown.boxes.kill(0);

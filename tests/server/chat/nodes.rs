@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use ovid::wire::proto::network_discovery_packet::{Mode, Sender};
@@ -13,16 +13,17 @@ use prost::Message as _;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::grid::{Master, connect, free_ports, wait_for_exit, wait_until};
+use crate::server::replicated::wait_for_leader;
+use crate::support::{Master, Process, Run, free_ports, localhost, ovid, replace_file, temp_dir, wait_until};
 
 /// The secret that clusters and their clients share.
 pub(crate) const SECRET: &str = "sesame";
 
 /// The servers of a cluster.
 pub(crate) struct Nodes {
+    servers: Vec<Server>,
     folder: TempDir,
     tag: String,
-    servers: Vec<Server>,
     discovery: SocketAddr,
     /// Further fields of the nodes file.
     more: Value,
@@ -33,22 +34,22 @@ pub(crate) struct Nodes {
 struct Server {
     internal: u16,
     client: u16,
-    running: Option<Child>,
+    running: Option<Process>,
 }
 
 impl Nodes {
     /// A cluster of `count` servers on free ports. Starts none.
     pub(crate) fn new(tag: &str, count: u16) -> Self {
-        let folder = tempfile::tempdir().expect("a folder");
-        let (internal, client) = free_ports(count);
-        let server = |number| Server { internal: internal + number, client: client + number, running: None };
-        // A free UDP port.
-        let discovery = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|free| free.local_addr());
+        let folder = temp_dir();
+        // The control port of a server is in the upper range, so the other ports are all in the lower one.
+        let (base, _) = free_ports(2 * count + 1);
+        let server =
+            |number| Server { internal: base + number, client: base + count + number, running: None };
         Self {
             folder,
             tag: tag.to_owned(),
             servers: (0..count).map(server).collect(),
-            discovery: discovery.expect("a port"),
+            discovery: localhost(base + 2 * count),
             more: json!({}),
             variables: Vec::new(),
         }
@@ -80,9 +81,8 @@ impl Nodes {
         for (name, value) in self.more.as_object().expect("an object") {
             file[name] = value.clone();
         }
-        let [new, path] = ["new", "nodes.conf"].map(|name| self.folder.path().join(name));
-        // Replaced atomically, since another server may be reading it.
-        fs::write(&new, file.to_string()).and_then(|()| fs::rename(new, &path)).expect("written");
+        let path = self.folder.path().join("nodes.conf");
+        replace_file(&path, &file.to_string());
         path
     }
 
@@ -90,11 +90,11 @@ impl Nodes {
     pub(crate) fn start(&mut self, number: usize) {
         let nodes = self.write();
         let stderr = File::options().create(true).append(true).open(self.log_path(number));
-        let mut command = Command::new(env!("CARGO_BIN_EXE_ovid"));
-        command.args(["chat", "serve", "-v", "--id", &number.to_string(), "--nodes"]).arg(nodes);
+        let mut command = ovid(&["chat", "serve", "-v", "--id", &number.to_string()]);
+        command.arg("--nodes").arg(nodes);
         command.arg("--data").arg(self.folder.path().join("data")).envs(self.variables.clone());
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(stderr.expect("a file"));
-        self.servers[number].running = Some(command.spawn().expect("the binary runs"));
+        command.stdout(Stdio::null()).stderr(stderr.expect("a file"));
+        self.servers[number].running = Some(command.start());
     }
 
     pub(crate) fn start_all(&mut self) {
@@ -102,9 +102,7 @@ impl Nodes {
     }
 
     pub(crate) fn kill(&mut self, number: usize) {
-        let mut child = self.servers[number].running.take().expect("it was started");
-        child.kill().expect("it still runs");
-        wait_for_exit(&mut child);
+        self.servers[number].running.take().expect("it was started");
     }
 
     /// The data folder of a server.
@@ -141,22 +139,13 @@ impl Nodes {
         let running = self.running();
         let session = |number: &usize| {
             // The default control port of a server's box.
-            let port = self.servers[*number].internal + 10_000;
-            let mut session = Master::new(connect(SocketAddr::from((Ipv4Addr::LOCALHOST, port))));
+            let mut session = Master::connect(self.servers[*number].internal + 10_000);
             wait_until("the agent is there", || {
                 session.ask(&format!("attach chat-{number}")).starts_with("attached")
             });
             session
         };
-        let mut sessions: Vec<Master> = running.iter().map(session).collect();
-        let mut leader = None;
-        wait_until("all see one leader", || {
-            let mut seen = sessions.iter_mut().map(|session| leader_in(&session.ask("log status")));
-            let first = seen.next().flatten();
-            leader = first.filter(|first| running.contains(first) && seen.all(|other| other == Some(*first)));
-            leader.is_some()
-        });
-        leader.expect("just seen")
+        wait_for_leader(running.iter().map(session).collect(), "chat-", &running)
     }
 
     /// Sends a client's discovery request from this socket, and returns the server in the answer, if one comes soon.
@@ -192,10 +181,6 @@ impl Nodes {
 impl Drop for Nodes {
     #[expect(clippy::print_stderr, reason = "the logs of the servers help to explain a failed test")]
     fn drop(&mut self) {
-        for child in self.servers.iter_mut().filter_map(|server| server.running.as_mut()) {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
         if std::thread::panicking() {
             for number in 0..self.servers.len() {
                 let log = fs::read_to_string(self.log_path(number)).unwrap_or_default();
@@ -210,9 +195,4 @@ pub(crate) fn socket_at(ip: Ipv4Addr, port: u16) -> std::io::Result<UdpSocket> {
     let socket = UdpSocket::bind((ip, port))?;
     socket.set_read_timeout(Some(Duration::from_millis(100)))?;
     Ok(socket)
-}
-
-/// The number of the leader in an answer to `log status`.
-fn leader_in(status: &str) -> Option<usize> {
-    status.split_once(" leader=chat-")?.1.split(' ').next()?.parse().ok()
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use super::chat;
 use super::client::{Client, Received, post, texts};
-use crate::backups::{lose, ovid_in, wait_for_all_shards};
-use crate::boxes::Boxes;
-use crate::grid::{free_ports, wait_until};
+use crate::server::backups::{assert_refused, lose, wait_for_all_shards};
+use crate::server::boxes::Boxes;
+use crate::support::{Run, free_ports, wait_until};
 
 const FRIENDS: [&str; 4] = ["bob", "cyd", "dan", "eve"];
 
@@ -64,11 +64,8 @@ fn a_chat_gets_shards_loses_a_box_and_is_exported_whole() {
         Client::log_in(server, "bob", &[]);
     }
     grown.write(r#""shards": 2"#);
-    let refused = grown.boxes.ovid(&["reload", "grid.json"]);
-    assert!(
-        String::from_utf8_lossy(&refused.stdout).contains("has 3 shards, and cannot have fewer"),
-        "{refused:?}"
-    );
+    let refused = grown.boxes.ovid("grid reload grid.json");
+    assert!(refused.stdout.contains("has 3 shards, and cannot have fewer"), "{refused:?}");
     grown.write(r#""shards": 3"#);
     let boxes = &mut grown.boxes;
     boxes.wait_for_all_members(4);
@@ -84,7 +81,7 @@ fn a_chat_gets_shards_loses_a_box_and_is_exported_whole() {
     }
     let export = |folders: &[PathBuf]| {
         let folders = folders.iter().map(|folder| format!("--folder={}", folder.display()));
-        chat(&["export"]).args(folders).output().expect("the binary runs")
+        chat(&["export"]).args(folders).run()
     };
     // An export leaves out the last changes before a box has stopped: on a slow machine, even all of them.
     let mut pause = Duration::ZERO;
@@ -96,26 +93,22 @@ fn a_chat_gets_shards_loses_a_box_and_is_exported_whole() {
         std::thread::sleep(pause);
         boxes.kill(1);
         let whole = export(&[boxes.data_of(0), boxes.data_of(1)]);
-        String::from_utf8_lossy(&whole.stdout).matches(r#""type":"message""#).count() == 80
+        whole.stdout.matches(r#""type":"message""#).count() == 80
     });
     let logs = ["chat-1.store", "chat-1.s2.store"].map(|log| boxes.data_of(0).join(log));
     let partial = export(&[&logs[..], &[boxes.data_of(1).join("chat-2.store")]].concat());
-    assert!(
-        String::from_utf8_lossy(&partial.stderr).contains("shard 3 of the chat is missing"),
-        "{partial:?}"
-    );
+    assert!(partial.stderr.contains("shard 3 of the chat is missing"), "{partial:?}");
 }
 
 #[test]
 fn a_chat_that_got_shards_and_drained_a_box_comes_back_from_its_backup() {
     let mut grown = Chat::start(r#", "backup": {"to": "copies", "every_ms": 50}"#);
     let at = grown.at.clone();
-    let ovid = |boxes: &Boxes, arguments: &str| ovid_in(boxes.folder(), &[], arguments);
     for name in FRIENDS {
         Client::log_in(&at[1], name, &[]);
     }
     Client::log_in(&at[0], "ann", &[]).post_all("bob", 1..=5);
-    wait_until("there is a backup", || ovid(&grown.boxes, "backup list grid.json").is_ok());
+    wait_until("there is a backup", || grown.boxes.ovid("backup list grid.json").is_ok());
     grown.reload(r#""shards": 3"#);
     let mut ann = Client::log_in(&at[0], "ann", &[]);
     ann.post_all("cyd", 6..=10);
@@ -127,11 +120,10 @@ fn a_chat_that_got_shards_and_drained_a_box_comes_back_from_its_backup() {
 
     for fewer in [1, 2] {
         grown.write(&format!(r#""shards": {fewer}"#));
-        let refused = ovid(&grown.boxes, "backup verify grid.json").expect_err("refused");
-        assert!(refused.contains("it had 3 shards then"), "{refused}");
+        assert_refused(&grown.boxes.ovid("backup verify grid.json"), "it had 3 shards then");
     }
     grown.write(r#""shards": 3"#);
-    ovid(&grown.boxes, "backup restore grid.json").expect("restored");
+    grown.boxes.ovid("backup restore grid.json").ok();
     (0..4).for_each(|id| grown.boxes.start(id, &[]));
     for (friend, name) in (0..).zip(FRIENDS) {
         let (mut client, mut received) = (Client::log_in(&at[2], name, &[]), Received::default());

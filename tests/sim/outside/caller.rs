@@ -10,7 +10,7 @@ use ovid::agent::{
 use ovid::sim::{Carrier, Delay, Settings, World};
 use ovid::time::Time;
 
-use crate::probe::ms;
+use crate::sim::probe::ms;
 
 pub(super) const A: Peer = Peer(0);
 pub(super) const B: Peer = Peer(1);

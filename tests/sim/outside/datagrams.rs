@@ -6,7 +6,7 @@ use ovid::sim::{Carrier, Delay, Settings, World};
 use ovid::time::Time;
 
 use super::caller::{A, B, DATAGRAMS, apart, command, listen, new_events, wait};
-use crate::probe::ms;
+use crate::sim::probe::ms;
 
 #[test]
 fn datagrams_travel_alone_and_not_through_partitions() {

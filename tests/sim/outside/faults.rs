@@ -5,7 +5,7 @@ use ovid::sim::{ConnectionId, FailureModel};
 use super::caller::{
     A, B, Caller, apart, command, connected, dial, events, frames, later_events, new_events, send_many, wait,
 };
-use crate::probe::ms;
+use crate::sim::probe::ms;
 
 #[test]
 fn a_partition_holds_dials_up_until_it_heals_or_they_give_up() {

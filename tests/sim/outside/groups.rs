@@ -11,7 +11,7 @@ use ovid::sim::{Carrier, Settings, World};
 use ovid::time::Time;
 
 use super::caller::{A, B};
-use crate::probe::ms;
+use crate::sim::probe::ms;
 
 const C: Peer = Peer(2);
 const GROUP: &str = "239.1.2.3";

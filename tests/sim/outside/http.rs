@@ -12,7 +12,7 @@ use ovid::sim::{Carrier, Delay, FailureModel, HttpOutcome, RequestId, Settings, 
 use ovid::time::Time;
 
 use super::caller::A;
-use crate::probe::ms;
+use crate::sim::probe::ms;
 
 /// Answers as the path says, and records what it gets.
 #[derive(Debug)]

@@ -1,51 +1,49 @@
 //! A Postgres server of a test's own, on loopback.
 
+use std::fs;
 use std::os::unix::fs::chown;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
-use std::{env, fs};
+use std::process::{Command, Stdio};
 
 use postgres::{Client, NoTls, SimpleQueryMessage};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use tempfile::TempDir;
 
-use crate::grid::{free_ports, wait_until};
+use crate::support::{Process, Run, find_program, free_ports, ovid, skip, wait_until};
 
 pub(super) const PASSWORD: &str = "never-shown";
 
 pub(super) struct Postgres {
-    programs: PathBuf,
+    initdb: PathBuf,
     folder: TempDir,
     port: u16,
-    running: Option<(Child, Option<Client>)>,
+    running: Option<(Process, Option<Client>)>,
 }
 
 impl Postgres {
-    /// Starts an empty server; `None` if Postgres is not installed.
+    /// Starts an empty server. If Postgres is not installed, the test is skipped.
     pub(super) fn new() -> Option<Self> {
         // Debian keeps the programs of the server out of PATH.
         let debian = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-        let path = env::var_os("PATH").unwrap_or_default();
-        let mut folders = env::split_paths(&path).chain(debian.map(|version| version.path().join("bin")));
-        let Some(programs) = folders.find(|folder| folder.join("initdb").exists()) else {
-            assert!(env::var("CI").as_deref() != Ok("true"), "Postgres (initdb) is not installed");
-            println!("NOT RUN: Postgres (initdb) is not installed");
+        let mut debian = debian.map(|version| version.path().join("bin/initdb"));
+        let Some(initdb) = find_program(&["initdb"]).or_else(|| debian.find(|path| path.exists())) else {
+            skip("Postgres (initdb) is not installed");
             return None;
         };
         // The user of the server may have no access to the temporary folder of root.
         let folder = tempfile::tempdir_in("/tmp").expect("a folder");
-        let mut postgres = Self { programs, folder, port: free_ports(1).0, running: None };
+        let mut postgres = Self { initdb, folder, port: free_ports(1).0, running: None };
         let folder = postgres.folder.path();
         fs::write(folder.join("password"), PASSWORD).expect("written");
         for name in ["tls", "other"] {
-            succeed(Command::new(env!("CARGO_BIN_EXE_ovid")).args(["cert", "--out"]).arg(folder.join(name)));
+            ovid(&["cert", "--out"]).arg(folder.join(name)).run().ok();
         }
         for name in ["", "password", "tls", "tls/key.pem", "tls/certificate.pem"] {
             chown(folder.join(name), user(), user()).expect("the files are ours");
         }
         let options = "-D data -U chat -A scram-sha-256 --pwfile password -E UTF8 --no-locale --no-sync";
-        succeed(postgres.command("initdb").args(options.split(' ')));
+        postgres.command("initdb").args(options.split(' ')).run().ok();
         postgres.start();
         Some(postgres)
     }
@@ -64,8 +62,7 @@ impl Postgres {
         command.args(["-D", "data", "-F", "-l", "-h", "127.0.0.1", "-k", "", "-p", &self.port.to_string()]);
         command.args(["--ssl_cert_file=../tls/certificate.pem", "--ssl_key_file=../tls/key.pem"]);
         let url = self.url() + "?options=--search_path=ovid_chat";
-        let (_, client) =
-            self.running.insert((command.stderr(Stdio::null()).spawn().expect("it runs"), None));
+        let (_, client) = self.running.insert((command.stderr(Stdio::null()).start(), None));
         wait_until("Postgres accepts connections", || {
             *client = Client::connect(&url, NoTls).ok();
             client.is_some()
@@ -99,7 +96,7 @@ impl Postgres {
     }
 
     fn command(&self, program: &str) -> Command {
-        let mut command = Command::new(self.programs.join(program));
+        let mut command = Command::new(self.initdb.with_file_name(program));
         command.current_dir(self.folder.path()).env("LC_ALL", "C").stdin(Stdio::null());
         if let Some(user) = user() {
             command.uid(user).gid(user);
@@ -109,6 +106,7 @@ impl Postgres {
 }
 
 impl Drop for Postgres {
+    /// SIGKILL would leave the server's child processes and its shared memory behind.
     fn drop(&mut self) {
         self.crash();
     }
@@ -117,9 +115,4 @@ impl Drop for Postgres {
 /// Postgres does not run as root, so then it runs as `nobody`.
 fn user() -> Option<u32> {
     geteuid().is_root().then_some(65_534)
-}
-
-fn succeed(command: &mut Command) {
-    let output = command.output().expect("it runs");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }

@@ -2,21 +2,21 @@
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::Path;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use crossbeam_channel::Receiver;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-/// The time limit for an answer. It is reached only if something is wrong.
-const PATIENCE: Duration = Duration::from_secs(120);
+use super::{LIMIT, Process, Run, find_program, skip, temp_dir};
+
 const NAMES: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"];
 
 /// A browser with one page. Dropping this value ends it.
 pub(crate) struct Browser {
-    child: Child,
+    _process: Process,
     orders: File,
     answers: Receiver<Value>,
     asked: u64,
@@ -28,33 +28,23 @@ pub(crate) struct Browser {
     _folder: TempDir,
 }
 
-/// Starts a browser. If none is installed, prints that and returns `None`; fails if `CI` is `true`.
+/// Starts a browser. If none is installed, the test is skipped.
 pub(crate) fn browser() -> Option<Browser> {
-    if let Some(program) = find() {
-        return Some(Browser::start(&program));
+    let program = find_program(&NAMES);
+    if program.is_none() {
+        skip("Chromium is not installed");
     }
-    assert!(std::env::var("CI").as_deref() != Ok("true"), "no Chromium here; install the package chromium");
-    // Not with a macro: the test harness hides that output if the test passes.
-    let said = b"\nSKIPPED: no Chromium here, so nothing is known about the pages. Install chromium.\n";
-    std::io::stderr().write_all(said).expect("standard error is open");
-    None
-}
-
-fn find() -> Option<PathBuf> {
-    let folders = std::env::var_os("PATH")?;
-    let places = std::env::split_paths(&folders).flat_map(|folder| NAMES.map(|name| folder.join(name)));
-    places.into_iter().find(|place| place.is_file())
+    Some(Browser::start(&program?))
 }
 
 impl Browser {
     fn start(program: &Path) -> Self {
-        let folder = tempfile::tempdir().expect("a folder");
+        let folder = temp_dir();
         let (to_browser, from_browser) = (folder.path().join("to"), folder.path().join("from"));
-        let made = Command::new("mkfifo").args([&to_browser, &from_browser]).status().expect("mkfifo runs");
-        assert!(made.success());
+        Command::new("mkfifo").args([&to_browser, &from_browser]).run().ok();
         // Opened for reading and writing, so that neither side blocks until the other one opens it.
         let orders = File::options().read(true).write(true).open(&to_browser).expect("a pipe");
-        let child = Command::new("sh")
+        let process = Command::new("sh")
             .args(["-c", "exec 3<\"$1\" 4>\"$2\"; shift 2; exec \"$@\"", "sh"])
             .args([&to_browser, &from_browser])
             .arg(program)
@@ -65,8 +55,7 @@ impl Browser {
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
-            .spawn()
-            .expect("a shell");
+            .start();
         let (sender, answers) = crossbeam_channel::bounded(1024);
         std::thread::spawn(move || {
             let mut lines = BufReader::new(File::open(from_browser).expect("a pipe")).split(0);
@@ -78,7 +67,7 @@ impl Browser {
             }
         });
         let mut browser = Self {
-            child,
+            _process: process,
             orders,
             answers,
             asked: 0,
@@ -150,6 +139,13 @@ impl Browser {
         self.evaluate(expression).as_f64().unwrap_or_else(|| panic!("{expression} gives no number"))
     }
 
+    /// The text of an element as it is seen: empty if the element is hidden or missing.
+    pub(crate) fn text(&mut self, selector: &str) -> String {
+        let seen = "((element) => element?.checkVisibility() ? element.innerText : '')";
+        let text = self.evaluate(&format!("{seen}(document.querySelector({selector:?}))"));
+        text.as_str().expect("text").to_owned()
+    }
+
     /// Presses and releases the mouse at a place of the window.
     pub(crate) fn click(&mut self, x: f64, y: f64) {
         self.hover(x, y);
@@ -210,7 +206,7 @@ impl Browser {
     }
 
     fn next(&mut self) -> Value {
-        self.answers.recv_timeout(PATIENCE).expect("the browser lives and answers")
+        self.answers.recv_timeout(LIMIT).expect("the browser lives and answers")
     }
 }
 
@@ -219,7 +215,5 @@ impl Drop for Browser {
         // On request the browser ends its own processes. If it does not, it is killed.
         let _ = self.orders.write_all(b"{\"id\":0,\"method\":\"Browser.close\"}\0");
         while self.answers.recv_timeout(Duration::from_secs(5)).is_ok() {}
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }

@@ -1,6 +1,5 @@
 //! Tests of traces: the command, and the page in a real browser.
 
-mod browser;
 mod chatroom;
 mod command;
 mod lab;

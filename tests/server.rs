@@ -3,9 +3,6 @@
 mod agent_box;
 mod backups;
 mod boxes;
-#[path = "../trace/browser.rs"]
-#[expect(dead_code, reason = "the page of traces needs more of it")]
-mod browser;
 mod chaos;
 mod chat;
 mod chat_page;
@@ -15,7 +12,7 @@ mod disks;
 mod gen_hypar;
 mod gossip;
 mod gossip_page;
-mod grid;
+pub(crate) mod grid;
 #[cfg(target_os = "linux")]
 mod herd_original;
 mod http;
@@ -34,13 +31,15 @@ mod terminal;
 mod tls;
 
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
-use std::process::{Command, Stdio};
-use std::thread;
+use std::net::{TcpListener, TcpStream};
 
-use rustix::process::Signal;
+use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 
-use crate::grid::{Console, TestGrid, wait_for_exit, wait_until};
+use crate::server::grid::TestGrid;
+use crate::support::{Console, Master, Run, has_ipv6, localhost, ovid, wait_until};
+
+/// For tests in which no server falls silent: on a busy machine, a server can miss the default limit.
+const LONG_SILENCE: [&str; 2] = ["--silence-ms-max", "120000"];
 
 #[test]
 fn a_grid_broadcasts_detects_a_kill_and_accepts_the_restarted_server() {
@@ -95,7 +94,7 @@ fn a_crash_is_a_kill() {
 
 #[test]
 fn wrong_arguments_are_reported_in_one_line_with_status_2() {
-    let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("some port is free");
+    let taken = TcpListener::bind(localhost(0)).expect("some port is free");
     let taken_port = taken.local_addr().expect("bound").port().to_string();
     assert!(taken_port.parse::<u16>().expect("a port") >= 10_000);
     let free = TestGrid::new(2, &[]);
@@ -110,55 +109,40 @@ fn wrong_arguments_are_reported_in_one_line_with_status_2() {
         (&["0", "2", &port, "--link-base", &base, "--peer", "1=nowhere"], "nowhere"),
     ];
     for (arguments, expected) in cases {
-        let output = Command::new(env!("CARGO_BIN_EXE_ovid"))
-            .arg("server")
-            .args(arguments)
-            .output()
-            .expect("the binary runs");
-        let stderr = String::from_utf8(output.stderr).expect("UTF-8");
-        assert_eq!(output.status.code(), Some(2), "{arguments:?}: {stderr}");
-        assert!(stderr.lines().next().is_some_and(|line| line.contains(expected)), "{arguments:?}: {stderr}");
-        assert!(output.stdout.is_empty(), "{arguments:?}");
+        let output = ovid(&["server"]).args(arguments).run();
+        let first_line = output.fails(2, &[]).stderr.lines().next();
+        assert!(first_line.is_some_and(|line| line.contains(expected)), "{arguments:?}: {output}");
+        assert_eq!(output.stdout, "", "{arguments:?}");
     }
 }
 
 #[test]
 fn standard_input_is_a_master_and_a_server_survives_its_end() {
     let grid = TestGrid::new(1, &["--stdin"]);
-    let mut server =
-        grid.command(0).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("the binary runs");
-    let mut console = Console::new(server.stdin.take().expect("piped"), server.stdout.take().expect("piped"));
+    let (_server, mut console) = Console::start(&mut grid.command(0));
     assert_eq!(console.ask("alive"), "alive 0");
     writeln!(console.input, "broadcast typed").expect("taken");
     assert_eq!(console.ask("get"), "messages typed");
     drop(console);
     assert_eq!(grid.master(0).ask("get"), "messages typed");
-    server.kill().expect("it still runs");
-    wait_for_exit(&mut server);
 }
 
 #[test]
 fn a_child_process_does_not_read_standard_input_without_the_flag() {
     let grid = TestGrid::new(1, &[]);
-    let mut server =
-        grid.command(0).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("the binary runs");
-    server.stdin.take().expect("piped").write_all(b"broadcast stolen\n").expect("taken");
+    let (_server, mut console) = Console::start(&mut grid.command(0));
+    writeln!(console.input, "broadcast stolen").expect("taken");
+    drop(console);
     assert_eq!(grid.master(0).ask("get"), "messages ");
-    server.kill().expect("it still runs");
-    wait_for_exit(&mut server);
 }
 
 #[test]
 fn two_hundred_thousand_pipelined_broadcasts_arrive_everywhere_in_order() {
     const COUNT: u64 = 200_000;
-    let grid = TestGrid::linked(3, &[]);
-    let master = grid.master(0);
-    let mut stream = master.stream().try_clone().expect("a socket");
-    let writer = thread::spawn(move || {
-        let lines: Vec<String> = (0..COUNT).map(|number| format!("broadcast {number}\n")).collect();
-        stream.write_all(lines.concat().as_bytes()).expect("taken in time");
-    });
-    writer.join().expect("no panic");
+    let grid = TestGrid::linked(3, &LONG_SILENCE);
+    let mut master = grid.master(0);
+    let lines: Vec<String> = (0..COUNT).map(|number| format!("broadcast {number}")).collect();
+    master.send(&lines.join("\n"));
     let numbers: Vec<String> = (0..COUNT).map(|number| number.to_string()).collect();
     let expected = format!("messages {}", numbers.join(","));
     for id in 0..3 {
@@ -170,7 +154,7 @@ fn two_hundred_thousand_pipelined_broadcasts_arrive_everywhere_in_order() {
 
 #[test]
 fn a_server_that_knows_only_ping_and_msg_is_a_full_member() {
-    let mut grid = TestGrid::new(3, &[]);
+    let mut grid = TestGrid::new(3, &LONG_SILENCE);
     grid.start(0);
     grid.start(1);
     let mut links: Vec<TcpStream> = (0..2).map(|id| grid.connect_link(id)).collect();
@@ -199,10 +183,12 @@ fn a_server_that_knows_only_ping_and_msg_is_a_full_member() {
 
 #[test]
 fn idle_connections_and_slow_readers_do_not_affect_others() {
-    let grid = TestGrid::linked(2, &[]);
+    // The usual soft limit of 1024 open files is too low.
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+    let grid = TestGrid::linked(2, &LONG_SILENCE);
     let links: Vec<TcpStream> = (0..1000).map(|_| grid.connect_link(0)).collect();
-    let idle: Vec<TcpStream> =
-        (0..1000).map(|_| grid.master(0).stream().try_clone().expect("a socket")).collect();
+    let idle: Vec<Master> = (0..1000).map(|_| grid.master(0)).collect();
     let mut busy = grid.master(0);
     busy.send(&format!("broadcast {}", "x".repeat(500_000)));
     // One master requests far more than it reads, and another disconnects in the middle of a command.
@@ -253,7 +239,7 @@ fn a_grid_can_use_ipv6_and_given_peer_addresses() {
     // The peers' addresses are given explicitly.
     let peers = [format!("2=[::1]:{}", plain.link_base + 2), format!("0=[::1]:{}", plain.link_base)];
     let mut grid = TestGrid::new(3, &["--bind", "::1", "--peer", &peers[0], "--peer", &peers[1]]);
-    if TcpListener::bind("[::1]:0").is_err() {
+    if !has_ipv6() {
         return;
     }
     grid.link_base = plain.link_base;

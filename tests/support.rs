@@ -1,0 +1,70 @@
+//! Helpers for tests that run real processes: waiting, skipping, files, processes, ports and a browser.
+
+pub(crate) mod browser;
+mod net;
+mod process;
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use std::{env, fs, io, thread};
+
+use tempfile::TempDir;
+
+pub(crate) use self::net::{Master, connect, free_ports, has_ipv6, http, localhost, loopback_network};
+pub(crate) use self::process::{Console, Finished, OVID, Process, Run, in_own_process, ovid};
+
+/// The time limit of each wait. Only a failing test reaches it, even on a busy machine.
+pub(crate) const LIMIT: Duration = Duration::from_secs(120);
+
+/// Polls until `probe` returns a value.
+#[track_caller]
+#[expect(clippy::disallowed_methods, reason = "real processes are waited for in real time, with a limit")]
+pub(crate) fn wait_for<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
+    let start = Instant::now();
+    loop {
+        if let Some(value) = probe() {
+            return value;
+        }
+        assert!(start.elapsed() < LIMIT, "not within {LIMIT:?}: {what}");
+        // Backing off leaves the processor to the other tests.
+        thread::sleep((start.elapsed() / 10).clamp(Duration::from_millis(2), Duration::from_millis(100)));
+    }
+}
+
+/// Polls until a condition holds.
+#[track_caller]
+pub(crate) fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
+    wait_for(what, || holds().then_some(()));
+}
+
+/// Reports that the current test cannot run on this machine; the caller then returns. Fails the test if `CI` is set.
+#[track_caller]
+pub(crate) fn skip(why: &str) {
+    assert!(env::var_os("CI").is_none(), "no test is skipped when CI is set: {why}");
+    let line = format!("SKIPPED {}: {why}\n", thread::current().name().unwrap_or_default());
+    // The test harness captures `eprintln!`, but not direct writes.
+    io::stderr().write_all(line.as_bytes()).expect("standard error is open");
+}
+
+/// The first of these programs on `PATH`.
+pub(crate) fn find_program(names: &[&str]) -> Option<PathBuf> {
+    env::split_paths(&env::var_os("PATH")?)
+        .flat_map(|folder| names.iter().map(move |name| folder.join(name)))
+        .find(|path| path.is_file())
+}
+
+/// The root of the checkout.
+pub(crate) fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+}
+
+pub(crate) fn temp_dir() -> TempDir {
+    tempfile::tempdir().expect("a temporary folder")
+}
+
+/// Replaces a file atomically, so that a running process never reads a part of it.
+pub(crate) fn replace_file(path: &Path, text: &str) {
+    let new = path.with_extension("new");
+    fs::write(&new, text).and_then(|()| fs::rename(new, path)).expect("the file is replaced");
+}

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use ovid_testbed::cli::sim::SimArgs;
 use ovid_testbed::cli::sim::experiments::Suite;
-use ovid_testbed::cli::sim::units::{self, ALL, jobs, seeds};
+use ovid_testbed::cli::sim::units::{self, ALL, Done, jobs, seeds};
 use serde_json::json;
 
 use crate::sim::experiments::{self, Experiment, Setup};
@@ -43,28 +43,10 @@ fn show(experiment: &Experiment, setup: &Setup, args: &SimArgs, out: &mut dyn Wr
     let all = experiment.units(setup);
     let (samples, elapsed) =
         units::run(experiment.name, &all, jobs(args), |unit| experiment.run(setup, unit));
-    let report = experiment.report(setup, &samples);
-    if args.json {
-        let line = json!({
-            "experiment": experiment.name,
-            "members": setup.members,
-            "seed": setup.seed,
-            "seeds": setup.seeds,
-            "latency_us": u64::try_from(setup.latency.as_micros()).unwrap_or(u64::MAX),
-            "elapsed_ms": u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX),
-            "report": report,
-            "values": samples.values(),
-        });
-        writeln!(out, "{line}")?;
-        return Ok(());
-    }
-    let seeds = seeds(setup.seed, setup.seeds);
-    let latency = setup.latency.as_micros();
-    writeln!(
-        out,
-        "## {}\n\n{} members, {seeds}, latency {latency} µs.\n{report}",
-        experiment.name, setup.members
-    )?;
-    writeln!(out, "{} in {:.1} s\n", experiment.name, elapsed.as_secs_f64())?;
-    Ok(())
+    let done = Done { report: experiment.report(setup, &samples), samples, elapsed };
+    let latency_us = setup.latency.as_micros();
+    let fields = json!({"members": setup.members, "seeds": setup.seeds, "latency_us": latency_us});
+    let model =
+        format!("{} members, {}, latency {latency_us} µs.", setup.members, seeds(setup.seed, setup.seeds));
+    done.print(experiment.name, args, fields, &model, "", out)
 }

@@ -38,22 +38,9 @@ fn run(name: &str, args: &SimArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         experiments::all().into_iter().filter(|experiment| [experiment.name(), ALL].contains(&name))
     {
         let done = measure_experiment(experiment, &setup, jobs(args));
-        if args.json {
-            let line = json!({
-                "experiment": experiment.name(),
-                "nodes": setup.nodes,
-                "seed": setup.seed,
-                "seeds": setup.seeds,
-                "elapsed_ms": u64::try_from(done.elapsed.as_millis()).unwrap_or(u64::MAX),
-                "report": done.report,
-                "values": done.samples.values(),
-            });
-            writeln!(out, "{line}")?;
-        } else {
-            let seeds = seeds(setup.seed, setup.seeds);
-            writeln!(out, "## {}\n\n{} nodes, {seeds}.\n{}", experiment.name(), setup.nodes, done.report)?;
-            writeln!(out, "\n{} in {:.1} s\n", experiment.name(), done.elapsed.as_secs_f64())?;
-        }
+        let fields = json!({"nodes": setup.nodes, "seeds": setup.seeds});
+        let model = format!("{} nodes, {}.", setup.nodes, seeds(setup.seed, setup.seeds));
+        done.print(experiment.name(), args, fields, &model, "\n", out)?;
     }
     Ok(())
 }

@@ -2,8 +2,8 @@
 
 mod cost;
 
+use std::fmt::Write as _;
 use std::io::Write;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
@@ -39,17 +39,15 @@ fn run(name: &str, args: &SimArgs, mut out: &mut dyn Write) -> anyhow::Result<()
     if let Some(folder) = &args.experiments.svg {
         std::fs::create_dir_all(folder).with_context(|| format!("folder for plots {}", folder.display()))?;
     }
-    let show =
-        |what: &str, setup: &Setup, done: &Done, out: &mut dyn Write| show(what, args, setup, done, out);
     for experiment in experiments::all() {
         if [experiment.name(), ALL].contains(&name) {
             let setup = for_experiment(experiment, args, &setup);
-            show(experiment.name(), &setup, &measure_experiment(experiment, &setup, jobs), out)?;
+            show(experiment.name(), args, &setup, &measure_experiment(experiment, &setup, jobs), out)?;
         }
     }
     if [COST, ALL].contains(&name) {
         let setup = without_keep_alive(args, &setup);
-        show(COST, &setup, &cost::measure_all(&setup)?, out)?;
+        show(COST, args, &setup, &cost::measure_all(&setup)?, out)?;
     }
     Ok(())
 }
@@ -87,45 +85,23 @@ fn without_keep_alive(args: &SimArgs, setup: &Setup) -> Setup {
 }
 
 /// Prints the result of an experiment and writes its plots.
-fn show(
-    name: &str,
-    args: &SimArgs,
-    setup: &Setup,
-    done: &Done,
-    mut out: &mut dyn Write,
-) -> anyhow::Result<()> {
-    let plots: Vec<PathBuf> = match &args.experiments.svg {
-        Some(folder) => {
-            done.report.plots.iter().map(|plot| folder.join(format!("{}.svg", plot.name))).collect()
+fn show(name: &str, args: &SimArgs, setup: &Setup, done: &Done, out: &mut dyn Write) -> anyhow::Result<()> {
+    let (mut plots, mut footer) = (Vec::new(), "\n".to_owned());
+    if let Some(folder) = &args.experiments.svg {
+        for plot in &done.report.plots {
+            let path = folder.join(format!("{}.svg", plot.name));
+            std::fs::write(&path, plot.svg())
+                .with_context(|| format!("cannot write the plot {}", path.display()))?;
+            writeln!(footer, "plot: {}\n", path.display())?;
+            plots.push(path);
         }
-        None => Vec::new(),
-    };
-    for (plot, path) in done.report.plots.iter().zip(&plots) {
-        std::fs::write(path, plot.svg())
-            .with_context(|| format!("cannot write the plot {}", path.display()))?;
     }
-    if args.json {
-        let line = json!({
-            "experiment": name,
-            "nodes": setup.nodes,
-            "seed": setup.seed,
-            "seeds": setup.seeds,
-            "failure_model": setup.failure_model.name(),
-            "model": model(setup),
-            "elapsed_ms": u64::try_from(done.elapsed.as_millis()).unwrap_or(u64::MAX),
-            "report": done.report,
-            "values": done.samples.values(),
-            "plots": plots,
-        });
-        writeln!(out, "{line}")?;
-        return Ok(());
-    }
-    writeln!(out, "## {name}\n\n{}\n{}", model(setup), done.report)?;
-    for path in &plots {
-        writeln!(out, "\nplot: {}", Path::display(path))?;
-    }
-    writeln!(&mut out, "\n{} in {:.1} s\n", name, done.elapsed.as_secs_f64())?;
-    Ok(())
+    let model = model(setup);
+    let fields = json!({
+        "nodes": setup.nodes, "seeds": setup.seeds, "failure_model": setup.failure_model.name(),
+        "model": model, "plots": plots,
+    });
+    done.print(name, args, fields, &model, &footer, out)
 }
 
 /// All parameters that the results depend on.

@@ -1,6 +1,7 @@
 //! Runs the independent parts of an experiment in parallel. The result does not depend on the number of threads.
 
 use std::collections::BTreeMap;
+use std::io::Write;
 use std::num::NonZero;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,6 +9,7 @@ use std::thread::{self, available_parallelism};
 use std::time::{Duration, Instant};
 
 use ovid_overlay::sim::experiments::{Experiment, Report, Sample, Samples, Setup, Unit};
+use serde_json::{Value, json};
 
 use super::{SimArgs, batch};
 
@@ -16,12 +18,37 @@ pub const ALL: &str = "all";
 
 /// The result of an experiment, and its duration.
 pub struct Done {
-    #[doc(hidden)]
     pub samples: Samples,
-    #[doc(hidden)]
     pub report: Report,
-    #[doc(hidden)]
     pub elapsed: Duration,
+}
+
+impl Done {
+    /// Prints the result of the experiment `name`. With `--json` its parameters are the object `fields`. Otherwise they
+    /// are the sentence `model`, and `footer` follows the report.
+    pub fn print(
+        &self,
+        name: &str,
+        args: &SimArgs,
+        mut fields: Value,
+        model: &str,
+        footer: &str,
+        out: &mut dyn Write,
+    ) -> anyhow::Result<()> {
+        let Self { samples, report, elapsed } = self;
+        if args.json {
+            fields["experiment"] = json!(name);
+            fields["seed"] = json!(args.seed);
+            fields["elapsed_ms"] = json!(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX));
+            fields["report"] = json!(report);
+            fields["values"] = json!(samples.values());
+            writeln!(out, "{fields}")?;
+        } else {
+            let seconds = elapsed.as_secs_f64();
+            writeln!(out, "## {name}\n\n{model}\n{report}\n{footer}{name} in {seconds:.1} s\n")?;
+        }
+        Ok(())
+    }
 }
 
 pub fn measure_experiment(experiment: &dyn Experiment, setup: &Setup, jobs: usize) -> Done {

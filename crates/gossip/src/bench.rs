@@ -13,11 +13,10 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::bail;
 use ovid_testbed::bench::groups::{Folder, Group};
 use ovid_testbed::bench::namespace::{bytes_sent, ip_of};
 use ovid_testbed::bench::report::{Progress, Report, spread};
-use ovid_testbed::bench::{Setup, require};
+use ovid_testbed::bench::{Setup, require, wait_for};
 use serde_json::json;
 
 /// What is measured.
@@ -297,13 +296,7 @@ impl Overlay {
         what: &str,
         mut holds: impl FnMut(&mut Self) -> anyhow::Result<bool>,
     ) -> anyhow::Result<()> {
-        let begun = Instant::now();
-        while !holds(self)? {
-            if begun.elapsed() > LIMIT {
-                bail!("{}: not all members have noticed the {what} within {LIMIT:?}", self.program.name());
-            }
-            thread::sleep(POLL);
-        }
-        Ok(())
+        let what = format!("all members of {} to notice the {what}", self.program.name());
+        wait_for(&what, LIMIT, POLL, || holds(self))
     }
 }

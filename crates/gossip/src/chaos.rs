@@ -18,8 +18,8 @@ pub mod programs;
 pub mod timeline;
 
 use std::sync::Arc;
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{fs, thread};
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
@@ -29,7 +29,7 @@ use ovid_testbed::chaos::faults::FaultKind;
 use ovid_testbed::chaos::members::hosts::Hosts;
 use ovid_testbed::chaos::members::journal::Journal;
 use ovid_testbed::chaos::members::{Members, faults, on_each};
-use ovid_testbed::chaos::{Options, Progress};
+use ovid_testbed::chaos::{Options, Progress, create_folder};
 use serde::de::DeserializeOwned;
 
 use self::agreement::{Known, Truth, differences};
@@ -63,8 +63,7 @@ const PROGRAMS_SEED: u64 = 0x6055_1b00;
 
 /// Runs an overlay under faults. An error means that the run has no result.
 pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
-    fs::create_dir_all(&options.folder)
-        .with_context(|| format!("cannot make the folder {}", options.folder.display()))?;
+    create_folder(&options.folder)?;
     let journal = Arc::new(Journal::create(&options.folder)?);
     let ledger = Arc::new(Ledger::new(options.servers));
     let mut daemons = Members::new(options, &journal, Daemons::new(options.seed, &ledger))?;

@@ -14,12 +14,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use ovid_grid::http::request;
-use ovid_testbed::bench::groups::{Folder, Group};
+use ovid_testbed::bench::groups::{Folder, Group, start_quietly};
 use ovid_testbed::bench::namespace::{bytes_sent, ip_of};
 use ovid_testbed::bench::report::{Progress, Report, milliseconds, spread};
 use ovid_testbed::bench::stats::{as_f64, median, percentile, sorted};
 use ovid_testbed::bench::usage::Usage;
-use ovid_testbed::bench::{Setup, require};
+use ovid_testbed::bench::{Setup, require, wait_for};
 use serde_json::json;
 
 use self::people::Person;
@@ -243,8 +243,7 @@ impl Nodes {
         if node > 0 {
             command.args(["--join", &ip_of(0)]);
         }
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
-        self.groups.push(Group::start(&mut command)?);
+        self.groups.push(start_quietly(&mut command, log)?);
         wait("the node to answer", || Ok(self::command(node, "groups").is_ok()))
     }
 }
@@ -273,21 +272,12 @@ fn start_ngircd(program: &Path, folder: &Path) -> anyhow::Result<Group> {
         folder.join("ngircd.pid").display()
     );
     fs::write(&file, text)?;
-    let mut command = Command::new(program);
-    command.arg("--nodaemon").arg("--config").arg(&file);
-    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    let group = Group::start(&mut command)?;
+    let group =
+        start_quietly(Command::new(program).args(["--nodaemon", "--config"]).arg(&file), Stdio::null())?;
     wait("ngIRCd to answer", || Ok(std::net::TcpStream::connect((ip.as_str(), 6667)).is_ok()))?;
     Ok(group)
 }
 
-fn wait(what: &str, mut holds: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
-    let begun = Instant::now();
-    while !holds()? {
-        if begun.elapsed() > LIMIT {
-            bail!("waited for {what} for {LIMIT:?}");
-        }
-        thread::sleep(POLL);
-    }
-    Ok(())
+fn wait(what: &str, holds: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
+    wait_for(what, LIMIT, POLL, holds)
 }

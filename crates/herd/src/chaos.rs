@@ -28,7 +28,7 @@ use ovid_agent::rng::Rng;
 use ovid_testbed::chaos::faults::FaultKind;
 use ovid_testbed::chaos::members::journal::Journal;
 use ovid_testbed::chaos::members::{Members, faults, name_of, on_each};
-use ovid_testbed::chaos::{Options, Progress};
+use ovid_testbed::chaos::{Options, Progress, create_folder};
 
 use self::findings::Findings;
 use self::groups::{Group, Kind};
@@ -65,8 +65,7 @@ const PEOPLE_SEED: u64 = 0x4e2d_0001;
 
 /// Runs nodes under faults. An error means that the run has no result.
 pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
-    fs::create_dir_all(&options.folder)
-        .with_context(|| format!("cannot make the folder {}", options.folder.display()))?;
+    create_folder(&options.folder)?;
     let journal = Arc::new(Journal::create(&options.folder)?);
     let mut members = Members::new(options, &journal, Nodes::new(&options.folder))?;
     progress(Duration::ZERO, "the nodes start");

@@ -38,7 +38,7 @@ use self::disk::Disk;
 pub(crate) use self::disk::later_records;
 use self::leadership::Leadership;
 use self::nats::{Connection, Monitors};
-pub use self::nats::{Login, can_sync};
+pub use self::nats::{Login, can_sync, protocol};
 pub use self::peers::Message;
 use self::peers::Peers;
 use self::proposals::Proposals;

@@ -37,6 +37,8 @@ pub mod system;
 pub mod usage;
 pub mod verify;
 
+use std::time::{Duration, Instant};
+
 use system::{Ports, System};
 
 /// The options do not allow a measurement. Nothing has been started.
@@ -47,6 +49,21 @@ pub struct BadOption(String);
 /// Returns an error about the options unless the condition holds.
 pub fn require(is_met: bool, message: impl Into<String>) -> anyhow::Result<()> {
     if is_met { Ok(()) } else { Err(BadOption(message.into()).into()) }
+}
+
+/// Polls `holds` with a `pause` in between. Fails if it is still false after `limit`; the error names `what`.
+pub fn wait_for(
+    what: &str,
+    limit: Duration,
+    pause: Duration,
+    mut holds: impl FnMut() -> anyhow::Result<bool>,
+) -> anyhow::Result<()> {
+    let begun = Instant::now();
+    while !holds()? {
+        anyhow::ensure!(begun.elapsed() <= limit, "waited for {what} for {limit:?}");
+        std::thread::sleep(pause);
+    }
+    Ok(())
 }
 
 /// The options that all benches share.

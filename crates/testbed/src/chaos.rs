@@ -9,14 +9,17 @@
 
 pub mod engine;
 pub mod faults;
+mod injector;
 pub mod members;
 pub mod network;
 pub mod servers;
+pub mod workers;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::{Context, ensure};
 use ovid_server::config::CONTROL_PORT_ABOVE;
 
 use self::faults::FaultKind;
@@ -47,6 +50,21 @@ pub type Progress<'a> = dyn Fn(Duration, &str) + Sync + 'a;
 /// The control port of a box.
 pub fn control_of(on: SocketAddr) -> SocketAddr {
     SocketAddr::new(on.ip(), on.port() + CONTROL_PORT_ABOVE)
+}
+
+/// Fails unless `count` ports from `base_port` on, and their control ports, are valid port numbers.
+pub fn check_port_range(base_port: u16, count: usize) -> anyhow::Result<()> {
+    let base_port_max = u16::MAX - CONTROL_PORT_ABOVE - u16::try_from(count)?;
+    ensure!(
+        (1..=base_port_max).contains(&base_port),
+        "--base-port {base_port}: expected 1 to {base_port_max}, since {count} ports from there on are taken, and others {CONTROL_PORT_ABOVE} above"
+    );
+    Ok(())
+}
+
+/// Creates the folder of a run, unless it exists.
+pub fn create_folder(folder: &Path) -> anyhow::Result<()> {
+    std::fs::create_dir_all(folder).with_context(|| format!("cannot make the folder {}", folder.display()))
 }
 
 /// Whether `folder` contains files. The servers would continue with the data of an earlier run.

@@ -6,12 +6,11 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::{Context, ensure};
-use ovid_server::config::CONTROL_PORT_ABOVE;
+use anyhow::Context;
 use ovid_testbed::chaos::faults::FaultKind;
 use ovid_testbed::chaos::network::Network;
 use ovid_testbed::chaos::servers::{Disk, Launch, NetworkLinks, Servers};
-use ovid_testbed::chaos::{Options, control_of};
+use ovid_testbed::chaos::{Options, check_port_range, control_of, create_folder};
 use serde_json::{Value, json};
 
 use super::plan::TAGS;
@@ -50,8 +49,7 @@ impl Clusters {
             .transpose()?;
         let network = network.map(Arc::new);
         let addresses = AddressPlan { servers, base_port, has_namespaces: network.is_some(), shards };
-        fs::create_dir_all(&options.folder)
-            .with_context(|| format!("cannot make the folder {}", options.folder.display()))?;
+        create_folder(&options.folder)?;
         let mut clusters = Vec::new();
         for (cluster, tag) in TAGS.iter().enumerate().take(if shards.is_some() { 1 } else { TAGS.len() }) {
             let path = options.folder.join(format!("{tag}.json"));
@@ -196,11 +194,5 @@ impl AddressPlan {
 
 /// Fails if the servers need ports above the highest one.
 pub fn check_ports(servers: usize, base_port: u16) -> anyhow::Result<()> {
-    let ports = u16::try_from(2 * TAGS.len() * servers + TAGS.len())?;
-    let base_port_max = u16::MAX - CONTROL_PORT_ABOVE - ports;
-    ensure!(
-        (1..=base_port_max).contains(&base_port),
-        "--base-port {base_port}: expected 1 to {base_port_max}, since {ports} ports from there on are taken, and others {CONTROL_PORT_ABOVE} above"
-    );
-    Ok(())
+    check_port_range(base_port, 2 * TAGS.len() * servers + TAGS.len())
 }

@@ -4,7 +4,7 @@ use anyhow::ensure;
 use ovid_testbed::chaos::engine::Engine;
 use ovid_testbed::chaos::faults::FaultKind;
 use ovid_testbed::chaos::{Options, Progress};
-use ovid_testbed::cli::chaos::figures::{faults, ms, spread, spread_json};
+use ovid_testbed::cli::chaos::figures::{self, faults, ms, spread, spread_json};
 use ovid_testbed::cli::chaos::{ChaosArgs, Defaults, Outcome, Target, check_replicas};
 use serde_json::{Value, json};
 
@@ -98,11 +98,7 @@ fn lines(report: &Report, options: &Options) -> Vec<String> {
             silence.from.as_secs_f64()
         ),
     ];
-    lines.extend(violations.iter().map(|what| format!("WRONG: {what}")));
-    let shown = violations.len() as u64;
-    if counts.violations > shown {
-        lines.push(format!("and {} more", counts.violations - shown));
-    }
+    lines.extend(figures::violations(violations, counts.violations));
     if report.findings.is_clean() {
         lines.push("no accepted message was lost, duplicated, reordered or sent to a wrong receiver".into());
     }

@@ -3,16 +3,17 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread::{self, JoinHandle};
+use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::bail;
 use bytes::Bytes;
 use ovid_agent::rng::Rng;
 use ovid_grid::http::{HttpError, request};
 use ovid_testbed::chaos::members::hosts::Hosts;
 use ovid_testbed::chaos::members::journal::Journal;
 use ovid_testbed::chaos::members::name_of;
+use ovid_testbed::chaos::workers::Workers;
 use serde_json::{Value, json};
 
 use super::agreement::{Offer, Offers};
@@ -51,8 +52,7 @@ pub struct Counts {
 /// The running programs.
 #[derive(Debug)]
 pub struct Programs {
-    ending: Arc<AtomicBool>,
-    threads: Vec<JoinHandle<anyhow::Result<()>>>,
+    workers: Workers,
 }
 
 struct Program {
@@ -141,8 +141,7 @@ impl Programs {
         ledger: &Arc<Ledger>,
         (mut rng, rate): (Rng, u32),
     ) -> anyhow::Result<Self> {
-        let ending = Arc::new(AtomicBool::new(false));
-        let mut threads = Vec::new();
+        let mut workers = Workers::default();
         for member in 0..hosts.count() {
             let program = Program {
                 member,
@@ -153,20 +152,15 @@ impl Programs {
                 ids: BTreeSet::new(),
                 ids_made: 0,
             };
-            let is_ending = Arc::clone(&ending);
-            let thread = thread::Builder::new().name(format!("program {}", name_of(member)));
-            let thread = thread.spawn(move || program.run(rate, &is_ending));
-            threads.push(thread.context("cannot start the thread of a program")?);
+            workers
+                .spawn(&format!("program {}", name_of(member)), move |ending| program.run(rate, ending))?;
         }
-        Ok(Self { ending, threads })
+        Ok(Self { workers })
     }
 
     /// Lets all programs end after their last request.
     pub fn finish(self) -> anyhow::Result<()> {
-        self.ending.store(true, Ordering::Relaxed);
-        let ends: Vec<_> = self.threads.into_iter().map(JoinHandle::join).collect();
-        ends.into_iter()
-            .try_for_each(|end| end.map_err(|_| anyhow!("the thread of a program has panicked"))?)
+        self.workers.finish()
     }
 }
 
@@ -274,7 +268,7 @@ mod tests {
         let offer = |port| Some(Offer { port, health: Status::Passing });
         let change = |new, result| ledger.change(0, "web", new, || result);
         let offers = || ledger.offers(0)["web"].clone();
-        let no_answer = || Err(HttpError::NoAnswer(anyhow!("none")));
+        let no_answer = || Err(HttpError::NoAnswer(anyhow::anyhow!("none")));
         assert!(change(offer(1), Ok(())).expect("answered"));
         assert_eq!(offers(), [offer(1)]);
         assert!(!change(offer(2), no_answer()).expect("unknown"));

@@ -5,9 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use ovid_testbed::bench::Setup;
-use ovid_testbed::bench::namespace::enter_namespace;
-use ovid_testbed::cli::bench::OutputArgs;
+use ovid_testbed::cli::bench::run_in_namespace;
 
 use crate::bench::{Options, run};
 
@@ -43,10 +41,6 @@ enum GossipPeer {
 
 impl GossipArgs {
     pub fn run(self) -> anyhow::Result<ExitCode> {
-        enter_namespace()?;
-        let output = OutputArgs::with_default_ports(self.json);
-        let setup =
-            Setup { systems: Vec::new(), servers: self.members.clone(), repeats: 1, ports: output.ports() };
         let options = Options {
             members: self.members,
             kills: self.kills,
@@ -54,6 +48,6 @@ impl GossipArgs {
             idle: Duration::from_secs(self.seconds),
             serf: self.peer.map(|GossipPeer::Serf| self.peer_bin),
         };
-        output.finish(run(&options, &setup))
+        run_in_namespace(&options.members, self.json, |setup| run(&options, setup))
     }
 }

@@ -5,15 +5,12 @@ use ovid_testbed::chaos::engine::Engine;
 use ovid_testbed::chaos::faults::FaultKind;
 use ovid_testbed::chaos::members::{hosts, name_of};
 use ovid_testbed::chaos::{Options, Progress};
-use ovid_testbed::cli::chaos::figures::{faults, ms, spread, spread_json};
+use ovid_testbed::cli::chaos::figures::{faults, first_violations, ms, spread, spread_json};
 use ovid_testbed::cli::chaos::{ChaosArgs, Defaults, Outcome, Target, possible_faults};
 use serde_json::{Value, json};
 
 use crate::chaos::findings::{MISSING_MAX, Missing};
 use crate::chaos::{Report, run};
-
-/// The most violations that are shown as text. JSON has all of them.
-const SHOWN: usize = 20;
 
 /// The target of `ovid chaos --service gossip`.
 #[derive(Debug)]
@@ -108,10 +105,7 @@ fn lines(report: &Report, options: &Options) -> Vec<String> {
         ),
         format!("members called dead that had been reached for 10 s: {}", findings.false_deaths),
     ];
-    lines.extend(findings.violations.iter().take(SHOWN).map(|what| format!("WRONG: {what}")));
-    if findings.violations.len() > SHOWN {
-        lines.push(format!("and {} more", findings.violations.len() - SHOWN));
-    }
+    lines.extend(first_violations(&findings.violations));
     if let Some(agreed) = report.agreed {
         lines.push(format!("all daemons knew the truth {} ms after the last fault", ms(agreed)));
     }

@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::{self, JoinHandle};
+use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::bail;
 use ovid_agent::rng::{Probability, Rng};
 use ovid_grid::http::HttpError;
 use ovid_testbed::chaos::members::journal::Journal;
 use ovid_testbed::chaos::members::name_of;
+use ovid_testbed::chaos::workers::Workers;
 
 use super::groups::{Group, Kind};
 use super::ledger::{Ledger, Listing, Post, numbers_of, text_of};
@@ -18,8 +19,7 @@ use super::nodes::{Node, is_for_now};
 /// The people while they write.
 #[derive(Debug)]
 pub struct People {
-    ending: Arc<AtomicBool>,
-    threads: Vec<JoinHandle<anyhow::Result<()>>>,
+    workers: Workers,
 }
 
 /// What everybody needs.
@@ -49,29 +49,19 @@ impl People {
         around: &Surroundings,
         (mut rng, rate): (Rng, u32),
     ) -> anyhow::Result<Self> {
-        let ending = Arc::new(AtomicBool::new(false));
-        let mut threads = Vec::new();
+        let mut workers = Workers::default();
         for (member, node) in nodes.into_iter().enumerate() {
-            let (around, is_ending) = (around.clone(), Arc::clone(&ending));
-            let (page, page_around) = (node.clone(), around.clone());
-            let person = Person { member, node, around, rng: rng.fork() };
-            let thread = thread::Builder::new().name(format!("person {}", name_of(member)));
-            let thread = thread.spawn(move || person.run(rate, &is_ending));
-            threads.push(thread.context("cannot start the thread of a person")?);
-            let is_ending = Arc::clone(&ending);
-            let thread = thread::Builder::new().name(format!("page {}", name_of(member)));
-            let thread = thread.spawn(move || watch(member, &page, &page_around, &is_ending));
-            threads.push(thread.context("cannot start the thread of a page")?);
+            let (name, around) = (name_of(member), around.clone());
+            let person = Person { member, node: node.clone(), around: around.clone(), rng: rng.fork() };
+            workers.spawn(&format!("person {name}"), move |ending| person.run(rate, ending))?;
+            workers.spawn(&format!("page {name}"), move |ending| watch(member, &node, &around, ending))?;
         }
-        Ok(Self { ending, threads })
+        Ok(Self { workers })
     }
 
     /// Lets everybody end after the last request.
     pub fn finish(self) -> anyhow::Result<()> {
-        self.ending.store(true, Ordering::Relaxed);
-        let ends: Vec<_> = self.threads.into_iter().map(JoinHandle::join).collect();
-        ends.into_iter()
-            .try_for_each(|end| end.map_err(|_| anyhow!("the thread of a person has panicked"))?)
+        self.workers.finish()
     }
 }
 

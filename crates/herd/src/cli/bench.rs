@@ -5,9 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use ovid_testbed::bench::Setup;
-use ovid_testbed::bench::namespace::enter_namespace;
-use ovid_testbed::cli::bench::OutputArgs;
+use ovid_testbed::cli::bench::run_in_namespace;
 
 use crate::bench::{Options, run};
 
@@ -49,10 +47,6 @@ enum HerdPeer {
 
 impl HerdArgs {
     pub fn run(self) -> anyhow::Result<ExitCode> {
-        enter_namespace()?;
-        let output = OutputArgs::with_default_ports(self.json);
-        let setup =
-            Setup { systems: Vec::new(), servers: self.nodes.clone(), repeats: 1, ports: output.ports() };
         let options = Options {
             nodes: self.nodes,
             messages: self.messages,
@@ -62,6 +56,6 @@ impl HerdArgs {
             idle: Duration::from_secs(self.seconds),
             ngircd: self.peer.map(|HerdPeer::Ngircd| self.peer_bin),
         };
-        output.finish(run(&options, &setup))
+        run_in_namespace(&options.nodes, self.json, |setup| run(&options, setup))
     }
 }

@@ -5,14 +5,11 @@ use ovid_testbed::chaos::engine::Engine;
 use ovid_testbed::chaos::faults::FaultKind;
 use ovid_testbed::chaos::members::hosts;
 use ovid_testbed::chaos::{Options, Progress};
-use ovid_testbed::cli::chaos::figures::{faults, ms, spread, spread_json};
+use ovid_testbed::cli::chaos::figures::{faults, first_violations, ms, spread, spread_json};
 use ovid_testbed::cli::chaos::{ChaosArgs, Defaults, Outcome, Target, possible_faults};
 use serde_json::{Value, json};
 
 use crate::chaos::{Report, SETTLE_LIMIT, run};
-
-/// The most violations that are shown as text. JSON has all of them.
-const SHOWN: usize = 20;
 
 /// The target of `ovid chaos --service herd`.
 #[derive(Debug)]
@@ -78,10 +75,7 @@ fn lines(report: &Report, options: &Options) -> Vec<String> {
         format!("accepted messages that only wiped nodes had: {}", findings.wiped),
         format!("answers shown before a message that was out of reach for 30 s: {}", findings.forced),
     ];
-    lines.extend(findings.violations.iter().take(SHOWN).map(|what| format!("WRONG: {what}")));
-    if findings.violations.len() > SHOWN {
-        lines.push(format!("and {} more", findings.violations.len() - SHOWN));
-    }
+    lines.extend(first_violations(&findings.violations));
     lines.push(match report.agreed {
         Some(agreed) => {
             format!(

@@ -1,9 +1,8 @@
 //! The clients of the store. Each is a thread that sends commands to its own client agent, one at a time.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::{self, JoinHandle};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, ensure};
@@ -12,6 +11,7 @@ use ovid_agent::rng::Rng;
 use ovid_sim::linear::{RegisterInput, RegisterOutput};
 use ovid_testbed::bench::master::Master;
 use ovid_testbed::chaos::Options;
+use ovid_testbed::chaos::workers::Workers;
 
 use super::grid::Grid;
 use super::recorder::Event;
@@ -19,16 +19,14 @@ use super::recorder::Event;
 /// The threads of all clients.
 #[derive(Debug)]
 pub struct Clients {
-    ending: Arc<AtomicBool>,
-    threads: Vec<JoinHandle<anyhow::Result<()>>>,
+    workers: Workers,
 }
 
 impl Clients {
     /// Connects and starts all clients, which send their operations to `events`.
     pub fn start(grid: &Grid, options: &Options, events: &Sender<Event>) -> anyhow::Result<Self> {
-        let ending = Arc::new(AtomicBool::new(false));
         let mut seeds = Rng::new(options.seed ^ CLIENTS_SEED);
-        let mut threads = Vec::new();
+        let mut workers = Workers::default();
         for number in 0..options.clients {
             let session = attach(grid.clients_control(), &Grid::client_name(number))
                 .map_err(|error| grid.explain(error))?;
@@ -42,23 +40,14 @@ impl Clients {
                 written: 0,
                 events: events.clone(),
             };
-            let ending = Arc::clone(&ending);
-            let thread = thread::Builder::new()
-                .name(format!("client {number}"))
-                .spawn(move || client.work(&ending))
-                .context("cannot start a client's thread")?;
-            threads.push(thread);
+            workers.spawn(&format!("client {number}"), |ending| client.work(ending))?;
         }
-        Ok(Self { ending, threads })
+        Ok(Self { workers })
     }
 
     /// Ends all clients, after they have read every key once more.
     pub fn finish(self) -> anyhow::Result<()> {
-        self.ending.store(true, Ordering::Relaxed);
-        // Wait for all threads, even if one has failed.
-        let ends: Vec<_> = self.threads.into_iter().map(JoinHandle::join).collect();
-        ends.into_iter()
-            .try_for_each(|end| end.unwrap_or_else(|_| Err(anyhow!("a client's thread has panicked"))))
+        self.workers.finish()
     }
 }
 

@@ -1,20 +1,19 @@
 //! The processes of a run: the boxes of the store, and one box for all clients, which gets no faults.
 
 use std::ffi::OsString;
-use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use ovid_server::config::CONTROL_PORT_ABOVE;
 use ovid_testbed::bench::boxes::BoxesFile;
 use ovid_testbed::bench::groups::Group;
 use ovid_testbed::chaos::faults::FaultKind;
 use ovid_testbed::chaos::network::Network;
 use ovid_testbed::chaos::servers::{self, Disk, Launch, NetworkLinks, Servers, launch, own_program};
-use ovid_testbed::chaos::{Options, control_of};
+use ovid_testbed::chaos::{Options, control_of, create_folder};
 use serde_json::{Map, Value, json};
 
 use super::growth::Growth;
@@ -37,8 +36,7 @@ impl Grid {
         check_ports(options.servers, options.base_port)?;
         let network =
             options.kinds.contains(&FaultKind::Cut).then(|| Network::create(options.servers)).transpose()?;
-        fs::create_dir_all(&options.folder)
-            .with_context(|| format!("cannot make the folder {}", options.folder.display()))?;
+        create_folder(&options.folder)?;
         let mut grid = Self {
             folder: options.folder.clone(),
             base_port: options.base_port,

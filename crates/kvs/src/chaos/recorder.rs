@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, anyhow};
 use crossbeam_channel::{Receiver, Sender, bounded};
 use ovid_sim::linear::{CallId, History, Register, RegisterInput, RegisterOutput, Verdict};
-use ovid_testbed::bench::stats;
+use ovid_testbed::chaos::members::spread;
 
 /// The start or the end of an operation. A client sends it before the command and after the answer, so that the order in the channel is a possible order
 /// of the operations.
@@ -123,6 +123,7 @@ impl Operations {
             operations: (self.latencies.len() + self.open.len()) as u64 + self.unknown,
             unknown: self.unknown + self.open.len() as u64,
             keys: self.keys.len(),
+            latency: spread(&self.latencies),
             longest_silence: self.longest_silence,
             ..Findings::default()
         };
@@ -136,11 +137,6 @@ impl Operations {
                     history.output(call)
                 )),
             }
-        }
-        let sorted = stats::sorted(&self.latencies);
-        if !sorted.is_empty() {
-            findings.latency = [50.0, 99.0, 100.0]
-                .map(|percent| Duration::from_secs_f64(stats::percentile(&sorted, percent)));
         }
         findings
     }

@@ -3,7 +3,7 @@
 use ovid_testbed::chaos::engine::Engine;
 use ovid_testbed::chaos::faults::FaultKind;
 use ovid_testbed::chaos::{Options, Progress};
-use ovid_testbed::cli::chaos::figures::{faults, ms, spread, spread_json};
+use ovid_testbed::cli::chaos::figures::{faults, ms, spread, spread_json, violations};
 use ovid_testbed::cli::chaos::{ChaosArgs, Defaults, Outcome, Target, check_replicas};
 use serde_json::{Value, json};
 
@@ -76,7 +76,7 @@ fn lines(report: &Report, options: &Options) -> Vec<String> {
     lines.extend(
         findings.undecided.iter().map(|key| format!("undecided: the history of {key} is too long to check")),
     );
-    lines.extend(findings.violations.iter().map(|violation| format!("WRONG: {violation}")));
+    lines.extend(violations(&findings.violations, findings.violations.len() as u64));
     if findings.is_clean() {
         lines.push("linearizable, and no acknowledged write was lost".into());
     }

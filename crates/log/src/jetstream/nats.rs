@@ -4,7 +4,7 @@ pub(super) mod api;
 mod connection;
 mod login;
 mod monitors;
-mod protocol;
+pub mod protocol;
 
 pub(super) use self::connection::{Connection, ConnectionEvent};
 pub use self::login::Login;

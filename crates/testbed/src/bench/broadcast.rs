@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::feed::{feed, own_cpu};
 use super::fleet::Fleet;
-use super::groups::Group;
+use super::groups::start_quietly;
 use super::master::{ANSWER_LIMIT, Master};
 use super::report::{Progress, Report, spread};
 use super::sample::{Cell, Run};
@@ -298,8 +298,7 @@ fn feed_sink(loads: &[Vec<u8>], ports: Ports) -> anyhow::Result<f64> {
     let mut command = Command::new(std::env::current_exe()?);
     let port = ports.master(0)?;
     command.args(["bench", "node", "sink", "0", "1", &port.to_string()]);
-    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    let group = Group::start(&mut command)?;
+    let group = start_quietly(&mut command, Stdio::null())?;
     let deadline = Instant::now() + ANSWER_LIMIT;
     let connect = |_| loop {
         match Master::connect(port) {

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::fs::FileExt;
-use std::process::Stdio;
+use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use rustix::process::Signal;
 
-use super::groups::Group;
+use super::groups::{Group, start_quietly};
 use super::master::Master;
 use super::system::{Ports, System};
 use super::usage::{Memory, Usage, is_stopped};
@@ -46,10 +46,30 @@ pub struct Fleet {
     servers: Vec<Option<Server>>,
 }
 
+/// A server process whose standard error is kept for error messages.
 #[derive(Debug)]
-struct Server {
-    group: Group,
+pub(super) struct Server {
+    pub(super) group: Group,
     stderr: File,
+}
+
+impl Server {
+    pub(super) fn start(command: &mut Command) -> anyhow::Result<Self> {
+        let stderr = scratch_file().context("cannot make a file for the server's standard error")?;
+        Ok(Self { group: start_quietly(command, stderr.try_clone()?)?, stderr })
+    }
+
+    /// The end of its standard error, read without moving the offset that the process shares.
+    pub(super) fn tail(&self) -> String {
+        let offset = self
+            .stderr
+            .metadata()
+            .map_or(0, |metadata| metadata.len())
+            .saturating_sub(STDERR_BYTES_SHOWN as u64);
+        let mut bytes = vec![0; STDERR_BYTES_SHOWN];
+        let count = self.stderr.read_at(&mut bytes, offset).unwrap_or(0);
+        String::from_utf8_lossy(&bytes[..count]).into_owned()
+    }
 }
 
 impl Fleet {
@@ -77,10 +97,7 @@ impl Fleet {
 
     /// Starts one server.
     pub fn start(&mut self, id: usize) -> anyhow::Result<()> {
-        let stderr = scratch_file().context("cannot make a file for the server's standard error")?;
-        let mut command = self.system.command(id, self.n, self.ports)?;
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(stderr.try_clone()?);
-        self.servers[id] = Some(Server { group: Group::start(&mut command)?, stderr });
+        self.servers[id] = Some(Server::start(&mut self.system.command(id, self.n, self.ports)?)?);
         Ok(())
     }
 
@@ -157,7 +174,7 @@ impl Fleet {
             end = self.end_of(id);
         }
         let end = end.map(|end| format!(" {end}")).unwrap_or_default();
-        let output = self.servers[id].as_ref().map(|server| tail(&server.stderr)).unwrap_or_default();
+        let output = self.servers[id].as_ref().map(Server::tail).unwrap_or_default();
         let output = match output.trim_end() {
             "" => String::new(),
             output => format!("; the end of its standard error:\n{output}\nand the bench"),
@@ -222,19 +239,11 @@ fn becomes_free(port: u16) -> bool {
 }
 
 /// A file without a name, which exists as long as it is open.
-pub(super) fn scratch_file() -> std::io::Result<File> {
+fn scratch_file() -> std::io::Result<File> {
     static COUNTER: AtomicU64 = AtomicU64::new(0);
     let number = COUNTER.fetch_add(1, Ordering::Relaxed);
     let path = std::env::temp_dir().join(format!("ovid-bench-{}-{number}", std::process::id()));
     let file = File::options().read(true).append(true).create_new(true).open(&path)?;
     std::fs::remove_file(&path)?;
     Ok(file)
-}
-
-/// The last part of a file, read without moving the offset that the writing process shares.
-pub(super) fn tail(file: &File) -> String {
-    let length = file.metadata().map_or(0, |metadata| metadata.len());
-    let mut bytes = vec![0; STDERR_BYTES_SHOWN];
-    let count = file.read_at(&mut bytes, length.saturating_sub(STDERR_BYTES_SHOWN as u64)).unwrap_or(0);
-    String::from_utf8_lossy(&bytes[..count]).into_owned()
 }

@@ -4,7 +4,7 @@
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -97,6 +97,11 @@ impl Drop for Group {
         let _ = self.leader.wait();
         locked().retain(|&group| group != self.pgid);
     }
+}
+
+/// Starts a group without standard input and output.
+pub fn start_quietly(command: &mut Command, stderr: impl Into<Stdio>) -> anyhow::Result<Group> {
+    Group::start(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(stderr))
 }
 
 /// A new folder. It is removed with its contents when this is dropped, or when a signal ends the process.

@@ -4,10 +4,12 @@
 //! Core publish/subscribe is the broker at its fastest: it keeps nothing, and a subscriber that comes later has missed
 //! everything, while a grid keeps every message on every server. A delivery is a message frame that reached a client.
 
-use std::io::{self, Read, Write};
+pub(super) mod client;
+
+use std::io::{self, Read};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
@@ -16,8 +18,7 @@ use memchr::memchr;
 use mio::{Events, Interest, Poll, Token};
 
 use super::feed::{feed, own_cpu};
-use super::fleet::{scratch_file, tail};
-use super::groups::Group;
+use super::fleet::Server;
 use super::master::ANSWER_LIMIT;
 use super::sample::{Cell, Run};
 use super::usage::Usage;
@@ -31,7 +32,7 @@ pub(super) fn measure(program: &Path, cell: Cell, messages: u64) -> anyhow::Resu
     let broker = Broker::start(program)?;
     let outcome = broker.drive(cell, messages);
     outcome.map_err(|error| {
-        let output = tail(&broker.stderr);
+        let output = broker.server.tail();
         error.context(format!(
             "{} failed; the end of its standard error:\n{}\nand the bench",
             program.display(),
@@ -41,9 +42,8 @@ pub(super) fn measure(program: &Path, cell: Cell, messages: u64) -> anyhow::Resu
 }
 
 struct Broker {
-    group: Group,
+    server: Server,
     port: u16,
-    stderr: fs::File,
     configuration: PathBuf,
 }
 
@@ -56,21 +56,14 @@ impl Broker {
         let text = format!("host: 127.0.0.1\nport: {port}\nmax_pending: 2GB\nwrite_deadline: \"60s\"\n");
         fs::write(&configuration, text)
             .with_context(|| format!("cannot write {}", configuration.display()))?;
-        let stderr = scratch_file()?;
-        let mut command = Command::new(program);
-        command
-            .arg("--config")
-            .arg(&configuration)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(stderr.try_clone()?);
-        let group = Group::start(&mut command).map_err(|error| {
-            let _ = fs::remove_file(&configuration);
-            error.context(
-                "is nats-server installed? Debian's package has that name, and --peer-bin takes a path",
-            )
-        })?;
-        Ok(Self { group, port, stderr, configuration })
+        let server =
+            Server::start(Command::new(program).arg("--config").arg(&configuration)).map_err(|error| {
+                let _ = fs::remove_file(&configuration);
+                error.context(
+                    "is nats-server installed? Debian's package has that name, and --peer-bin takes a path",
+                )
+            })?;
+        Ok(Self { server, port, configuration })
     }
 
     fn drive(&self, cell: Cell, messages: u64) -> anyhow::Result<Run> {
@@ -83,8 +76,8 @@ impl Broker {
             .iter()
             .enumerate()
             .map(|(sender, &count)| load(sender, count, cell.bytes))
-            .collect();
-        let groups = [self.group.pgid()];
+            .collect::<io::Result<_>>()?;
+        let groups = [self.server.group.pgid()];
         let usage_before = Usage::of_groups(&groups).ok();
         let cpu_before = own_cpu();
         let start = Instant::now();
@@ -118,7 +111,7 @@ impl Broker {
             match TcpStream::connect((Ipv4Addr::LOCALHOST, self.port)) {
                 Ok(stream) => break stream,
                 Err(error) => {
-                    let end = self.group.leader_end();
+                    let end = self.server.group.leader_end();
                     anyhow::ensure!(
                         end.is_none(),
                         "the broker {} before it listened",
@@ -131,21 +124,7 @@ impl Broker {
         };
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(ANSWER_LIMIT))?;
-        let hello =
-            r#"CONNECT {"verbose":false,"pedantic":false,"tls_required":false,"echo":true,"protocol":1}"#;
-        stream.write_all(format!("{hello}\r\nSUB {SUBJECT} 1\r\nPING\r\n").as_bytes())?;
-        let mut output = Vec::new();
-        let mut byte = [0];
-        while !output.ends_with(b"PONG\r\n") {
-            // Byte by byte, so that nothing behind the answer is consumed; this happens once.
-            stream.read_exact(&mut byte).context("the broker does not answer a new client")?;
-            output.push(byte[0]);
-            anyhow::ensure!(
-                output.len() < 65_536,
-                "this is no nats-server: {}",
-                String::from_utf8_lossy(&output[..80])
-            );
-        }
+        client::subscribe(&mut stream, SUBJECT).context("the broker does not answer a new client")?;
         Ok(stream)
     }
 }
@@ -157,15 +136,14 @@ impl Drop for Broker {
 }
 
 /// What a client publishes.
-fn load(sender: usize, count: u64, bytes: usize) -> Vec<u8> {
-    let head = format!("PUB {SUBJECT} {bytes}\r\n");
-    let mut load = Vec::new();
+fn load(sender: usize, count: u64, bytes: usize) -> io::Result<Vec<u8>> {
+    let (mut load, mut message) = (Vec::new(), Vec::new());
     for number in 0..count {
-        load.extend_from_slice(head.as_bytes());
-        push_message(&mut load, sender, number, bytes);
-        load.extend_from_slice(b"\r\n");
+        message.clear();
+        push_message(&mut message, sender, number, bytes);
+        client::publish(&mut load, SUBJECT, &message)?;
     }
-    load
+    Ok(load)
 }
 
 /// Reads all clients in one thread until each has `total` messages. Returns when the last one came.
@@ -270,10 +248,7 @@ impl Frames {
             self.skip = bytes.with_context(|| format!("`{text}` has no length"))? + 2;
         } else {
             // A run is far shorter than the broker's interval of pings, so they need no answer.
-            anyhow::ensure!(
-                matches!(text, "PING" | "PONG" | "+OK") || text.starts_with("INFO "),
-                "the broker said `{text}`"
-            );
+            client::control_reply(&self.line)?;
         }
         self.line.clear();
         Ok(())

@@ -1,16 +1,17 @@
 //! Runs whose logs are on JetStream. Its three servers are killed and frozen by a schedule of their own, while the boxes have
 //! their faults.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::anyhow;
-use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
-use rustix::process::Signal;
+use crossbeam_channel::{Receiver, TryRecvError, bounded};
 
-use super::faults::{Fault, FaultKind, FaultSchedule, ScheduledFault};
+use super::faults::{FaultKind, FaultSchedule};
+use super::injector::Injector;
 use super::network::Network;
 use super::{Options, Progress};
 use crate::bench::log::NatsCluster;
@@ -20,7 +21,7 @@ use crate::bench::log::NatsCluster;
 pub struct Engine {
     program: Option<PathBuf>,
     cluster: Option<NatsCluster>,
-    faults: Vec<Fault>,
+    faults: BTreeMap<FaultKind, u64>,
 }
 
 impl Engine {
@@ -31,7 +32,7 @@ impl Engine {
 
     /// Ends the engine's servers, if it has any, and describes their version and their faults.
     pub fn finish(self) -> Option<String> {
-        let count = |kind| self.faults.iter().filter(|fault| fault.kind() == kind).count();
+        let count = |kind| self.faults.get(&kind).copied().unwrap_or(0);
         let (version, kills, freezes) =
             (&self.cluster.as_ref()?.version, count(FaultKind::Kill), count(FaultKind::Freeze));
         Some(format!(
@@ -73,36 +74,14 @@ impl Engine {
         let mut kinds = options.kinds.clone();
         kinds.retain(|kind| matches!(kind, FaultKind::Kill | FaultKind::Freeze));
         let Some(cluster) = self.cluster.as_mut().filter(|_| !kinds.is_empty()) else { return Ok(()) };
-        let (mut schedule, begun) =
-            (FaultSchedule::new(!options.seed, cluster.running.len(), &kinds), Instant::now());
-        let goes_on_after =
-            |time: Duration| ended.recv_timeout(time * SLOWER) == Err(RecvTimeoutError::Timeout);
-        loop {
-            let ScheduledFault { pause, fault, duration } = schedule.draw();
-            if !goes_on_after(pause) {
-                return cluster.check();
-            }
-            cluster.check()?;
-            progress(begun.elapsed(), &format!("nats: {fault}"));
-            match &fault {
-                Fault::Kill(servers) => {
-                    for server in servers {
-                        cluster.running[*server] = None;
-                    }
-                    goes_on_after(duration);
-                    servers.iter().try_for_each(|server| cluster.start_server(*server))?;
-                }
-                Fault::Freeze(server) => {
-                    let signal =
-                        |signal| cluster.running[*server].iter().try_for_each(|group| group.signal(signal));
-                    signal(Signal::STOP)?;
-                    goes_on_after(duration);
-                    signal(Signal::CONT)?;
-                }
-                Fault::Cut(_) | Fault::Wipe(_) => {}
-            }
-            self.faults.push(fault);
-        }
+        let mut schedule = FaultSchedule::new(!options.seed, cluster.servers.groups().len(), &kinds);
+        let has_ended = || ended.try_recv() == Err(TryRecvError::Disconnected);
+        let progress = |at, fault: &str| progress(at, &format!("nats: {fault}"));
+        let counts = cluster.servers.apply(schedule.steps(SLOWER), Duration::MAX, has_ended, &progress);
+        // This error comes first because it quotes the server's log.
+        cluster.check()?;
+        counts?.into_iter().for_each(|(kind, count)| *self.faults.entry(kind).or_default() += count);
+        Ok(())
     }
 }
 

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use ovid_agent::rng::{Probability, Rng};
 
+use super::injector::{Step, steps};
+
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum FaultKind {
@@ -115,6 +117,16 @@ impl FaultSchedule {
         // Most faults are short, so that there are many. Some are long enough for an election.
         let longest = if self.rng.chance(Probability::percent(30)) { DURATION_MAX } else { DURATION_USUAL };
         ScheduledFault { pause, fault, duration: self.rng.duration(Duration::ZERO, longest) }
+    }
+
+    /// The endless sequence of faults, one at a time, with all times multiplied by `slowdown`.
+    pub(super) fn steps(&mut self, slowdown: u32) -> impl Iterator<Item = Step<Fault>> {
+        let mut until = Duration::ZERO;
+        std::iter::repeat_with(|| self.draw()).flat_map(move |ScheduledFault { pause, fault, duration }| {
+            let from = until + pause * slowdown;
+            until = from + duration * slowdown;
+            steps(fault.kind(), &fault, from, until)
+        })
     }
 
     /// The servers to kill: usually one, sometimes all of them, as in a power failure, or a random subset.

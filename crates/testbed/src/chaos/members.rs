@@ -6,13 +6,12 @@ pub mod faults;
 pub mod hosts;
 pub mod journal;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::Arc;
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{fs, thread};
 
 use anyhow::{Context, anyhow, bail};
 use rustix::process::Signal;
@@ -21,10 +20,10 @@ use self::faults::{Fault, Moving, PlannedFault};
 use self::hosts::{FREE, Hosts};
 use self::journal::{Journal, What, mark_start};
 use super::faults::FaultKind;
+use super::injector::{Injector, steps};
 use super::network::Network;
-use super::servers::{check, launch, own_program};
+use super::servers::{Launch, NetworkLinks, Servers, wipe};
 use super::{Options, Progress};
-use crate::bench::groups::Group;
 use crate::bench::stats;
 
 /// What the members are.
@@ -43,8 +42,8 @@ pub struct Members<S> {
     hosts: Arc<Hosts>,
     journal: Arc<Journal>,
     folder: PathBuf,
-    network: Option<Network>,
-    running: Vec<Option<Group>>,
+    network: Option<Arc<Network>>,
+    servers: Servers,
     /// Numbers of addresses that no host has. The one that is free for the longest time is taken first.
     free: VecDeque<usize>,
 }
@@ -58,18 +57,21 @@ impl<S: Service> Members<S> {
     pub fn new(options: &Options, journal: &Arc<Journal>, service: S) -> anyhow::Result<Self> {
         let members = options.servers;
         let has_namespaces = options.kinds.contains(&FaultKind::Cut);
-        let network = has_namespaces.then(|| Network::create(members)).transpose()?;
+        let network = has_namespaces.then(|| Network::create(members)).transpose()?.map(Arc::new);
         if let Some(network) = &network {
             network.add_other_side()?;
             (0..members).try_for_each(|member| network.set_address(member, member))?;
         }
+        // The arguments depend on the current addresses, so they are added at each start.
+        let launches = (0..members).map(|member| Launch { name: name_of(member), arguments: Vec::new() });
+        let links = network.clone().map(|network| NetworkLinks { network, first: 0 });
         Ok(Self {
             service,
             hosts: Arc::new(Hosts::new(members, options.base_port, has_namespaces)),
             journal: Arc::clone(journal),
             folder: options.folder.clone(),
             network,
-            running: (0..members).map(|_| None).collect(),
+            servers: Servers::new(&options.folder, launches.collect(), links),
             free: (members..members + FREE).collect(),
         })
     }
@@ -80,7 +82,7 @@ impl<S: Service> Members<S> {
 
     /// The logs of all members.
     pub fn logs(&self) -> Vec<PathBuf> {
-        (0..self.hosts.count()).map(|member| self.log(member)).collect()
+        (0..self.hosts.count()).map(|member| self.servers.log(member)).collect()
     }
 
     pub fn start_all(&mut self) -> anyhow::Result<()> {
@@ -89,8 +91,7 @@ impl<S: Service> Members<S> {
 
     /// Fails if a member has ended by itself.
     pub fn check(&self) -> anyhow::Result<()> {
-        let mut members = self.running.iter().enumerate();
-        members.try_for_each(|(member, group)| check(group.as_ref(), &name_of(member), &self.folder))
+        self.servers.check()
     }
 
     /// Injects these faults, and repairs all of them. Returns the number of each kind.
@@ -100,53 +101,85 @@ impl<S: Service> Members<S> {
         kinds: &[FaultKind],
         progress: &Progress<'_>,
     ) -> anyhow::Result<Vec<(FaultKind, u64)>> {
-        let begun = Instant::now();
-        let mut counts: BTreeMap<FaultKind, u64> = kinds.iter().map(|kind| (*kind, 0)).collect();
         let steps = faults
             .iter()
-            .enumerate()
-            .flat_map(|(number, planned)| [(planned.from, number, false), (planned.until, number, true)]);
-        let mut steps: Vec<(Duration, usize, bool)> = steps.collect();
-        steps.sort_unstable();
-        for (at, number, is_over) in steps {
-            while begun.elapsed() < at {
-                thread::sleep(at.saturating_sub(begun.elapsed()).min(CHECK_PERIOD));
-                self.check()?;
-            }
-            let fault = &faults[number].fault;
-            if is_over {
-                self.repair(fault)?;
-                self.journal.write(&format!("end of: {fault}"));
-            } else {
-                progress(begun.elapsed(), &fault.to_string());
-                self.journal.write(&fault.to_string());
-                *counts.entry(fault.kind()).or_default() += 1;
-                self.inject(fault)?;
-            }
+            .flat_map(|PlannedFault { from, until, fault }| steps(fault.kind(), fault, *from, *until));
+        let mut steps: Vec<_> = steps.collect();
+        // The sort is stable, so a repair follows its fault and precedes the member's next one.
+        steps.sort_by_key(|step| step.at);
+        let mut counts = self.apply(steps, Duration::MAX, || false, progress)?;
+        for kind in kinds {
+            counts.entry(*kind).or_default();
         }
         Ok(counts.into_iter().collect())
     }
 
+    fn change_address(&mut self, member: usize) -> anyhow::Result<()> {
+        let number = self.free.pop_front().context("some addresses are always free")?;
+        if let Some(network) = &self.network {
+            network.set_address(member, number)?;
+        }
+        self.free.push_back(self.hosts.set_address(member, number));
+        self.journal.write(&format!("{} is at {} now", name_of(member), self.hosts.address(member)));
+        Ok(())
+    }
+
+    fn kill(&mut self, member: usize) {
+        self.journal.add(What::Down { member, life: self.hosts.life(member) });
+        self.servers.kill(member);
+    }
+
+    /// Stops a member by SIGTERM, so that it leaves in order.
+    fn stop(&mut self, member: usize) -> anyhow::Result<()> {
+        self.journal.add(What::Down { member, life: self.hosts.life(member) });
+        self.servers.signal(member, Signal::TERM)?;
+        let begun = Instant::now();
+        while self.servers.groups()[member].as_ref().is_some_and(|group| group.leader_end().is_none()) {
+            if begun.elapsed() > STOP_LIMIT {
+                bail!("{} has not ended within {STOP_LIMIT:?} after SIGTERM", name_of(member));
+            }
+            thread::sleep(STEP);
+        }
+        self.servers.kill(member);
+        Ok(())
+    }
+
+    /// Starts a member with the data on its disk.
+    fn start(&mut self, member: usize) -> anyhow::Result<()> {
+        mark_start(&self.servers.log(member), self.hosts.begin_life(member))?;
+        let arguments = self.service.arguments(&self.hosts, member, &self.data(member));
+        // Another log filter would drop the lines that this run reads.
+        self.servers.start_with(member, |command| command.env_remove("RUST_LOG").args(arguments))
+    }
+
+    fn data(&self, member: usize) -> PathBuf {
+        self.folder.join("data").join(name_of(member))
+    }
+}
+
+impl<S: Service> Injector for Members<S> {
+    type Fault = Fault;
+
     fn inject(&mut self, fault: &Fault) -> anyhow::Result<()> {
+        self.journal.write(&fault.to_string());
         match fault {
             Fault::Kill(members) => members.iter().for_each(|member| self.kill(*member)),
             Fault::Freeze(member) => {
                 self.journal.add(What::Frozen(*member));
-                self.signal(*member, Signal::STOP)?;
+                self.servers.signal(*member, Signal::STOP)?;
             }
             Fault::Cut(members) => {
-                let network = self.network.as_ref().context("the hosts have no networks that can be cut")?;
+                let is_alone = members.len() == 1;
                 for &member in members {
-                    let is_alone = members.len() == 1;
                     self.journal
                         .add(What::Part { member, part: if is_alone { own_part(member) } else { 1 } });
-                    if is_alone { network.cut(member) } else { network.split_off(member) }?;
+                    self.servers
+                        .change_link(member, if is_alone { Network::cut } else { Network::split_off })?;
                 }
             }
             Fault::Wipe(member) => {
                 self.kill(*member);
-                let data = self.data(*member);
-                fs::remove_dir_all(&data).with_context(|| format!("cannot remove {}", data.display()))?;
+                wipe(&self.data(*member))?;
                 self.journal.add(What::Wiped(*member));
                 self.service.wiped(*member);
             }
@@ -163,84 +196,32 @@ impl<S: Service> Members<S> {
 
     fn repair(&mut self, fault: &Fault) -> anyhow::Result<()> {
         match fault {
-            Fault::Kill(members) => members.iter().try_for_each(|member| self.start(*member)),
+            Fault::Kill(_) | Fault::Wipe(_) => {
+                fault.members().iter().try_for_each(|member| self.start(*member))?;
+            }
             Fault::Freeze(member) => {
-                self.signal(*member, Signal::CONT)?;
+                self.servers.signal(*member, Signal::CONT)?;
                 self.journal.add(What::Resumed(*member));
-                Ok(())
             }
             Fault::Cut(members) => {
-                let network = self.network.as_ref().context("the hosts have no networks that can be cut")?;
+                let reconnect = if members.len() == 1 { Network::connect } else { Network::rejoin };
                 for &member in members {
-                    if members.len() == 1 { network.connect(member) } else { network.rejoin(member) }?;
+                    self.servers.change_link(member, reconnect)?;
                     self.journal.add(What::Part { member, part: 0 });
                 }
-                Ok(())
             }
-            Fault::Wipe(member) => self.start(*member),
-            Fault::Move(_, Moving::Running) if self.network.is_some() => Ok(()),
+            Fault::Move(_, Moving::Running) if self.network.is_some() => {}
             Fault::Move(member, _) => {
                 self.change_address(*member)?;
-                self.start(*member)
+                self.start(*member)?;
             }
         }
-    }
-
-    fn change_address(&mut self, member: usize) -> anyhow::Result<()> {
-        let number = self.free.pop_front().context("some addresses are always free")?;
-        if let Some(network) = &self.network {
-            network.set_address(member, number)?;
-        }
-        self.free.push_back(self.hosts.set_address(member, number));
-        self.journal.write(&format!("{} is at {} now", name_of(member), self.hosts.address(member)));
+        self.journal.write(&format!("end of: {fault}"));
         Ok(())
     }
 
-    fn kill(&mut self, member: usize) {
-        self.journal.add(What::Down { member, life: self.hosts.life(member) });
-        self.running[member] = None;
-    }
-
-    /// Stops a member by SIGTERM, so that it leaves in order.
-    fn stop(&mut self, member: usize) -> anyhow::Result<()> {
-        self.journal.add(What::Down { member, life: self.hosts.life(member) });
-        self.signal(member, Signal::TERM)?;
-        let begun = Instant::now();
-        while self.running[member].as_ref().is_some_and(|group| group.leader_end().is_none()) {
-            if begun.elapsed() > STOP_LIMIT {
-                bail!("{} has not ended within {STOP_LIMIT:?} after SIGTERM", name_of(member));
-            }
-            thread::sleep(STEP);
-        }
-        self.running[member] = None;
-        Ok(())
-    }
-
-    fn signal(&self, member: usize, signal: Signal) -> anyhow::Result<()> {
-        self.running[member].as_ref().context("the member does not run")?.signal(signal)
-    }
-
-    /// Starts a member with the data on its disk.
-    fn start(&mut self, member: usize) -> anyhow::Result<()> {
-        let program = own_program()?;
-        let mut command = match &self.network {
-            Some(network) => network.command(member, &program),
-            None => Command::new(program),
-        };
-        let life = self.hosts.begin_life(member);
-        mark_start(&self.log(member), life)?;
-        // Other settings of the log would leave out what this run reads there.
-        command.env_remove("RUST_LOG").args(self.service.arguments(&self.hosts, member, &self.data(member)));
-        self.running[member] = Some(launch(&mut command, &name_of(member), &self.folder)?);
-        Ok(())
-    }
-
-    fn data(&self, member: usize) -> PathBuf {
-        self.folder.join("data").join(name_of(member))
-    }
-
-    fn log(&self, member: usize) -> PathBuf {
-        log_of(&self.folder, member)
+    fn check_processes(&self) -> anyhow::Result<()> {
+        self.check()
     }
 }
 
@@ -276,15 +257,7 @@ pub fn spread(samples: &[f64]) -> [Duration; 3] {
     [50.0, 99.0, 100.0].map(|percent| Duration::from_secs_f64(stats::percentile(&sorted, percent)))
 }
 
-/// The log that [`launch`] writes.
-fn log_of(folder: &Path, member: usize) -> PathBuf {
-    folder.join(format!("{}.log", name_of(member)))
-}
-
 /// The part of the network in which only this member is. Parts 0 and 1 are for several.
 fn own_part(member: usize) -> usize {
     2 + member
 }
-
-/// How often members that have ended by themselves are looked for.
-const CHECK_PERIOD: Duration = Duration::from_millis(500);

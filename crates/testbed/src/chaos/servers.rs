@@ -8,14 +8,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, bail};
 use rustix::process::Signal;
 
 use super::Progress;
-use super::faults::{Fault, FaultKind, FaultSchedule, ScheduledFault};
+use super::faults::{Fault, FaultKind, FaultSchedule};
+use super::injector::Injector;
 use super::network::Network;
 use crate::bench::groups::Group;
 
@@ -38,6 +38,8 @@ pub struct Disk {
 /// All servers of a cluster, which are identified by their index.
 #[derive(Debug)]
 pub struct Servers {
+    /// `None` for this program.
+    program: Option<PathBuf>,
     launches: Vec<Launch>,
     running: Vec<Option<Group>>,
     /// The folder of the log files.
@@ -59,7 +61,7 @@ impl Servers {
     /// Servers that are not started yet.
     pub fn new(folder: &Path, launches: Vec<Launch>, network_links: Option<NetworkLinks>) -> Self {
         let running = launches.iter().map(|_| None).collect();
-        Self { launches, running, folder: folder.to_owned(), network_links, disks: Vec::new() }
+        Self { program: None, launches, running, folder: folder.to_owned(), network_links, disks: Vec::new() }
     }
 
     /// Allows faults that wipe these disks.
@@ -67,6 +69,11 @@ impl Servers {
     pub fn with_disks(mut self, disks: Vec<Disk>) -> Self {
         self.disks = disks;
         self
+    }
+
+    /// Runs `program` instead of this program.
+    pub(crate) fn with_program(self, program: &Path) -> Self {
+        Self { program: Some(program.to_owned()), ..self }
     }
 
     pub fn start_all(&mut self) -> anyhow::Result<()> {
@@ -89,86 +96,89 @@ impl Servers {
         ending: &AtomicBool,
         progress: &Progress<'_>,
     ) -> anyhow::Result<Vec<(FaultKind, u64)>> {
-        let outcome = self.inject_until(faults, duration, ending, progress);
-        if outcome.is_err() {
-            ending.store(true, Ordering::Relaxed);
-        }
-        outcome
+        let counts = self.apply(faults.steps(1), duration, || ending.load(Ordering::Relaxed), progress);
+        let counts = counts.inspect_err(|_| ending.store(true, Ordering::Relaxed))?;
+        Ok(faults.kinds().iter().map(|kind| (*kind, counts.get(kind).copied().unwrap_or(0))).collect())
     }
 
-    fn inject_until(
-        &mut self,
-        faults: &mut FaultSchedule,
-        duration: Duration,
-        ending: &AtomicBool,
-        progress: &Progress<'_>,
-    ) -> anyhow::Result<Vec<(FaultKind, u64)>> {
-        let begun = Instant::now();
-        let mut counts: Vec<(FaultKind, u64)> = faults.kinds().iter().map(|&kind| (kind, 0)).collect();
-        loop {
-            let ScheduledFault { pause, fault, duration: fault_duration } = faults.draw();
-            thread::sleep(pause.min(duration.saturating_sub(begun.elapsed())));
-            if begun.elapsed() >= duration || ending.load(Ordering::Relaxed) {
-                return Ok(counts);
-            }
-            progress(begun.elapsed(), &fault.to_string());
-            if let Some((_, count)) = counts.iter_mut().find(|(kind, _)| *kind == fault.kind()) {
-                *count += 1;
-            }
-            self.inject(&fault, fault_duration)?;
-            self.check()?;
-        }
+    /// The process group of each server, or `None` while it is killed.
+    pub(crate) fn groups(&self) -> &[Option<Group>] {
+        &self.running
     }
 
-    /// Injects one fault, and repairs it after `duration`.
-    fn inject(&mut self, fault: &Fault, duration: Duration) -> anyhow::Result<()> {
-        match fault {
-            Fault::Kill(servers) => {
-                for &server in servers {
-                    self.running[server] = None;
-                }
-                thread::sleep(duration);
-                servers.iter().try_for_each(|&server| self.start(server))
-            }
-            Fault::Freeze(server) => {
-                self.signal(*server, Signal::STOP)?;
-                thread::sleep(duration);
-                self.signal(*server, Signal::CONT)
-            }
-            Fault::Cut(server) => {
-                let Some(NetworkLinks { network, first }) = &self.network_links else {
-                    bail!("the servers have no links that can be cut")
-                };
-                network.cut(first + server)?;
-                thread::sleep(duration);
-                network.connect(first + server)
-            }
-            Fault::Wipe(server) => {
-                let is_redundant = self.disks.len() > 2 && self.disks.iter().all(Disk::is_complete);
-                self.running[*server] = None;
-                if is_redundant {
-                    remove(&self.disks[*server].data)?;
-                }
-                thread::sleep(duration);
-                self.start(*server)
-            }
-        }
+    pub(crate) fn log(&self, server: usize) -> PathBuf {
+        log_path(&self.folder, &self.launches[server].name)
     }
 
-    /// Starts a server with the data on its disk.
     fn start(&mut self, server: usize) -> anyhow::Result<()> {
-        let program = own_program()?;
+        self.start_with(server, |command| command)
+    }
+
+    /// Starts a server with the data on its disk, after `amend` has changed its command.
+    pub(super) fn start_with(
+        &mut self,
+        server: usize,
+        amend: impl FnOnce(&mut Command) -> &mut Command,
+    ) -> anyhow::Result<()> {
+        let program = self.program.clone().map_or_else(own_program, Ok)?;
         let mut command = match &self.network_links {
             Some(NetworkLinks { network, first }) => network.command(first + server, &program),
             None => Command::new(program),
         };
         let Launch { name, arguments } = &self.launches[server];
-        self.running[server] = Some(launch(command.args(arguments), name, &self.folder)?);
+        self.running[server] = Some(launch(amend(command.args(arguments)), name, &self.folder)?);
         Ok(())
     }
 
-    fn signal(&self, server: usize, signal: Signal) -> anyhow::Result<()> {
+    pub(super) fn kill(&mut self, server: usize) {
+        self.running[server] = None;
+    }
+
+    pub(super) fn signal(&self, server: usize, signal: Signal) -> anyhow::Result<()> {
         self.running[server].as_ref().context("the server does not run")?.signal(signal)
+    }
+
+    /// Changes the network link of a server, for example by [`Network::cut`].
+    pub(super) fn change_link(
+        &self,
+        server: usize,
+        change: fn(&Network, usize) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let links = self.network_links.as_ref().context("the servers have no links that can be cut")?;
+        change(&links.network, links.first + server)
+    }
+}
+
+impl Injector for Servers {
+    type Fault = Fault;
+
+    fn inject(&mut self, fault: &Fault) -> anyhow::Result<()> {
+        match fault {
+            Fault::Kill(servers) => servers.iter().for_each(|server| self.kill(*server)),
+            Fault::Freeze(server) => self.signal(*server, Signal::STOP)?,
+            Fault::Cut(server) => self.change_link(*server, Network::cut)?,
+            Fault::Wipe(server) => {
+                let is_redundant = self.disks.len() > 2 && self.disks.iter().all(Disk::is_complete);
+                self.kill(*server);
+                if is_redundant {
+                    wipe(&self.disks[*server].data)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn repair(&mut self, fault: &Fault) -> anyhow::Result<()> {
+        match fault {
+            Fault::Kill(servers) => servers.iter().try_for_each(|server| self.start(*server)),
+            Fault::Freeze(server) => self.signal(*server, Signal::CONT),
+            Fault::Cut(server) => self.change_link(*server, Network::connect),
+            Fault::Wipe(server) => self.start(*server),
+        }
+    }
+
+    fn check_processes(&self) -> anyhow::Result<()> {
+        self.check()
     }
 }
 
@@ -191,7 +201,8 @@ impl Disk {
     }
 }
 
-fn remove(folder: &Path) -> anyhow::Result<()> {
+/// Deletes a data folder, if the server has created it yet.
+pub(super) fn wipe(folder: &Path) -> anyhow::Result<()> {
     match fs::remove_dir_all(folder) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
             Err(error).with_context(|| format!("cannot remove {}", folder.display()))

@@ -8,6 +8,7 @@ use anyhow::Context;
 use clap::{Args, ValueEnum};
 
 use crate::bench::fleet::PortInUse;
+use crate::bench::namespace::enter_namespace;
 use crate::bench::report::Report;
 use crate::bench::system::{Ports, ProcessSpec, System};
 use crate::bench::{BadOption, Setup, baseline, broadcast, detect, idle, latency, node, overlay, startup};
@@ -285,11 +286,23 @@ impl CommonArgs {
     }
 }
 
-impl OutputArgs {
-    pub fn with_default_ports(json: Option<PathBuf>) -> Self {
-        Self { master_base: 10_000, link_base: 3000, json }
-    }
+/// Runs a benchmark once for each of `sizes` in a network namespace of its own, and prints its report.
+pub fn run_in_namespace(
+    sizes: &[usize],
+    json: Option<PathBuf>,
+    run: impl FnOnce(&Setup) -> (Report, anyhow::Result<()>),
+) -> anyhow::Result<ExitCode> {
+    enter_namespace()?;
+    let output = OutputArgs { master_base: 10_000, link_base: 3000, json };
+    output.finish(run(&Setup {
+        systems: Vec::new(),
+        servers: sizes.to_vec(),
+        repeats: 1,
+        ports: output.ports(),
+    }))
+}
 
+impl OutputArgs {
     pub fn ports(&self) -> Ports {
         Ports { master_base: self.master_base, link_base: self.link_base }
     }

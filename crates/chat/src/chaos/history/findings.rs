@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ovid_testbed::bench::stats;
+use ovid_testbed::chaos::members::spread;
 
 use super::{ClientInstance, History, Outcome, at, conversation, name};
 use crate::chaos::plan::bit;
@@ -90,13 +90,6 @@ impl History {
         for what in self.missing(super::VIOLATIONS_MAX) {
             self.add_violation(what);
         }
-        let spread = |seconds: &[f64]| {
-            let sorted = stats::sorted(seconds);
-            if sorted.is_empty() {
-                return [Duration::ZERO; 3];
-            }
-            [50.0, 99.0, 100.0].map(|percent| Duration::from_secs_f64(stats::percentile(&sorted, percent)))
-        };
         Findings {
             counts: self.counts,
             answers: spread(&self.answers),

@@ -5,7 +5,7 @@ use ovid_agent::WireError;
 use serde_json::Value;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Operation {
+pub enum Operation {
     Info(Value),
     Message(NatsMessage),
     Ping,
@@ -15,13 +15,13 @@ pub(super) enum Operation {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::jetstream) struct NatsMessage {
+pub struct NatsMessage {
     pub(super) subject: String,
     pub(in crate::jetstream) subscription: u64,
     pub(super) reply: Option<String>,
     /// The status line and the headers, or nothing.
     head: String,
-    pub(in crate::jetstream) payload: Bytes,
+    pub payload: Bytes,
 }
 
 impl NatsMessage {
@@ -36,7 +36,7 @@ impl NatsMessage {
 }
 
 /// Takes the first operation from `buffer`, if it is complete.
-pub(super) fn take(buffer: &mut BytesMut) -> Result<Option<Operation>, WireError> {
+pub fn take(buffer: &mut BytesMut) -> Result<Option<Operation>, WireError> {
     let invalid = || WireError::new("it does not speak the protocol of NATS");
     let Some(end) = memchr::memchr(b'\n', buffer) else {
         return if buffer.len() > LINE_BYTES_MAX { Err(invalid()) } else { Ok(None) };

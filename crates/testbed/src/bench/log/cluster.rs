@@ -2,10 +2,8 @@
 //! their data is removed.
 
 use std::fmt::Write as _;
-use std::fs::File;
 use std::net::Ipv4Addr;
 use std::path::Path;
-use std::process::Stdio;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -16,7 +14,7 @@ use super::engine::Engine;
 use super::load::Client;
 use super::nats_cluster::NatsCluster;
 use super::place::{LogState, Place};
-use crate::bench::fleet::{self, scratch_file, tail};
+use crate::bench::fleet::{self, Server};
 use crate::bench::groups::{Folder, Group};
 use crate::bench::system::Ports;
 use crate::bench::usage::{Usage, resident_kib_max};
@@ -26,12 +24,6 @@ const READY_LIMIT: Duration = Duration::from_secs(60);
 /// How long they may take until all of them have applied everything.
 const APPLIED_LIMIT: Duration = Duration::from_secs(120);
 const POLL_PAUSE: Duration = Duration::from_millis(5);
-
-#[derive(Debug)]
-struct Server {
-    group: Group,
-    stderr: File,
-}
 
 /// The servers of one engine. Dropping it kills them and removes their data.
 #[derive(Debug)]
@@ -104,10 +96,8 @@ impl Cluster {
     /// Starts one server, after its previous process has ended.
     pub(in crate::bench) fn start_server(&mut self, id: usize) -> anyhow::Result<()> {
         self.servers[id] = None;
-        let stderr = scratch_file().context("cannot make a file for a server's standard error")?;
-        let mut command = self.engine.command(&self.places, self.folder.path(), id)?;
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(stderr.try_clone()?);
-        self.servers[id] = Some(Server { group: Group::start(&mut command)?, stderr });
+        self.servers[id] =
+            Some(Server::start(&mut self.engine.command(&self.places, self.folder.path(), id)?)?);
         Ok(())
     }
 
@@ -222,7 +212,7 @@ impl Cluster {
     }
 
     fn groups(&self) -> Vec<i32> {
-        let nats = self.nats.iter().flat_map(|nats| nats.running.iter().flatten());
+        let nats = self.nats.iter().flat_map(|nats| nats.servers.groups().iter().flatten());
         self.servers.iter().flatten().map(|server| &server.group).chain(nats).map(Group::pgid).collect()
     }
 
@@ -239,7 +229,7 @@ impl Cluster {
     pub fn explain(&self, error: anyhow::Error) -> anyhow::Error {
         let mut output = String::new();
         for (id, server) in self.servers.iter().enumerate() {
-            let text = server.as_ref().map(|server| tail(&server.stderr)).unwrap_or_default();
+            let text = server.as_ref().map(Server::tail).unwrap_or_default();
             let end = server.as_ref().and_then(|server| server.group.leader_end()).unwrap_or_default();
             if !text.trim().is_empty() || !end.is_empty() {
                 let text = text.trim_end();

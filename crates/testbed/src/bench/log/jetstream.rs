@@ -1,7 +1,6 @@
 //! An installed nats-server with `JetStream`. Each record is published to the subject of one stream, which every
 //! server stores. Its acknowledgement arrives at an inbox.
 
-use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
@@ -11,12 +10,11 @@ use anyhow::Context;
 use serde_json::{Value, json};
 
 use super::place::{LogState, Place};
-use super::wire::{Answer, Lines, Wire, read_line};
+use super::wire::{Answer, Lines, Wire};
+use crate::bench::nats::client;
 
 const STREAM: &str = "LOG";
 const SUBJECT: &str = "log";
-const HELLO: &str =
-    "CONNECT {\"verbose\":false,\"pedantic\":false,\"tls_required\":false,\"echo\":true,\"protocol\":1}\r\n";
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
 
 /// Writes a server's configuration and returns the command that starts it.
@@ -81,29 +79,10 @@ pub(super) fn states(place: &Place, count: usize) -> Option<Vec<LogState>> {
 fn request(place: &Place, subject: &str, body: &Value) -> anyhow::Result<Value> {
     let mut stream = place.connect()?;
     stream.set_read_timeout(Some(ANSWER_LIMIT))?;
-    let body = body.to_string();
-    let text = format!("{HELLO}SUB _INBOX.a 1\r\nPUB {subject} _INBOX.a {}\r\n{body}\r\n", body.len());
-    stream.write_all(text.as_bytes())?;
-    loop {
-        let line = read_line(&mut stream)?;
-        if line.starts_with("MSG ") {
-            let mut answer = vec![0; length(line.as_bytes()).context("a message without a length")?];
-            stream.read_exact(&mut answer)?;
-            let answer: Value = serde_json::from_slice(&answer)?;
-            anyhow::ensure!(answer["error"].is_null(), "{}", answer["error"]);
-            return Ok(answer);
-        }
-        anyhow::ensure!(!line.starts_with("-ERR"), "{line}");
-        if line == "PING" {
-            stream.write_all(b"PONG\r\n")?;
-        }
-    }
-}
-
-/// The length at the end of a line `MSG <subject> <sid> <bytes>`.
-fn length(line: &[u8]) -> Option<usize> {
-    let text = std::str::from_utf8(line).ok()?;
-    text.trim_end().rsplit(' ').next()?.parse().ok()
+    let answer: Value =
+        serde_json::from_slice(&client::request(&mut stream, subject, body.to_string().as_bytes())?)?;
+    anyhow::ensure!(answer["error"].is_null(), "{}", answer["error"]);
+    Ok(answer)
 }
 
 /// A client that publishes records.
@@ -111,6 +90,8 @@ pub(super) struct JetStreamWire {
     /// The subject for acknowledgements, to which the number of the record is appended. It has to be unique, since
     /// acknowledgements of other connections would arrive here, too.
     inbox: String,
+    /// The subject and the reply subject of a record, without its number.
+    subjects: String,
     /// The beginning of a line that announces an acknowledgement.
     head: Vec<u8>,
     lines: Lines,
@@ -122,22 +103,18 @@ impl JetStreamWire {
     pub(super) fn new(connection: u64) -> Self {
         let inbox = format!("_INBOX.r{connection}");
         let head = format!("MSG {inbox}.").into_bytes();
-        Self { inbox, head, lines: Lines::default(), expected: None }
+        Self { subjects: format!("{SUBJECT} {inbox}."), inbox, head, lines: Lines::default(), expected: None }
     }
 }
 
 impl Wire for JetStreamWire {
     fn open(&mut self, stream: &mut TcpStream) -> anyhow::Result<()> {
-        stream.write_all(format!("{HELLO}SUB {}.* 1\r\nPING\r\n", self.inbox).as_bytes())?;
-        while read_line(stream).context("the server does not answer a new client")? != "PONG" {}
-        Ok(())
+        client::subscribe(stream, &format!("{}.*", self.inbox))
+            .context("the server does not answer a new client")
     }
 
     fn append(&mut self, number: u32, record: &[u8], out: &mut Vec<u8>) -> anyhow::Result<()> {
-        write!(out, "PUB {SUBJECT} {}.{number} {}\r\n", self.inbox, record.len())?;
-        out.extend_from_slice(record);
-        out.extend_from_slice(b"\r\n");
-        Ok(())
+        Ok(client::publish(out, format_args!("{}{number}", self.subjects), record)?)
     }
 
     fn take(&mut self, bytes: &[u8], answers: &mut Vec<Answer>, out: &mut Vec<u8>) -> anyhow::Result<()> {
@@ -153,11 +130,8 @@ impl Wire for JetStreamWire {
                 let number = rest.split(|&byte| byte == b' ').next().unwrap_or_default();
                 let number = std::str::from_utf8(number).ok().and_then(|number| number.parse().ok());
                 *expected = Some(number.context("an acknowledgement of nothing that was sent")?);
-            } else if line.starts_with(b"PING") {
-                out.extend_from_slice(b"PONG\r\n");
             } else {
-                let is_harmless = [&b"INFO "[..], b"PONG", b"+OK"].iter().any(|head| line.starts_with(head));
-                anyhow::ensure!(is_harmless, "the server said `{}`", String::from_utf8_lossy(line));
+                out.extend_from_slice(client::control_reply(line)?);
             }
             Ok(())
         })

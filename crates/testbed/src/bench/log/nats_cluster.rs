@@ -1,10 +1,8 @@
 //! Three installed nats-servers that keep the logs of our own boxes, for benches and for `ovid chaos`.
 
-use std::fs::File;
 use std::net::{IpAddr, SocketAddr};
-use std::path::{Path, PathBuf};
-use std::process::Stdio;
-use std::time::{Duration, Instant};
+use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, bail};
 use ovid_log::jetstream::can_sync;
@@ -14,17 +12,17 @@ use super::engine::version_in;
 use super::jetstream;
 use super::place::Place;
 use crate::bench::groups::Group;
+use crate::bench::wait_for;
+use crate::chaos::servers::{Launch, Servers};
 
 /// Dropping it kills the servers.
 #[derive(Debug)]
 pub struct NatsCluster {
-    program: PathBuf,
     pub(crate) version: String,
     /// The address for clients. The servers reach each other on loopback.
     host: IpAddr,
     places: Vec<Place>,
-    /// Taking a server away kills it.
-    pub(crate) running: Vec<Option<Group>>,
+    pub(crate) servers: Servers,
 }
 
 impl NatsCluster {
@@ -45,37 +43,29 @@ impl NatsCluster {
             peer_port: base_port + PORTS_ABOVE + SERVERS + id,
             folder: folder.join(format!("nats-{}", id + 1)),
         };
-        let (places, running) = (0..SERVERS).map(|id| (place(id), None)).unzip();
-        let mut cluster = Self { program: program.to_owned(), version, host, places, running };
-        (0..SERVERS).try_for_each(|id| cluster.start_server(id.into()))?;
-        let limit = Instant::now() + START_LIMIT;
-        while !cluster.places.iter().any(|place| log_of(place).contains("metadata leader")) {
-            cluster.check()?;
-            anyhow::ensure!(
-                Instant::now() < limit,
-                "the nats-servers have no leader after {} s",
-                START_LIMIT.as_secs()
-            );
-            std::thread::sleep(Duration::from_millis(50));
+        let places: Vec<Place> = (0..SERVERS).map(place).collect();
+        let mut launches = Vec::new();
+        for (id, place) in places.iter().enumerate() {
+            let mut command = jetstream::command(program, &places, id, can_sync(&version))?;
+            command.args(["--addr", &host.to_string(), "--http_port", &monitor_port(place).to_string()]);
+            let arguments = command.get_args().map(Into::into).collect();
+            launches.push(Launch { name: format!("nats-{}/nats", id + 1), arguments });
         }
+        let mut servers = Servers::new(folder, launches, None).with_program(program);
+        servers.start_all()?;
+        let cluster = Self { version, host, places, servers };
+        wait_for("the nats-servers to elect a leader", START_LIMIT, Duration::from_millis(50), || {
+            cluster.check()?;
+            Ok((0..SERVERS).any(|id| cluster.output(id.into()).contains("metadata leader")))
+        })?;
         Ok(cluster)
-    }
-
-    pub(crate) fn start_server(&mut self, id: usize) -> anyhow::Result<()> {
-        let place = &self.places[id];
-        let mut command = jetstream::command(&self.program, &self.places, id, can_sync(&self.version))?;
-        command.args(["--addr", &self.host.to_string(), "--http_port", &monitor_port(place).to_string()]);
-        let log = File::options().create(true).append(true).open(place.folder.join(LOG))?;
-        self.running[id] =
-            Some(Group::start(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log))?);
-        Ok(())
     }
 
     /// Fails if a server has ended by itself.
     pub(crate) fn check(&self) -> anyhow::Result<()> {
-        for (place, group) in self.places.iter().zip(&self.running) {
+        for (id, group) in self.servers.groups().iter().enumerate() {
             if let Some(end) = group.as_ref().and_then(Group::leader_end) {
-                bail!("a nats-server {end}: {}", log_of(place).lines().last().unwrap_or_default());
+                bail!("a nats-server {end}: {}", self.output(id).lines().last().unwrap_or_default());
             }
         }
         Ok(())
@@ -112,6 +102,10 @@ impl NatsCluster {
     pub fn take_chat(&self, nodes: &Path, stream: &str) -> anyhow::Result<()> {
         edit(nodes, |file| file["log"] = self.log(stream))
     }
+
+    fn output(&self, id: usize) -> String {
+        std::fs::read_to_string(self.servers.log(id)).unwrap_or_default()
+    }
 }
 
 fn edit(path: &Path, change: impl FnOnce(&mut Value)) -> anyhow::Result<()> {
@@ -121,15 +115,10 @@ fn edit(path: &Path, change: impl FnOnce(&mut Value)) -> anyhow::Result<()> {
     std::fs::write(path, format!("{file:#}\n")).with_context(context)
 }
 
-fn log_of(place: &Place) -> String {
-    std::fs::read_to_string(place.folder.join(LOG)).unwrap_or_default()
-}
-
 fn monitor_port(place: &Place) -> u16 {
     place.peer_port + SERVERS
 }
 
 const SERVERS: u16 = 3;
 const PORTS_ABOVE: u16 = 100;
-const LOG: &str = "nats.log";
 const START_LIMIT: Duration = Duration::from_secs(60);

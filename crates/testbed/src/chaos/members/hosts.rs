@@ -3,9 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 
-use anyhow::ensure;
-use ovid_server::config::CONTROL_PORT_ABOVE;
-
+use crate::chaos::check_port_range;
 use crate::chaos::network::Network;
 
 /// Where the hosts are. Their addresses have numbers, and change.
@@ -91,11 +89,5 @@ impl Hosts {
 
 /// Fails if the members need ports above the highest one.
 pub fn check_ports(members: usize, base_port: u16) -> anyhow::Result<()> {
-    let ports = u16::try_from((members + FREE + 1) * PORTS)?;
-    let base_port_max = u16::MAX - CONTROL_PORT_ABOVE - ports;
-    ensure!(
-        (1..=base_port_max).contains(&base_port),
-        "--base-port {base_port}: expected 1 to {base_port_max}, since {ports} ports from there on are taken, and others {CONTROL_PORT_ABOVE} above"
-    );
-    Ok(())
+    check_port_range(base_port, (members + FREE + 1) * PORTS)
 }

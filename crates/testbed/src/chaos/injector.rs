@@ -1,0 +1,110 @@
+//! The loop that applies a schedule of faults to processes.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::Progress;
+use super::faults::FaultKind;
+
+/// The beginning or the end of a fault.
+pub(super) struct Step<F> {
+    /// The time since the start of the schedule.
+    pub(super) at: Duration,
+    kind: FaultKind,
+    fault: F,
+    is_repair: bool,
+}
+
+/// The two steps of a fault.
+pub(super) fn steps<F: Clone>(kind: FaultKind, fault: &F, from: Duration, until: Duration) -> [Step<F>; 2] {
+    [(from, false), (until, true)].map(|(at, is_repair)| Step { at, kind, fault: fault.clone(), is_repair })
+}
+
+/// Processes that faults can be injected into.
+pub(super) trait Injector {
+    type Fault: Display;
+
+    fn inject(&mut self, fault: &Self::Fault) -> anyhow::Result<()>;
+
+    fn repair(&mut self, fault: &Self::Fault) -> anyhow::Result<()>;
+
+    /// Fails if a process has exited on its own.
+    fn check_processes(&self) -> anyhow::Result<()>;
+
+    /// Applies the steps, which are sorted by time, and counts the faults of each kind.
+    ///
+    /// No fault begins after `limit`, or once `is_cancelled` holds; cancelling also brings the next repair forward. Both
+    /// are only for schedules whose faults do not overlap, since the remaining steps are dropped.
+    fn apply(
+        &mut self,
+        steps: impl IntoIterator<Item = Step<Self::Fault>>,
+        limit: Duration,
+        is_cancelled: impl Fn() -> bool,
+        progress: &Progress<'_>,
+    ) -> anyhow::Result<BTreeMap<FaultKind, u64>> {
+        let (begun, mut counts) = (Instant::now(), BTreeMap::new());
+        for Step { at, kind, fault, is_repair } in steps {
+            let at = if is_repair { at } else { at.min(limit) };
+            self.check_processes()?;
+            while begun.elapsed() < at && !is_cancelled() {
+                thread::sleep(at.saturating_sub(begun.elapsed()).min(CHECK_PERIOD));
+                self.check_processes()?;
+            }
+            if is_repair {
+                self.repair(&fault)?;
+            } else if begun.elapsed() >= limit || is_cancelled() {
+                break;
+            } else {
+                progress(begun.elapsed(), &fault.to_string());
+                *counts.entry(kind).or_default() += 1;
+                self.inject(&fault)?;
+            }
+        }
+        Ok(counts)
+    }
+}
+
+const CHECK_PERIOD: Duration = Duration::from_millis(100);
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    /// Counts the faults that are not repaired.
+    impl Injector for &Cell<u32> {
+        type Fault = u8;
+
+        fn inject(&mut self, _: &u8) -> anyhow::Result<()> {
+            self.set(self.get() + 1);
+            Ok(())
+        }
+
+        fn repair(&mut self, _: &u8) -> anyhow::Result<()> {
+            self.set(self.get() - 1);
+            Ok(())
+        }
+
+        fn check_processes(&self) -> anyhow::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn cancelling_repairs_the_current_fault_and_drops_the_others() {
+        let (active, long) = (Cell::new(0), Duration::from_secs(30));
+        let schedule =
+            [steps(FaultKind::Kill, &1, Duration::ZERO, long), steps(FaultKind::Cut, &2, long, long)];
+        let (begun, was_injected) = (Instant::now(), Cell::new(false));
+        let is_cancelled = || {
+            was_injected.set(was_injected.get() || active.get() > 0);
+            was_injected.get()
+        };
+        let counts = (&active).apply(schedule.into_iter().flatten(), Duration::MAX, is_cancelled, &|_, _| {});
+        assert_eq!((counts.unwrap(), active.get()), ([(FaultKind::Kill, 1)].into(), 0));
+        assert!(begun.elapsed() < long);
+    }
+}

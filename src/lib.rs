@@ -1,13 +1,15 @@
 //! A toolkit for teaching, testing and running distributed systems.
 //!
 //! Write a service as an [`agent`], test it in a deterministic simulation ([`sim`]), and run it with the commands of
-//! [`cli`]. [`member`] joins a program to an overlay network. The modules shown here are the supported interface; the
-//! `ovid-*` crates behind them promise none.
+//! [`cli`]. [`member`] joins a program to an overlay network. [`agents`] has wrappers that shard a service or put
+//! it on an overlay. The modules shown here are the supported interface; the `ovid-*` crates behind them promise none.
 //!
 //! Without the feature `full` the library has only what a server of the chatroom lab needs.
 
 #[warn(missing_docs)]
 pub mod cli;
+#[macro_use]
+mod deprecated;
 #[cfg(feature = "full")]
 mod log_bench;
 mod registry;
@@ -21,9 +23,9 @@ mod unsupported;
 
 #[cfg(feature = "full")]
 pub use self::supported::sim;
-pub use self::supported::{agent, member, rng, time, trace};
+pub use self::supported::{agent, agents, member, rng, time, trace};
 #[doc(hidden)]
-pub use self::unsupported::{agents, config, embed, grid, reactor, seldom, server, text, wire};
+pub use self::unsupported::{config, embed, grid, reactor, seldom, server, text, wire};
 #[cfg(feature = "full")]
 #[doc(hidden)]
 pub use self::unsupported::{bench, chaos, compute, maelstrom, store, talk};

@@ -1,10 +1,11 @@
 //! The built-in agent types. Only this package knows all systems, and an inherent method cannot be added to another
-//! crate's type, so [`Registry`] wraps the one that the other crates use.
+//! crate's type, so [`Registry`] wraps the one that the other crates use, as do the functions that take one.
 
 use std::fmt;
 use std::ops::Deref;
 
 use ovid_agent::{Agent, Configure, Division, ErasedAgent, Mistake, Setup};
+use ovid_server::config::{Configuration, Finding, Format};
 
 /// What a box is made from.
 pub type BoxSetup = ovid_server::server::BoxSetup<Registry>;
@@ -84,6 +85,47 @@ impl Registry {
             self.0.current_names().chain(self.0.former_names()).collect();
         names.into_iter()
     }
+}
+
+/// Reads and checks a configuration that uses the agent types in `registry`.
+pub fn read(text: &str, format: Format, registry: &Registry) -> Result<Configuration, Vec<Finding>> {
+    ovid_server::config::read(text, format, registry)
+}
+
+/// Returns a function that makes the boxes of a configuration, which was read with this registry. `tune` may change the
+/// settings of each.
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use ovid::agent::Registry;
+/// use ovid::config::{self, Format};
+/// use ovid::server::PortKind;
+/// use ovid::sim::servers::{ServerWorld, Streams, box_addresses, boxes};
+///
+/// let text = r#"{
+///     "store": {"type": "kvs", "box": "10.0.0.1:4000", "attrs": {"log": "local"}},
+///     "client": {"type": "client", "box": "10.0.0.2:4000", "routes": {"kvs": {"store": 1}}}
+/// }"#;
+/// let registry = Registry::builtin();
+/// let configuration = config::read(text, Format::Json, &registry).expect("valid");
+/// let addresses = box_addresses(&configuration);
+/// let maker = boxes(configuration, registry, |_, _| {});
+/// let mut world = ServerWorld::new(addresses, Streams::default(), 1, maker);
+/// world.start(0);
+/// world.start(1);
+/// let session = world.connect(1, PortKind::Masters);
+/// world.send(session, b"attach client\nput k v\nget k\n");
+/// world.run_for(Duration::from_secs(5));
+/// assert_eq!(world.take(session), b"attached client\nok\nvalue v\n");
+/// ```
+#[cfg(feature = "full")]
+pub fn boxes(
+    configuration: Configuration,
+    registry: Registry,
+    tune: impl Fn(&mut ovid_server::server::Settings, &mut BoxSetup) + 'static,
+) -> ovid_testbed::sim::servers::Maker {
+    ovid_testbed::sim::servers::boxes(configuration, registry, tune)
 }
 
 impl fmt::Debug for Registry {

@@ -1,25 +1,26 @@
 //! The supported interface. Items are listed by name, so that nothing becomes public by accident.
 
-/// The contract between an agent and its host.
-///
-/// An **agent** is a state machine. It changes only when [`Agent::handle`] receives an [`Input`], and it puts its
-/// outputs into an [`Outbox`]. A **host** runs agents: it is a server of a grid, or the simulator. The same agent
-/// runs in both.
-///
-/// **The rules.**
-/// 1. The host passes one input to the agent, carries out all outputs in order, and then passes the next input.
-/// 2. An agent has no clock, socket, thread, file or random source of its own. The host passes the time in; random
-///    numbers come from the seed in [`Setup`].
-/// 3. An agent has at most one deadline at a time. An early or repeated [`Input::Timeout`] has to be harmless.
-/// 4. [`Input::LinkUp`] and [`Input::LinkDown`] are facts. A sent message is queued, not delivered: it is lost if its
-///    link goes down first.
-/// 5. Within one epoch of a link, messages arrive in the order in which they were sent, each at most once. A host may
-///    deliberately break this rule (a lossy transport), and then its documentation says so.
-/// 6. State that has to survive a crash goes through the log: the agent proposes a record ([`Outbox::propose`]) and
-///    changes its state only on [`Input::Committed`]. It withholds everything that depends on the record until then.
-///    An agent that implements a log itself writes to its disk by [`Write`], and withholds in the same way until
-///    [`Input::Stored`].
 pub mod agent {
+    //! The contract between an agent and its host.
+    //!
+    //! An **agent** is a state machine. It changes only when [`Agent::handle`] receives an [`Input`], and it puts its
+    //! outputs into an [`Outbox`]. A **host** runs agents: it is a server of a grid, or the simulator. The same agent
+    //! runs in both.
+    //!
+    //! **The rules.**
+    //! 1. The host passes one input to the agent, carries out all outputs in order, and then passes the next input.
+    //! 2. An agent has no clock, socket, thread, file or random source of its own. The host passes the time in; random
+    //!    numbers come from the seed in [`Setup`].
+    //! 3. An agent has at most one deadline at a time. An early or repeated [`Input::Timeout`] has to be harmless.
+    //! 4. [`Input::LinkUp`] and [`Input::LinkDown`] are facts. A sent message is queued, not delivered: it is lost if its
+    //!    link goes down first.
+    //! 5. Within one epoch of a link, messages arrive in the order in which they were sent, each at most once. A host may
+    //!    deliberately break this rule (a lossy transport), and then its documentation says so.
+    //! 6. State that has to survive a crash goes through the log: the agent proposes a record ([`Outbox::propose`]) and
+    //!    changes its state only on [`Input::Committed`]. It withholds everything that depends on the record until then.
+    //!    An agent that implements a log itself writes to its disk by [`Write`], and withholds in the same way until
+    //!    [`Input::Stored`].
+
     #[doc(inline)]
     pub use ovid_agent::{
         Agent, AgentBytes, AnyAgent, Applied, Attrs, Audience, Carries, CommandExit, CommandResult, Commands,
@@ -41,6 +42,28 @@ pub mod agent {
     pub use crate::registry::Registry;
 }
 
+/// Wrappers that add a capability to an agent of your own.
+pub mod agents {
+    #[doc(hidden)]
+    pub use crate::unsupported::agents::*;
+
+    /// Runs any agent on an overlay, where it reaches thousands of others with connections to a few.
+    pub mod overlaid {
+        #[doc(inline)]
+        pub use ovid_overlay::overlaid::Overlaid;
+    }
+
+    /// Divides a service among shards by the keys of its messages, and moves keys while clients use them.
+    pub mod shard {
+        #[doc(hidden)]
+        pub use ovid_log::shard::{
+            BatchSize, Control, Misfit, MoveHistory, Parcel, Progress, Shard, ShardMessage,
+        };
+        #[doc(inline)]
+        pub use ovid_log::shard::{Divisible, division};
+    }
+}
+
 /// Time as nanoseconds since the host started. Nothing here reads a clock; the host passes the time in.
 pub mod time {
     #[doc(inline)]
@@ -53,22 +76,25 @@ pub mod rng {
     pub use ovid_agent::rng::{Probability, ProbabilityError, Rng};
 }
 
-/// Deterministic simulation: virtual time, network, disks, faults and checkers. Everything is drawn from one
-/// seed; there is no thread, clock or socket.
-///
-/// There are two hosts. [`World`] runs bare agents, thousands of them if need be; [`servers::ServerWorld`]
-/// runs whole servers over simulated byte streams. A [`Scenario`] is a service in such a world together with
-/// the rules that it must keep.
 #[cfg(feature = "full")]
 pub mod sim {
+    //! Deterministic simulation: virtual time, network, disks, faults and checkers. Everything is drawn from one
+    //! seed; there is no thread, clock or socket.
+    //!
+    //! There are two hosts. [`World`] runs bare agents, thousands of them if need be; [`servers::ServerWorld`]
+    //! runs whole servers over simulated byte streams. A [`Scenario`] is a service in such a world together with
+    //! the rules that it must keep.
+
+    // `ovid_sim::explore` would export the module of that name too.
+    #[doc(inline)]
+    pub use ovid_sim::explore::explore;
     #[doc(inline)]
     pub use ovid_sim::{
         Announcement, Answer, BrokenRule, Carrier, Checker, CommandOutcome, ConnectionId, Contents, Damage,
         Delay, Digest, Exploration, FailureModel, Fault, Faults, Figures, Happened, HttpOutcome, HttpReply,
         LinkState, Model, OUTSIDE, Outcome, OutsideEvent, PartitionId, Plan, PlanError, ReceivedCommand,
         RequestId, Scenario, SentRequest, Service, Settings, Severity, ShortestPath, Shrunk, UNDECIDED,
-        Violation, World, explore, parse_faults, replay_command, run_safely, run_service, scramble, shrink,
-        validate,
+        Violation, World, parse_faults, replay_command, run_safely, run_service, scramble, shrink, validate,
     };
     #[doc(hidden)]
     pub use ovid_sim::{Heard, Said, Told, Wrong};
@@ -95,44 +121,48 @@ pub mod sim {
         #[doc(inline)]
         pub use ovid_testbed::sim::servers::{
             ClientSocket, Datagrams, Happening, LabSettings, Maker, Saboteur, Seen, ServerWorld, Streams,
-            Visitor, box_addresses, boxes, lab, lab_addresses, overlay_lab,
+            Visitor, box_addresses, lab, lab_addresses, overlay_lab,
         };
+
+        #[doc(inline)]
+        pub use crate::registry::boxes;
     }
 }
 
-/// Membership as a library: a program joins an overlay of thousands, with links to a few neighbours.
-///
-/// A member has neighbours, which change, and reaches all others. There is no server and no list of all members.
-///
-/// ```no_run
-/// use ovid::member::{MemberEvent, MemberSettings, RunningMember};
-///
-/// fn main() -> anyhow::Result<()> {
-///     let settings = MemberSettings::listen("127.0.0.1:7001")?.join("127.0.0.1:7000")?;
-///     let member = RunningMember::start(settings)?;
-///     for event in member.events() {
-///         match event {
-///             MemberEvent::LinkUp(peer) => {
-///                 println!("neighbours: {:?}", member.peers()?);
-///                 member.send(peer, "hello, neighbour")?;
-///                 member.broadcast("hello, all")?;
-///             }
-///             MemberEvent::LinkDown(peer, why) => println!("{peer} is gone: {why}"),
-///             MemberEvent::Message { from, bytes } | MemberEvent::Broadcast { from, bytes } => {
-///                 println!("{from}: {}", String::from_utf8_lossy(&bytes));
-///             }
-///             _ => {}
-///         }
-///     }
-///     Ok(())
-/// }
-/// ```
-///
-/// A program that is a state machine ([`Application`]) runs on a [`RunningApplication`], and unchanged in the simulated
-/// world: there [`Participant`] is its agent.
-///
-/// Source: the interface of `gen_hypar`, which gives a program `link_up`, `link_down` and `message`.
 pub mod member {
+    //! Membership as a library: a program joins an overlay of thousands, with links to a few neighbours.
+    //!
+    //! A member has neighbours, which change, and reaches all others. There is no server and no list of all members.
+    //!
+    //! ```no_run
+    //! use ovid::member::{MemberEvent, MemberSettings, RunningMember};
+    //!
+    //! fn main() -> anyhow::Result<()> {
+    //!     let settings = MemberSettings::listen("127.0.0.1:7001")?.join("127.0.0.1:7000")?;
+    //!     let member = RunningMember::start(settings)?;
+    //!     for event in member.events() {
+    //!         match event {
+    //!             MemberEvent::LinkUp(peer) => {
+    //!                 println!("neighbours: {:?}", member.peers()?);
+    //!                 member.send(peer, "hello, neighbour")?;
+    //!                 member.broadcast("hello, all")?;
+    //!             }
+    //!             MemberEvent::LinkDown(peer, why) => println!("{peer} is gone: {why}"),
+    //!             MemberEvent::Message { from, bytes } | MemberEvent::Broadcast { from, bytes } => {
+    //!                 println!("{from}: {}", String::from_utf8_lossy(&bytes));
+    //!             }
+    //!             _ => {}
+    //!         }
+    //!     }
+    //!     Ok(())
+    //! }
+    //! ```
+    //!
+    //! A program that is a state machine ([`Application`]) runs on a [`RunningApplication`], and unchanged in the simulated
+    //! world: there [`Participant`] is its agent.
+    //!
+    //! Source: the interface of `gen_hypar`, which gives a program `link_up`, `link_down` and `message`.
+
     #[doc(inline)]
     pub use ovid_server::member::{
         Application, Member, MemberError, MemberEvent, MemberId, MemberSettings, Members, Options,
@@ -140,13 +170,14 @@ pub mod member {
     };
 }
 
-/// Traces: the events of a run, real or simulated, one JSON object a line. Servers and the simulator write them;
-/// tools read and draw them. Logical clocks are computed afterwards, since the lab's messages have no room for them.
-///
-/// A [`Writer`] writes a trace and [`Trace`] reads it. A [`History`] matches sends with receives and knows which
-/// event could have caused which. It can be exported as a page for a browser ([`page`]), as a `ShiViz` log
-/// ([`shiviz`]) and as a table ([`stats`]).
 pub mod trace {
+    //! Traces: the events of a run, real or simulated, one JSON object a line. Servers and the simulator write them;
+    //! tools read and draw them. Logical clocks are computed afterwards, since the lab's messages have no room for them.
+    //!
+    //! A [`Writer`] writes a trace and [`Trace`] reads it. A [`History`] matches sends with receives and knows which
+    //! event could have caused which. It can be exported as a page for a browser ([`page`]), as a `ShiViz` log
+    //! ([`shiviz`]) and as a table ([`stats`]).
+
     #[doc(inline)]
     pub use ovid_trace::{
         Clocks, Event, History, Messages, Odd, Oddity, ReadError, Trace, Vector, What, Writer,

@@ -1,7 +1,9 @@
 //! The other paths that version 0.1 made public. They keep compiling, but are hidden from the documentation and get no
 //! new items.
 
-pub mod agents {
+#![allow(deprecated, reason = "version 0.1 has these paths")]
+
+pub(crate) mod agents {
     #[cfg(feature = "full")]
     pub mod bayou {
         pub use ovid_labs::bayou::{Flaw, Server};
@@ -277,10 +279,19 @@ pub mod agents {
             ReadResult, Record, Refused, RemotePlace, Sequence, ServerLoad, ShardCommand, ShardPost,
             SharedSecret, State, Stored, Target, User, UserId, is_name,
         };
+        renamed! { const LOOK_TOKENS_FROM: u64 = CLUSTER_TOKENS_FROM; }
+        renamed! {
+            Heard = DiscoveryEvent;
+            Reading = ReadResult;
+            Settled<'a> = ProposalResult<'a>;
+            There = RemotePlace;
+            Wanted = ReadRequest;
+        }
         pub mod client {
             pub use ovid_chat::messenger::client::{
                 Answer, Client, ClientEvent, ClientOptions, ClientOutput, MessageLocation, Recipient,
             };
+            renamed! { Spot = MessageLocation; }
         }
         pub mod file_import {
             pub use ovid_chat::messenger::file_import::{Account, Form, Header, Part, SourceKey, Step, Text};
@@ -289,10 +300,8 @@ pub mod agents {
             pub use ovid_chat::messenger::shards::{Member, ShardFront, ShardMessage};
         }
     }
-    pub mod overlaid {
-        pub use ovid_overlay::overlaid::Overlaid;
-    }
     pub mod overlay {
+        pub use ovid_overlay::deprecated::{decode_hypar, encode_hypar, hypar_sender};
         pub use ovid_overlay::{
             Application, Arrival, Blob, Broadcast, BroadcastMessage, BroadcastOptions, CachedMessage,
             Control, Delivered, Dialect, Effect, Flood, FloodCounts, FloodMessage, HyParView, Id, Island,
@@ -302,6 +311,16 @@ pub mod agents {
             PlumtreeCounts, PlumtreeMessage, PlumtreeOptions, Reason, Refused, Run, SendError, Sends,
             ServerEntry, ServerState, ServerTable, Service, ServiceMessage, ServiceOptions, Watermark,
         };
+        renamed! { const BY_POST: ovid_agent::Port = ONE_SHOT_PORT; }
+        renamed! {
+            Census<I> = ServerTable<I>;
+            Entry = ServerEntry;
+            Happening<I, M> = LayerInput<I, M>;
+            Kept = CachedMessage;
+            Mark<I> = Watermark<I>;
+            News<I> = OverlayEvent<I>;
+            State = ServerState;
+        }
     }
     #[cfg(feature = "full")]
     pub mod paxos {
@@ -313,24 +332,18 @@ pub mod agents {
             RECORD_BYTES_MAX, Raft, Reads, RecordReader, Rejection, RuleSwitches, Snapshot, found_restored,
             later_records, log_number,
         };
+        renamed! { Laws = RuleSwitches; }
     }
     pub mod replicated {
         pub use ovid_log::replicated::{
             Change, ChangeError, Goal, HostEvent, HostRequest, Identity, LOG_ROUTE, LogInput, LogOutbox,
             LogOutput, MemberId, MemberRole, Replicated, ReplicatedLog, ReplicatedMessage, Status,
         };
-    }
-    pub mod shard {
-        pub use ovid_log::shard::{
-            BatchSize, Control, Divisible, Misfit, MoveHistory, Parcel, Progress, Shard, ShardMessage,
-            division,
-        };
+        renamed! { Standing = MemberRole; }
     }
     #[cfg(feature = "full")]
     pub mod tty {
-        pub use ovid_grid::tty::Tty;
-        #[expect(deprecated, reason = "version 0.1 has it here")]
-        pub use ovid_grid::tty::printable;
+        pub use ovid_grid::tty::{Tty, printable};
     }
     #[cfg(feature = "full")]
     pub mod web_chat {
@@ -433,8 +446,27 @@ pub mod bench {
 pub mod chaos {
     pub use ovid_kvs::chaos::{Report, run, run_on, run_sharded};
     pub use ovid_testbed::chaos::{Options, Progress};
+    pub mod book {
+        use super::recorder;
+        renamed! {
+            Book = recorder::Recorder;
+            Event = recorder::Event;
+            Judgement = recorder::Findings;
+        }
+    }
     pub mod chat {
         pub use ovid_chat::chaos::{Report, run, run_on, run_sharded};
+        pub mod book {
+            use super::history;
+            renamed! {
+                Book = history::History;
+                Counts = history::Counts;
+                Judgement = history::Findings;
+                LifeId = history::InstanceId;
+                MessageId = history::MessageId;
+                Silence = history::Silence;
+            }
+        }
         pub mod clusters {
             pub use ovid_chat::chaos::clusters::{Clusters, check_ports};
         }
@@ -446,6 +478,7 @@ pub mod chaos {
         }
         pub mod user {
             pub use ovid_chat::chaos::user::{Phase, SharedState, User};
+            renamed! { Desk = SharedState; }
         }
     }
     pub mod clients {
@@ -528,6 +561,16 @@ pub mod chaos {
         pub use ovid_testbed::chaos::servers::{
             Disk, Launch, NetworkLinks, Servers, check, launch, own_program,
         };
+        renamed! { Cables = NetworkLinks; }
+    }
+    pub mod strikes {
+        use super::faults;
+        renamed! {
+            Blow = faults::Fault;
+            Kind = faults::FaultKind;
+            Strike = faults::ScheduledFault;
+            Strikes = faults::FaultSchedule;
+        }
     }
 }
 
@@ -540,9 +583,11 @@ pub mod config {
     pub use ovid_server::config::{
         AgentId, BOX_TYPE, BoxSettings, CONTROL_PORT_ABOVE, ChatNode, Configuration, Document, Entry,
         Finding, Format, HttpPort, IdError, LOG_ATTR, LogChoice, Nodes, NodesFile, OVERLAY_ATTR,
-        OverlayChoice, PART_ATTR, Part, Reported, RouteTargets, Shards, SharedLog, TlsSettings, read,
-        read_nodes, read_nodes_file,
+        OverlayChoice, PART_ATTR, Part, Reported, RouteTargets, Shards, SharedLog, TlsSettings, read_nodes,
+        read_nodes_file,
     };
+
+    pub use crate::registry::read;
 }
 
 pub mod embed {
@@ -607,22 +652,25 @@ pub mod reactor {
     pub use ovid_server::reactor::{Credentials, End, Handle, ListenAddresses, LookUp, Reactor, look_up};
     #[cfg(feature = "full")]
     pub use ovid_server::reactor::{SqlConnection, Trust};
+    renamed! { Doors = ListenAddresses; }
 }
 
 pub mod seldom {
     pub use ovid_agent::seldom::should_log;
+
+    pub use crate::deprecated::count;
 }
 
 pub mod server {
-    #[doc(hidden)]
-    pub use ovid_server::server::Door;
     pub use ovid_server::server::{
-        Action, AgentStatus, BoxStatus, ConnId, ExperimentSetup, LinkManager, LinkSettings, ListenerId,
+        Action, AgentStatus, BoxStatus, ConnId, Door, ExperimentSetup, LinkManager, LinkSettings, ListenerId,
         LogId, NeighbourStatus, OutQueue, Outputs, OverlaySetup, OverlayStatus, PeerState, PeerStatus,
         PortKind, PortStatus, ReplyFraming, Roster, Server, Settings, Status, WorkId,
     };
 
+    pub use crate::deprecated::EntranceId;
     pub use crate::registry::BoxSetup;
+    renamed! { EntranceId = ListenerId; }
 }
 
 #[cfg(feature = "full")]
@@ -640,6 +688,10 @@ pub mod talk {
         Answer, BlockingClient, Client, ClientEvent, ClientOptions, ClientOutput, Line, MessageLocation,
         Recipient, user_route,
     };
+    renamed! {
+        Spot = MessageLocation;
+        Talk = BlockingClient;
+    }
     pub mod http {
         pub use ovid_grid::http::{HttpError, exchange, request};
     }

@@ -19,8 +19,6 @@
 //!
 //! Other servers and old disks have these bytes. So a tag keeps its meaning and its fields, and a struct its fields.
 
-#![expect(missing_docs, reason = "not in the supported interface")]
-
 mod table;
 mod values;
 

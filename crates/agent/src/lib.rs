@@ -10,10 +10,12 @@
     allow(dead_code, unreachable_pub, reason = "a lab uses only a part of some modules")
 )]
 
+#[doc(hidden)]
 pub mod codec;
 mod commands;
 #[cfg(feature = "full")]
 pub mod compute;
+mod deprecated;
 mod division;
 pub mod effort;
 mod erased;

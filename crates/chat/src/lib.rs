@@ -3,6 +3,7 @@
 pub mod bench;
 pub mod chaos;
 pub mod cli;
+mod deprecated;
 pub mod messenger;
 pub mod proto;
 pub mod sim;

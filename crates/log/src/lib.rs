@@ -3,6 +3,7 @@
 
 #![cfg_attr(not(feature = "full"), allow(dead_code, reason = "a lab uses only a part of some modules"))]
 
+mod deprecated;
 pub mod front;
 #[cfg(feature = "full")]
 pub mod jetstream;

@@ -16,6 +16,7 @@
 //! each [`Member`], by which any program takes part.
 
 mod broadcast;
+pub mod deprecated;
 mod flood;
 #[cfg(feature = "full")]
 pub mod gossip_scenario;

@@ -3,7 +3,7 @@
 //! A [`Mesh`](super::mesh::Mesh) keeps the links and knows no bytes. Its [`WireFormat`] gives each connection a
 //! [`Channel`]. `own` is the format of this program, and `gen_hypar` that of the implementation in Erlang.
 
-mod gen_hypar;
+pub(crate) mod gen_hypar;
 mod hello;
 mod own;
 #[cfg(test)]

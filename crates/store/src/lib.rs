@@ -24,6 +24,7 @@
 //! One loss cannot be detected: whole records that are missing at the end, or whose bytes have all become zeros
 //! there, since no later item reveals them.
 
+mod deprecated;
 mod error;
 mod files;
 mod frames;

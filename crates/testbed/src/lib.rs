@@ -4,4 +4,5 @@
 pub mod bench;
 pub mod chaos;
 pub mod cli;
+mod deprecated;
 pub mod sim;

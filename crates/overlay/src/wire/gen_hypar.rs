@@ -232,7 +232,7 @@ impl<I> Plain for ServiceMessage<I> {
 }
 
 /// Decodes a frame. After an error, the peer is at fault.
-fn decode<M: Plain>(frame: HyparFrame<'_>) -> Result<Message<BoxAddress, M>, WireError> {
+pub(crate) fn decode<M: Plain>(frame: HyparFrame<'_>) -> Result<Message<BoxAddress, M>, WireError> {
     Ok(Message::Control(match frame {
         HyparFrame::Message(payload) => return Ok(Message::Payload(M::from_plain(payload))),
         HyparFrame::Join(_) => Control::Join,
@@ -255,7 +255,7 @@ fn decode<M: Plain>(frame: HyparFrame<'_>) -> Result<Message<BoxAddress, M>, Wir
 
 /// The sender of a frame, if the frame names it. It does so in the first frame on a connection that becomes a link.
 /// After an error, the peer is at fault.
-fn sender_of(frame: &HyparFrame<'_>) -> Result<Option<BoxAddress>, WireError> {
+pub(crate) fn sender_of(frame: &HyparFrame<'_>) -> Result<Option<BoxAddress>, WireError> {
     match frame {
         HyparFrame::Join(sender)
         | HyparFrame::JoinReply(sender)
@@ -269,7 +269,7 @@ const NO_NUMBER: u32 = 0;
 /// The life of every node: the frames have no field for it.
 const NO_LIFE: u64 = 0;
 
-fn frame_of(me: BoxAddress, control: &Control<BoxAddress>) -> Option<HyparFrame<'static>> {
+pub(crate) fn frame_of(me: BoxAddress, control: &Control<BoxAddress>) -> Option<HyparFrame<'static>> {
     Some(match control {
         Control::Join => HyparFrame::Join(v4(me)?),
         Control::ForwardJoin { joiner, ttl } => HyparFrame::ForwardJoin { joiner: v4(*joiner)?, ttl: *ttl },

@@ -23,31 +23,6 @@ pub fn box_addresses(configuration: &Configuration) -> Vec<SocketAddr> {
 
 /// Returns a function that makes the boxes of a configuration, which was read with this registry. `tune` may change the
 /// settings of each.
-///
-/// ```
-/// use std::time::Duration;
-///
-/// use ovid::agent::Registry;
-/// use ovid::config::{self, Format};
-/// use ovid::server::PortKind;
-/// use ovid::sim::servers::{ServerWorld, Streams, box_addresses, boxes};
-///
-/// let text = r#"{
-///     "store": {"type": "kvs", "box": "10.0.0.1:4000", "attrs": {"log": "local"}},
-///     "client": {"type": "client", "box": "10.0.0.2:4000", "routes": {"kvs": {"store": 1}}}
-/// }"#;
-/// let registry = Registry::builtin();
-/// let configuration = config::read(text, Format::Json, &registry).expect("valid");
-/// let addresses = box_addresses(&configuration);
-/// let maker = boxes(configuration, registry, |_, _| {});
-/// let mut world = ServerWorld::new(addresses, Streams::default(), 1, maker);
-/// world.start(0);
-/// world.start(1);
-/// let session = world.connect(1, PortKind::Masters);
-/// world.send(session, b"attach client\nput k v\nget k\n");
-/// world.run_for(Duration::from_secs(5));
-/// assert_eq!(world.take(session), b"attached client\nok\nvalue v\n");
-/// ```
 pub fn boxes<R: Into<Registry> + Clone + 'static>(
     configuration: Configuration,
     registry: R,

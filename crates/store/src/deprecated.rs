@@ -1,0 +1,11 @@
+//! The names that version 0.1 had for methods of this crate.
+
+use std::path::Path;
+
+use crate::{LogStore, Opened, StoreError};
+
+impl LogStore {
+    ovid_agent::renamed_methods! {
+        open_with_former = open_importing_old_log(path: &Path, former: &Path) -> Result<Opened, StoreError>;
+    }
+}

@@ -1,0 +1,28 @@
+//! Helps `unsupported` to keep the names that version 0.1 has replaced. `#[deprecated]` has no effect on a `pub use`, so
+//! each is an item of its own. Methods are in the module `deprecated` of the crate that owns their type.
+
+use ovid_server::server::ListenerId;
+
+/// Turns each `Old = New;` into a deprecated type alias, or with `const Old: Type = NEW;` into a constant.
+macro_rules! renamed {
+    (const $old:ident: $type:ty = $new:ident;) => {
+        #[deprecated = concat!("use `", stringify!($new), "`")]
+        pub const $old: $type = $new;
+    };
+    ($($old:ident $(<$($parameter:tt),+>)? = $new:ty;)*) => {$(
+        #[deprecated = concat!("use `", stringify!($new), "`")]
+        pub type $old $(<$($parameter),+>)? = $new;
+    )*};
+}
+
+#[deprecated = "use `should_log`"]
+pub fn count(so_far: &mut u64) -> bool {
+    ovid_agent::seldom::should_log(so_far)
+}
+
+/// A type alias cannot construct a tuple struct.
+#[deprecated = "use `ListenerId`"]
+#[expect(non_snake_case, reason = "it stands for a constructor")]
+pub const fn EntranceId(number: usize) -> ListenerId {
+    ListenerId(number)
+}

@@ -2,14 +2,14 @@
 //!
 //! A configuration can divide a service among several agents, its **shards**, by a key. Only the type of the agent knows
 //! where a message has its key, so the type says so ([`super::Configure::division`]). A front of the service
-//! ([`ovid_log::front`]) then sends each request to the shard of its key, and each answer back to its client.
+//! (`ovid_log::front`) then sends each request to the shard of its key, and each answer back to its client.
 
 use super::registry::Make;
 use super::{ErasedAgent, Port, WireError};
 use crate::hash::{fnv, scramble};
 use crate::rng::Rng;
 
-/// How a type of agents is divided; made by [`division`](ovid_log::shard::division).
+/// How a type of agents is divided; made by `ovid::agents::shard::division`.
 #[derive(Clone, Copy, Debug)]
 pub struct Division {
     #[doc(hidden)]

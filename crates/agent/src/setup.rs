@@ -46,8 +46,8 @@ pub trait Configure: Agent + Sized + Send + 'static {
     /// as errors.
     fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake>;
 
-    /// How a configuration can divide the service among `shards`: [`division`](ovid_log::shard::division) for a type
-    /// that is [`Divisible`](ovid_log::shard::Divisible). By default it cannot.
+    /// How a configuration can divide the service among `shards`: `ovid::agents::shard::division` for a type
+    /// that is `Divisible`. By default it cannot.
     fn division() -> Option<Division> {
         None
     }

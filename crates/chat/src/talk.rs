@@ -1,4 +1,4 @@
-//! Blocking clients for this program's own tools: one of the chat, which reconnects when servers fail, and one of HTTP ports ([`http`]).
+//! Blocking clients for this program's own tools: one of the chat, which reconnects when servers fail.
 //!
 //! The logic of the chat's client is in [`Client`], which has no socket. [`BlockingClient`] adds the socket: it dials, reads and writes
 //! as the client requests, and returns the events for the user. [`Line`] is a plain connection, for load generators

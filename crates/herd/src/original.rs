@@ -10,7 +10,7 @@
 //! | an answer ends with | the end of the connection | an empty line |
 //! | a request that is not understood | ends the connection | ends the connection |
 //!
-//! **State.** A manager keeps the addresses that clients name to it, and publishes them in the table of [`dht`](super::dht). So any manager answers
+//! **State.** A manager keeps the addresses that clients name to it, and publishes them in the table of [`dht`](crate::dht). So any manager answers
 //! for any group, and the others still know the followers that a dead one knew.
 //!
 //! **Different here.** An address that nobody names any more is forgotten. There it stayed for good. JSON has to be UTF-8 without lone surrogates.

@@ -1,4 +1,4 @@
-//! The scenario `two-phase`: a two-phase commit, as an example for [`explore`](super::explore). It is small enough that all
+//! The scenario `two-phase`: a two-phase commit, as an example for [`explore`]. It is small enough that all
 //! orders of its events can be tried.
 //!
 //! Agent 0 is the coordinator. It asks the others, and commits if all vote yes. A participant that was not asked in time

@@ -39,7 +39,7 @@ impl Workers {
 }
 
 impl<A: Agent> World<A> {
-    /// Decides what the commands of agents do ([`Work::Run`](ovid_agent::Work::Run)): `run` gets the agent and its
+    /// Decides what the commands of agents do ([`Work::Run`]): `run` gets the agent and its
     /// command, and returns the result. Without this, each command exits with status 0 and writes nothing.
     ///
     /// A command takes as long as a computation. One that times out takes as long as it may.
@@ -50,7 +50,7 @@ impl<A: Agent> World<A> {
         self.workers.host_work.run_by(run);
     }
 
-    /// Decides how HTTP servers answer agents ([`Work::Fetch`](ovid_agent::Work::Fetch)): `answer` gets the agent and its
+    /// Decides how HTTP servers answer agents ([`Work::Fetch`]): `answer` gets the agent and its
     /// request, and returns the response, or why there is none. Without this, no HTTP server runs.
     pub fn answer_fetches_by(
         &mut self,

@@ -61,11 +61,8 @@ impl Server {
 
     /// The end of its standard error, read without moving the offset that the process shares.
     pub(super) fn tail(&self) -> String {
-        let offset = self
-            .stderr
-            .metadata()
-            .map_or(0, |metadata| metadata.len())
-            .saturating_sub(STDERR_BYTES_SHOWN as u64);
+        let length = self.stderr.metadata().map_or(0, |metadata| metadata.len());
+        let offset = length.saturating_sub(STDERR_BYTES_SHOWN as u64);
         let mut bytes = vec![0; STDERR_BYTES_SHOWN];
         let count = self.stderr.read_at(&mut bytes, offset).unwrap_or(0);
         String::from_utf8_lossy(&bytes[..count]).into_owned()

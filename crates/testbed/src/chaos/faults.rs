@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ovid_agent::rng::{Probability, Rng};
 
-use super::injector::{Step, steps};
+use super::injector::{Due, Step, steps};
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
@@ -121,11 +121,8 @@ impl FaultSchedule {
 
     /// The endless sequence of faults, one at a time, with all times multiplied by `slowdown`.
     pub(super) fn steps(&mut self, slowdown: u32) -> impl Iterator<Item = Step<Fault>> {
-        let mut until = Duration::ZERO;
         std::iter::repeat_with(|| self.draw()).flat_map(move |ScheduledFault { pause, fault, duration }| {
-            let from = until + pause * slowdown;
-            until = from + duration * slowdown;
-            steps(fault.kind(), &fault, from, until)
+            steps(fault.kind(), &fault, Due::After(pause * slowdown), Due::After(duration * slowdown))
         })
     }
 

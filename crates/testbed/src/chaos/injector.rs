@@ -8,18 +8,26 @@ use std::time::{Duration, Instant};
 use super::Progress;
 use super::faults::FaultKind;
 
+/// When a step is due.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Due {
+    /// This long after the start of the schedule.
+    At(Duration),
+    /// This long after the previous step has finished.
+    After(Duration),
+}
+
 /// The beginning or the end of a fault.
 pub(super) struct Step<F> {
-    /// The time since the start of the schedule.
-    pub(super) at: Duration,
+    pub(super) due: Due,
     kind: FaultKind,
     fault: F,
     is_repair: bool,
 }
 
 /// The two steps of a fault.
-pub(super) fn steps<F: Clone>(kind: FaultKind, fault: &F, from: Duration, until: Duration) -> [Step<F>; 2] {
-    [(from, false), (until, true)].map(|(at, is_repair)| Step { at, kind, fault: fault.clone(), is_repair })
+pub(super) fn steps<F: Clone>(kind: FaultKind, fault: &F, from: Due, until: Due) -> [Step<F>; 2] {
+    [(from, false), (until, true)].map(|(due, is_repair)| Step { due, kind, fault: fault.clone(), is_repair })
 }
 
 /// Processes that faults can be injected into.
@@ -33,7 +41,7 @@ pub(super) trait Injector {
     /// Fails if a process has exited on its own.
     fn check_processes(&self) -> anyhow::Result<()>;
 
-    /// Applies the steps, which are sorted by time, and counts the faults of each kind.
+    /// Applies the steps in order, and counts the faults of each kind.
     ///
     /// No fault begins after `limit`, or once `is_cancelled` holds; cancelling also brings the next repair forward. Both
     /// are only for schedules whose faults do not overlap, since the remaining steps are dropped.
@@ -45,7 +53,11 @@ pub(super) trait Injector {
         progress: &Progress<'_>,
     ) -> anyhow::Result<BTreeMap<FaultKind, u64>> {
         let (begun, mut counts) = (Instant::now(), BTreeMap::new());
-        for Step { at, kind, fault, is_repair } in steps {
+        for Step { due, kind, fault, is_repair } in steps {
+            let at = match due {
+                Due::At(at) => at,
+                Due::After(pause) => begun.elapsed() + pause,
+            };
             let at = if is_repair { at } else { at.min(limit) };
             self.check_processes()?;
             while begun.elapsed() < at && !is_cancelled() {
@@ -97,7 +109,7 @@ mod tests {
     fn cancelling_repairs_the_current_fault_and_drops_the_others() {
         let (active, long) = (Cell::new(0), Duration::from_secs(30));
         let schedule =
-            [steps(FaultKind::Kill, &1, Duration::ZERO, long), steps(FaultKind::Cut, &2, long, long)];
+            [1, 2].map(|fault| steps(FaultKind::Kill, &fault, Due::After(Duration::ZERO), Due::After(long)));
         let (begun, was_injected) = (Instant::now(), Cell::new(false));
         let is_cancelled = || {
             was_injected.set(was_injected.get() || active.get() > 0);

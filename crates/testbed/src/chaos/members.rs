@@ -20,7 +20,7 @@ use self::faults::{Fault, Moving, PlannedFault};
 use self::hosts::{FREE, Hosts};
 use self::journal::{Journal, What, mark_start};
 use super::faults::FaultKind;
-use super::injector::{Injector, steps};
+use super::injector::{Due, Injector, steps};
 use super::network::Network;
 use super::servers::{Launch, NetworkLinks, Servers, wipe};
 use super::{Options, Progress};
@@ -101,12 +101,12 @@ impl<S: Service> Members<S> {
         kinds: &[FaultKind],
         progress: &Progress<'_>,
     ) -> anyhow::Result<Vec<(FaultKind, u64)>> {
-        let steps = faults
-            .iter()
-            .flat_map(|PlannedFault { from, until, fault }| steps(fault.kind(), fault, *from, *until));
+        let steps = faults.iter().flat_map(|PlannedFault { from, until, fault }| {
+            steps(fault.kind(), fault, Due::At(*from), Due::At(*until))
+        });
         let mut steps: Vec<_> = steps.collect();
         // The sort is stable, so a repair follows its fault and precedes the member's next one.
-        steps.sort_by_key(|step| step.at);
+        steps.sort_by_key(|step| step.due);
         let mut counts = self.apply(steps, Duration::MAX, || false, progress)?;
         for kind in kinds {
             counts.entry(*kind).or_default();

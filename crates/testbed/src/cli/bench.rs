@@ -294,12 +294,8 @@ pub fn run_in_namespace(
 ) -> anyhow::Result<ExitCode> {
     enter_namespace()?;
     let output = OutputArgs { master_base: 10_000, link_base: 3000, json };
-    output.finish(run(&Setup {
-        systems: Vec::new(),
-        servers: sizes.to_vec(),
-        repeats: 1,
-        ports: output.ports(),
-    }))
+    let setup = Setup { systems: Vec::new(), servers: sizes.to_vec(), repeats: 1, ports: output.ports() };
+    output.finish(run(&setup))
 }
 
 impl OutputArgs {

@@ -9,6 +9,7 @@ mod core;
 mod course;
 mod guide;
 mod log;
+mod released;
 mod server;
 mod sim;
 mod support;

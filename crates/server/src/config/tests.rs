@@ -461,7 +461,7 @@ fn configurations() -> impl Strategy<Value = Configuration> {
     let boxes =
         proptest::sample::select(vec!["127.0.0.1:4000", "[::1]:4000", "10.0.0.1:70", "[2001:db8::1]:9"]);
     let boxes = boxes.prop_map(on);
-    let route = proptest::collection::vec((any::<proptest::sample::Index>(), any::<u16>()), 1..4);
+    let route = proptest::collection::vec((any::<proptest::sample::Index>(), 0..Port::LOG.0), 1..4);
     let agent =
         (boxes.clone(), any::<u64>(), values(), proptest::collection::btree_map("[a-z]{1,3}", route, 0..3));
     let agents = proptest::collection::btree_map(ids(), agent, 0..5);

@@ -195,11 +195,11 @@ mod tests {
     fn a_message_goes_over_every_link_but_the_ones_it_came_by_and_is_delivered_once() {
         let mut network = Network::new(100, |peer| Flood::<_, Nothing>::new(peer, 1, 4));
         network.link_at_random(2, &mut Rng::new(1));
-        let links: usize = (0..100).map(|node| network.neighbours(node).len()).sum();
+        let links: usize = (0..100).map(|node| network.sim.neighbours(node).len()).sum();
         network.act(3, |flood, _, out| flood.broadcast(&Nothing, out));
         network.run(Duration::from_secs(1));
         assert_eq!(network.sent["flood"], links as u64 - 99);
-        for (number, flood) in (0..).zip(&network.layers) {
+        for (number, flood) in network.sim.nodes() {
             assert_eq!(flood.counts().delivered, u64::from(number != 3));
         }
     }
@@ -213,7 +213,7 @@ mod tests {
         for expected in [Some(3), None] {
             let id = network.act(0, |flood, _, out| flood.broadcast(&Nothing, out));
             network.run(Duration::from_secs(1));
-            let last = network.layers[3].last_delivered().filter(|last| last.0 == id);
+            let last = network.sim.node(3).last_delivered().filter(|last| last.0 == id);
             assert_eq!(last.map(|last| last.1), expected);
             network.unlink(2, 3, Reason::Demoted);
         }

@@ -1,57 +1,38 @@
 //! A small network for tests of layers. Links come up at once, messages take a millisecond and stay in order, and the
 //! test controls the time.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
-use ovid_agent::{Peer, Port, Why, Wire};
+use ovid_agent::{Epoch, Peer, Port, Why, Wire};
+use ovid_sim::Delay;
+use ovid_sim::network::{self, Event};
 
 use super::{Layer, LayerInput, Reason, Sends};
 
 /// Layers and the links between them.
 pub(super) struct Network<L: Layer<Peer>> {
-    pub(super) now: Time,
-    pub(super) layers: Vec<L>,
-    /// The links that are up, each from its smaller end, with the number of the link.
-    links: BTreeMap<(Peer, Peer), u64>,
-    flights: BTreeMap<(Time, u64), Flight<L::Msg>>,
-    timers: BTreeSet<(Time, Peer)>,
-    scheduled: Vec<Option<Time>>,
-    counter: u64,
-    sends: Sends<Peer, L::Msg>,
+    pub(super) sim: network::Network<L, (Epoch, L::Msg)>,
     /// How many messages of each kind were sent.
     pub(super) sent: BTreeMap<&'static str, u64>,
 }
 
-struct Flight<M> {
-    from: Peer,
-    to: Peer,
-    link: u64,
-    message: M,
+pub(super) fn peer(number: usize) -> Peer {
+    Peer(u32::try_from(number).unwrap())
 }
 
-const LATENCY: Duration = Duration::from_millis(1);
-
 impl<L: Layer<Peer>> Network<L> {
-    pub(super) fn new(count: u32, layer: impl Fn(Peer) -> L) -> Self {
-        Self {
-            now: Time::ZERO,
-            layers: (0..count).map(|number| layer(Peer(number))).collect(),
-            links: BTreeMap::new(),
-            flights: BTreeMap::new(),
-            timers: BTreeSet::new(),
-            scheduled: vec![None; count as usize],
-            counter: 0,
-            sends: Sends::default(),
-            sent: BTreeMap::new(),
-        }
+    pub(super) fn new(count: usize, layer: impl Fn(Peer) -> L) -> Self {
+        let mut sim = network::Network::new(0, Delay::Fixed(Duration::from_millis(1)), L::deadline);
+        (0..count).for_each(|node| sim.start(node, layer(peer(node))));
+        Self { sim, sent: BTreeMap::new() }
     }
 
     /// Links each node with its neighbours on `circles` random circles through all nodes.
     pub(super) fn link_at_random(&mut self, circles: usize, rng: &mut Rng) {
-        let mut order: Vec<u32> = (0..u32::try_from(self.layers.len()).unwrap()).collect();
+        let mut order: Vec<usize> = self.sim.nodes().map(|(node, _)| node).collect();
         for _ in 0..circles {
             rng.shuffle(&mut order);
             for place in 0..order.len() {
@@ -60,105 +41,63 @@ impl<L: Layer<Peer>> Network<L> {
         }
     }
 
-    pub(super) fn link(&mut self, one: u32, other: u32) {
-        let (one, other) = (Peer(one), Peer(other));
-        self.counter += 1;
-        if one == other || self.links.contains_key(&ends(one, other)) {
-            return;
+    pub(super) fn link(&mut self, one: usize, other: usize) {
+        if self.sim.link(one, other).is_some() {
+            self.handle(one, LayerInput::LinkUp(peer(other)));
+            self.handle(other, LayerInput::LinkUp(peer(one)));
         }
-        self.links.insert(ends(one, other), self.counter);
-        self.handle(one, LayerInput::LinkUp(other));
-        self.handle(other, LayerInput::LinkUp(one));
     }
 
     /// Closes a link. Messages on it are lost.
-    pub(super) fn unlink(&mut self, one: u32, other: u32, reason: Reason) {
-        let (one, other) = (Peer(one), Peer(other));
-        if self.links.remove(&ends(one, other)).is_some() {
-            self.handle(one, LayerInput::LinkDown(other, reason));
-            self.handle(other, LayerInput::LinkDown(one, reason));
+    pub(super) fn unlink(&mut self, one: usize, other: usize, reason: Reason) {
+        if self.sim.unlink(one, other).is_some() {
+            self.handle(one, LayerInput::LinkDown(peer(other), reason));
+            self.handle(other, LayerInput::LinkDown(peer(one), reason));
         }
     }
 
     /// Closes all links of a node, as its crash would.
-    pub(super) fn cut_off(&mut self, node: u32) {
-        for other in self.neighbours(node) {
+    pub(super) fn cut_off(&mut self, node: usize) {
+        for other in self.sim.neighbours(node) {
             self.unlink(node, other, Reason::Lost(Why::Broken));
         }
     }
 
-    pub(super) fn neighbours(&self, node: u32) -> Vec<u32> {
-        let of = |ends: &(Peer, Peer)| match (ends.0.0 == node, ends.1.0 == node) {
-            (true, _) => Some(ends.1.0),
-            (_, true) => Some(ends.0.0),
-            _ => None,
-        };
-        self.links.keys().filter_map(of).collect()
-    }
-
-    /// Calls `act` with a layer, and sends the resulting messages.
+    /// Calls `act` with a layer, and sends the resulting messages, encoded and decoded again.
     pub(super) fn act<R>(
         &mut self,
-        node: u32,
+        node: usize,
         act: impl FnOnce(&mut L, Time, &mut Sends<Peer, L::Msg>) -> R,
     ) -> R {
-        let result = act(&mut self.layers[node as usize], self.now, &mut self.sends);
-        self.settle(Peer(node));
+        let (now, mut sends) = (self.sim.now, Sends::default());
+        let result = act(self.sim.node_mut(node), now, &mut sends);
+        for (to, message) in sends.drain() {
+            *self.sent.entry(message.kind()).or_default() += 1;
+            let Some(epoch) = self.sim.epoch(node, to.index()) else { continue };
+            let mut bytes = Vec::new();
+            message.encode(&mut bytes);
+            let message = L::Msg::decode(Port(0), &bytes).expect("a message survives its bytes");
+            self.sim.send(node, to.index(), (epoch, message));
+        }
         result
     }
 
     /// Advances the time, and delivers all messages and time-outs that are due.
     pub(super) fn run(&mut self, duration: Duration) {
-        let limit = self.now + duration;
-        loop {
-            let flight = self.flights.keys().next().map(|key| key.0);
-            let timer = self.timers.first().map(|timer| timer.0);
-            let Some(next) = flight.into_iter().chain(timer).min().filter(|next| *next <= limit) else {
-                break;
-            };
-            self.now = self.now.max(next);
-            if flight == Some(next) {
-                let (_, Flight { from, to, link, message }) = self.flights.pop_first().unwrap();
-                if self.links.get(&ends(from, to)) == Some(&link) {
-                    self.handle(to, LayerInput::Message { from, message });
+        let end = self.sim.now + duration;
+        while let Some(event) = self.sim.next_event(end) {
+            match event {
+                Event::Packet { from, to, packet: (epoch, message) } => {
+                    if self.sim.epoch(from, to) == Some(epoch) {
+                        self.handle(to, LayerInput::Message { from: peer(from), message });
+                    }
                 }
-            } else {
-                let (_, peer) = self.timers.pop_first().unwrap();
-                self.scheduled[peer.0 as usize] = None;
-                self.handle(peer, LayerInput::Timeout);
+                Event::Timeout(node) => self.handle(node, LayerInput::Timeout),
             }
         }
-        self.now = limit;
     }
 
-    fn handle(&mut self, peer: Peer, input: LayerInput<Peer, L::Msg>) {
-        self.layers[peer.0 as usize].handle(self.now, input, &mut self.sends);
-        self.settle(peer);
+    fn handle(&mut self, node: usize, input: LayerInput<Peer, L::Msg>) {
+        self.act(node, |layer, now, out| layer.handle(now, input, out));
     }
-
-    /// Sends the messages of a layer, encoded and decoded again, and schedules its next time-out.
-    fn settle(&mut self, from: Peer) {
-        for (to, message) in self.sends.drain() {
-            *self.sent.entry(message.kind()).or_default() += 1;
-            let Some(&link) = self.links.get(&ends(from, to)) else { continue };
-            let mut bytes = Vec::new();
-            message.encode(&mut bytes);
-            let message = L::Msg::decode(Port(0), &bytes).expect("a message survives its bytes");
-            self.counter += 1;
-            self.flights.insert((self.now + LATENCY, self.counter), Flight { from, to, link, message });
-        }
-        let node = from.0 as usize;
-        let wanted = self.layers[node].deadline();
-        if self.scheduled[node] != wanted {
-            if let Some(old) = self.scheduled[node] {
-                self.timers.remove(&(old, from));
-            }
-            self.timers.extend(wanted.map(|at| (at, from)));
-            self.scheduled[node] = wanted;
-        }
-    }
-}
-
-fn ends(one: Peer, other: Peer) -> (Peer, Peer) {
-    (one.min(other), one.max(other))
 }

@@ -15,6 +15,7 @@ pub mod histories;
 pub mod host_work;
 pub mod linear;
 pub mod moving;
+pub mod network;
 pub mod queue;
 mod run;
 mod scenario;

@@ -308,13 +308,13 @@ proptest! {
 
 // Whole networks.
 
-fn network(count: u32) -> Network<Service<Peer>> {
+fn network(count: usize) -> Network<Service<Peer>> {
     let number = |peer: Peer| u16::try_from(peer.0).unwrap();
     Network::new(count, |peer| Service::new(peer, number(peer), 1, ServiceOptions::default()))
 }
 
-fn all_say(network: &Network<Service<Peer>>, among: impl Fn(u32) -> bool, expected: &BTreeSet<u16>) {
-    for (number, service) in (0..).zip(&network.layers).filter(|(number, _)| among(*number)) {
+fn all_say(network: &Network<Service<Peer>>, among: impl Fn(usize) -> bool, expected: &BTreeSet<u16>) {
+    for (number, service) in network.sim.nodes().filter(|(number, _)| among(*number)) {
         let alive: BTreeSet<u16> = service.alive().collect();
         assert_eq!(alive, *expected, "at {number}");
     }
@@ -346,11 +346,11 @@ fn a_server_that_only_lost_a_link_is_alive_again_at_once() {
     let mut network = network(20);
     network.link_at_random(2, &mut Rng::new(3));
     network.run(Duration::from_secs(10));
-    let other = network.neighbours(5)[0];
+    let other = network.sim.neighbours(5)[0];
     network.unlink(5, other, Reason::Lost(Why::Broken));
     network.run(Duration::from_millis(50));
     all_say(&network, |_| true, &(0..20).collect());
-    assert!(network.layers[5].counters().contains(&("own_deaths_refuted", 1)));
+    assert!(network.sim.node(5).counters().contains(&("own_deaths_refuted", 1)));
 }
 
 #[test]
@@ -394,9 +394,9 @@ fn broadcasts_are_delivered_unchanged() {
         network.act(4, |service, now, out| service.broadcast(now, text.as_bytes(), out)).expect("short");
         network.run(Duration::from_secs(6));
     }
-    for (number, service) in network.layers.iter_mut().enumerate() {
+    for number in 0..10 {
         let mut received = Vec::new();
-        while let Some(news) = service.next_event() {
+        while let Some(news) = network.sim.node_mut(number).next_event() {
             if let OverlayEvent::Delivered(delivered) = news {
                 received.push(delivered.payload);
             }
@@ -414,7 +414,7 @@ fn a_payload_of_the_longest_length_gets_through() {
     network.act(0, |service, now, out| service.broadcast(now, &longest, out)).expect("not too long");
     network.act(0, |service, now, out| service.broadcast(now, &longer, out)).expect_err("too long");
     network.run(Duration::from_secs(1));
-    let news = std::iter::from_fn(|| network.layers[1].next_event());
+    let news = std::iter::from_fn(|| network.sim.node_mut(1).next_event());
     let lengths: Vec<usize> = news
         .filter_map(|news| match news {
             OverlayEvent::Delivered(delivered) => Some(delivered.payload.len()),

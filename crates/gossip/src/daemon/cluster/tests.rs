@@ -24,7 +24,7 @@ fn members_find_each_other_through_one_contact() {
 fn a_dead_member_is_known_dead_by_all_and_nobody_else_is() {
     for seed in 0..20 {
         let mut network = Network::joined(seed, 30);
-        network.kill(7);
+        network.sim.kill(7);
         let time = network.time_until(seconds(10.0), |network| network.all_know(7, MemberState::Failed));
         assert!(time.is_some_and(|time| time < seconds(3.5)), "seed {seed}: {time:?}");
         assert_eq!(network.false_deaths, 0, "seed {seed}");
@@ -34,7 +34,7 @@ fn a_dead_member_is_known_dead_by_all_and_nobody_else_is() {
 #[test]
 fn a_member_that_was_paused_comes_back() {
     let mut network = Network::joined(3, 10);
-    network.pause(4, seconds(20.0));
+    network.sim.pause(4, seconds(20.0));
     network.run(seconds(15.0));
     assert!(network.all_know(4, MemberState::Failed));
     let back = network.time_until(seconds(20.0), |network| network.agree_on(10));
@@ -45,11 +45,11 @@ fn a_member_that_was_paused_comes_back() {
 fn a_partition_heals_after_any_time() {
     for minutes in [1.0, 100.0] {
         let mut network = Network::joined(5, 12);
-        network.part(|member| member < 5);
+        network.sim.partition(|member| member < 5);
         network.run(seconds(60.0 * minutes));
         assert_eq!(network.alive_for(0), 5);
         assert_eq!(network.alive_for(11), 7);
-        network.heal();
+        network.sim.heal();
         let time = network.time_until(seconds(60.0), |network| network.agree_on(12));
         assert!(time.is_some(), "after {minutes} minutes: {network:?}");
     }
@@ -58,10 +58,10 @@ fn a_partition_heals_after_any_time() {
 #[test]
 fn a_member_that_is_cut_off_does_not_make_others_call_the_living_dead() {
     let mut network = Network::joined(6, 20);
-    network.part(|member| member == 0);
+    network.sim.partition(|member| member == 0);
     network.run(seconds(45.0));
     network.watch_for_false_deaths(|member| member != 0);
-    network.heal();
+    network.sim.heal();
     assert!(network.time_until(seconds(30.0), |network| network.agree_on(20)).is_some(), "{network:?}");
     assert_eq!(network.false_deaths, 0);
 }
@@ -72,7 +72,7 @@ fn a_member_finds_the_others_after_all_of_them_have_restarted() {
         let mut network = Network::joined(seed, 20);
         // In their new lives they know neither this member nor what it sends.
         let others = || (0..20).filter(|member| *member != 7);
-        others().for_each(|member| network.kill(member));
+        others().for_each(|member| network.sim.kill(member));
         others().for_each(|member| network.start(member));
         let time = network.time_until(seconds(30.0), |network| network.agree_on(20));
         assert!(time.is_some_and(|time| time < seconds(6.0)), "seed {seed}: {time:?}");
@@ -84,7 +84,7 @@ fn items_of_any_size_reach_all_in_the_order_of_their_changes() {
     let mut network = Network::joined(8, 10);
     let long = Bytes::from(vec![b'x'; ITEM_BYTES_MAX - 10]);
     for step in 0..50 {
-        let now = network.now;
+        let now = network.sim.now;
         network.member(3).set(now, "count", format!("{step}")).expect("short");
         network.member(3).set(now, "long", long.slice(step..)).expect("just short enough");
         network.run(seconds(0.02));
@@ -96,7 +96,7 @@ fn items_of_any_size_reach_all_in_the_order_of_their_changes() {
         assert!(counts.is_sorted_by_key(|value| value.parse::<u32>().expect("a number")), "{counts:?}");
         assert_eq!(counts.last().map(String::as_str), Some("49"), "member {member}");
     }
-    let now = network.now;
+    let now = network.sim.now;
     assert!(matches!(
         network.member(3).set(now, "long", vec![0; ITEM_BYTES_MAX]),
         Err(ItemError::TooLong(_))
@@ -106,13 +106,13 @@ fn items_of_any_size_reach_all_in_the_order_of_their_changes() {
 #[test]
 fn a_member_that_starts_again_keeps_its_services_until_it_tells_new_ones() {
     let mut network = Network::joined(9, 5);
-    let now = network.now;
+    let now = network.sim.now;
     network.member(2).set(now, "service/web", "80").expect("short");
     network.member(2).set(now, "service/old", "1").expect("short");
     network.run(seconds(1.0));
-    network.kill(2);
+    network.sim.kill(2);
     network.start(2);
-    let now = network.now;
+    let now = network.sim.now;
     network.member(2).set(now, "service/web", "80").expect("short");
     assert!(network.time_until(seconds(5.0), |network| network.agree_on(5)).is_some(), "{network:?}");
     let id = network.member(0).member_named("2").expect("known");
@@ -125,14 +125,14 @@ fn a_member_that_starts_again_keeps_its_services_until_it_tells_new_ones() {
 #[test]
 fn a_member_that_has_left_or_was_removed_stays_away_until_it_starts_again() {
     let mut network = Network::joined(10, 8);
-    let now = network.now;
+    let now = network.sim.now;
     network.member(1).leave(now);
     network.run(seconds(1.0));
-    network.kill(1);
+    network.sim.kill(1);
     assert!(network.all_know(1, MemberState::Left), "{network:?}");
-    network.kill(2);
+    network.sim.kill(2);
     network.run(seconds(5.0));
-    let now = network.now;
+    let now = network.sim.now;
     assert!(network.member(0).force_leave(now, "2", false));
     assert!(!network.member(0).force_leave(now, "nobody", false));
     network.run(seconds(60.0));
@@ -145,18 +145,18 @@ fn a_member_that_has_left_or_was_removed_stays_away_until_it_starts_again() {
 fn old_news_does_not_bring_back_a_member_that_has_left() {
     for seed in 0..20 {
         let mut network = Network::joined(seed, 12);
-        let now = network.now;
+        let now = network.sim.now;
         network.member(9).set(now, "event/1", "x").expect("short");
         network.run(seconds(1.0));
         // These do not learn that it leaves.
-        network.part(|member| member < 3);
+        network.sim.partition(|member| member < 3);
         network.run(seconds(8.0));
-        let now = network.now;
+        let now = network.sim.now;
         network.member(9).leave(now);
         network.run(seconds(1.5));
-        network.kill(9);
+        network.sim.kill(9);
         network.run(seconds(30.0));
-        network.heal();
+        network.sim.heal();
         network.run(seconds(20.0));
         assert!(network.all_know(9, MemberState::Left), "seed {seed}: {network:?}");
         for member in (0..12).filter(|member| *member != 9) {
@@ -168,9 +168,9 @@ fn old_news_does_not_bring_back_a_member_that_has_left() {
 #[test]
 fn a_name_is_used_once() {
     let mut network = Network::joined(11, 4);
-    let taken = network.start_as(4, "2");
+    network.start_as(4, "2");
     network.run(seconds(3.0));
-    assert!(network.name_taken[taken].is_some());
+    assert!(network.name_taken.contains(&4));
     assert_eq!(network.alive_for(0), 4);
     assert!(network.all_know(2, MemberState::Alive));
 }
@@ -178,16 +178,15 @@ fn a_name_is_used_once() {
 #[test]
 fn repeated_and_forged_packets_change_nothing() {
     let mut network = Network::joined(12, 5);
-    network.record = true;
+    network.recorded = Some(Vec::new());
     network.run(seconds(5.0));
-    network.record = false;
-    let recorded = std::mem::take(&mut network.recorded);
+    let recorded = network.recorded.take().expect("it was set");
     assert!(recorded.len() > 50);
-    network.kill(3);
+    network.sim.kill(3);
     network.run(seconds(8.0));
     let digest = network.member(0).digest();
     for (to, from, mut packet) in recorded {
-        let now = network.now;
+        let now = network.sim.now;
         for member in [to, 0, 1].into_iter().filter(|member| *member != 3) {
             network.member(member).received(now, from, &mut packet.clone());
         }

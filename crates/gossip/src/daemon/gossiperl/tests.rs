@@ -5,12 +5,15 @@ mod daemons;
 mod faults;
 mod rest;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use bytes::Bytes;
 use ovid_agent::rng::{Probability, Rng};
 use ovid_agent::time::{Calendar, Time};
+use ovid_sim::Delay;
+use ovid_sim::network::{Event, Network};
 use serde_json::json;
 
 use super::channel::Host;
@@ -25,43 +28,26 @@ const KEY: &str = "thekey";
 const PORT: u16 = 6666;
 const DELAY: Duration = Duration::from_millis(1);
 
-/// Hosts with a daemon each, and the packets between them.
+/// Hosts with a daemon each, numbered by the last byte of their addresses.
 struct Net {
-    now: Time,
-    hosts: BTreeMap<IpAddr, Overlay>,
-    packets: VecDeque<Packet>,
-    /// Hosts that are cut off.
-    cut: Vec<IpAddr>,
-    /// The hosts of one side, if the network is split.
-    partition: Option<Vec<IpAddr>>,
-    loss: Probability,
-    rng: Rng,
-    happened: Vec<(IpAddr, Happened)>,
+    sim: Network<Overlay, (SocketAddr, Bytes)>,
+    happened: Vec<(usize, Happened)>,
     /// What programs have received, by host and port.
-    received: BTreeMap<(IpAddr, u16), Vec<Message>>,
+    received: BTreeMap<(usize, u16), Vec<Message>>,
     packet_bytes_max: usize,
-}
-
-struct Packet {
-    at: Time,
-    /// The host on which it is, if it goes to an address of loopback.
-    host: IpAddr,
-    from: SocketAddr,
-    to: SocketAddr,
-    bytes: Vec<u8>,
 }
 
 /// A program that sends messages by hand.
 struct Program {
-    host: IpAddr,
+    host: usize,
     name: &'static str,
     address: SocketAddr,
     keys: Keyring,
     nonces: Nonces,
 }
 
-fn ip(number: u8) -> IpAddr {
-    [10, 0, 0, number].into()
+fn ip(number: usize) -> IpAddr {
+    [10, 0, 0, u8::try_from(number).unwrap()].into()
 }
 
 fn after(seconds: u64) -> Time {
@@ -73,7 +59,7 @@ fn host(seed: u64) -> Host {
 }
 
 /// The settings of the daemon `m<number>`, whose seeds are the first three hosts.
-fn settings(number: u8) -> Settings {
+fn settings(number: usize) -> Settings {
     let properties = json!({
         "member_name": format!("m{number}"),
         "ip": ip(number),
@@ -98,115 +84,87 @@ fn with_subscribers() -> (Net, Vec<Program>) {
 }
 
 impl Net {
-    fn new(hosts: u8) -> Self {
-        let mut net = Self {
-            now: Time::ZERO,
-            hosts: BTreeMap::new(),
-            packets: VecDeque::new(),
-            cut: Vec::new(),
-            partition: None,
-            loss: Probability::NEVER,
-            rng: Rng::new(1),
-            happened: Vec::new(),
-            received: BTreeMap::new(),
-            packet_bytes_max: 0,
-        };
+    fn new(hosts: usize) -> Self {
+        let mut sim = Network::new(1, Delay::Fixed(DELAY), Overlay::deadline);
         for number in 1..=hosts {
-            net.start(number);
+            let overlay =
+                Overlay::new(sim.now, settings(number), Protocol::Gossiperl, host(sim.rng.number()));
+            sim.start(number, overlay);
         }
-        net
+        Self { sim, happened: Vec::new(), received: BTreeMap::new(), packet_bytes_max: 0 }
     }
 
-    fn start(&mut self, number: u8) {
-        let overlay = Overlay::new(self.now, settings(number), Protocol::Gossiperl, host(self.rng.number()));
-        self.hosts.insert(ip(number), overlay);
+    fn host(&mut self, number: usize) -> &mut Overlay {
+        self.sim.node_mut(number)
     }
 
-    fn host(&mut self, number: u8) -> &mut Overlay {
-        self.hosts.get_mut(&ip(number)).expect("a host that runs")
-    }
-
-    /// Runs until a time.
-    fn run_until(&mut self, end: Time) {
-        loop {
-            self.collect();
-            let deadline = self.hosts.values().filter_map(Overlay::deadline).min();
-            let packet = self.packets.front().map(|packet| packet.at);
-            let Some(next) = deadline.into_iter().chain(packet).min().filter(|next| *next <= end) else {
-                self.now = end;
-                return;
-            };
-            self.now = self.now.max(next);
-            while self.packets.front().is_some_and(|packet| packet.at <= self.now) {
-                let packet = self.packets.pop_front().expect("there is one");
-                self.deliver(packet);
-            }
-            for overlay in self.hosts.values_mut() {
-                if overlay.deadline().is_some_and(|deadline| deadline <= self.now) {
-                    overlay.timeout(self.now);
-                }
-            }
-        }
+    fn running(&self) -> Vec<usize> {
+        self.sim.nodes().map(|(number, _)| number).collect()
     }
 
     fn run(&mut self, seconds: u64) {
-        self.run_until(self.now + Duration::from_secs(seconds));
+        self.run_for(Duration::from_secs(seconds));
     }
 
-    fn collect(&mut self) {
-        for (host, overlay) in &mut self.hosts {
-            while let Some(happened) = overlay.next_happened() {
-                self.happened.push((*host, happened));
-            }
-            while let Some(datagram) = overlay.next_datagram() {
-                self.packet_bytes_max = self.packet_bytes_max.max(datagram.bytes.len());
-                let (from, to, at) = (SocketAddr::new(*host, PORT), datagram.to, self.now + DELAY);
-                if !self.rng.chance(self.loss) {
-                    self.packets.push_back(Packet {
-                        at,
-                        host: *host,
-                        from,
-                        to,
-                        bytes: datagram.bytes.to_vec(),
-                    });
+    fn run_for(&mut self, duration: Duration) {
+        let end = self.sim.now + duration;
+        self.running().into_iter().for_each(|number| self.collect(number));
+        while let Some(event) = self.sim.next_event(end) {
+            match event {
+                Event::Packet { from, to, packet: (address, bytes) } => {
+                    self.deliver(from, to, address, &bytes);
+                }
+                Event::Timeout(number) => {
+                    let now = self.sim.now;
+                    self.host(number).timeout(now);
+                    self.collect(number);
                 }
             }
         }
     }
 
-    fn deliver(&mut self, packet: Packet) {
-        let Packet { host, from, to, bytes, .. } = packet;
-        if to.ip().is_loopback() && to.port() != PORT {
-            let opened = Keyring::new(KEY).open(Time::ZERO, &bytes, |plain| message::decode(plain).ok());
-            let message = opened.expect("a packet that the client can open").content;
-            self.received.entry((host, to.port())).or_default().push(message);
-            return;
+    /// Takes what a daemon reports and sends. Loopback and multicast packets are addressed to their own host.
+    fn collect(&mut self, number: usize) {
+        while let Some(happened) = self.host(number).next_happened() {
+            self.happened.push((number, happened));
         }
-        if to.ip().is_multicast() {
-            for overlay in self.hosts.values_mut() {
-                overlay.datagram(self.now, from, &bytes);
-            }
-            return;
+        while let Some(datagram) = self.host(number).next_datagram() {
+            self.packet_bytes_max = self.packet_bytes_max.max(datagram.bytes.len());
+            let to = match datagram.to.ip() {
+                ip if ip.is_loopback() || ip.is_multicast() => number,
+                IpAddr::V4(ip) if ip.octets().starts_with(&[10, 0, 0]) => ip.octets()[3].into(),
+                _ => usize::MAX,
+            };
+            self.sim.send(number, to, (datagram.to, datagram.bytes));
         }
-        let target = if to.ip().is_loopback() { host } else { to.ip() };
-        let side = |ip| self.partition.as_ref().is_some_and(|side| side.contains(ip));
-        let is_cut = target != host
-            && (self.cut.contains(&target) || self.cut.contains(&host) || side(&target) != side(&host));
-        if let Some(overlay) = self.hosts.get_mut(&target).filter(|_| !is_cut) {
-            overlay.datagram(self.now, from, &bytes);
+    }
+
+    fn deliver(&mut self, from: usize, to: usize, address: SocketAddr, bytes: &[u8]) {
+        if address.ip().is_loopback() && address.port() != PORT {
+            let message = open(bytes).expect("a packet that the client can open");
+            return self.received.entry((to, address.port())).or_default().push(message);
         }
+        for number in if address.ip().is_multicast() { self.running() } else { vec![to] } {
+            self.datagram(number, (ip(from), PORT), bytes);
+            self.collect(number);
+        }
+    }
+
+    /// Passes a datagram to a daemon at once.
+    fn datagram(&mut self, number: usize, from: impl Into<SocketAddr>, bytes: &[u8]) {
+        let now = self.sim.now;
+        self.host(number).datagram(now, from.into(), bytes);
     }
 
     /// Sends a message of a program at once. Its answers arrive in the next run.
     fn send(&mut self, program: &mut Program, message: impl Into<Message>) {
         let packet = program.seal(&message.into());
-        self.hosts.get_mut(&program.host).unwrap().datagram(self.now, program.address, &packet);
+        self.datagram(program.host, program.address, &packet);
     }
 
     /// What a program has received since the last call.
     fn take(&mut self, program: &Program) -> Vec<Message> {
-        self.collect();
-        self.run_until(self.now + DELAY);
+        self.run_for(DELAY);
         self.received.remove(&(program.host, program.address.port())).unwrap_or_default()
     }
 
@@ -224,8 +182,8 @@ impl Net {
     }
 
     /// The changes that a host has seen, without those of its clients.
-    fn changes(&self, number: u8) -> Vec<(&str, Change)> {
-        let happened = self.happened.iter().filter(|(host, _)| *host == ip(number));
+    fn changes(&self, number: usize) -> Vec<(&str, Change)> {
+        let happened = self.happened.iter().filter(|(host, _)| *host == number);
         let changes = happened.filter_map(|(_, happened)| match happened {
             Happened::Member { name, change } => Some((&**name, *change)),
             Happened::Published { .. } => None,
@@ -234,8 +192,8 @@ impl Net {
     }
 
     /// The names of the members that a host can reach, itself included.
-    fn reachable(&mut self, number: u8) -> Vec<String> {
-        let now = self.now;
+    fn reachable(&mut self, number: usize) -> Vec<String> {
+        let now = self.sim.now;
         let members = self.host(number).members(now).into_iter();
         let mut names: Vec<_> =
             members.filter(|member| member.state.name() == "reachable").map(|member| member.name).collect();
@@ -245,10 +203,10 @@ impl Net {
 }
 
 impl Program {
-    fn new(host: u8, name: &'static str, port: u16) -> Self {
+    fn new(host: usize, name: &'static str, port: u16) -> Self {
         let address = SocketAddr::new([127, 0, 0, 1].into(), port);
         let nonces = Nonces::new(&[port.to_be_bytes()[1]; 32], &mut Rng::new(u64::from(port)));
-        Self { host: ip(host), name, address, keys: Keyring::new(KEY), nonces }
+        Self { host, name, address, keys: Keyring::new(KEY), nonces }
     }
 
     fn seal(&mut self, message: &Message) -> Vec<u8> {
@@ -271,6 +229,10 @@ impl Program {
         let (name, secret) = (self.name.to_owned(), format!("secret of {}", self.name));
         DigestForwardedAck { name, reply_id: id.to_owned(), secret }
     }
+}
+
+fn open(packet: &[u8]) -> Option<Message> {
+    Some(Keyring::new(KEY).open(Time::ZERO, packet, |plain| message::decode(plain).ok())?.content)
 }
 
 fn published(kind: &str, id: &str) -> Message {

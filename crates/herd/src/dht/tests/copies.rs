@@ -16,7 +16,7 @@ fn with_values() -> (Network, usize, usize) {
     let (mut network, key) = (Network::new(20), Id::of("test", b"key"));
     let closest = network.closest(key, 20);
     for &number in &closest[10..] {
-        let now = network.now;
+        let now = network.sim.now;
         network.node(number).publish(now, key, 0, vec![b'x'; 300].into(), HOUR).expect("a right value");
     }
     network.run(Duration::from_secs(20));
@@ -45,12 +45,12 @@ fn a_forged_request_does_not_make_a_node_send_its_records() {
 #[test]
 fn a_contact_that_has_missed_a_request_does_not_get_its_copies_again() {
     let (mut network, node, other) = with_values();
-    let (id, now) = (network.node(other).id(), network.now);
+    let (id, now) = (network.node(other).id(), network.sim.now);
     let contact = Node { half: id.half(), address: address(other) };
     network.node(node).table.silent(now, contact);
     network.node(node).replication.neighbours_changed(now);
     assert_eq!(copies(&mut network, node, other), 0);
-    let now = network.now;
+    let now = network.sim.now;
     network.node(node).table.answered(now, id, contact.address);
     network.node(node).replication.neighbours_changed(now);
     assert_eq!(copies(&mut network, node, other), 0);
@@ -59,7 +59,7 @@ fn a_contact_that_has_missed_a_request_does_not_get_its_copies_again() {
 #[test]
 fn a_node_sends_a_limited_number_of_copies_in_a_second() {
     let mut network = Network::new(3);
-    let (now, publisher) = (network.now, network.key(1));
+    let (now, publisher) = (network.sim.now, network.key(1));
     let keys: Vec<Id> = (0..200).map(|number: u8| Id::of("test", &[number])).collect();
     for key in &keys {
         for slot in 0..3 {

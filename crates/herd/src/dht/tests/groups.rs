@@ -9,7 +9,7 @@ use crate::dht::{DhtError, DhtEvent};
 
 impl Network {
     fn groups(&mut self, reader: usize) -> BTreeSet<String> {
-        let now = self.now;
+        let now = self.sim.now;
         let list = self.node(reader).groups(now).expect("there is room");
         self.run(Duration::from_secs(60));
         assert!(self.events.contains(&(reader, DhtEvent::Done { search: list })), "the list does not end");
@@ -26,13 +26,13 @@ fn every_follower_sees_the_few_groups_of_a_small_network() {
     let mut network = Network::new(5);
     assert_eq!(network.groups(3), BTreeSet::new());
     for (follower, name) in [(0, "mercury"), (1, "mercury"), (2, "venus"), (3, "ümlaut & <b>")] {
-        let now = network.now;
+        let now = network.sim.now;
         network.node(follower).list_group(now, name).expect("a right name");
     }
     network.run(Duration::from_secs(60));
     let expected = ["mercury", "venus", "ümlaut & <b>"].map(str::to_owned);
     assert_eq!(network.groups(4), expected.clone().into());
-    let now = network.now;
+    let now = network.sim.now;
     network.node(2).unlist_group(now, "venus");
     network.node(1).unlist_group(now, "mercury");
     network.run(Duration::from_secs(60));
@@ -45,7 +45,7 @@ fn a_node_can_list_more_groups_than_it_has_values_for_a_key() {
     let mut network = Network::new(12);
     let names: BTreeSet<String> = (0..30).map(|number| format!("group {number}")).collect();
     for name in &names {
-        let now = network.now;
+        let now = network.sim.now;
         network.node(1).list_group(now, name).expect("a right name");
         network.run(Duration::from_secs(3));
     }
@@ -59,7 +59,7 @@ fn the_list_grows_with_the_number_of_groups_and_no_key_has_many_records() {
     let mut network = Network::new(30);
     let names: BTreeSet<String> = (0..600).map(|number| format!("group {number}")).collect();
     for (number, name) in names.iter().enumerate() {
-        let now = network.now;
+        let now = network.sim.now;
         network.node(number % 30).list_group(now, name).expect("a right name");
         if number % 10 == 0 {
             network.run(Duration::from_secs(2));
@@ -69,7 +69,7 @@ fn the_list_grows_with_the_number_of_groups_and_no_key_has_many_records() {
     network.run(Duration::from_secs(1_500));
     let missing: Vec<String> = names.difference(&network.groups(7)).cloned().collect();
     assert_eq!(missing, Vec::<String>::new());
-    for (number, node) in network.living() {
+    for (number, node) in network.sim.nodes() {
         let most = node.store.largest();
         assert!(most < KEY_RECORDS_MAX * 3 / 4, "node {number} has {most} records of a key");
     }
@@ -79,11 +79,11 @@ fn the_list_grows_with_the_number_of_groups_and_no_key_has_many_records() {
 fn a_group_with_many_followers_is_listed_by_a_few() {
     let mut network = Network::new(30);
     for follower in 0..30 {
-        let now = network.now;
+        let now = network.sim.now;
         network.node(follower).list_group(now, "mercury").expect("a right name");
         network.run(Duration::from_secs(10));
     }
     assert_eq!(network.groups(7), ["mercury".to_owned()].into());
-    let publishers = network.living().filter(|(_, node)| !node.publications.is_empty()).count();
+    let publishers = network.sim.nodes().filter(|(_, node)| !node.publications.is_empty()).count();
     assert!((2..=4).contains(&publishers), "{publishers} followers list it");
 }

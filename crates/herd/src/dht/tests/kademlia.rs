@@ -92,7 +92,7 @@ fn section_2_3_a_search_copies_a_value_to_the_closest_node_that_lacked_it() {
     let key = Id::of("test", b"key");
     network.publish(1, key, "value");
     let lacking = network.closest(key, 1)[0];
-    let now = network.now;
+    let now = network.sim.now;
     network.node(lacking).store.expire(now + HOUR * 2);
     assert!(!network.holders(key).contains(&lacking));
     let searcher = (0..30).find(|number| !network.holders(key).contains(number) && *number != lacking);
@@ -133,13 +133,13 @@ fn section_2_5_a_value_outlives_all_nodes_that_first_had_it() {
     let key = Id::of("test", b"key");
     network.publish(1, key, "value");
     // The publisher is gone, too, so only copies keep the value.
-    network.kill(1);
+    network.sim.kill(1);
     for first in network.holders(key) {
-        network.kill(first);
+        network.sim.kill(first);
         network.run(Duration::from_secs(60));
         assert!(network.holders(key).len() >= 4, "{:?}", network.holders(key));
     }
-    let searcher = network.living().last().expect("some live").0;
+    let searcher = network.sim.nodes().last().expect("some live").0;
     assert!(network.find(searcher, key).contains("value"));
 }
 

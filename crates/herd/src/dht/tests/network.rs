@@ -5,8 +5,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ovid_agent::rng::Rng;
 use ovid_agent::time::{Calendar, Time};
+use ovid_sim::Delay;
+use ovid_sim::network::{self, Event};
 
 use crate::dht::id::Id;
 use crate::dht::keys::{NodeKey, Scheme};
@@ -14,16 +15,15 @@ use crate::dht::packet::{Outcome, Packet, Proof, Question, Reply, Request};
 use crate::dht::{Dht, DhtEvent, DhtInput, DhtSettings, Found, Search};
 
 pub(super) struct Network {
-    pub(super) now: Time,
-    pub(super) nodes: Vec<Option<Dht>>,
+    /// Each packet carries the addresses of its sender and receiver, which may move meanwhile.
+    pub(super) sim: network::Network<Dht, (SocketAddr, SocketAddr, Bytes)>,
     pub(super) events: Vec<(usize, DhtEvent)>,
     /// Every datagram so far: sender, receiver and length.
     pub(super) sent: Vec<(usize, SocketAddr, usize)>,
     /// Nodes that keep no records, and what they say about each.
     pub(super) liars: BTreeMap<usize, Outcome>,
-    addresses: Vec<SocketAddr>,
-    travelling: BTreeMap<(Time, u64), (SocketAddr, SocketAddr, Bytes)>,
-    rng: Rng,
+    pub(super) addresses: Vec<SocketAddr>,
+    last_sent: Bytes,
     scheme: Scheme,
 }
 
@@ -37,17 +37,9 @@ impl Network {
 
     /// A network whose nodes have joined through the first one.
     pub(super) fn with(scheme: Scheme, nodes: usize) -> Self {
-        let mut network = Self {
-            now: Time::ZERO,
-            nodes: Vec::new(),
-            events: Vec::new(),
-            sent: Vec::new(),
-            liars: BTreeMap::new(),
-            addresses: Vec::new(),
-            travelling: BTreeMap::new(),
-            rng: Rng::new(7),
-            scheme,
-        };
+        let sim = network::Network::new(7, Delay::uniform_ms(5, 40), |node: &Dht| Some(node.deadline()));
+        let (events, sent, liars, addresses, last_sent) = Default::default();
+        let mut network = Self { sim, events, sent, liars, addresses, last_sent, scheme };
         for _ in 0..nodes {
             network.add();
             network.run(Duration::from_millis(300));
@@ -57,8 +49,7 @@ impl Network {
     }
 
     pub(super) fn add(&mut self) -> usize {
-        let number = self.nodes.len();
-        self.nodes.push(None);
+        let number = self.addresses.len();
         self.addresses.push(address(number));
         self.start(number);
         number
@@ -73,7 +64,8 @@ impl Network {
     }
 
     pub(super) fn start_with(&mut self, number: usize, settings: DhtSettings) {
-        self.nodes[number] = Some(Dht::new(settings, self.key(number), self.rng.fork(), self.now));
+        let node = Dht::new(settings, self.key(number), self.sim.rng.fork(), self.sim.now);
+        self.sim.start(number, node);
     }
 
     pub(super) fn key(&self, number: usize) -> NodeKey {
@@ -82,38 +74,26 @@ impl Network {
         NodeKey::find_with(self.scheme, 0, seed)
     }
 
-    pub(super) fn kill(&mut self, number: usize) {
-        self.nodes[number] = None;
-    }
-
-    pub(super) fn move_to(&mut self, number: usize, address: SocketAddr) {
-        self.addresses[number] = address;
-    }
-
     pub(super) fn node(&mut self, number: usize) -> &mut Dht {
-        self.nodes[number].as_mut().expect("it runs")
-    }
-
-    pub(super) fn living(&self) -> impl Iterator<Item = (usize, &Dht)> {
-        self.nodes.iter().enumerate().filter_map(|(number, node)| Some((number, node.as_ref()?)))
+        self.sim.node_mut(number)
     }
 
     /// The living nodes that are the closest to a place.
     pub(super) fn closest(&self, place: Id, count: usize) -> Vec<usize> {
         let mut nodes: Vec<_> =
-            self.living().map(|(number, node)| (node.id().distance(place), number)).collect();
+            self.sim.nodes().map(|(number, node)| (node.id().distance(place), number)).collect();
         nodes.sort_unstable();
         nodes.into_iter().take(count).map(|(_, number)| number).collect()
     }
 
     /// The nodes that keep a record of a key.
     pub(super) fn holders(&self, key: Id) -> Vec<usize> {
-        let holds = |node: &Dht| node.store.records(self.now, key).any(|record| !record.value.is_empty());
-        self.living().filter(|(_, node)| holds(node)).map(|(number, _)| number).collect()
+        let holds = |node: &Dht| node.store.records(self.sim.now, key).any(|record| !record.value.is_empty());
+        self.sim.nodes().filter(|(_, node)| holds(node)).map(|(number, _)| number).collect()
     }
 
     pub(super) fn publish(&mut self, number: usize, key: Id, value: &'static str) {
-        let now = self.now;
+        let now = self.sim.now;
         self.node(number)
             .publish(now, key, 0, Bytes::from_static(value.as_bytes()), HOUR)
             .expect("a right value");
@@ -122,7 +102,7 @@ impl Network {
 
     /// The values that a search finds.
     pub(super) fn find(&mut self, number: usize, key: Id) -> BTreeSet<String> {
-        let now = self.now;
+        let now = self.sim.now;
         let search = self.node(number).find(now, key).expect("there is room");
         self.run(Duration::from_secs(20));
         assert!(self.events.contains(&(number, DhtEvent::Done { search })), "the search does not end");
@@ -142,32 +122,21 @@ impl Network {
     }
 
     pub(super) fn run(&mut self, time: Duration) {
-        let end = self.now + time;
-        while self.step(end) {}
-        self.now = end;
-    }
-
-    fn step(&mut self, end: Time) -> bool {
-        let due = self.living().map(|(number, node)| (node.deadline().max(self.now), number)).min();
-        let packet = self.travelling.first_key_value().map(|((at, _), _)| *at);
-        let next = due.map(|(at, _)| at).into_iter().chain(packet).min();
-        let Some(next) = next.filter(|next| *next <= end) else { return false };
-        self.now = next;
-        if packet == Some(next) {
-            let (_, (from, to, bytes)) = self.travelling.pop_first().expect("one is due");
-            let receiver = self.addresses.iter().position(|address| *address == to);
-            if let Some(number) = receiver.filter(|number| self.nodes[*number].is_some()) {
-                self.deliver(number, from, &bytes);
+        let end = self.sim.now + time;
+        while let Some(event) = self.sim.next_event(end) {
+            match event {
+                Event::Packet { to, packet: (from, address, bytes), .. } => {
+                    if self.addresses[to] == address {
+                        self.deliver(to, from, &bytes);
+                    }
+                }
+                Event::Timeout(number) => self.handle(number, DhtInput::Timeout),
             }
-        } else if let Some((_, number)) = due {
-            self.node(number).handle(next, DhtInput::Timeout);
-            self.collect(number);
         }
-        true
     }
 
     pub(super) fn deliver(&mut self, number: usize, from: SocketAddr, bytes: &[u8]) {
-        let now = self.now;
+        let now = self.sim.now;
         if let Some(outcome) = self.liars.get(&number)
             && let Ok(Packet::Request(Request {
                 number: request, question: Question::Store { records }, ..
@@ -178,11 +147,12 @@ impl Network {
             let proof = Proof { key: key.public(), you_are_at: from, unix_s };
             return self.send(number, from, Packet::proved(request, proof, reply, &key).into());
         }
-        self.node(number).handle(now, DhtInput::Datagram { from, bytes });
-        self.collect(number);
+        self.handle(number, DhtInput::Datagram { from, bytes });
     }
 
-    fn collect(&mut self, number: usize) {
+    fn handle(&mut self, number: usize, input: DhtInput<'_>) {
+        let now = self.sim.now;
+        self.node(number).handle(now, input);
         while let Some(event) = self.node(number).next_event() {
             self.events.push((number, event));
         }
@@ -193,15 +163,15 @@ impl Network {
 
     /// The packet that was sent last.
     pub(super) fn last_packet(&self) -> Packet {
-        let last = self.travelling.iter().max_by_key(|((_, number), _)| *number);
-        Packet::decode(&last.expect("one travels").1.2).expect("it is right")
+        Packet::decode(&self.last_sent).expect("it is right")
     }
 
     fn send(&mut self, number: usize, to: SocketAddr, bytes: Bytes) {
         assert!(bytes.len() <= 1_200, "{} bytes", bytes.len());
         self.sent.push((number, to, bytes.len()));
-        let at = self.now + self.rng.duration(Duration::from_millis(5), Duration::from_millis(40));
-        self.travelling.insert((at, self.sent.len() as u64), (self.addresses[number], to, bytes));
+        self.last_sent = bytes.clone();
+        let receiver = self.addresses.iter().position(|address| *address == to).unwrap_or(usize::MAX);
+        self.sim.send(number, receiver, (self.addresses[number], to, bytes));
     }
 }
 

@@ -22,7 +22,7 @@ fn a_value_lives_on_with_its_publisher_and_ends_soon_after_it() {
     network.publish(1, key, "value");
     network.run(HOUR * 3);
     assert!(network.find(5, key).contains("value"), "it is published anew");
-    network.kill(1);
+    network.sim.kill(1);
     network.run(HOUR + Duration::from_secs(60));
     assert!(network.find(5, key).is_empty(), "copies do not prolong it");
 }
@@ -33,11 +33,11 @@ fn a_withdrawn_value_is_gone_at_once_and_copies_do_not_bring_it_back() {
     let key = Id::of("test", KEY);
     network.publish(1, key, "value");
     let sleeper = network.holders(key)[0];
-    let now = network.now;
+    let now = network.sim.now;
     network.node(1).withdraw(now, key, 0);
     network.run(Duration::from_secs(5));
     assert_eq!(network.holders(key), Vec::<usize>::new());
-    network.kill(sleeper);
+    network.sim.kill(sleeper);
     network.start(sleeper);
     network.run(Duration::from_secs(60));
     assert!(network.find(7, key).is_empty());
@@ -58,7 +58,7 @@ fn a_search_gets_more_values_than_one_packet_carries() {
     let mut network = Network::new(40);
     let key = Id::of("test", KEY);
     for number in 0..40 {
-        let now = network.now;
+        let now = network.sim.now;
         let value = Bytes::from(vec![b'0' + u8::try_from(number).expect("few"); 300]);
         network.node(number).publish(now, key, 0, value, HOUR).expect("a right value");
     }
@@ -71,7 +71,7 @@ fn a_search_gets_more_values_than_one_packet_carries() {
 fn nodes_that_keep_no_records_of_a_key_find_long_values_too() {
     let mut network = Network::new(40);
     for len in [60, 90, 300, 512] {
-        let (now, key) = (network.now, Id::of("test", &[u8::try_from(len % 251).expect("a byte")]));
+        let (now, key) = (network.sim.now, Id::of("test", &[u8::try_from(len % 251).expect("a byte")]));
         network.node(1).publish(now, key, 0, vec![b'x'; len].into(), HOUR).expect("a right value");
         network.run(Duration::from_secs(5));
         for reader in [15, 20, 39].map(|rank| network.closest(key, 40)[rank]) {
@@ -106,7 +106,7 @@ fn a_publisher_waits_long_if_a_key_is_full_and_not_if_nodes_are_busy() {
         let is_try = |(_, event): &&(usize, DhtEvent)| matches!(event, DhtEvent::Published { copies: 0, .. });
         let count = network.events.iter().filter(is_try).count();
         assert!(tries.contains(&count), "{count} tries if nodes say {outcome:?}");
-        let now = network.now;
+        let now = network.sim.now;
         network.node(1).withdraw(now, key, 0);
         network.run(Duration::from_secs(10));
         assert_eq!(network.node(1).publications.is_empty(), outcome == Outcome::Full);
@@ -121,7 +121,7 @@ fn a_publisher_whose_clock_was_set_back_or_is_wrong_can_still_change_its_value()
     for (clock_ms, value) in
         [(UNIX_MS - 100_000_000, "yesterday"), (UNIX_MS - 30_000, "now"), (UNIX_MS * 2, "future")]
     {
-        network.kill(1);
+        network.sim.kill(1);
         let mut settings = DhtSettings::new(vec![address(0)], Calendar::new(clock_ms));
         (settings.scheme, settings.puzzle_bits) = (Scheme::StandIn, 0);
         network.start_with(1, settings);
@@ -138,7 +138,7 @@ fn a_node_that_restarts_with_its_key_gets_its_records_back() {
     let key = Id::of("test", KEY);
     network.publish(1, key, "value");
     let holder = network.holders(key).into_iter().find(|holder| *holder > 1).expect("there are eight");
-    network.kill(holder);
+    network.sim.kill(holder);
     network.start(holder);
     network.run(Duration::from_secs(20));
     assert!(network.holders(key).contains(&holder));
@@ -148,11 +148,11 @@ fn a_node_that_restarts_with_its_key_gets_its_records_back() {
 fn a_node_that_moves_is_found_at_its_new_address_and_learns_it() {
     let mut network = Network::new(12);
     let (new, id) = (([77, 0, 0, 1], 7_946).into(), network.node(5).id());
-    network.move_to(5, new);
+    network.addresses[5] = new;
     network.run(Duration::from_secs(120));
     assert!(network.events.contains(&(5, DhtEvent::SeenAt { address: new })));
     let known = (0..12).filter(|other| *other != 5).filter(|other| {
-        let contact = network.nodes[*other].as_ref().expect("it runs").table.closest(id, 1);
+        let contact = network.sim.node(*other).table.closest(id, 1);
         contact.first().is_some_and(|contact| contact.half == id.half() && contact.address == new)
     });
     assert!(known.count() >= 8);
@@ -161,7 +161,7 @@ fn a_node_that_moves_is_found_at_its_new_address_and_learns_it() {
 #[test]
 fn values_that_nobody_could_keep_are_refused_at_once() {
     let mut network = Network::new(1);
-    let (now, key) = (network.now, Id::of("test", KEY));
+    let (now, key) = (network.sim.now, Id::of("test", KEY));
     let mut publish =
         |slot, len, lifetime| network.node(0).publish(now, key, slot, vec![0; len].into(), lifetime);
     assert_eq!(publish(0, 0, HOUR), Err(DhtError::Length(0)));

@@ -123,7 +123,7 @@ fn one_node_with_many_invented_ids_sets_neither_the_clock_nor_the_address_of_ano
         let proof = Proof { key: key.public(), you_are_at: false_address, unix_s: 1 };
         network.deliver(1, thief, &Packet::proved(asked.number, proof, Reply::Pong, &key));
     }
-    let now = network.now;
+    let now = network.sim.now;
     assert!(network.node(1).clock.unix_ms(now) >= UNIX_MS);
     assert!(!network.events.contains(&(1, DhtEvent::SeenAt { address: false_address })));
 }
@@ -160,7 +160,7 @@ fn an_answer_without_the_number_of_the_request_or_from_elsewhere_does_not_count(
         network.deliver(1, address(2), &bytes);
     }
     assert_eq!(network.node(1).traffic().refused, refused + 100);
-    let now = network.now;
+    let now = network.sim.now;
     network.node(1).handle(now, DhtInput::Datagram { from: address(2), bytes: b"" });
     assert_eq!(network.node(1).traffic().refused, refused + 101);
 }

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ovid_agent::rng::Rng;
+use ovid_sim::Delay;
+use ovid_sim::network::{self, Event, component};
 use proptest::prelude::*;
 
 use super::*;
@@ -12,14 +14,10 @@ use crate::groups::message::Kind;
 const NOON: u64 = 1_800_000_000_000;
 
 struct Network {
-    now: Time,
-    rng: Rng,
-    nodes: Vec<Node>,
-    /// In percent, of what goes to all.
+    /// Each packet says whether it is a broadcast.
+    sim: network::Network<Node, (bool, Bytes)>,
+    /// The percentage of broadcasts that are lost.
     loss: u64,
-    /// Pairs of neighbours.
-    links: Vec<(usize, usize)>,
-    packets: VecDeque<(Time, Option<usize>, usize, Bytes)>,
 }
 
 struct Node {
@@ -35,7 +33,9 @@ fn address(place: usize) -> SocketAddr {
 
 impl Network {
     fn new(count: usize, loss: u64, seed: u64) -> Self {
-        let mut rng = Rng::new(seed);
+        let mut sim = network::Network::new(seed, Delay::uniform_ms(1, 20), |node: &Node| {
+            Some(node.follower.deadline())
+        });
         let group: GroupRef = "mercury".parse().expect("a name");
         let node = |place| {
             let identity = Identity::of_seed([u8::try_from(place).expect("few"); 32]);
@@ -52,66 +52,48 @@ impl Network {
                 people: BTreeMap::new(),
             }
         };
-        let nodes = (0..count).map(node).collect();
-        Self { now: Time::ZERO, rng: rng.fork(), nodes, loss, links: Vec::new(), packets: VecDeque::new() }
+        (0..count).for_each(|place| sim.start(place, node(place)));
+        Self { sim, loss }
     }
 
     fn at(&self) -> Moment {
-        let unix_ms = NOON + self.now.as_nanos() / 1_000_000;
-        Moment { now: self.now, unix_ms, own_ms: unix_ms }
+        let unix_ms = NOON + self.sim.now.as_nanos() / 1_000_000;
+        Moment { now: self.sim.now, unix_ms, own_ms: unix_ms }
     }
 
     fn link(&mut self, one: usize, other: usize) {
-        self.links.push((one, other));
+        self.sim.link(one, other);
         let at = self.at();
         for (here, there) in [(one, other), (other, one)] {
-            let Node { me, follower, .. } = &mut self.nodes[here];
+            let Node { me, follower, .. } = self.sim.node_mut(here);
             follower.link_up(at, me, address(there));
             self.settle(here);
         }
     }
 
     fn unlink(&mut self, one: usize, other: usize) {
-        self.links.retain(|link| *link != (one, other));
-        self.nodes[one].follower.link_down(address(other));
-        self.nodes[other].follower.link_down(address(one));
-    }
-
-    /// The nodes that can be reached over links.
-    fn reachable(&self, from: usize) -> Vec<usize> {
-        let mut found = vec![from];
-        let mut place = 0;
-        while place < found.len() {
-            for (one, other) in
-                self.links.iter().copied().flat_map(|(one, other)| [(one, other), (other, one)])
-            {
-                if one == found[place] && !found.contains(&other) {
-                    found.push(other);
-                }
-            }
-            place += 1;
-        }
-        found.split_off(1)
+        self.sim.unlink(one, other);
+        self.sim.node_mut(one).follower.link_down(address(other));
+        self.sim.node_mut(other).follower.link_down(address(one));
     }
 
     fn settle(&mut self, place: usize) {
-        while let Some(sent) = self.nodes[place].follower.next_transmission() {
-            let arrives = self.now + Duration::from_millis(self.rng.between(1..=20));
+        while let Some(sent) = self.sim.node_mut(place).follower.next_transmission() {
             match sent {
                 Transmission::To(to, bytes) => {
-                    let to = (0..self.nodes.len()).find(|node| address(*node) == to).expect("a node");
-                    self.packets.push_back((arrives, Some(place), to, bytes));
+                    let to = (0..self.sim.nodes().count()).find(|node| address(*node) == to).expect("a node");
+                    self.sim.send(place, to, (false, bytes));
                 }
                 Transmission::ToAll(bytes) => {
-                    for to in self.reachable(place) {
-                        if self.rng.below(100) >= self.loss {
-                            self.packets.push_back((arrives, None, to, bytes.clone()));
+                    for to in component(place, |node| self.sim.neighbours(node)) {
+                        if to != place && self.sim.rng.below(100) >= self.loss {
+                            self.sim.send(place, to, (true, bytes.clone()));
                         }
                     }
                 }
             }
         }
-        let node = &mut self.nodes[place];
+        let node = self.sim.node_mut(place);
         while let Some(event) = node.follower.next_event() {
             match event {
                 FollowerEvent::Message(_, content) => node.shown.push(content.expect("a text").text),
@@ -126,7 +108,7 @@ impl Network {
     }
 
     fn say(&mut self, place: usize, text: &str) {
-        let (at, node) = (self.at(), &mut self.nodes[place]);
+        let (at, node) = (self.at(), self.sim.node_mut(place));
         let content = Content { kind: Kind::Text, nick: node.me.nick.clone(), text: text.to_owned() };
         for message in node.follower.write(at, &node.me, &content).expect("a text") {
             node.follower.publish(at, &node.me, message);
@@ -135,39 +117,24 @@ impl Network {
     }
 
     fn run(&mut self, time: Duration) {
-        let end = self.now + time;
-        loop {
-            let timeouts = (0..self.nodes.len()).map(|place| (self.nodes[place].follower.deadline(), place));
-            let timeout = timeouts.min().expect("there are nodes");
-            let packet = (0..self.packets.len()).map(|place| (self.packets[place].0, place)).min();
-            let packet = packet.filter(|(at, _)| *at <= timeout.0);
-            let next = packet.map_or(timeout.0, |(at, _)| at).max(self.now);
-            if next > end {
-                self.now = end;
-                return;
-            }
-            self.now = next;
-            let at = self.at();
-            let place = if let Some((_, place)) = packet {
-                let (_, from, to, bytes) = self.packets.remove(place).expect("there");
-                let Node { me, follower, .. } = &mut self.nodes[to];
-                match from {
-                    Some(from) => follower.received(at, me, address(from), &bytes),
-                    None => follower.received_by_all(at, me, &bytes),
+        let end = self.sim.now + time;
+        while let Some(event) = self.sim.next_event(end) {
+            let (Event::Packet { to: place, .. } | Event::Timeout(place)) = event;
+            let (at, Node { me, follower, .. }) = (self.at(), self.sim.node_mut(place));
+            match event {
+                Event::Packet { packet: (true, bytes), .. } => follower.received_by_all(at, me, &bytes),
+                Event::Packet { from, packet: (_, bytes), .. } => {
+                    follower.received(at, me, address(from), &bytes);
                 }
-                to
-            } else {
-                let Node { me, follower, .. } = &mut self.nodes[timeout.1];
-                follower.timeout(at, me);
-                timeout.1
-            };
+                Event::Timeout(_) => follower.timeout(at, me),
+            }
             self.settle(place);
         }
     }
 
     fn log(&self, place: usize) -> Vec<String> {
         use std::ops::Bound::Unbounded;
-        let messages = self.nodes[place].follower.history().range(Unbounded, Unbounded);
+        let messages = self.sim.node(place).follower.history().range(Unbounded, Unbounded);
         messages.map(|message| Content::read(&message.body).expect("a text").text).collect()
     }
 }
@@ -182,12 +149,12 @@ fn who_comes_late_gets_what_was_said_and_sees_who_is_there() {
     }
     net.link(1, 2);
     net.run(Duration::from_secs(2));
-    assert_eq!(net.nodes[2].shown, (0..450).map(|number| number.to_string()).collect::<Vec<_>>());
-    assert_eq!(net.nodes[2].people, ["n0", "n1", "n2"].map(|nick| (nick.to_owned(), true)).into());
-    assert_eq!(net.nodes[0].people.get("n2"), Some(&true));
+    assert_eq!(net.sim.node(2).shown, (0..450).map(|number| number.to_string()).collect::<Vec<_>>());
+    assert_eq!(net.sim.node(2).people, ["n0", "n1", "n2"].map(|nick| (nick.to_owned(), true)).into());
+    assert_eq!(net.sim.node(0).people.get("n2"), Some(&true));
     net.unlink(1, 2);
     net.run(Duration::from_secs(70));
-    assert_eq!(net.nodes[0].people.get("n2"), Some(&false), "it is not heard of any more");
+    assert_eq!(net.sim.node(0).people.get("n2"), Some(&false), "it is not heard of any more");
 }
 
 #[test]
@@ -195,15 +162,15 @@ fn the_answer_to_an_earlier_question_shows_nothing_that_waits() {
     let mut net = Network::new(3, 0, 1);
     net.say(2, "one");
     net.say(2, "two");
-    let messages = net.nodes[2].follower.history().messages();
+    let messages = net.sim.node(2).follower.history().messages();
     let two = messages.max_by_key(|message| message.id.number).expect("there are two");
     let two: Bytes = Packet::Message((**two).clone()).encoded().into();
     net.link(0, 1);
-    let (at, Node { me, follower, .. }) = (net.at(), &mut net.nodes[0]);
+    let (at, Node { me, follower, .. }) = (net.at(), net.sim.node_mut(0));
     follower.received_by_all(at, me, &two);
     follower.received(at, me, address(1), &Packet::Same { is_settled: true }.encoded().into());
     net.settle(0);
-    assert!(net.nodes[0].shown.is_empty(), "the first message is on its way");
+    assert!(net.sim.node(0).shown.is_empty(), "the first message is on its way");
 }
 
 #[test]
@@ -211,11 +178,11 @@ fn somebody_who_leaves_is_gone_at_once() {
     let mut net = Network::new(2, 0, 1);
     net.link(0, 1);
     net.run(Duration::from_secs(1));
-    let (at, Node { me, follower, .. }) = (net.at(), &mut net.nodes[0]);
+    let (at, Node { me, follower, .. }) = (net.at(), net.sim.node_mut(0));
     follower.leave(at, me);
     net.settle(0);
     net.run(Duration::from_millis(50));
-    assert_eq!(net.nodes[1].people.get("n0"), Some(&false));
+    assert_eq!(net.sim.node(1).people.get("n0"), Some(&false));
 }
 
 proptest! {
@@ -239,7 +206,7 @@ proptest! {
         let mut all: Vec<String> = (0..writers.len()).map(|number| number.to_string()).collect();
         all.sort();
         let log = net.log(0);
-        for (place, node) in net.nodes.iter().enumerate() {
+        for (place, node) in net.sim.nodes() {
             prop_assert_eq!(&net.log(place), &log, "the same order everywhere");
             let mut shown = node.shown.clone();
             shown.sort();

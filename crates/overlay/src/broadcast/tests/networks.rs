@@ -10,25 +10,25 @@ use ovid_agent::{Peer, Why};
 use crate::testing::Network;
 use crate::{Broadcast, BroadcastOptions, Delivered, Layer, OverlayEvent, PlumtreeOptions, Reason};
 
-fn network(count: u32, flood: bool) -> Network<Broadcast<Peer>> {
+fn network(count: usize, flood: bool) -> Network<Broadcast<Peer>> {
     let tree = PlumtreeOptions { flood, ..PlumtreeOptions::default() };
     let options = BroadcastOptions { tree, ..BroadcastOptions::default() };
     Network::new(count, move |peer| Broadcast::new(peer, 1, options.clone()))
 }
 
-fn broadcast(network: &mut Network<Broadcast<Peer>>, node: u32) {
+fn broadcast(network: &mut Network<Broadcast<Peer>>, node: usize) {
     let text = Bytes::from(format!("from {node}"));
     network.act(node, |layer, now, out| layer.broadcast(now, text, out)).expect("short");
 }
 
 /// The number of messages that each node has delivered, by source. Checks that they came in order, without gaps and once.
-fn all_delivered(network: &mut Network<Broadcast<Peer>>) -> Vec<BTreeMap<u32, u64>> {
+fn all_delivered(network: &mut Network<Broadcast<Peer>>) -> Vec<BTreeMap<usize, u64>> {
     let mut all = Vec::new();
-    for layer in &mut network.layers {
+    for node in 0..network.sim.nodes().count() {
         let mut counts = BTreeMap::new();
-        while let Some(event) = layer.next_event() {
+        while let Some(event) = network.sim.node_mut(node).next_event() {
             if let OverlayEvent::Delivered(Delivered { source, seq, .. }) = event {
-                let count = counts.entry(source.0).or_insert(0);
+                let count = counts.entry(source.index()).or_insert(0);
                 *count += 1;
                 assert_eq!(seq, *count, "in order and without a gap");
             }
@@ -48,9 +48,9 @@ fn all_nodes_get_all_messages_on_unstable_links() {
         for _ in 0..200 {
             let node = rng.index(30);
             sent[node] += 1;
-            broadcast(&mut network, u32::try_from(node).unwrap());
-            let (one, other) = (u32::try_from(rng.below(30)).unwrap(), u32::try_from(rng.below(30)).unwrap());
-            if let Some(&neighbour) = rng.pick(&network.neighbours(one)) {
+            broadcast(&mut network, node);
+            let (one, other) = (rng.index(30), rng.index(30));
+            if let Some(&neighbour) = rng.pick(&network.sim.neighbours(one)) {
                 network.unlink(one, neighbour, Reason::Lost(Why::Broken));
             }
             network.link(one, other);
@@ -60,11 +60,10 @@ fn all_nodes_get_all_messages_on_unstable_links() {
         network.run(Duration::from_secs(30));
         for (node, counts) in all_delivered(&mut network).into_iter().enumerate() {
             let others = sent.iter().enumerate().filter(|(source, count)| *source != node && **count > 0);
-            let expected: BTreeMap<u32, u64> =
-                others.map(|(source, count)| (u32::try_from(source).unwrap(), *count)).collect();
+            let expected: BTreeMap<usize, u64> = others.map(|(source, count)| (source, *count)).collect();
             assert_eq!(counts, expected, "at {node}");
         }
-        assert!(network.layers.iter().all(|layer| layer.deadline().is_none()), "no timer is left over");
+        assert!(network.sim.nodes().all(|(_, layer)| layer.deadline().is_none()), "no timer is left over");
     }
 }
 

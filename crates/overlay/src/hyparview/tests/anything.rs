@@ -8,6 +8,7 @@ use ovid_agent::{Epoch, Peer, Why};
 use proptest::prelude::*;
 
 use super::net::{Net, Overlay, check_views};
+use crate::testing;
 use crate::{Control, Dialect, Effect, Island, Options};
 
 /// An event at a node.
@@ -146,10 +147,10 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 8, max_shrink_iters: 20, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 12, max_shrink_iters: 20, ..ProptestConfig::default() })]
     #[test]
     fn a_network_in_which_nodes_crash_join_and_leave_becomes_one_again(
-        seed: u64, events in proptest::collection::vec((0_u8..4, 0_u32..30, 0_u64..4_000), 1..40),
+        seed: u64, events in proptest::collection::vec((0_u8..4, 0_usize..30, 0_u64..4_000), 1..40),
     ) {
         let options = Options { shuffle_period: Duration::from_secs(2), ..Options::default() };
         let mut net = Net::joined(30, options, seed % 1_000, Duration::from_secs(5));
@@ -157,15 +158,15 @@ proptest! {
             match what {
                 0 if net.alive().len() > 8 => net.kill(id),
                 1 => net.act(id, Overlay::leave),
-                2 => net.act(id, |node, now| node.join(now, Peer((id + 7) % 30))),
-                _ => net.revive(id, Peer((id + 1) % 30)),
+                2 => net.act(id, |node, now| node.join(now, testing::peer((id + 7) % 30))),
+                _ => net.revive(id, testing::peer((id + 1) % 30)),
             }
             net.run(Duration::from_millis(time));
         }
         // The nodes that have left join again, through one that is alive.
         let contact = net.alive()[0];
         for id in net.alive() {
-            net.act(id, |node, now| node.join(now, Peer(contact)));
+            net.act(id, |node, now| node.join(now, testing::peer(contact)));
         }
         net.run(Duration::from_secs(60));
         prop_assert_eq!(net.parts(), [net.alive().len()]);

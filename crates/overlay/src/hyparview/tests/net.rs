@@ -1,13 +1,15 @@
 //! A few dozen nodes with links of constant latency, to test the rules without the simulator.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
 use ovid_agent::{Epoch, Peer, Why};
+use ovid_sim::Delay;
+use ovid_sim::network::{Event, Network, component};
 
 use super::super::{Effect, HyParView};
+use crate::testing::peer;
 use crate::{Control, Options};
 
 pub(super) type Overlay = HyParView<Peer>;
@@ -18,67 +20,43 @@ pub(super) const TOWNS_APART: u32 = 20;
 /// The time until a link is up or a message arrives.
 pub(super) const LATENCY: Duration = Duration::from_millis(1);
 
-enum Event {
-    Connect(u32, u32),
-    Up(u32, u32, Epoch),
-    Down(u32, u32, Epoch, Why),
-    Message(u32, u32, Epoch, Control<Peer>),
-    Post(u32, Control<Peer>),
+/// `Connect` and `Down` are events of a node's own host. The node sends them to itself, so no partition drops them.
+pub(super) enum Packet {
+    Connect(usize),
+    Down(usize, Epoch, Why),
+    Message(Epoch, Control<Peer>),
+    Post(Control<Peer>),
 }
 
 pub(super) struct Net {
-    pub(super) nodes: Vec<Option<Overlay>>,
-    /// The side of a partition on which each node is. Nodes on different sides cannot reach each other.
-    pub(super) side: Vec<u8>,
+    pub(super) sim: Network<Overlay, Packet>,
     /// The town of each node. The latency between towns is [`TOWNS_APART`] times longer.
     pub(super) town: Vec<u8>,
     /// The neighbours of which the layer on each node was notified.
     pub(super) notified: Vec<BTreeSet<Peer>>,
     pub(super) sent: u64,
-    now: Time,
     options: Options,
-    events: BTreeMap<(Time, u64), Event>,
-    at_once: VecDeque<Event>,
-    number: u64,
-    /// The current link of each pair of nodes, the smaller id first, and whether it is up.
-    links: BTreeMap<(u32, u32), (Epoch, bool)>,
-    epoch: u32,
+    /// The ends that have closed a link and are not notified yet, each with the other end.
+    closing: VecDeque<(usize, usize, Epoch)>,
     /// The closed links, with the node that has closed each.
-    closed: BTreeSet<(Epoch, u32)>,
-    deadlines: BTreeSet<(Time, u32)>,
-    rng: Rng,
-}
-
-fn pair(one: u32, other: u32) -> (u32, u32) {
-    (one.min(other), one.max(other))
+    closed: BTreeSet<(Epoch, usize)>,
 }
 
 impl Net {
-    pub(super) fn new(count: u32, options: Options, seed: u64) -> Self {
-        let node = |id| Some(HyParView::new(Peer(id), options.clone(), seed * 1_000_003 + u64::from(id)));
-        let mut net = Self {
-            nodes: (0..count).map(node).collect(),
-            side: vec![0; count as usize],
-            town: vec![0; count as usize],
-            notified: vec![BTreeSet::new(); count as usize],
-            sent: 0,
-            now: Time::ZERO,
-            options,
-            events: BTreeMap::new(),
-            at_once: VecDeque::new(),
-            number: 0,
-            links: BTreeMap::new(),
-            epoch: 0,
-            closed: BTreeSet::new(),
-            deadlines: BTreeSet::new(),
-            rng: Rng::new(seed),
-        };
+    pub(super) fn new(count: usize, options: Options, seed: u64) -> Self {
+        let mut sim = Network::new(seed, Delay::Fixed(LATENCY), Overlay::deadline);
+        for id in 0..count {
+            sim.start(id, HyParView::new(peer(id), options.clone(), seed * 1_000_003 + id as u64));
+        }
+        let (town, notified) = (vec![0; count], vec![BTreeSet::new(); count]);
+        let (closing, closed) = Default::default();
+        let mut net = Self { sim, town, notified, sent: 0, options, closing, closed };
         (0..count).for_each(|id| net.act(id, Overlay::start));
         net
     }
 
     /// An overlay that all nodes have joined through node 0, one after the other, after some more time.
-    pub(super) fn joined(count: u32, options: Options, seed: u64, run: Duration) -> Self {
+    pub(super) fn joined(count: usize, options: Options, seed: u64, run: Duration) -> Self {
         let mut net = Self::new(count, options, seed);
         for id in 1..count {
             net.act(id, |node, now| node.join(now, Peer(0)));
@@ -89,196 +67,132 @@ impl Net {
     }
 
     /// Calls `act` with a node, checks its views and carries out its effects.
-    pub(super) fn act(&mut self, id: u32, act: impl FnOnce(&mut Overlay, Time)) {
-        let now = self.now;
-        let Some(node) = &mut self.nodes[id as usize] else { return };
-        let before = node.deadline();
+    pub(super) fn act(&mut self, id: usize, act: impl FnOnce(&mut Overlay, Time)) {
+        let Some(now) = self.sim.get(id).map(|_| self.sim.now) else { return };
+        let node = self.sim.node_mut(id);
         act(node, now);
         let effects: Vec<Effect<Peer>> = node.take_effects().collect();
-        let after = node.deadline();
         check_views(node, &self.options);
-        if let Some(before) = before {
-            self.deadlines.remove(&(before, id));
-        }
-        if let Some(after) = after {
-            self.deadlines.insert((after, id));
-        }
         for effect in effects {
             self.carry_out(id, effect);
         }
     }
 
-    fn later(&mut self, from: u32, to: u32, event: Event) {
-        self.number += 1;
-        let latency =
-            if self.town[from as usize] == self.town[to as usize] { LATENCY } else { LATENCY * TOWNS_APART };
-        self.events.insert((self.now + latency, self.number), event);
+    fn latency(&self, one: usize, other: usize) -> Duration {
+        if self.town[one] == self.town[other] { LATENCY } else { LATENCY * TOWNS_APART }
     }
 
-    fn carry_out(&mut self, id: u32, effect: Effect<Peer>) {
+    fn send(&mut self, from: usize, to: usize, packet: Packet) {
+        self.sent += 1;
+        self.sim.send_after(self.latency(from, to), from, to, packet);
+    }
+
+    /// Removes a link. The other end notices after the latency.
+    fn unlink(&mut self, id: usize, other: usize, why: Why) -> Option<Epoch> {
+        let epoch = self.sim.unlink(id, other)?;
+        self.sim.send_after(self.latency(id, other), other, other, Packet::Down(id, epoch, why));
+        Some(epoch)
+    }
+
+    fn carry_out(&mut self, id: usize, effect: Effect<Peer>) {
         match effect {
-            Effect::Link(Peer(to)) => self.later(id, to, Event::Connect(id, to)),
-            Effect::Unlink(Peer(to)) => {
-                if let Some((epoch, true)) = self.links.remove(&pair(id, to)) {
+            Effect::Link(to) => {
+                self.sim.send_after(self.latency(id, to.index()), id, id, Packet::Connect(to.index()));
+            }
+            Effect::Unlink(to) => {
+                if let Some(epoch) = self.unlink(id, to.index(), Why::Closed) {
                     self.closed.insert((epoch, id));
-                    self.at_once.push_back(Event::Down(id, to, epoch, Why::Closed));
-                    self.later(id, to, Event::Down(to, id, epoch, Why::Closed));
+                    self.closing.push_back((id, to.index(), epoch));
                 }
             }
-            Effect::Send(Peer(to), control) => {
-                if let Some((epoch, true)) = self.links.get(&pair(id, to)).copied() {
-                    self.sent += 1;
-                    self.later(id, to, Event::Message(id, to, epoch, control));
+            Effect::Send(to, control) => {
+                if let Some(epoch) = self.sim.epoch(id, to.index()) {
+                    self.send(id, to.index(), Packet::Message(epoch, control));
                 }
             }
-            Effect::Post(Peer(to), control) => {
-                self.sent += 1;
-                if self.side[id as usize] == self.side[to as usize] {
-                    self.later(id, to, Event::Post(to, control));
-                }
-            }
-            Effect::Up(peer) => {
-                assert!(self.notified[id as usize].insert(peer), "{id} was notified of {peer} twice");
-            }
-            Effect::Down(peer, _) => {
-                assert!(self.notified[id as usize].remove(&peer), "{id} had no neighbour {peer}");
-            }
+            Effect::Post(to, control) => self.send(id, to.index(), Packet::Post(control)),
+            Effect::Up(peer) => assert!(self.notified[id].insert(peer), "{id} was notified of {peer} twice"),
+            Effect::Down(peer, _) => assert!(self.notified[id].remove(&peer), "{id} had no neighbour {peer}"),
         }
     }
 
-    fn handle(&mut self, event: Event) {
-        match event {
-            Event::Connect(from, to) => {
-                if self.links.contains_key(&pair(from, to)) {
-                    return;
-                }
-                let reached = self.side[from as usize] == self.side[to as usize];
-                if self.nodes[to as usize].is_none() || !reached {
-                    return self.handle(Event::Down(from, to, Epoch(0), Why::Unreachable));
-                }
-                self.epoch += 1;
-                let epoch = Epoch(self.epoch);
-                self.links.insert(pair(from, to), (epoch, true));
-                self.handle(Event::Up(from, to, epoch));
-                self.handle(Event::Up(to, from, epoch));
+    fn deliver(&mut self, from: usize, id: usize, packet: Packet) {
+        match packet {
+            Packet::Connect(other) if self.sim.epoch(id, other).is_some() => {}
+            Packet::Connect(other) if !self.sim.reaches(id, other) => {
+                self.deliver(id, id, Packet::Down(other, Epoch(0), Why::Unreachable));
             }
-            Event::Up(id, peer, epoch) => self.act(id, |node, now| node.link_up(now, Peer(peer), epoch)),
-            Event::Down(id, peer, epoch, why) => {
-                self.act(id, |node, now| node.link_down(now, Peer(peer), epoch, why));
+            Packet::Connect(other) => {
+                let epoch = self.sim.link(id, other).expect("a node does not dial itself");
+                self.act(id, |node, now| node.link_up(now, peer(other), epoch));
+                self.act(other, |node, now| node.link_up(now, peer(id), epoch));
             }
-            Event::Message(from, to, epoch, control) => {
-                // Messages to the end that closes the link are lost. Those to the other end arrive.
-                let reached = self.side[from as usize] == self.side[to as usize];
-                if reached && !self.closed.contains(&(epoch, to)) {
-                    self.act(to, |node, now| node.received(now, Peer(from), control));
-                }
+            Packet::Down(other, epoch, why) => {
+                self.act(id, |node, now| node.link_down(now, peer(other), epoch, why));
             }
-            Event::Post(to, control) => self.act(to, |node, now| node.received_one_shot(now, control)),
-        }
-        while let Some(event) = self.at_once.pop_front() {
-            self.handle(event);
+            // Messages to the end that closes the link are lost. Those to the other end arrive.
+            Packet::Message(epoch, _) if self.closed.contains(&(epoch, id)) => {}
+            Packet::Message(_, control) => self.act(id, |node, now| node.received(now, peer(from), control)),
+            Packet::Post(control) => self.act(id, |node, now| node.received_one_shot(now, control)),
         }
     }
 
     /// Advances the time and handles all events.
     pub(super) fn run(&mut self, time: Duration) {
-        let end = self.now + time;
+        let end = self.sim.now + time;
         loop {
-            while let Some(event) = self.at_once.pop_front() {
-                self.handle(event);
+            while let Some((id, other, epoch)) = self.closing.pop_front() {
+                self.deliver(id, id, Packet::Down(other, epoch, Why::Closed));
             }
-            let event = self.events.first_key_value().map(|(key, _)| *key);
-            let deadline = self.deadlines.first().copied();
-            let next = match (event, deadline) {
-                (Some(event), Some(deadline)) => event.0.min(deadline.0),
-                (Some(event), None) => event.0,
-                (None, Some(deadline)) => deadline.0,
-                (None, None) => break,
-            };
-            if next > end {
-                break;
-            }
-            self.now = self.now.max(next);
-            match event {
-                Some(key) if key.0 == next => {
-                    let event = self.events.remove(&key).expect("it is first");
-                    self.handle(event);
-                }
-                _ => {
-                    let (_, id) = deadline.expect("it is due");
-                    self.act(id, |node, now| {
-                        node.timeout(now);
-                        assert!(node.deadline() > Some(now), "node {id} is due again at once");
-                    });
-                }
+            match self.sim.next_event(end) {
+                Some(Event::Packet { from, to, packet }) => self.deliver(from, to, packet),
+                Some(Event::Timeout(id)) => self.act(id, |node, now| {
+                    node.timeout(now);
+                    assert!(node.deadline() > Some(now), "node {id} is due again at once");
+                }),
+                None => return,
             }
         }
-        self.now = end;
     }
 
     /// Stops a node. The others learn of it from their links.
-    pub(super) fn kill(&mut self, id: u32) {
-        if let Some(deadline) = self.nodes[id as usize].take().and_then(|node| node.deadline()) {
-            self.deadlines.remove(&(deadline, id));
+    pub(super) fn kill(&mut self, id: usize) {
+        self.sim.kill(id);
+        self.notified[id].clear();
+        for other in self.sim.neighbours(id) {
+            self.unlink(id, other, Why::Broken);
         }
-        self.notified[id as usize].clear();
-        let links: Vec<_> = self.links.keys().copied().filter(|pair| pair.0 == id || pair.1 == id).collect();
-        for link in links {
-            let (epoch, _) = self.links.remove(&link).expect("listed");
-            let other = if link.0 == id { link.1 } else { link.0 };
-            self.later(id, other, Event::Down(other, id, epoch, Why::Broken));
-        }
-    }
-
-    /// Separates all nodes below `limit` from the others. Messages are lost, and no link goes down.
-    pub(super) fn cut(&mut self, limit: u32) {
-        (0..limit).for_each(|id| self.side[id as usize] = 1);
-    }
-
-    /// Ends the partition.
-    pub(super) fn mend(&mut self) {
-        self.side.fill(0);
     }
 
     /// Restarts a node that was stopped. It has no state from before.
-    pub(super) fn revive(&mut self, id: u32, contact: Peer) {
-        if self.nodes[id as usize].is_none() {
-            self.nodes[id as usize] = Some(HyParView::new(Peer(id), self.options.clone(), self.rng.number()));
+    pub(super) fn revive(&mut self, id: usize, contact: Peer) {
+        if self.sim.get(id).is_none() {
+            let node = HyParView::new(peer(id), self.options.clone(), self.sim.rng.number());
+            self.sim.start(id, node);
             self.act(id, |node, now| node.join(now, contact));
         }
     }
 
     /// Stops `count` random nodes.
-    pub(super) fn kill_some(&mut self, count: u32) {
+    pub(super) fn kill_some(&mut self, count: usize) {
         let mut ids = self.alive();
-        self.rng.shuffle(&mut ids);
-        ids.iter().take(count as usize).for_each(|id| self.kill(*id));
+        self.sim.rng.shuffle(&mut ids);
+        ids.iter().take(count).for_each(|id| self.kill(*id));
     }
 
-    pub(super) fn alive(&self) -> Vec<u32> {
-        (0..).zip(&self.nodes).filter(|(_, node)| node.is_some()).map(|(id, _)| id).collect()
-    }
-
-    pub(super) fn node(&self, id: u32) -> &Overlay {
-        self.nodes[id as usize].as_ref().expect("alive")
+    pub(super) fn alive(&self) -> Vec<usize> {
+        self.sim.nodes().map(|(id, _)| id).collect()
     }
 
     /// The sizes of the connected components, the largest first. A link counts if it is in the active views of both ends.
     pub(super) fn parts(&self) -> Vec<usize> {
-        let mut left: BTreeSet<u32> = self.alive().into_iter().collect();
-        let mut parts = Vec::new();
-        while let Some(first) = left.pop_first() {
-            let (mut seen, mut stack) = (1, vec![first]);
-            while let Some(id) = stack.pop() {
-                for Peer(peer) in self.node(id).active() {
-                    if left.contains(&peer) && self.node(peer).active().any(|other| other == Peer(id)) {
-                        left.remove(&peer);
-                        seen += 1;
-                        stack.push(peer);
-                    }
-                }
-            }
-            parts.push(seen);
+        let mutual =
+            |id| self.sim.node(id).active().map(Peer::index).filter(move |other| self.has(*other, id));
+        let (mut left, mut parts) = (self.alive(), Vec::new());
+        while let Some(&first) = left.first() {
+            let part = component(first, mutual);
+            left.retain(|id| !part.contains(id));
+            parts.push(part.len());
         }
         parts.sort_unstable_by_key(|part| std::cmp::Reverse(*part));
         parts
@@ -286,28 +200,21 @@ impl Net {
 
     /// The number of links between towns and the number of all links, both counted at each end.
     pub(super) fn measure(&self) -> (usize, usize) {
-        let (mut far, mut all) = (0, 0);
-        for id in self.alive() {
-            for Peer(peer) in self.node(id).active() {
-                all += 1;
-                far += usize::from(self.town[id as usize] != self.town[peer as usize]);
-            }
-        }
-        (far, all)
+        (self.edges().filter(|&(id, other)| self.town[id] != self.town[other]).count(), self.edges().count())
     }
 
     /// The number of neighbours that do not have the node in their active view.
     pub(super) fn one_sided(&self) -> usize {
-        let mut count = 0;
-        for id in self.alive() {
-            for Peer(peer) in self.node(id).active() {
-                let returned = self.nodes[peer as usize]
-                    .as_ref()
-                    .is_some_and(|node| node.active().any(|other| other == Peer(id)));
-                count += usize::from(!returned);
-            }
-        }
-        count
+        self.edges().filter(|&(id, other)| !self.has(other, id)).count()
+    }
+
+    /// Each node with each entry of its active view.
+    fn edges(&self) -> impl Iterator<Item = (usize, usize)> {
+        self.sim.nodes().flat_map(|(id, node)| node.active().map(move |other| (id, other.index())))
+    }
+
+    fn has(&self, id: usize, neighbour: usize) -> bool {
+        self.sim.get(id).is_some_and(|node| node.active().any(|other| other.index() == neighbour))
     }
 }
 

@@ -18,29 +18,26 @@ fn paper() -> Options {
 
 #[test]
 fn nodes_that_join_one_after_the_other_become_one_regular_graph() {
-    for seed in 0..4 {
+    for seed in 0..10 {
         let net = Net::joined(60, paper(), seed, seconds(500));
         assert_eq!(net.parts(), [60], "seed {seed}");
         assert_eq!(net.one_sided(), 0, "seed {seed}");
-        let full = net.alive().iter().filter(|id| net.node(**id).active().count() == 5).count();
+        let full = net.sim.nodes().filter(|(_, node)| node.active().count() == 5).count();
         assert!(full >= 57, "seed {seed}: {full}");
     }
 }
 
 #[test]
 fn survivors_reconnect_and_become_quiet() {
-    for seed in 0..4 {
+    for seed in 0..10 {
         let mut net = Net::joined(100, paper(), seed, seconds(200));
         net.kill_some(80);
         net.run(seconds(100));
         assert_eq!(net.parts(), [20], "seed {seed}");
         assert_eq!(net.one_sided(), 0, "seed {seed}");
-        for id in net.alive() {
-            let notified = &net.notified[id as usize];
-            assert!(
-                net.node(id).active().all(|peer: Peer| notified.contains(&peer)),
-                "seed {seed}, node {id}"
-            );
+        for (id, node) in net.sim.nodes() {
+            let notified = &net.notified[id];
+            assert!(node.active().all(|peer| notified.contains(&peer)), "seed {seed}, node {id}");
         }
         net.run(seconds(600));
         let before = net.sent;
@@ -56,11 +53,11 @@ fn two_halves_reconnect_after_a_partition() {
     for seed in 0..2 {
         let mut net = Net::joined(40, Options::default(), seed, seconds(60));
         assert_eq!(roots(&net), [Peer(0)], "seed {seed}");
-        net.cut(20);
+        net.sim.partition(|id| id < 20);
         net.run(seconds(60));
         assert_eq!(net.parts(), [20, 20], "seed {seed}");
         assert_eq!(roots(&net), [Peer(0), Peer(20)], "seed {seed}");
-        net.mend();
+        net.sim.heal();
         net.run(seconds(30));
         assert_eq!(net.parts(), [40], "seed {seed}");
         assert_eq!(net.one_sided(), 0, "seed {seed}");
@@ -71,7 +68,7 @@ fn two_halves_reconnect_after_a_partition() {
 /// The roots of all island names in use.
 fn roots(net: &Net) -> Vec<Peer> {
     let mut roots: Vec<Peer> =
-        net.alive().iter().filter_map(|id| net.node(*id).island().map(|island| island.root)).collect();
+        net.sim.nodes().filter_map(|(_, node)| node.island().map(|island| island.root)).collect();
     roots.sort_unstable();
     roots.dedup();
     roots

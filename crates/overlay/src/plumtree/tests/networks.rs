@@ -4,34 +4,35 @@ use std::time::Duration;
 
 use ovid_agent::Peer;
 use ovid_agent::rng::Rng;
+use ovid_sim::network::component;
 
 use super::options;
 use crate::plumtree::{Plumtree, PlumtreeOptions};
 use crate::testing::Network;
 use crate::{Layer, Nothing, Reason};
 
-fn network(count: u32, seed: u64, options: &PlumtreeOptions) -> Network<Plumtree<Peer, Nothing>> {
+fn network(count: usize, seed: u64, options: &PlumtreeOptions) -> Network<Plumtree<Peer, Nothing>> {
     let mut network = Network::new(count, |peer| Plumtree::new(peer, 1, options.clone()));
     network.link_at_random(2, &mut Rng::new(seed));
     network
 }
 
 /// Sends one broadcast and waits. Returns how many nodes have it, the most hops, and the number of payloads sent.
-fn broadcast(network: &mut Network<Plumtree<Peer, Nothing>>, node: u32) -> (usize, u16, u64) {
+fn broadcast(network: &mut Network<Plumtree<Peer, Nothing>>, node: usize) -> (usize, u16, u64) {
     let sent = |network: &Network<Plumtree<Peer, Nothing>>| network.sent.get("gossip").copied().unwrap_or(0);
     let before = sent(network);
     let id = network.act(node, |tree, now, out| tree.broadcast(now, Nothing, out)).expect("short");
     network.run(Duration::from_secs(10));
-    let hops = network.layers.iter().filter_map(Plumtree::last_delivered);
+    let hops = network.sim.nodes().filter_map(|(_, tree)| tree.last_delivered());
     let hops: Vec<u16> = hops.filter(|last| last.0 == id).map(|last| last.1).collect();
     (hops.len() + 1, hops.iter().copied().max().unwrap_or(0), sent(network) - before)
 }
 
 fn ends_agree(network: &Network<Plumtree<Peer, Nothing>>) {
-    for (number, tree) in (0..).zip(&network.layers) {
+    for (number, tree) in network.sim.nodes() {
         for other in tree.eager() {
             assert!(
-                network.layers[other.0 as usize].eager().any(|peer| peer == Peer(number)),
+                network.sim.node(other.index()).eager().any(|peer| peer.index() == number),
                 "{number} pushes to {other}, which does not push to it"
             );
         }
@@ -59,7 +60,7 @@ fn with_many_senders_every_node_gets_one_payload() {
     let mut rng = Rng::new(5);
     let mut payloads = 0;
     for number in 0..60 {
-        let (reached, _, sent) = broadcast(&mut tree, u32::try_from(rng.below(300)).unwrap());
+        let (reached, _, sent) = broadcast(&mut tree, rng.index(300));
         assert_eq!(reached, 300);
         payloads += if number < 30 { 0 } else { sent };
     }
@@ -77,7 +78,7 @@ fn announcements_repair_a_tree_that_has_lost_nodes() {
         tree.cut_off(node);
     }
     let (reached, _, _) = broadcast(&mut tree, 0);
-    assert_eq!(reached, reachable(&tree, 0));
+    assert_eq!(reached, component(0, |node| tree.sim.neighbours(node)).len());
     broadcast(&mut tree, 0);
     let (reached, _, payloads) = broadcast(&mut tree, 0);
     assert_eq!(payloads, reached as u64 - 1);
@@ -92,7 +93,7 @@ fn when_all_send_at_once_the_tree_settles_and_stays() {
     for round in 0..40 {
         let before = tree.sent.clone();
         for _ in 0..64 {
-            let node = u32::try_from(rng.below(64)).unwrap();
+            let node = rng.index(64);
             tree.act(node, |tree, now, out| tree.broadcast(now, Nothing, out)).expect("short");
             tree.run(Duration::from_millis(rng.below(3)));
         }
@@ -108,15 +109,6 @@ fn when_all_send_at_once_the_tree_settles_and_stays() {
     }
 }
 
-fn reachable(tree: &Network<Plumtree<Peer, Nothing>>, start: u32) -> usize {
-    let mut known = std::collections::BTreeSet::from([start]);
-    let mut next = vec![start];
-    while let Some(node) = next.pop() {
-        next.extend(tree.neighbours(node).into_iter().filter(|other| known.insert(*other)));
-    }
-    known.len()
-}
-
 #[test]
 fn a_burst_on_unstable_links_reaches_all_nodes_in_the_end() {
     let gathered = PlumtreeOptions { announce_period: Duration::from_millis(50), ..options() };
@@ -124,14 +116,14 @@ fn a_burst_on_unstable_links_reaches_all_nodes_in_the_end() {
     let mut rng = Rng::new(6);
     for _ in 0..40 {
         for _ in 0..5 {
-            let node = u32::try_from(rng.below(60)).unwrap();
+            let node = rng.index(60);
             tree.act(node, |tree, now, out| tree.broadcast(now, Nothing, out)).expect("short");
         }
-        let node = u32::try_from(rng.below(60)).unwrap();
-        if let Some(&other) = rng.pick(&tree.neighbours(node)) {
+        let node = rng.index(60);
+        if let Some(&other) = rng.pick(&tree.sim.neighbours(node)) {
             tree.unlink(node, other, Reason::Demoted);
         }
-        tree.link(node, u32::try_from(rng.below(60)).unwrap());
+        tree.link(node, rng.index(60));
         tree.run(Duration::from_millis(20));
     }
     // Messages that were lost with a link may be missing for good. Later ones reach all nodes.
@@ -140,6 +132,6 @@ fn a_burst_on_unstable_links_reaches_all_nodes_in_the_end() {
         let (reached, _, _) = broadcast(&mut tree, node);
         assert_eq!(reached, 60);
     }
-    assert!(tree.layers.iter().all(|layer| layer.deadline().is_none()), "no timer is left over");
+    assert!(tree.sim.nodes().all(|(_, layer)| layer.deadline().is_none()), "no timer is left over");
     ends_agree(&tree);
 }

@@ -13,14 +13,14 @@ fn daemons_find_each_other_through_a_seed() {
 fn a_dead_daemon_is_given_up_by_all_and_one_that_comes_back_is_taken_again() {
     let mut net = Net::new(5);
     net.run(10);
-    net.cut.push(ip(5));
+    net.sim.partition(|host| host == 5);
     net.run(36);
     for number in 1..=4 {
         let changes = net.changes(number);
         let last = [("m5", Change::Quarantine), ("m5", Change::Unreachable)];
         assert_eq!(changes[changes.len() - 2..], last, "m{number}");
     }
-    net.cut.clear();
+    net.sim.heal();
     net.run(10);
     for number in 1..=5 {
         assert_eq!(net.reachable(number).len(), 5, "m{number}");
@@ -32,11 +32,11 @@ fn a_partition_heals_after_both_sides_have_dropped_each_other() {
     let mut net = Net::new(4);
     net.run(10);
     // Each side has a seed.
-    net.partition = Some(vec![ip(1), ip(3)]);
+    net.sim.partition(|host| [1, 3].contains(&host));
     net.run(250);
     assert_eq!((net.reachable(1), net.reachable(2)), (names(&[1, 3]), names(&[2, 4])));
     assert!(net.changes(1).contains(&("m2", Change::Out)));
-    net.partition = None;
+    net.sim.heal();
     net.run(40);
     for number in 1..=4 {
         assert_eq!(net.reachable(number), names(&[1, 2, 3, 4]));
@@ -47,7 +47,7 @@ fn a_partition_heals_after_both_sides_have_dropped_each_other() {
 fn a_message_reaches_the_subscribers_of_all_daemons_in_spite_of_loss() {
     let (mut net, mut programs) = with_subscribers();
     assert_eq!(net.host(1).subscriptions(after(15)).len(), 4);
-    net.loss = Probability::percent(30);
+    net.sim.loss = Probability::percent(30);
     net.send(&mut programs[0], published("deployed", "1"));
     let mut received = [0; 4];
     for _ in 0..18 {
@@ -66,10 +66,10 @@ fn a_message_reaches_the_subscribers_of_all_daemons_in_spite_of_loss() {
 fn a_daemon_that_leaves_is_out_at_once() {
     let mut net = Net::new(3);
     net.run(5);
-    let now = net.now;
+    let now = net.sim.now;
     net.host(3).leave(now);
-    net.collect();
-    net.hosts.remove(&ip(3));
+    net.collect(3);
+    net.sim.kill(3);
     net.run(1);
     assert_eq!(net.changes(1).last(), Some(&("m3", Change::Out)));
     assert_eq!(net.reachable(2), names(&[1, 2]));
@@ -80,7 +80,7 @@ fn a_daemon_that_starts_again_under_another_name_replaces_the_former() {
     let mut net = Net::new(3);
     net.run(5);
     let renamed = Settings { member_name: "new".to_owned(), ..settings(3) };
-    net.hosts.insert(ip(3), Overlay::new(net.now, renamed, Protocol::Gossiperl, host(9)));
+    net.sim.start(3, Overlay::new(net.sim.now, renamed, Protocol::Gossiperl, host(9)));
     net.run(5);
     assert_eq!(net.reachable(1), ["m1", "m2", "new"]);
     assert!(net.changes(1).contains(&("m3", Change::Out)));
@@ -95,12 +95,12 @@ fn daemons_find_each_other_through_a_group_without_seeds() {
             "member_name": format!("m{number}"), "port": PORT, "multicast": group, "symmetric_key": KEY,
         });
         let settings = Settings::read("test", "", properties.as_object().unwrap()).unwrap();
-        let overlay = Overlay::new(net.now, settings, Protocol::Gossiperl, host(number.into()));
-        net.hosts.insert(ip(number), overlay);
+        let overlay = Overlay::new(net.sim.now, settings, Protocol::Gossiperl, host(number as u64));
+        net.sim.start(number, overlay);
     }
     net.run(5);
     assert_eq!(net.reachable(1), names(&[1, 2, 3, 4]));
-    let now = net.now;
+    let now = net.sim.now;
     let addresses: Vec<_> = net.host(1).members(now).iter().map(|member| member.address.ip()).collect();
     assert_eq!(addresses[1..], [ip(2), ip(3), ip(4)]);
 }

@@ -27,10 +27,9 @@ fn one_a_published_message_arrives_once_although_the_original_repeats_it_without
         let content = message::encode(&published("deployed", "1"), "");
         let keys = Keyring::new(KEY);
         let relayed = keys.seal(keys.newest(), [1; 16], content, true);
-        let now = net.now;
-        net.host(2).datagram(now, SocketAddr::new(ip(3), PORT), &relayed);
-        net.collect();
-        answers += net.packets.iter().filter(|packet| packet.to.ip() == ip(3)).count();
+        net.datagram(2, SocketAddr::new(ip(3), PORT), &relayed);
+        net.collect(2);
+        answers += net.sim.in_flight().filter(|(to, _)| to.ip() == ip(3)).count();
     }
     assert_eq!(received, [0, 1, 1, 1]);
     assert!(answers >= 50, "each copy is acknowledged, or it would come again");
@@ -40,11 +39,11 @@ fn one_a_published_message_arrives_once_although_the_original_repeats_it_without
 fn two_looking_at_members_does_not_delay_their_end() {
     let mut net = Net::new(3);
     net.run(5);
-    net.cut.push(ip(3));
+    net.sim.partition(|host| host == 3);
     for _ in 0..350 {
-        let later = net.now + Duration::from_millis(100);
-        net.run_until(later);
-        net.host(1).members(later);
+        net.run_for(Duration::from_millis(100));
+        let now = net.sim.now;
+        net.host(1).members(now);
     }
     assert!(net.changes(1).contains(&("m3", Change::Unreachable)));
 }
@@ -53,7 +52,7 @@ fn two_looking_at_members_does_not_delay_their_end() {
 fn three_no_healthy_member_is_ever_given_up() {
     // The original did so from 60 members on. That takes a minute here, and was tried with 100.
     let mut net = Net::new(16);
-    net.loss = Probability::percent(5);
+    net.sim.loss = Probability::percent(5);
     net.run(20);
     net.happened.clear();
     net.run(60);
@@ -77,7 +76,7 @@ fn three_older_news_does_not_replace_newer() {
     let ack = DigestAck { name: "original".to_owned(), heartbeat: seconds, reply_id, membership: vec![old] };
     answer_as_stranger(&mut net, &ack);
     assert_eq!(net.reachable(1), ["m1", "m2", "original"]);
-    let now = net.now;
+    let now = net.sim.now;
     let heartbeats = net.host(1).members(now).into_iter().filter(|member| member.name == "m2");
     assert!(heartbeats.map(|member| member.heartbeat).all(|heartbeat| heartbeat > seconds - 5));
 }
@@ -93,28 +92,27 @@ fn ask_by_stranger(net: &mut Net) -> String {
         id: "hello".to_owned(),
         secret: "default-overlay-secret".to_owned(),
     };
-    let now = net.now;
-    net.host(1).datagram(now, STRANGER.into(), &packet_of_original(&digest.into()));
-    net.collect();
-    let keys = Keyring::new(KEY);
-    let asked = net.packets.iter().filter(|packet| packet.to == STRANGER.into()).find_map(|packet| {
-        let opened = keys.open(Time::ZERO, &packet.bytes, |plain| message::decode(plain).ok())?;
-        if let Message::Digest(digest) = opened.content { Some(digest.id) } else { None }
-    });
+    net.datagram(1, STRANGER, &packet_of_original(&digest.into()));
+    net.collect(1);
+    let asked =
+        net.sim.in_flight().filter(|(to, _)| *to == STRANGER.into()).find_map(|(_, bytes)| digest_id(bytes));
     asked.expect("a stranger has to answer a digest")
 }
 
+fn digest_id(packet: &[u8]) -> Option<String> {
+    if let Message::Digest(digest) = open(packet)? { Some(digest.id) } else { None }
+}
+
 fn answer_as_stranger(net: &mut Net, ack: &DigestAck) {
-    let now = net.now;
-    net.host(1).datagram(now, STRANGER.into(), &packet_of_original(&ack.clone().into()));
-    net.collect();
+    net.datagram(1, STRANGER, &packet_of_original(&ack.clone().into()));
+    net.collect(1);
 }
 
 #[test]
 fn four_a_seed_can_be_dropped_and_forged_messages_change_nothing() {
     let mut net = Net::new(3);
     net.run(5);
-    net.cut.push(ip(2));
+    net.sim.partition(|host| host == 2);
     net.run(200);
     assert!(net.changes(1).contains(&("m2", Change::Out)));
     assert_eq!(net.reachable(1), ["m1", "m3"]);
@@ -126,9 +124,8 @@ fn four_a_seed_can_be_dropped_and_forged_messages_change_nothing() {
         DigestMember { name: "ghost".to_owned(), ip: "10.9.9.9".to_owned(), port: 1, heartbeat: i64::MAX };
     let (name, reply_id) = ("original".to_owned(), "forged".to_owned());
     let ack = DigestAck { name, heartbeat: 1_700_000_205, reply_id, membership: vec![ghost.clone()] };
-    let now = net.now;
     for message in [event.into(), ack.clone().into()] {
-        net.host(1).datagram(now, STRANGER.into(), &packet_of_original(&message));
+        net.datagram(1, STRANGER, &packet_of_original(&message));
     }
     assert_eq!(net.reachable(1), ["m1", "m3"]);
 
@@ -143,17 +140,16 @@ fn four_a_seed_can_be_dropped_and_forged_messages_change_nothing() {
 fn five_packets_do_not_begin_alike_and_a_changed_one_is_ignored() {
     let mut net = Net::new(2);
     net.run(5);
-    net.collect();
     let mut begins = Vec::new();
     let mut last = None;
     while begins.len() < 20 {
-        net.run_until(net.now + Duration::from_millis(500));
-        let now = net.now;
+        net.run_for(Duration::from_millis(500));
+        let now = net.sim.now;
         net.host(2).timeout(now + Duration::from_secs(2));
-        net.collect();
-        for packet in &net.packets {
-            begins.push(packet.bytes[..32].to_vec());
-            last = Some(packet.bytes.clone());
+        net.collect(2);
+        for (_, bytes) in net.sim.in_flight() {
+            begins.push(bytes[..32].to_vec());
+            last = Some(bytes.to_vec());
         }
     }
     let count = begins.len();
@@ -164,12 +160,11 @@ fn five_packets_do_not_begin_alike_and_a_changed_one_is_ignored() {
     // The first block holds the type of the message: a change in front turns it into a message of a program.
     let mut changed = last.expect("there was a packet");
     changed[12] ^= 1;
-    net.packets.clear();
-    let now = net.now;
-    net.host(1).datagram(now, SocketAddr::new(ip(2), PORT), &changed);
-    net.collect();
+    net.sim.drop_in_flight();
+    net.datagram(1, SocketAddr::new(ip(2), PORT), &changed);
+    net.collect(1);
     let is_published = |(_, happened): &(_, Happened)| matches!(happened, Happened::Published { .. });
-    assert!(net.packets.is_empty() && !net.happened.iter().any(is_published));
+    assert!(net.sim.in_flight().next().is_none() && !net.happened.iter().any(is_published));
 }
 
 #[test]
@@ -186,10 +181,10 @@ fn six_a_new_key_and_a_new_secret_cut_nobody_off() {
             gossip_round_every: 9,
             ..settings(number)
         };
-        let now = net.now;
+        let now = net.sim.now;
         net.host(number).configure(now, new("default-overlay-secret", "another key", number));
         net.run(60);
-        let now = net.now;
+        let now = net.sim.now;
         net.host(number).configure(now, new("another secret", "another key", number));
         net.run(60);
     }
@@ -211,11 +206,11 @@ fn seven_the_subscriptions_of_clients_that_have_gone_end_everywhere() {
     let subscribe = program.subscribe(&["deployed"]);
     net.send(&mut program, subscribe);
     net.run(12);
-    let now = net.now;
+    let now = net.sim.now;
     assert_eq!(net.host(3).subscriptions(now).len(), 1);
     // The client never says goodbye.
     net.run(210);
-    let now = net.now;
+    let now = net.sim.now;
     for number in 1..=3 {
         assert_eq!(net.host(number).subscriptions(now), []);
     }
@@ -225,8 +220,6 @@ fn seven_the_subscriptions_of_clients_that_have_gone_end_everywhere() {
 fn eight_the_packets_stay_small_however_many_members_there_are() {
     let mut net = Net::new(2);
     net.run(5);
-    let now = net.now;
-    let keys = Keyring::new(KEY);
     for number in 0..600_u16 {
         let [high, low] = number.to_be_bytes();
         let address = SocketAddr::new([10, 1, high, low].into(), PORT);
@@ -234,13 +227,11 @@ fn eight_the_packets_stay_small_however_many_members_there_are() {
         let (port, heartbeat, id) = (PORT.into(), 1_700_000_005, number.to_string());
         let digest =
             Digest { name: name.clone(), port, heartbeat, id, secret: "default-overlay-secret".to_owned() };
-        net.host(1).datagram(now, address, &packet_of_original(&digest.into()));
-        let asked = std::iter::from_fn(|| net.host(1).next_datagram()).find_map(|datagram| {
-            let opened = keys.open(Time::ZERO, &datagram.bytes, |plain| message::decode(plain).ok())?;
-            if let Message::Digest(digest) = opened.content { Some(digest.id) } else { None }
-        });
+        net.datagram(1, address, &packet_of_original(&digest.into()));
+        let asked =
+            std::iter::from_fn(|| net.host(1).next_datagram()).find_map(|sent| digest_id(&sent.bytes));
         let ack = DigestAck { name, heartbeat, reply_id: asked.unwrap(), membership: Vec::new() };
-        net.host(1).datagram(now, address, &packet_of_original(&ack.into()));
+        net.datagram(1, address, &packet_of_original(&ack.into()));
     }
     assert_eq!(net.reachable(1).len(), 602);
     net.packet_bytes_max = 0;
@@ -334,9 +325,8 @@ proptest! {
         let mut net = Net::new(2);
         net.run(3);
         for (kind, text, numbers, is_client) in messages {
-            let from = if is_client { ([127, 0, 0, 1], 7001).into() } else { STRANGER.into() };
-            let now = net.now;
-            net.host(1).datagram(now, from, &packet_of_original(&any_message(kind, &text, numbers)));
+            let from = if is_client { ([127, 0, 0, 1], 7001) } else { STRANGER };
+            net.datagram(1, from, &packet_of_original(&any_message(kind, &text, numbers)));
             // What goes to the client is of no interest.
             while net.host(1).next_datagram().is_some() {}
             net.run(1);

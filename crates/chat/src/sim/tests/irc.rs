@@ -209,10 +209,10 @@ fn run(seed: u64) -> (u64, usize) {
 #[test]
 fn what_clients_of_irc_write_arrives_in_order_while_servers_crash() {
     let (mut crashes, mut messages) = (0, 0);
-    for seed in 1..=4 {
+    for seed in 1..=12 {
         let (more_crashes, more_messages) = run(seed);
         crashes += more_crashes;
         messages += more_messages;
     }
-    assert!(crashes > 15 && messages > 300, "{crashes} crashes, {messages} messages");
+    assert!(crashes > 50 && messages > 1000, "{crashes} crashes, {messages} messages");
 }

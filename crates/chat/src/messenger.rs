@@ -40,6 +40,8 @@ mod search;
 mod settings;
 pub mod shards;
 mod state;
+#[cfg(test)]
+mod testing;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

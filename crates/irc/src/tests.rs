@@ -6,32 +6,42 @@ use std::time::Duration;
 
 use ovid_agent::time::Time;
 use ovid_agent::{
-    Agent, Attrs, Configure, Conn, Done, Input, NetworkEvent, NetworkRequest, Opening, Outbox, Output,
-    PortId, Setup, Why, Work,
+    Agent, Attrs, Configure, Conn, Done, Exchange, HttpResponse, Input, NetworkEvent, NetworkRequest,
+    Opening, Outbox, Output, PortId, Setup, Why, Work,
 };
 use proptest::prelude::*;
 
 use super::IrcServer;
 
-/// A server, and what its clients were sent.
-struct Lab {
-    server: IrcServer,
+/// A server, and what its IRC and HTTP clients were sent.
+pub(super) struct Lab {
+    pub(super) server: IrcServer,
     now: Time,
     received: BTreeMap<Conn, Vec<u8>>,
     closed: BTreeSet<Conn>,
     works: Vec<(u64, Work)>,
+    pub(super) exchanges: u64,
+    pub(super) responses: BTreeMap<Exchange, HttpResponse>,
+    /// The unread text of open responses.
+    pub(super) streams: BTreeMap<Exchange, String>,
+    pub(super) ended: Vec<Exchange>,
 }
 
 impl Lab {
     fn new() -> Self {
-        let attrs: Attrs = serde_json::from_str(r#"{"name": "irc.test"}"#).expect("an object");
+        Self::with(r#"{"name": "irc.test"}"#)
+    }
+
+    pub(super) fn with(attrs: &str) -> Self {
+        let attrs: Attrs = serde_json::from_str(attrs).expect("an object");
         let mut setup = Setup::new("irc", &attrs, &[], 7).begun_at_unix_ms(1_700_000_000_000);
         let server = IrcServer::configure(&mut setup).expect("right");
         let now = Time::since_start(Duration::from_secs(1));
-        Self { server, now, received: BTreeMap::new(), closed: BTreeSet::new(), works: Vec::new() }
+        let (received, closed, works, exchanges, responses, streams, ended) = Default::default();
+        Self { server, now, received, closed, works, exchanges, responses, streams, ended }
     }
 
-    fn input(&mut self, input: Input<'_, ovid_agent::NoMessage>) {
+    pub(super) fn input(&mut self, input: Input<'_, ovid_agent::NoMessage>) {
         let mut out = Outbox::default();
         self.server.handle(self.now, input, &mut out);
         for output in out.drain() {
@@ -40,20 +50,30 @@ impl Lab {
                     self.received.entry(conn).or_default().extend_from_slice(&bytes);
                 }
                 Output::Outside(NetworkRequest::HangUp { conn }) => drop(self.closed.insert(conn)),
+                Output::Outside(NetworkRequest::Respond { to, response }) => {
+                    assert!(self.responses.insert(to, response).is_none(), "one response a request");
+                }
+                Output::Outside(NetworkRequest::HttpBody { to, bytes, last }) => {
+                    assert!(self.responses[&to].open && !self.ended.contains(&to), "an open response");
+                    self.streams.entry(to).or_default().push_str(str::from_utf8(&bytes).expect("text"));
+                    if last {
+                        self.ended.push(to);
+                    }
+                }
                 Output::Compute { token, work } => self.works.push((token, work)),
                 other => panic!("not expected of this server: {other:?}"),
             }
         }
     }
 
-    fn connect(&mut self, number: u64) -> Conn {
+    pub(super) fn connect(&mut self, number: u64) -> Conn {
         let (conn, peer) = (Conn(number), SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 50_000));
         self.input(Input::Outside(NetworkEvent::Opened { conn, by: Opening::Accepted(PortId(1)), peer }));
         conn
     }
 
     /// Sends lines, and takes those that came back.
-    fn say(&mut self, conn: Conn, lines: &str) -> Vec<String> {
+    pub(super) fn say(&mut self, conn: Conn, lines: &str) -> Vec<String> {
         let bytes = lines.replace('\n', "\r\n") + "\r\n";
         self.input(Input::Outside(NetworkEvent::Bytes { conn, bytes: bytes.as_bytes() }));
         self.lines(conn)
@@ -74,7 +94,7 @@ impl Lab {
     }
 
     /// Finishes the computations that were begun.
-    fn compute(&mut self, matches: bool) {
+    pub(super) fn compute(&mut self, matches: bool) {
         for (token, work) in std::mem::take(&mut self.works) {
             let done = match work {
                 Work::HashPassword { .. } => Done::Hash("hash".to_owned()),
@@ -84,7 +104,7 @@ impl Lab {
         }
     }
 
-    fn wait(&mut self, seconds: u64) {
+    pub(super) fn wait(&mut self, seconds: u64) {
         let until = self.now + Duration::from_secs(seconds);
         while let Some(at) = self.server.deadline().filter(|at| *at <= until) {
             self.now = at;

@@ -1,73 +1,12 @@
 //! Tests of the interface, with the network in memory behind it and clients of IRC beside it.
 
-use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr};
-use std::time::Duration;
-
-use ovid_agent::time::Time;
-use ovid_agent::{
-    Agent, Attrs, Configure, Conn, Done, Exchange, HttpRequest, HttpResponse, Input, NetworkEvent,
-    NetworkRequest, Opening, Outbox, Output, PortId, Setup, Work,
-};
+use ovid_agent::{Agent, Conn, Exchange, HttpRequest, Input, NetworkEvent, PortId};
 use serde_json::{Value, json};
 
 use super::STREAMS_MAX;
-use crate::IrcServer;
-
-/// A server, and what its clients got.
-struct Lab {
-    server: IrcServer,
-    now: Time,
-    exchanges: u64,
-    responses: BTreeMap<Exchange, HttpResponse>,
-    /// What has come on streams since it was looked at.
-    streams: BTreeMap<Exchange, String>,
-    ended: Vec<Exchange>,
-    lines: BTreeMap<Conn, String>,
-    works: Vec<(u64, Work)>,
-}
+use crate::tests::Lab;
 
 impl Lab {
-    fn new(attrs: &str) -> Self {
-        let attrs: Attrs = serde_json::from_str(attrs).expect("an object");
-        let mut setup = Setup::new("irc", &attrs, &[], 7).begun_at_unix_ms(1_700_000_000_000);
-        Self {
-            server: IrcServer::configure(&mut setup).expect("right"),
-            now: Time::since_start(Duration::from_secs(1)),
-            exchanges: 0,
-            responses: BTreeMap::new(),
-            streams: BTreeMap::new(),
-            ended: Vec::new(),
-            lines: BTreeMap::new(),
-            works: Vec::new(),
-        }
-    }
-
-    fn input(&mut self, input: Input<'_, ovid_agent::NoMessage>) {
-        let mut out = Outbox::default();
-        self.server.handle(self.now, input, &mut out);
-        for output in out.drain() {
-            match output {
-                Output::Outside(NetworkRequest::Frames { conn, bytes }) => {
-                    let text = String::from_utf8(bytes.to_vec()).expect("text");
-                    self.lines.entry(conn).or_default().push_str(&text);
-                }
-                Output::Outside(NetworkRequest::Respond { to, response }) => {
-                    assert!(self.responses.insert(to, response).is_none(), "one response a request");
-                }
-                Output::Outside(NetworkRequest::HttpBody { to, bytes, last }) => {
-                    assert!(self.responses[&to].open && !self.ended.contains(&to), "an open response");
-                    self.streams.entry(to).or_default().push_str(str::from_utf8(&bytes).expect("text"));
-                    if last {
-                        self.ended.push(to);
-                    }
-                }
-                Output::Compute { token, work } => self.works.push((token, work)),
-                other => panic!("not expected of this server: {other:?}"),
-            }
-        }
-    }
-
     fn send(&mut self, request: &HttpRequest) -> Exchange {
         self.exchanges += 1;
         let exchange = Exchange(self.exchanges);
@@ -128,36 +67,10 @@ impl Lab {
         events.collect()
     }
 
-    fn irc(&mut self, conn: Conn, lines: &str) -> Vec<String> {
-        let bytes = lines.replace('\n', "\r\n") + "\r\n";
-        self.input(Input::Outside(NetworkEvent::Bytes { conn, bytes: bytes.as_bytes() }));
-        self.lines.remove(&conn).unwrap_or_default().split_terminator("\r\n").map(str::to_owned).collect()
-    }
-
     fn irc_user(&mut self, nick: &str) -> Conn {
-        let (conn, peer) = (Conn(self.exchanges + 100), SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 50_000));
-        self.input(Input::Outside(NetworkEvent::Opened { conn, by: Opening::Accepted(PortId(1)), peer }));
-        self.irc(conn, &format!("NICK {nick}\nUSER {nick} 0 * :{nick}\nJOIN #tea"));
+        let conn = self.connect(self.exchanges + 100);
+        self.say(conn, &format!("NICK {nick}\nUSER {nick} 0 * :{nick}\nJOIN #tea"));
         conn
-    }
-
-    fn compute(&mut self, matches: bool) {
-        for (token, work) in std::mem::take(&mut self.works) {
-            let done = match work {
-                Work::HashPassword { .. } => Done::Hash("hash".to_owned()),
-                _ => Done::Matches(matches),
-            };
-            self.input(Input::Computed { token, done });
-        }
-    }
-
-    fn wait(&mut self, seconds: u64) {
-        let until = self.now + Duration::from_secs(seconds);
-        while let Some(at) = self.server.deadline().filter(|at| *at <= until) {
-            self.now = at;
-            self.input(Input::Timeout);
-        }
-        self.now = until;
     }
 }
 
@@ -168,7 +81,7 @@ fn texts(answer: &Value) -> Vec<&str> {
 
 #[test]
 fn a_page_and_a_client_of_irc_are_in_one_channel() {
-    let mut lab = Lab::new("{}");
+    let mut lab = Lab::with("{}");
     let ann = lab.enter("ann");
     let bob = lab.irc_user("bob");
     let (status, channel) = lab.ask(&ann, "PUT", "/v1/channels/tea", &Value::Null);
@@ -176,8 +89,8 @@ fn a_page_and_a_client_of_irc_are_in_one_channel() {
     let stream = lab.listen(&ann, "");
     assert_eq!(lab.events(stream)[0].1, "hello");
 
-    assert_eq!(lab.irc(bob, "")[0], ":ann!web@0.0.0.0 JOIN #tea");
-    lab.irc(bob, "PRIVMSG #tea :hello\nPRIVMSG #tea :\u{1}ACTION waves\u{1}");
+    assert_eq!(lab.say(bob, "")[0], ":ann!web@0.0.0.0 JOIN #tea");
+    lab.say(bob, "PRIVMSG #tea :hello\nPRIVMSG #tea :\u{1}ACTION waves\u{1}");
     let events = lab.events(stream);
     let said: Vec<_> =
         events.iter().map(|(_, name, data)| (name.as_str(), &data["kind"], &data["text"])).collect();
@@ -188,21 +101,21 @@ fn a_page_and_a_client_of_irc_are_in_one_channel() {
 
     lab.post(&ann, "channels/%23tea", "one\ntwo");
     lab.post(&ann, "people/bob", "psst");
-    let lines = lab.irc(bob, "PING x");
+    let lines = lab.say(bob, "PING x");
     let from = ":ann!web@0.0.0.0 PRIVMSG";
     let expected = [format!("{from} #tea :one"), format!("{from} #tea :two"), format!("{from} bob :psst")];
     assert_eq!(lines[lines.len() - 4..lines.len() - 1], expected, "{lines:?}");
     assert_eq!(lab.events(stream).len(), 2, "other pages of the session show them, too");
 
     lab.ask(&ann, "DELETE", "/v1/session", &Value::Null);
-    assert!(lab.irc(bob, "PING x")[0].starts_with(":ann!web@0.0.0.0 QUIT"));
+    assert!(lab.say(bob, "PING x")[0].starts_with(":ann!web@0.0.0.0 QUIT"));
     assert_eq!((lab.events(stream)[0].1.as_str(), lab.ended.as_slice()), ("ended", [stream].as_slice()));
     assert_eq!(lab.ask(&ann, "GET", "/v1/channels", &Value::Null).0, 401);
 }
 
 #[test]
 fn messages_are_read_in_parts_and_found_by_their_words() {
-    let mut lab = Lab::new("{}");
+    let mut lab = Lab::with("{}");
     let (ann, bob) = (lab.enter("ann"), lab.enter("bob"));
     for token in [&ann, &bob] {
         lab.ask(token, "PUT", "/v1/channels/tea", &Value::Null);
@@ -244,7 +157,7 @@ fn messages_are_read_in_parts_and_found_by_their_words() {
 
 #[test]
 fn a_message_that_is_sent_again_is_posted_once() {
-    let mut lab = Lab::new("{}");
+    let mut lab = Lab::with("{}");
     let ann = lab.enter("ann");
     lab.ask(&ann, "PUT", "/v1/channels/tea", &Value::Null);
     let message = json!({ "text": "hello", "id": "a1" });
@@ -256,7 +169,7 @@ fn a_message_that_is_sent_again_is_posted_once() {
 
 #[test]
 fn a_stream_that_reconnects_gets_what_it_has_missed() {
-    let mut lab = Lab::new("{}");
+    let mut lab = Lab::with("{}");
     let (ann, bob) = (lab.enter("ann"), lab.enter("bob"));
     let stream = lab.listen(&ann, "");
     lab.post(&bob, "people/ann", "one");
@@ -275,7 +188,7 @@ fn a_stream_that_reconnects_gets_what_it_has_missed() {
 
 #[test]
 fn who_has_an_account_logs_in_and_the_session_begins_afterwards() {
-    let mut lab = Lab::new("{}");
+    let mut lab = Lab::with("{}");
     for (register, matches, status) in [(true, true, 201), (false, false, 403), (false, true, 201)] {
         let body = json!({ "nick": "ann", "password": "sesame", "register": register });
         let exchange = lab.send(&HttpRequest::new("POST", "/v1/session").with_json(&body));
@@ -294,7 +207,7 @@ fn who_has_an_account_logs_in_and_the_session_begins_afterwards() {
         }
     }
     assert!(lab.server.about().is_some());
-    let closed = &mut Lab::new(r#"{"password": "letmein"}"#);
+    let closed = &mut Lab::with(r#"{"password": "letmein"}"#);
     assert_eq!(closed.get("", "/v1/service")["password"], true);
     assert_eq!(closed.ask("", "POST", "/v1/session", &json!({ "nick": "ann" })).0, 403);
     let right = json!({ "nick": "ann", "server_password": "letmein" });
@@ -303,7 +216,7 @@ fn who_has_an_account_logs_in_and_the_session_begins_afterwards() {
 
 #[test]
 fn errors_are_json_with_their_status() {
-    let mut lab = Lab::new("{}");
+    let mut lab = Lab::with("{}");
     let (ann, _) = (lab.enter("ann"), lab.irc_user("bob"));
     let none = Value::Null;
     for (method, target, body, status) in [
@@ -336,10 +249,10 @@ fn errors_are_json_with_their_status() {
 
 #[test]
 fn a_text_cannot_become_a_command_for_clients_of_irc() {
-    let mut lab = Lab::new("{}");
+    let mut lab = Lab::with("{}");
     let (ann, bob) = (lab.enter("ann"), lab.irc_user("bob"));
     lab.post(&ann, "people/bob", "\u{1}VERSION\u{1}\r\nQUIT :me\rPART #tea");
-    let lines = lab.irc(bob, "PING x");
+    let lines = lab.say(bob, "PING x");
     let texts: Vec<_> =
         lines.iter().filter_map(|line| line.split_once(" PRIVMSG bob :")).map(|it| it.1).collect();
     assert_eq!(texts, [" VERSION ", "QUIT :me PART #tea"]);
@@ -347,7 +260,7 @@ fn a_text_cannot_become_a_command_for_clients_of_irc() {
 
 #[test]
 fn sessions_that_nobody_uses_end_and_all_have_limits() {
-    let mut lab = Lab::new("{}");
+    let mut lab = Lab::with("{}");
     let (ann, bob) = (lab.enter("ann"), lab.enter("bob"));
     for _ in 0..STREAMS_MAX {
         lab.listen(&ann, "");
@@ -368,7 +281,7 @@ fn sessions_that_nobody_uses_end_and_all_have_limits() {
 
 #[test]
 fn the_interface_describes_itself() {
-    let mut lab = Lab::new("{}");
+    let mut lab = Lab::with("{}");
     let document = lab.get("", "/v1/openapi.json");
     let paths = document["paths"].as_object().expect("paths");
     assert!(paths.len() > 15 && paths.contains_key("/v1/events"));

@@ -13,12 +13,13 @@ use ovid_agent::time::Time;
 use ovid_agent::wire::LengthFrames;
 use ovid_agent::{
     Agent, Attrs, Configure, Conn, Dest, Done, Epoch, Exchange, HttpRequest, HttpResponse, Index, Input,
-    NetworkEvent, NetworkRequest, Opening, Outbox, Output, Peer, PortId, RangeScan, Refusal, Row, Setup, Why,
+    NetworkEvent, NetworkRequest, Opening, Outbox, Output, Peer, PortId, RangeScan, Refusal, Setup, Why,
     Work,
 };
 use prost::Message as _;
 
 pub(super) use self::routes::*;
+use crate::messenger::testing::Disk;
 use crate::messenger::{Command, Messenger, MessengerMessage, Record};
 use crate::proto::{ErrorCode, Login, Message, Position, Route, route};
 
@@ -40,7 +41,7 @@ pub(super) struct TestCluster {
 pub(super) struct Server {
     pub(super) messenger: Messenger,
     applied: usize,
-    rows: BTreeMap<Bytes, Bytes>,
+    rows: Disk,
     received: BTreeMap<Conn, Vec<u8>>,
     /// Responses to HTTP requests. What follows of an open one is added to its body.
     responses: BTreeMap<Exchange, HttpResponse>,
@@ -118,7 +119,7 @@ impl TestCluster {
 
     fn restart_from_rows(&mut self, server: usize, attrs: &str) {
         let old = std::mem::replace(&mut self.servers[server], Server::new(server, attrs));
-        let rows: Vec<Row> = rows_of(&old.rows);
+        let rows = old.rows.rows();
         self.servers[server].rows = old.rows;
         self.servers[server].applied = old.applied;
         let last = Some(Index(old.applied as u64));
@@ -131,7 +132,7 @@ impl TestCluster {
     pub(super) fn restart_with_damage(&mut self, server: usize) {
         self.write_rows(server);
         let row = (Bytes::from_static(b"n"), Bytes::from_static(&[99]));
-        self.servers[server].rows.extend([row]);
+        self.servers[server].rows.0.extend([row]);
         self.restart_from_rows(server, "{}");
     }
 
@@ -139,7 +140,7 @@ impl TestCluster {
     /// other servers.
     pub(super) fn replace(&mut self, server: usize, by: usize) {
         self.write_rows(by);
-        let rows = rows_of(&self.servers[by].rows);
+        let rows = self.servers[by].rows.rows();
         let half = rows.len() / 2;
         let last = Some(Index(self.servers[by].applied as u64));
         self.input(server, Input::Restore { rows: &rows[..half], first: true, last: None });
@@ -155,12 +156,7 @@ impl TestCluster {
     /// Writes changed rows to the disk.
     pub(super) fn write_rows(&mut self, server: usize) {
         let Server { messenger, rows, .. } = &mut self.servers[server];
-        for Row { key, value } in messenger.take_rows() {
-            match value {
-                Some(value) => rows.insert(key, value),
-                None => rows.remove(&key),
-            };
-        }
+        rows.keep(messenger.take_rows());
     }
 
     fn input(&mut self, server: usize, input: Input<'_, MessengerMessage>) {
@@ -241,13 +237,7 @@ impl TestCluster {
                 self.input(server, Input::Computed { token, done: compute(work) });
             }
             Pending::Scan(scan) => {
-                let found: Vec<Row> = rows_of(&host.rows);
-                let found = found.into_iter().filter(|row| scan.from <= row.key && row.key < scan.until);
-                let mut found: Vec<_> = found.map(Ok::<_, ()>).collect();
-                if scan.backwards {
-                    found.reverse();
-                }
-                let looked = scan.gather(found.into_iter()).expect("nothing fails");
+                let looked = host.rows.scan(&scan);
                 self.input(server, Input::Looked { looked });
             }
             Pending::Message(from, message) => {
@@ -457,7 +447,7 @@ impl Server {
         Self {
             messenger,
             applied: 0,
-            rows: BTreeMap::new(),
+            rows: Disk::default(),
             received: BTreeMap::new(),
             responses: BTreeMap::new(),
             closed: BTreeSet::new(),
@@ -517,10 +507,6 @@ pub(super) fn compute(work: Work) -> Done {
         Work::Sql(_) => Done::Failed("Connection refused".into()),
         Work::Run(_) | Work::Fetch(_) => panic!("the chat only computes: {work:?}"),
     }
-}
-
-fn rows_of(rows: &BTreeMap<Bytes, Bytes>) -> Vec<Row> {
-    rows.iter().map(|(key, value)| Row { key: key.clone(), value: Some(value.clone()) }).collect()
 }
 
 fn number(server: usize) -> Peer {

@@ -7,44 +7,20 @@ mod imports;
 mod model;
 mod rows;
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
+use ovid_agent::Row;
 use ovid_agent::rng::{Probability, Rng};
-use ovid_agent::{RangeScan, Row};
 use proptest::prelude::*;
 
 use self::model::Model;
 use super::*;
+use crate::messenger::testing::Disk;
 use crate::messenger::{Imported, Origin, Target};
 
-/// The rows that were taken from a state.
-#[derive(Clone, Debug, Default, PartialEq)]
-struct Disk(BTreeMap<Bytes, Bytes>);
-
 impl Disk {
-    fn keep(&mut self, rows: Vec<Row>) {
-        assert!(rows.is_sorted_by(|one, other| one.key < other.key), "each row once");
-        for row in rows {
-            match row.value {
-                Some(value) => drop(self.0.insert(row.key, value)),
-                None => drop(self.0.remove(&row.key)),
-            }
-        }
-    }
-
-    fn look(&self, look: &RangeScan) -> Vec<Row> {
-        let range = self.0.range(look.from.clone()..look.until.clone());
-        let mut rows: Vec<Row> = range.map(row).collect();
-        if look.backwards {
-            rows.reverse();
-        }
-        look.gather::<()>(rows.into_iter().map(Ok)).expect("no errors").rows
-    }
-
     /// Restores a state from these rows, in several parts.
     fn restore(&self, part_rows: usize) -> State {
-        let rows: Vec<Row> = self.0.iter().map(row).collect();
+        let rows = self.rows();
         let (mut state, parts) = (State::new(), rows.chunks(part_rows).count().max(1));
         state.apply(0, Command::Register { name: "old".into(), email: None, hash: String::new() });
         if rows.is_empty() {
@@ -57,10 +33,6 @@ impl Disk {
     }
 }
 
-fn row((key, value): (&Bytes, &Bytes)) -> Row {
-    Row { key: key.clone(), value: Some(value.clone()) }
-}
-
 /// All requested messages, by as many reads as it takes.
 fn read_all(state: &State, disk: &Disk, mut wanted: ReadRequest) -> Vec<Stored> {
     let mut all: Vec<Stored> = Vec::new();
@@ -69,7 +41,7 @@ fn read_all(state: &State, disk: &Disk, mut wanted: ReadRequest) -> Vec<Stored> 
             ReadResult::Messages(found) => found,
             ReadResult::Look { look, wanted } => {
                 assert_eq!(look.token, 7);
-                state.finish_read(&wanted, &disk.look(&look))
+                state.finish_read(&wanted, &disk.scan(&look).rows)
             }
         };
         assert!(found.messages.len() <= wanted.messages_max.max(1));
@@ -251,7 +223,7 @@ fn run(seed: u64, steps: u64) {
         if looked.is_none() {
             let wanted = wanted(&mut rng, at);
             if let ReadResult::Look { look, wanted } = server.state.read(0, &wanted) {
-                looked = Some((wanted, server.disk.look(&look)));
+                looked = Some((wanted, server.disk.scan(&look).rows));
             }
         }
     }
@@ -372,7 +344,7 @@ fn a_time_is_found_with_one_range_scan() {
         let all = ReadRequest::all(bob, place.conversation);
         let wanted = ReadRequest { since_ms, until_ms: since_ms + 100, backwards, messages_max: 100, ..all };
         let ReadResult::Look { look, wanted } = state.read(1, &wanted) else { panic!("it is on the disk") };
-        let rows = disk.look(&look);
+        let rows = disk.scan(&look).rows;
         assert!(rows.len() <= 4, "{} pages for 100 messages", rows.len());
         let found = state.finish_read(&wanted, &rows);
         let times: Vec<u64> = found.messages.iter().map(|message| message.time_ms).collect();

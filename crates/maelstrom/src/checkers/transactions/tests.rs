@@ -9,19 +9,27 @@ mod stores;
 use serde_json::{Value, json};
 
 use super::transactions;
+use crate::history::Model::{
+    MonotonicAtomicView, ReadCommitted, ReadUncommitted, RepeatableRead, Serializable, SnapshotIsolation,
+    StrictSerializable,
+};
 use crate::history::{Model, Operation, Outcome, Step, TransactionKind, Validity, Verdict};
 
 type History = Vec<Operation<Vec<Step>, Vec<Step>>>;
 
 const MODELS: [Model; 7] = [
-    Model::ReadUncommitted,
-    Model::ReadCommitted,
-    Model::MonotonicAtomicView,
-    Model::RepeatableRead,
-    Model::SnapshotIsolation,
-    Model::Serializable,
-    Model::StrictSerializable,
+    ReadUncommitted,
+    ReadCommitted,
+    MonotonicAtomicView,
+    RepeatableRead,
+    SnapshotIsolation,
+    Serializable,
+    StrictSerializable,
 ];
+const FROM_READ_COMMITTED: [Model; 6] =
+    [ReadCommitted, MonotonicAtomicView, RepeatableRead, SnapshotIsolation, Serializable, StrictSerializable];
+const FROM_REPEATABLE_READ: [Model; 4] =
+    [RepeatableRead, SnapshotIsolation, Serializable, StrictSerializable];
 
 fn steps(text: &str, kind: TransactionKind) -> Vec<Step> {
     let mut steps = Vec::new();

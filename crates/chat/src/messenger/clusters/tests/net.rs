@@ -2,7 +2,6 @@
 //! answer, or answer late.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -11,11 +10,11 @@ use ovid_agent::rng::{Probability, Rng};
 use ovid_agent::time::Time;
 use ovid_agent::wire::LengthFrames;
 use ovid_agent::{
-    Conn, NetworkEvent, NetworkRequest, NoMessage, Opening, Outbox, Output, PortId, RangeRows, RangeScan,
-    Row, Why,
+    Conn, NetworkEvent, NetworkRequest, NoMessage, Opening, Outbox, Output, PortId, RangeScan, Why,
 };
 use prost::Message as _;
 
+use crate::messenger::testing::Disk;
 use crate::messenger::{
     ClusterKey, ClusterSettings, Clusters, Command, Effect, Kind, Outcome, Place, ProposalResult,
     ReadRequest, ReadResult, Sequence, ServerLoad, SharedSecret, State, Stored, Target, UserId,
@@ -39,25 +38,13 @@ pub(super) struct Net {
 /// One cluster: its replicated state and its log.
 pub(super) struct Group {
     pub(super) state: State,
-    rows: BTreeMap<Bytes, Bytes>,
+    rows: Disk,
     at_ms: u64,
     /// Proposals, each with the server that made it and its token.
     proposed: VecDeque<(usize, Option<u64>, Command)>,
     servers: Vec<usize>,
     /// How many imported messages were proposed.
     imported: usize,
-}
-
-impl Group {
-    fn answer(&self, look: &RangeScan) -> RangeRows {
-        let row = |(key, value): (&Bytes, &Bytes)| Row { key: key.clone(), value: Some(value.clone()) };
-        let mut rows: Vec<Row> = self.rows.range(look.from.clone()..look.until.clone()).map(row).collect();
-        if look.backwards {
-            rows.reverse();
-        }
-        let rows: Result<RangeRows, Infallible> = look.gather(rows.into_iter().map(Ok));
-        rows.unwrap_or_else(|never| match never {})
-    }
 }
 
 struct Server {
@@ -118,7 +105,7 @@ impl Net {
             }
             net.groups.push(Group {
                 state: State::new(),
-                rows: BTreeMap::new(),
+                rows: Disk::default(),
                 at_ms: 1_000_000,
                 proposed: VecDeque::new(),
                 servers: (first..first + count).collect(),
@@ -147,7 +134,7 @@ impl Net {
         }
         let Group { state, rows, proposed, servers, .. } = &mut self.groups[group];
         *state = State::new();
-        rows.clear();
+        rows.0.clear();
         proposed.clear();
         for server in servers.clone() {
             self.with(server, |clusters, _, _, out| clusters.reset(out));
@@ -168,12 +155,7 @@ impl Net {
         // Rows are taken now and then, so that some messages have to be read by a range scan.
         if self.rng.chance(Probability::percent(30)) {
             let group = &mut self.groups[group];
-            for Row { key, value } in group.state.take_rows() {
-                match value {
-                    Some(value) => drop(group.rows.insert(key, value)),
-                    None => drop(group.rows.remove(&key)),
-                }
-            }
+            group.rows.keep(group.state.take_rows());
         }
         if let Outcome::Done(effects) = &outcome {
             for effect in effects {
@@ -339,7 +321,7 @@ impl Net {
 
     fn run_scan(&mut self, server: usize) {
         let Some(look) = self.servers[server].scans.pop_front() else { return };
-        let looked = self.groups[self.servers[server].group].answer(&look);
+        let looked = self.groups[self.servers[server].group].rows.scan(&look);
         self.with(server, |clusters, _, state, out| clusters.on_rows(&looked, state, out));
     }
 
@@ -415,7 +397,7 @@ impl Net {
                 let read = match group.state.read(0, &wanted) {
                     ReadResult::Messages(messages) => messages,
                     ReadResult::Look { look, wanted } => {
-                        group.state.finish_read(&wanted, &group.answer(&look).rows)
+                        group.state.finish_read(&wanted, &group.rows.scan(&look).rows)
                     }
                 };
                 fetched.extend(read.messages.into_iter().map(message));

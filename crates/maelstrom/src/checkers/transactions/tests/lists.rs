@@ -1,16 +1,8 @@
 //! txn-list-append. The histories and their anomalies are those of Elle's tests, if nothing else is said.
 
-use Model::{
-    MonotonicAtomicView, ReadCommitted, RepeatableRead, Serializable, SnapshotIsolation, StrictSerializable,
-};
-
 use super::*;
 
 const LISTS: TransactionKind = TransactionKind::ListAppend;
-const FROM_READ_COMMITTED: [Model; 6] =
-    [ReadCommitted, MonotonicAtomicView, RepeatableRead, SnapshotIsolation, Serializable, StrictSerializable];
-const FROM_REPEATABLE_READ: [Model; 4] =
-    [RepeatableRead, SnapshotIsolation, Serializable, StrictSerializable];
 
 #[test]
 fn one_order_of_all_transactions_is_valid() {

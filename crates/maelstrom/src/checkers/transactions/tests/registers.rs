@@ -1,16 +1,8 @@
 //! txn-rw-register. The histories and their anomalies are those of Elle's tests, if nothing else is said.
 
-use Model::{
-    MonotonicAtomicView, ReadCommitted, RepeatableRead, Serializable, SnapshotIsolation, StrictSerializable,
-};
-
 use super::*;
 
 const REGISTERS: TransactionKind = TransactionKind::Register;
-const FROM_READ_COMMITTED: [Model; 6] =
-    [ReadCommitted, MonotonicAtomicView, RepeatableRead, SnapshotIsolation, Serializable, StrictSerializable];
-const FROM_REPEATABLE_READ: [Model; 4] =
-    [RepeatableRead, SnapshotIsolation, Serializable, StrictSerializable];
 
 #[test]
 fn one_order_of_all_transactions_is_valid() {
@@ -24,7 +16,7 @@ fn g0_mixed_writes() {
     // The history of issue 56 of Maelstrom, which accepts it.
     let mixed = together(REGISTERS, &["rx1wx5rx3wx6", "wx1rx1rx5wx2wx3rx3"]);
     expect(REGISTERS, &mixed, &MODELS, "G0");
-    let verdict = transactions(&mixed, Model::ReadUncommitted, REGISTERS);
+    let verdict = transactions(&mixed, ReadUncommitted, REGISTERS);
     assert!(verdict.findings[0].what.contains("Maelstrom would accept this"), "{verdict:#?}");
     expect(REGISTERS, &together(REGISTERS, &["rx3wx5rx5wx6", "wx1rx1wx2wx3rx3"]), &[], "");
     // An old value after a write is no mixed write. It is a broken promise only where a transaction sees its own writes.

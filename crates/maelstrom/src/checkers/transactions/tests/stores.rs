@@ -150,7 +150,7 @@ proptest! {
     fn snapshots_are_valid_where_they_suffice(plans in plans(60)) {
         for kind in KINDS {
             let history = run(Store::Snapshot, &plans, kind);
-            for model in [Model::ReadUncommitted, Model::ReadCommitted, Model::MonotonicAtomicView, Model::SnapshotIsolation] {
+            for model in [ReadUncommitted, ReadCommitted, MonotonicAtomicView, SnapshotIsolation] {
                 is_kept(&history, model, kind)?;
             }
         }
@@ -160,7 +160,7 @@ proptest! {
     fn reads_of_committed_values_are_valid_where_they_suffice(plans in plans(60)) {
         for kind in KINDS {
             let history = run(Store::Committed, &plans, kind);
-            for model in [Model::ReadUncommitted, Model::ReadCommitted] {
+            for model in [ReadUncommitted, ReadCommitted] {
                 is_kept(&history, model, kind)?;
             }
         }
@@ -188,7 +188,7 @@ proptest! {
             Operation { begun_ns: 1000 + at, ended_ns: Some(1100 + at), ..operation }
         }));
         history.sort_by_key(|operation| operation.begun_ns);
-        for model in [*model, Model::StrictSerializable] {
+        for model in [*model, StrictSerializable] {
             let verdict = transactions(&history, model, *kind);
             prop_assert_eq!(verdict.validity, Validity::Invalid, "{:?} {:?}: {:#?}", model, kind, history);
         }
@@ -227,7 +227,7 @@ proptest! {
                 continue;
             }
             *reads[pick].1 = others[other.index(others.len())].clone();
-            let verdict = transactions(&history, Model::StrictSerializable, kind);
+            let verdict = transactions(&history, StrictSerializable, kind);
             prop_assert_eq!(verdict.validity, Validity::Invalid, "{:?}: {:#?}", kind, history);
         }
     }

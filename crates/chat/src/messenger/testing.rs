@@ -1,0 +1,35 @@
+//! An in-memory table of rows, for tests.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use ovid_agent::{RangeRows, RangeScan, Row};
+
+/// The rows that were taken from a state.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Disk(pub(super) BTreeMap<Bytes, Bytes>);
+
+impl Disk {
+    pub(super) fn keep(&mut self, rows: Vec<Row>) {
+        assert!(rows.is_sorted_by(|one, other| one.key < other.key), "each row once");
+        for row in rows {
+            match row.value {
+                Some(value) => drop(self.0.insert(row.key, value)),
+                None => drop(self.0.remove(&row.key)),
+            }
+        }
+    }
+
+    pub(super) fn rows(&self) -> Vec<Row> {
+        self.0.iter().map(row).collect()
+    }
+
+    pub(super) fn scan(&self, scan: &RangeScan) -> RangeRows {
+        let rows = self.0.range(scan.from.clone()..scan.until.clone()).map(row).map(Ok::<_, ()>);
+        if scan.backwards { scan.gather(rows.rev()) } else { scan.gather(rows) }.expect("no errors")
+    }
+}
+
+fn row((key, value): (&Bytes, &Bytes)) -> Row {
+    Row { key: key.clone(), value: Some(value.clone()) }
+}

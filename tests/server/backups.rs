@@ -56,7 +56,7 @@ pub(crate) fn lose(boxes: &mut Boxes, running: &[u16]) {
     fs::remove_dir_all(boxes.folder().join("data")).expect("removed");
 }
 
-/// One test for both, since the store delays writes for the first 15 seconds.
+/// One test for both, since the store takes seconds to start.
 #[test]
 fn services_come_back_from_a_real_store() {
     let Some(store) = Seaweed::start() else { return };

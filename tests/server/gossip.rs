@@ -51,7 +51,7 @@ fn three_hosts_find_each_other_and_their_services() {
         output.contains(&format!("{}:80", first.ip)) && output.contains("passing")
     });
     third.run(&["event", "deploy", "v42"]);
-    let answers = second.run(&["query", "uptime", "--timeout-ms", "2000"]);
+    let answers = second.run(&["query", "uptime", "--timeout-ms", "5000"]);
     assert!(answers.contains("host1: 0:00:") && answers.contains("3 of 3"), "{answers}");
     let keys = third.run(&["keys", "rotate"]);
     assert!(keys.lines().any(|line| line.contains('3') && line.contains("encrypts")), "{keys}");

@@ -30,7 +30,7 @@ fn send(mut stream: impl Write, first_line: &str, more: &str) {
 
 /// Sends a request on a connection of its own. Returns the response.
 fn ask(at: SocketAddr, first_line: &str, more: &str) -> String {
-    http(at, first_line, more).expect("a response in time")
+    std::io::read_to_string(http(at, first_line, more)).expect("a response in time")
 }
 
 fn get(at: SocketAddr, path: &str) -> String {
@@ -257,8 +257,7 @@ fn a_response_is_sent_to_the_end_although_the_process_stops() {
     const MEGABYTES: usize = 24;
     let agents = web("{}");
     let at = agents.address("web", 0);
-    let mut stream = connect(at);
-    send(&stream, &format!("GET /long/{MEGABYTES}"), "connection: close\r\n\r\n");
+    let mut stream = http(at, &format!("GET /long/{MEGABYTES}"), "\r\n");
     stream.peek(&mut [0]).expect("the response has begun");
     let stopping = thread::spawn(move || drop(agents));
     // Much more than the buffers of both sides are left when the box stops.

@@ -1,6 +1,6 @@
 //! Ports and connections on the loopback interface.
 
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
@@ -74,13 +74,13 @@ pub(crate) fn connect(address: SocketAddr) -> TcpStream {
     stream
 }
 
-/// Sends an HTTP request on a new connection, and returns the response with its head. `rest` has further headers, the
-/// empty line and the body.
-pub(crate) fn http(address: SocketAddr, method_and_path: &str, rest: &str) -> io::Result<String> {
+/// Sends an HTTP request on a new connection, and returns the connection. `rest` has further headers, the empty line and
+/// the body.
+pub(crate) fn http(address: SocketAddr, method_and_path: &str, rest: &str) -> TcpStream {
     let mut stream = connect(address);
     let request = format!("{method_and_path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n{rest}");
-    stream.write_all(request.as_bytes())?;
-    io::read_to_string(stream)
+    stream.write_all(request.as_bytes()).expect("written");
+    stream
 }
 
 /// A connection that carries lines of text: to a master port or a control port.

@@ -1,6 +1,7 @@
 //! A real store like S3 on loopback: the program `weed`.
 
 use std::fs;
+use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
 use serde_json::json;
@@ -34,14 +35,12 @@ impl Seaweed {
             command.arg(format!("-{part}.port.grpc={}", grpc + number));
         }
         let server = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).start();
-        let ask =
-            |port, request| http(localhost(port), request, "content-length: 0\r\n\r\n").unwrap_or_default();
         // A bucket is a folder of the filer, which needs no signature.
         wait_until("the bucket is made", || {
-            let response = ask(port + 1, "POST /buckets/backups/");
-            response.contains(" 201 ") || response.contains(" 409 ")
+            let status = status_line(port + 1, "POST /buckets/backups/");
+            status.contains(" 201 ") || status.contains(" 409 ")
         });
-        wait_until("the store answers", || !ask(port, "GET /status").is_empty());
+        wait_until("the store answers", || !status_line(port, "GET /status").is_empty());
         Some(Self { server, port, _folder: folder })
     }
 
@@ -54,6 +53,12 @@ impl Seaweed {
             ("AWS_SESSION_TOKEN", String::new()),
         ]
     }
+}
+
+/// The first line of the response; empty if there is none. The server may keep the connection open after it.
+fn status_line(port: u16, request: &str) -> String {
+    let response = BufReader::new(http(localhost(port), request, "content-length: 0\r\n\r\n"));
+    response.lines().next().and_then(Result::ok).unwrap_or_default()
 }
 
 const FLAGS: &str = "-logtostderr server -dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false -master.peers=none \

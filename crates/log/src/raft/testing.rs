@@ -42,6 +42,8 @@ pub(super) struct Node {
     pub(super) reads: VecDeque<Read>,
     /// The records that the service received in this life, after those that were restored.
     pub(super) records: Vec<Bytes>,
+    /// How many of the records a checker has seen.
+    pub(super) records_checked: usize,
     pub(super) refused: Vec<Refusal>,
     pub(super) barriers: Vec<u64>,
     pub(super) changed: Vec<(u64, Result<(), ChangeError>)>,
@@ -160,6 +162,7 @@ impl Cluster {
             snapshots: BTreeMap::new(),
             reads: VecDeque::new(),
             records: Vec::new(),
+            records_checked: 0,
             refused: Vec::new(),
             barriers: Vec::new(),
             changed: Vec::new(),
@@ -187,6 +190,7 @@ impl Cluster {
         node.reads.clear();
         node.snapshots.clear();
         node.records.clear();
+        node.records_checked = 0;
         node.fresh.clear();
         node.leads.clear();
         let recovered = node.durable.recovered();
@@ -275,6 +279,7 @@ impl Cluster {
                 LogOutput::Restore { rows, first, last } => {
                     if first {
                         node.records.clear();
+                        node.records_checked = 0;
                         node.fresh.clear();
                     }
                     node.records.extend(rows.into_iter().filter_map(|row| row.value));

@@ -170,7 +170,7 @@ impl Run {
     /// read is stale.
     fn check_safety(&mut self) {
         for name in NAMES {
-            let node = self.cluster.node(name);
+            let node = self.cluster.node_mut(name);
             if !node.lives {
                 continue;
             }
@@ -179,14 +179,15 @@ impl Run {
                 let known = *self.leaders.entry(raft.term).or_insert(id(name));
                 assert_eq!(known, id(name), "two leaders in term {}", raft.term);
             }
-            for (index, record) in node.records.iter().enumerate() {
+            for (index, record) in node.records.iter().enumerate().skip(node.records_checked) {
                 match self.known.get(index) {
                     Some(known) => assert_eq!(known, record, "{name} applied a different record {index}"),
                     None => self.known.push(record.clone()),
                 }
             }
-            for token in &node.barriers {
-                if let Some(count) = self.barriers.remove(&(name, *token)) {
+            node.records_checked = node.records.len();
+            for token in node.barriers.drain(..) {
+                if let Some(count) = self.barriers.remove(&(name, token)) {
                     assert!(node.records.len() >= count, "{name} answered a stale read");
                 }
             }

@@ -36,6 +36,7 @@ impl Network {
         let mut sim = network::Network::new(seed, Delay::uniform_ms(1, 20), |node: &Node| {
             Some(node.follower.deadline())
         });
+        sim.rng = sim.rng.fork();
         let group: GroupRef = "mercury".parse().expect("a name");
         let node = |place| {
             let identity = Identity::of_seed([u8::try_from(place).expect("few"); 32]);
@@ -79,15 +80,16 @@ impl Network {
 
     fn settle(&mut self, place: usize) {
         while let Some(sent) = self.sim.node_mut(place).follower.next_transmission() {
+            let delay = Duration::from_millis(self.sim.rng.between(1..=20));
             match sent {
                 Transmission::To(to, bytes) => {
                     let to = (0..self.sim.nodes().count()).find(|node| address(*node) == to).expect("a node");
-                    self.sim.send(place, to, (false, bytes));
+                    self.sim.send_after(delay, place, to, (false, bytes));
                 }
                 Transmission::ToAll(bytes) => {
                     for to in component(place, |node| self.sim.neighbours(node)) {
                         if to != place && self.sim.rng.below(100) >= self.loss {
-                            self.sim.send(place, to, (true, bytes.clone()));
+                            self.sim.send_after(delay, place, to, (true, bytes.clone()));
                         }
                     }
                 }

@@ -9,6 +9,7 @@ mod core;
 mod course;
 mod guide;
 mod log;
+mod python;
 mod released;
 mod server;
 mod sim;

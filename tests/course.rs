@@ -77,6 +77,7 @@ fn the_program_has_the_files_of_the_checkout() {
 
 #[test]
 fn the_starter_code_of_a_lab_passes_a_test() {
+    let _ports = crate::python::lock_lab_ports();
     let scratch = Scratch::new();
     let next = scratch.run("", &["lab", "init", "mine", "--language", "python"]);
     assert!(next.contains("cd mine\n"), "{next}");

@@ -1,18 +1,11 @@
-//! Runs the Python tests of the master and the grader. They mostly wait, so two files run in parallel if sandboxes can have their own networks.
+//! Runs the Python tests of the master and the grader. They mostly wait, so several files run at once if sandboxes can
+//! have their own networks.
 
-use std::path::Path;
 use std::process::Command;
-use std::sync::Mutex;
+use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::{fs, thread};
 
-/// Files whose tests use ports of the whole machine, and therefore run one after the other.
-const ON_SHARED_PORTS: [&str; 5] = [
-    "test_grading_autograder.py",
-    "test_grading_ovid_program.py",
-    "test_grading_traces.py",
-    "test_grading_ways.py",
-    "test_starters.py",
-];
+use crate::support::{root, skip};
 
 #[test]
 fn the_python_tests_pass() {
@@ -23,52 +16,70 @@ fn the_python_tests_pass() {
         .filter(|(_, name)| name.starts_with("test_") && !ON_SHARED_PORTS.contains(&&**name))
         .collect();
     assert!(!files.is_empty());
-    // The longest files run first, so that both threads end at about the same time.
+    // The longest files run first, so that all threads end at about the same time.
     files.sort_unstable();
-    let files = Mutex::new(files);
-    let failures = Mutex::new(Vec::new());
-    let run_rest = || {
-        while let Some((_, name)) = take(&files) {
-            run(&name, &failures);
-        }
+    // The tests start hundreds of graders, and each would compile its source if PYTHONDONTWRITEBYTECODE is set.
+    python(&["-m", "compileall", "-q", "grading", "master"]);
+    let (files, reports) = (Mutex::new(files), Mutex::new(Vec::new()));
+    let run = |name: &str| {
+        let _ports = lock_lab_ports();
+        let report = python(&["-m", "unittest", "discover", "-v", "-s", "tests/python", "-p", name]);
+        lock(&reports).push((name.to_owned(), report));
     };
+    let next = || lock(&files).pop();
+    let run_rest = || std::iter::from_fn(next).for_each(|(_, name)| run(&name));
     thread::scope(|scope| {
-        if has_own_networks() {
+        for _ in 1..if *HAS_OWN_NETWORKS { THREADS } else { 1 } {
             scope.spawn(run_rest);
         }
-        for name in ON_SHARED_PORTS {
-            run(name, &failures);
-        }
+        ON_SHARED_PORTS.into_iter().for_each(run);
         run_rest();
     });
-    let failures = failures.into_inner().expect("no thread has panicked");
+    let reports = lock(&reports);
+    let failures: Vec<String> = reports
+        .iter()
+        .filter(|(_, (is_ok, text))| !is_ok || !text.contains("\nRan ") || text.contains("\nRan 0 tests"))
+        .map(|(name, (_, text))| format!("{name}:\n{text}"))
+        .collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
+    let lines = reports.iter().flat_map(|(_, (_, text))| text.lines());
+    lines.filter(|line| line.contains("... skipped ") && !line.contains(NEEDS_CGROUP_V2)).for_each(skip);
 }
 
-fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
+/// Without network namespaces, graded servers use the lab's ports on this machine, so only one test may run them.
+pub(crate) fn lock_lab_ports() -> Option<MutexGuard<'static, ()>> {
+    static LAB_PORTS: Mutex<()> = Mutex::new(());
+    (!*HAS_OWN_NETWORKS).then(|| lock(&LAB_PORTS))
 }
 
-fn take<T>(list: &Mutex<Vec<T>>) -> Option<T> {
-    list.lock().expect("no thread has panicked").pop()
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn run(name: &str, failures: &Mutex<Vec<String>>) {
-    let output = Command::new("python3")
-        .args(["-m", "unittest", "discover", "-s", "tests/python", "-p", name])
-        .current_dir(root())
-        .output()
-        .expect("python3 is installed");
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    // A run without any test is a failure.
-    if !output.status.success() || !stderr.contains("\nRan ") || stderr.contains("\nRan 0 tests") {
-        failures.lock().expect("no thread has panicked").push(format!("{name}:\n{stderr}"));
-    }
+/// Whether Python succeeds, and its standard error.
+fn python(arguments: &[&str]) -> (bool, String) {
+    let output =
+        Command::new("python3").args(arguments).current_dir(root()).output().expect("python3 is installed");
+    (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
-fn has_own_networks() -> bool {
+static HAS_OWN_NETWORKS: LazyLock<bool> = LazyLock::new(|| {
     let succeeds = |words: &[&str]| {
         Command::new("unshare").args(words).output().is_ok_and(|output| output.status.success())
     };
     succeeds(&["--net", "true"]) || succeeds(&["--user", "--net", "true"])
-}
+});
+
+const THREADS: usize = 5;
+
+/// The only skip that CI accepts: a machine has one version of control groups, and the other is tested with files.
+const NEEDS_CGROUP_V2: &str = "no control groups of version 2";
+
+/// Files whose tests use ports of the whole machine, and therefore run one after the other.
+const ON_SHARED_PORTS: [&str; 5] = [
+    "test_grading_autograder.py",
+    "test_grading_ovid_program.py",
+    "test_grading_traces.py",
+    "test_grading_ways.py",
+    "test_starters.py",
+];

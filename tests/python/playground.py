@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import contextlib
 import json
 import os
@@ -67,12 +68,16 @@ def free_ports(count: int) -> list[int]:
     ports: list[int] = []
     while len(ports) < count:
         port = random.randrange(20000, 32000)
+        # Test files run concurrently. Each keeps a UDP port bound for every TCP port that it has handed out.
+        reservation = socket.socket(type=socket.SOCK_DGRAM)
         try:
+            reservation.bind(("127.0.0.1", port + 20000))
             socket.create_server(("127.0.0.1", port)).close()
         except OSError:
+            reservation.close()
             continue
-        if port not in ports:
-            ports.append(port)
+        atexit.register(reservation.close)
+        ports.append(port)
     return ports
 
 

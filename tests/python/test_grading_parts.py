@@ -74,7 +74,7 @@ class Finding(unittest.TestCase):
     def test_toml(self) -> None:
         self.assertEqual(self.points("points.toml", '[points]\n"b/get" = 1.5\n')["b/get"], 1.5)
 
-    @unittest.skipIf(sys.version_info >= (3, 11), "TOML is read here")
+    @mock.patch.dict(sys.modules, tomllib=None)
     def test_toml_on_an_old_python_names_the_cure(self) -> None:
         with self.assertRaisesRegex(cases.UsageError, r"write it as points\.json"):
             self.points("points.toml", "[points]\n")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import sys
 import unittest
@@ -37,20 +38,21 @@ class OtherWays(WithFolder):
             None,
         )
         nobody = {"user": 65534, "group": 65534, "extra_groups": []}
-        if python is None or not self._readable(nobody):
-            self.skipTest("this checkout, or any Python, cannot be read by others")
+        if python is None:
+            self.skipTest("there is no Python that other users may run")
         write_tests(self.tests, ["alive", "get"])
-        command = [python, str(GRADER), "--submission", str(EXAMPLES / "correct"), "--tests", str(self.tests)]
+        # The checkout may be in a folder that others cannot read.
+        copy = self.folder / "checkout"
+        for name in ("grading", "master", "labs/chatroom"):
+            shutil.copytree(GRADER.parents[1] / name, copy / name)
+        submission = shutil.copytree(EXAMPLES / "correct", self.folder / "submission")
+        command = [python, copy / "grading" / "grading.py", "--submission", submission, "--tests", self.tests]
         done = subprocess.run(
             command, capture_output=True, text=True, timeout=PATIENCE_SECONDS, check=False, cwd="/", **nobody
         )
         if "namespaces (your identity" not in done.stderr:
             self.skipTest(f"plain users have no namespaces here: {done.stderr}")
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
-
-    @staticmethod
-    def _readable(user: dict) -> bool:
-        return subprocess.run(["test", "-r", str(GRADER)], check=False, **user).returncode == 0
 
     def without_namespaces(
         self, mode: str, submission: Path, *names: str, options: tuple = ()

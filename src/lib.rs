@@ -24,8 +24,8 @@ mod unsupported;
 #[cfg(feature = "full")]
 pub use self::supported::sim;
 pub use self::supported::{agent, agents, member, rng, time, trace};
-#[doc(hidden)]
-pub use self::unsupported::{config, embed, grid, reactor, seldom, server, text, wire};
 #[cfg(feature = "full")]
 #[doc(hidden)]
 pub use self::unsupported::{bench, chaos, compute, maelstrom, store, talk};
+#[doc(hidden)]
+pub use self::unsupported::{config, embed, grid, reactor, seldom, server, text, wire};

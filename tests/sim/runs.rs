@@ -22,21 +22,32 @@ fn traced(scenario: &dyn Scenario, plan: &Plan) -> (Outcome, Vec<Event>) {
     (outcome, trace)
 }
 
+/// Checks all scenarios on two threads. On one, they would outlast all other tests.
+fn for_each_scenario(check: impl Fn(&dyn Scenario) + Sync) {
+    let scenarios = scenarios();
+    let (even, odd): (Vec<_>, Vec<_>) = scenarios.iter().enumerate().partition(|(index, _)| index % 2 == 0);
+    std::thread::scope(|scope| {
+        for half in [even, odd] {
+            scope.spawn(|| half.into_iter().for_each(|(_, scenario)| check(scenario.as_ref())));
+        }
+    });
+}
+
 #[test]
 fn the_same_plan_is_the_same_run() {
-    for scenario in scenarios() {
+    for_each_scenario(|scenario| {
         for &carrier in scenario.carriers() {
             let usual = scenario.default_plan();
             let plan =
                 Plan { carrier, faults: scenario.faults(carrier), steps: usual.steps.min(60), ..usual };
-            let (first, trace) = traced(scenario.as_ref(), &plan);
-            assert_eq!((first.clone(), trace), traced(scenario.as_ref(), &plan), "{}", scenario.name());
+            let (first, trace) = traced(scenario, &plan);
+            assert_eq!((first.clone(), trace), traced(scenario, &plan), "{}", scenario.name());
             let other = scenario.run(&Plan { seed: plan.seed + 1, ..plan.clone() }, None);
             assert_ne!(first.figures.digest, other.figures.digest, "{}", scenario.name());
             // Recording a trace does not change the run.
             assert_eq!(first.figures, scenario.run(&plan, None).figures, "{}", scenario.name());
         }
-    }
+    });
 }
 
 #[test]
@@ -55,7 +66,7 @@ fn digests_are_the_same_on_every_machine() {
 
 #[test]
 fn every_scenario_holds_for_some_seeds_on_every_carrier_and_with_both_failure_models() {
-    for scenario in scenarios() {
+    for_each_scenario(|scenario| {
         for &carrier in scenario.carriers() {
             for (seed, failure_model) in
                 [(101, FailureModel::Rst), (102, FailureModel::Send), (103, FailureModel::Rst)]
@@ -63,10 +74,10 @@ fn every_scenario_holds_for_some_seeds_on_every_carrier_and_with_both_failure_mo
                 let usual = scenario.default_plan();
                 let plan = Plan { seed, carrier, failure_model, faults: scenario.faults(carrier), ..usual };
                 let violation = scenario.run(&plan, None).violation;
-                assert_eq!(violation, None, "{}", replay_command("ovid", scenario.as_ref(), &plan));
+                assert_eq!(violation, None, "{}", replay_command("ovid", scenario, &plan));
             }
         }
-    }
+    });
 }
 
 #[test]

@@ -60,11 +60,13 @@ pub struct Reader<'b> {
 
 impl<'b> Reader<'b> {
     /// Decoded bytes share the memory of `bytes`: for long values, or values that live as long as `bytes`.
+    #[inline]
     pub fn new(bytes: &'b Bytes) -> Self {
         Self { rest: bytes, owner: Some(bytes) }
     }
 
     /// Decoded bytes are copied.
+    #[inline]
     pub fn copying(bytes: &'b [u8]) -> Self {
         Self { rest: bytes, owner: None }
     }
@@ -80,17 +82,20 @@ impl<'b> Reader<'b> {
         Ok(value)
     }
 
+    #[inline]
     pub fn byte(&mut self) -> Result<u8, WireError> {
         let (byte, rest) = self.rest.split_first().ok_or_else(|| WireError::new("cut off"))?;
         self.rest = rest;
         Ok(*byte)
     }
 
+    #[inline]
     pub fn number(&mut self) -> Result<u64, WireError> {
         wire::take_number(&mut self.rest).map_err(|error| WireError::new(error.to_string()))
     }
 
     /// A number of eight bytes.
+    #[inline]
     pub fn word(&mut self) -> Result<u64, WireError> {
         self.array().map(u64::from_be_bytes)
     }
@@ -102,6 +107,7 @@ impl<'b> Reader<'b> {
     }
 
     /// Bytes with their length before them.
+    #[inline]
     fn bytes(&mut self) -> Result<Bytes, WireError> {
         let bytes = self.item()?;
         Ok(self.own(bytes))
@@ -128,25 +134,30 @@ impl<'b> Reader<'b> {
     }
 
     /// All remaining bytes.
+    #[inline]
     pub fn rest(&mut self) -> Bytes {
         let rest = std::mem::take(&mut self.rest);
         self.own(rest)
     }
 
     /// The remaining bytes, for a function that takes its own from the front.
+    #[inline]
     pub fn slice(&mut self) -> &mut &'b [u8] {
         &mut self.rest
     }
 
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.rest.is_empty()
     }
 
+    #[inline]
     pub fn end(self) -> Result<(), WireError> {
         if self.rest.is_empty() { Ok(()) } else { Err(WireError::new("unexpected bytes at the end")) }
     }
 
     /// The next bytes, with their length before them.
+    #[inline]
     fn item(&mut self) -> Result<&'b [u8], WireError> {
         let len = usize::try_from(self.number()?).unwrap_or(usize::MAX);
         let (item, rest) = self.rest.split_at_checked(len).ok_or_else(|| WireError::new("cut off"))?;
@@ -154,6 +165,7 @@ impl<'b> Reader<'b> {
         Ok(item)
     }
 
+    #[inline]
     fn own(&self, part: &[u8]) -> Bytes {
         match self.owner {
             Some(owner) => owner.slice_ref(part),

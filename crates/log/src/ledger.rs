@@ -40,6 +40,8 @@ pub struct Ledger {
     readable_bytes_max: usize,
     /// With rows enabled, those that the log has not taken yet.
     rows: Option<Vec<Row>>,
+    /// Rows share their memory, because the disk thread frees them, and that is slow for many small allocations.
+    row_chunk: BytesMut,
     /// The error of the log, if it has failed.
     failed: Option<String>,
     refused: u64,
@@ -82,6 +84,7 @@ impl Ledger {
             newest_bytes: 0,
             readable_bytes_max,
             rows: rows.then(Vec::new),
+            row_chunk: BytesMut::new(),
             failed: None,
             refused: 0,
         }
@@ -134,8 +137,15 @@ impl Ledger {
         let Some((head, line)) = record.split_at_checked(HEADER_BYTES) else { return };
         self.add(index, line);
         if let Some(rows) = &mut self.rows {
-            let key = Bytes::copy_from_slice(&index.0.to_be_bytes());
-            rows.push(Row { key, value: Some(Bytes::copy_from_slice(line)) });
+            let key = index.0.to_be_bytes();
+            if self.row_chunk.capacity() < key.len() + line.len() {
+                self.row_chunk = BytesMut::with_capacity(CHUNK_BYTES.max(key.len() + line.len()));
+            }
+            let mut copy = |bytes: &[u8]| {
+                self.row_chunk.extend_from_slice(bytes);
+                self.row_chunk.split().freeze()
+            };
+            rows.push(Row { key: copy(&key), value: Some(copy(line)) });
         }
         if let Some(request) = self.take_request(head) {
             out.reply(request, ok(index));
@@ -314,6 +324,7 @@ fn ok(index: Index) -> Bytes {
     text.freeze()
 }
 
+const CHUNK_BYTES: usize = 64 * 1024;
 const RESTORED: &str = "error unknown this server was behind and has got the lines of another one; yours may be among them, or still be appended";
 const HELP: &str = "append <text>, read <index>, count";
 /// The length of the two numbers before each line.

@@ -11,10 +11,12 @@ use crate::{Applied, Index, Key, Row, Term, WireError, wire};
 
 /// One to ten bytes; small numbers are short.
 impl Encoded for u64 {
+    #[inline]
     fn put(&self, bytes: &mut Vec<u8>) {
         wire::put_number(*self, |byte| bytes.push(byte));
     }
 
+    #[inline]
     fn read(reader: &mut Reader<'_>) -> Result<Self, WireError> {
         reader.number()
     }
@@ -84,10 +86,12 @@ impl<const LEN: usize> Encoded for [u8; LEN] {
 
 /// The length, and the bytes.
 impl Encoded for Bytes {
+    #[inline]
     fn put(&self, bytes: &mut Vec<u8>) {
         put_item(self, bytes);
     }
 
+    #[inline]
     fn read(reader: &mut Reader<'_>) -> Result<Self, WireError> {
         reader.bytes()
     }
@@ -274,10 +278,12 @@ impl Encoding<u64> for Fixed {
 pub struct Rest;
 
 impl Encoding<Bytes> for Rest {
+    #[inline]
     fn put(value: &Bytes, bytes: &mut Vec<u8>) {
         bytes.extend_from_slice(value);
     }
 
+    #[inline]
     fn read(reader: &mut Reader<'_>) -> Result<Bytes, WireError> {
         Ok(reader.rest())
     }

@@ -27,6 +27,7 @@ pub fn put_number(mut number: u64, mut put: impl FnMut(u8)) {
 }
 
 /// Decodes a number from the front of `bytes`. After an error, some of its bytes may have been removed.
+#[inline]
 pub fn take_number(bytes: &mut &[u8]) -> Result<u64, NumberError> {
     let mut number = 0;
     for place in 0..NUMBER_BYTES_MAX {
@@ -43,6 +44,7 @@ pub fn take_number(bytes: &mut &[u8]) -> Result<u64, NumberError> {
     Err(NumberError::TooLong)
 }
 
+#[inline]
 fn low_bits(number: u64) -> u8 {
     u8::try_from(number & 0x7f).expect("seven bits")
 }

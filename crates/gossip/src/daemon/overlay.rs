@@ -313,13 +313,14 @@ impl Overlay {
                 if self.streams.opened(token, conn) => {}
             NetworkEvent::Unreachable { token, .. } if self.streams.unreachable(token) => {}
             NetworkEvent::Closed { conn, .. } if self.streams.closed(conn) => {}
-            NetworkEvent::Frames { conn, ref frames } if let Some(peer) = self.streams.peer(now, conn) => {
-                for frame in frames.clone() {
-                    if !self.cluster.received(now, peer, &mut frame.to_vec()) {
+            NetworkEvent::Frames { conn, ref frames } => {
+                if let Some(peer) = self.streams.peer(now, conn) {
+                    if !frames.clone().all(|frame| self.cluster.received(now, peer, &mut frame.to_vec())) {
                         // No member sends what is not sealed.
                         self.streams.hang_up(conn);
-                        break;
                     }
+                } else if !self.checks.network(now, event) {
+                    return false;
                 }
             }
             _ => {

@@ -151,7 +151,10 @@ impl View {
             (_, ["sd", "prometheus"]) => prometheus::targets(&self.directory, request),
             ("GET", ["api", "members"]) => HttpResponse::json(&self.member_list()),
             ("GET", ["api", "services"]) => HttpResponse::json(&json!([])),
-            ("POST", ["api", path @ ..]) if let Some(command) = command_of(path, request) => {
+            ("POST", ["api", path @ ..]) => {
+                let Some(command) = command_of(path, request) else {
+                    return Outcome::Respond(refused(501, MISSING));
+                };
                 return Outcome::Carry { command: Box::new(command), response: HttpResponse::empty(204) };
             }
             (_, ["api", ..]) => refused(501, MISSING),

@@ -20,6 +20,7 @@ use crate::server::{ConnId, Server};
 const SILENT_MAX: Duration = Duration::from_secs(60);
 /// How many retransmissions or window probes without an answer this takes. One may be lost, and a peer with a full buffer gets them at growing intervals, up to two
 /// minutes.
+#[cfg(target_os = "linux")]
 const PROBES_MIN: u8 = 3;
 /// How often connections are checked.
 const CHECK_EVERY: Duration = Duration::from_secs(10);

@@ -67,8 +67,12 @@ def plan(
     covered = sorted({*PERSONAL, *tops, CHECKOUT, cache, *([home] if home.count("/") > 1 else [])})
     result = Concealment([*covered, *programs, *map(os.path.realpath, programs)])
     result.hidden += [folder for folder in map(os.path.dirname, programs) if _is_build_folder(folder)]
-    for root in _toolchains(environment, [*covered, os.getcwd(), submission]):
+    toolchains = _toolchains(environment, [*covered, os.getcwd(), submission])
+    # A wheel installs the labs beside the program, and its virtual environment need not be on the PATH.
+    prefixes = [os.path.dirname(os.path.dirname(os.path.realpath(program))) for program in programs]
+    for root in dict.fromkeys([*toolchains, *prefixes]):
         result.hidden += [path for each in INSTALLED for path in glob.glob(f"{glob.escape(root)}/{each}")]
+    for root in toolchains:
         is_reachable = not is_other_user or readable_by_others(root)
         if _is_in(root, covered) and is_reachable and not _is_in(root, [CHECKOUT]):
             result.shown.append(root)

@@ -197,6 +197,18 @@ class Concealment(WithProbes):
         done = self.grade_steps("0 show os.environ['OVID_BIN'] -> KeyError", env=self.environment)
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
 
+    def test_the_labs_of_a_wheel_that_is_not_on_the_path_are_hidden(self):
+        program = self.write("venv/bin/ovid")
+        self.write("venv/lib/python3.11/site-packages/ovid/checkout/labs/a.output")
+        code = "import concealment; print(concealment.plan('/nowhere', [], {'PATH': '/bin'}, False).hidden)"
+        environment = {
+            **os.environ,
+            "OVID_BIN": program,
+            "PYTHONPATH": f"{CHECKOUT}/grading:{CHECKOUT}/master",
+        }
+        hidden = subprocess.check_output([sys.executable, "-c", code], env=environment, text=True)
+        self.assertIn(f"{self.course}/venv/lib/python3.11/site-packages/ovid'", hidden)
+
     def test_a_toolchain_in_the_home_folder_stays_visible_through_links(self):
         compiler = self.write("home/sdk/go/bin/go")
         self.write("home/.local/bin/other")

@@ -21,6 +21,7 @@ or name it: ovid-master --directory DIR"""
 
 def master() -> NoReturn:
     """`ovid-master`: drives a grid of servers with a script, or by hand."""
+    use_own_program()
     named = any(word.startswith(OPTIONS) for word in sys.argv[1:])
     if not named and not os.path.exists("process") and not has_own_servers():
         print(NO_SERVERS, file=sys.stderr)
@@ -30,7 +31,15 @@ def master() -> NoReturn:
 
 def grade() -> NoReturn:
     """`ovid-grade`: grades the submission in this folder, or another one."""
+    use_own_program()
     become("ovid-grade", "grading/grading.py")
+
+
+def use_own_program() -> None:
+    """Names the wheel's `ovid`, which is beside this command even if its folder is not on the PATH."""
+    program = Path(sys.argv[0]).resolve().with_name("ovid")
+    if not os.environ.get("OVID_BIN") and program.is_file():
+        os.environ["OVID_BIN"] = str(program)
 
 
 def has_own_servers() -> bool:

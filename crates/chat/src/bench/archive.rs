@@ -160,7 +160,8 @@ struct Observer {
 
 impl Observer {
     fn connect(url: &str) -> anyhow::Result<Self> {
-        let database = url.parse().map_err(|what| anyhow!("--database: {what}"))?;
+        let database =
+            ovid_server::config::database::check(url).map_err(|what| anyhow!("--database: {what}"))?;
         let tag = format!("bench-{}-{}", process::id(), jiff::Timestamp::now().as_millisecond());
         let mut observer = Self { database, connection: SqlConnection::default(), tag };
         observer.query("SELECT $1::text")?;

@@ -112,8 +112,10 @@ class Submission:
         self.work = os.path.realpath(tempfile.mkdtemp(prefix=WORK_PREFIX))
         # Others may pass through, to what is theirs, but not look around.
         os.chmod(self.work, 0o711)
-        self.lock = os.open(os.path.join(self.work, LOCK), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        # The file gets its name only once it is locked. Otherwise another grader could sweep this folder.
+        self.lock, unnamed = tempfile.mkstemp(dir=self.work)
         fcntl.flock(self.lock, fcntl.LOCK_EX)
+        os.rename(unnamed, os.path.join(self.work, LOCK))
         self.built = os.path.join(self.work, "built")
         self.ovid = ovid_program.OvidProgram()
         environment = {name: value for name, value in self._environment("", "", "").items() if value}
@@ -467,8 +469,13 @@ def _sweep() -> None:
     folder = tempfile.gettempdir()
     for name in os.listdir(folder):
         path = os.path.join(folder, name)
-        if name.startswith(WORK_PREFIX) and not os.path.islink(path) and os.stat(path).st_uid == os.geteuid():
-            with contextlib.suppress(OSError):
+        # Another grader may remove its folder at any moment.
+        with contextlib.suppress(OSError):
+            if (
+                name.startswith(WORK_PREFIX)
+                and not os.path.islink(path)
+                and os.stat(path).st_uid == os.geteuid()
+            ):
                 lock = os.open(os.path.join(path, LOCK), os.O_RDWR | os.O_NOFOLLOW | os.O_CLOEXEC)
                 try:
                     fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)

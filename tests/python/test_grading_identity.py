@@ -60,6 +60,26 @@ class Folders(unittest.TestCase):
         self.sweep(temporary.name)
         self.assertFalse(os.path.exists(one.work))
 
+    def test_a_folder_may_vanish_while_it_is_swept(self):
+        with mock.patch("os.listdir", return_value=[f"{submission.WORK_PREFIX}vanished"]):
+            one = submission.Submission(".", isolation.Isolation("none"), Sandboxes(), Limits(), [])
+        self.addCleanup(one.close)
+        self.assertTrue(os.path.isdir(one.work))
+
+    def test_a_new_folder_survives_a_sweep_just_before_it_is_locked(self):
+        temporary = tempfile.TemporaryDirectory()
+        self.addCleanup(temporary.cleanup)
+        flock = submission.fcntl.flock
+
+        def sweep_first(*arguments):
+            self.sweep(temporary.name)
+            flock(*arguments)
+
+        with mock.patch("tempfile.tempdir", temporary.name), mock.patch("fcntl.flock", sweep_first):
+            one = submission.Submission(".", isolation.Isolation("none"), Sandboxes(), Limits(), [])
+        self.addCleanup(one.close)
+        self.assertTrue(os.path.isdir(one.work))
+
     @staticmethod
     def sweep(folder: str) -> None:
         """What another grader does first, if possible one that cannot see this process."""

@@ -91,7 +91,7 @@ def write(path: str, tests: str, options: list[str], lab: str | None = None) -> 
         )
         if not os.path.exists(os.path.join(lab, "lab.json")):
             raise UsageError(
-                "--autograder-zip: this lab is graded with the program ovid, which a zip does not have"
+                "--autograder-zip: grading this lab needs the ovid program, which the zip cannot include"
             )
         entries["lab/lab.json"] = (_read(os.path.join(lab, "lab.json")), 0o644)
     home, place = (lab, "lab") if lab else (os.path.join(CHECKOUT, "labs", "chatroom"), "labs/chatroom")
@@ -132,7 +132,9 @@ def _relative(file: str, tests: str) -> str:
     try:
         name.encode()
     except UnicodeEncodeError:
-        raise UsageError(f"{file}: rename it, since names in a zip are UTF-8 and this one is not") from None
+        raise UsageError(
+            f"{file}: the name is not valid UTF-8, which a zip requires; rename the file"
+        ) from None
     return name
 
 

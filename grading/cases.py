@@ -43,7 +43,7 @@ def find_cases(
     `lab_points` are those of the lab itself, with the path of their file. `generated` tests come last.
     """
     if not os.path.isdir(folder):
-        raise UsageError(f"{printable(folder)}: no such folder of tests (give one with --tests)")
+        raise UsageError(f"{printable(folder)}: no such test folder (choose one with --tests)")
     endings: dict[str, set[str]] = {}
     for parent, folders, files in os.walk(folder):
         folders[:] = sorted(name for name in folders if not name.startswith("."))
@@ -60,7 +60,7 @@ def find_cases(
                 other = stem + (".output" if ending == ".input" else ".input")
                 halves.append(f"{other} has no {os.path.basename(stem)}{ending} beside it")
     if halves:
-        text = "; ".join(halves) + " (a test is a pair; add the missing half or remove the other)"
+        text = "; ".join(halves) + " (a test needs both files; add the missing one or remove the other)"
         raise UsageError(printable(text))
     cases = []
     names: set[str] = set()
@@ -80,7 +80,7 @@ def _check_hidden_ending(path: str) -> None:
     """Windows hides endings and adds one of its own, so that a test would be left out without a word."""
     if os.path.splitext(path)[1] in ENDINGS or os.path.basename(path) in POINTS_FILES:
         path = printable(path)
-        raise UsageError(f"{path}.txt: rename it to {os.path.basename(path)}, or it is not seen")
+        raise UsageError(f"{path}.txt: rename it to {os.path.basename(path)}, or the grader ignores it")
 
 
 def _from_system(name: str) -> str:
@@ -110,8 +110,8 @@ def _check_answerable(stem: str, case: Case) -> None:
         for character in sorted(set(line) - set(case.script), key=line.index):
             if look_alike(character) or _is_written_otherwise(character, case.script):
                 raise UsageError(
-                    f"{printable(stem)}.output:{number}: there is {described(character)}, which "
-                    f"{printable(os.path.basename(stem))}.input does not have, so no right server can answer it"
+                    f"{printable(stem)}.output:{number}: contains {described(character)}, which "
+                    f"{printable(os.path.basename(stem))}.input does not, so no correct server can pass"
                 )
 
 
@@ -144,7 +144,7 @@ def check_encoding(path: str, text: str) -> None:
     found = NO_UTF8.search(text)
     if found:
         line = text.count("\n", 0, found.start()) + 1
-        raise UsageError(f"{printable(path)}:{line}: there is {described(found[0])}; save the file as UTF-8")
+        raise UsageError(f"{printable(path)}:{line}: contains {described(found[0])}; save the file as UTF-8")
 
 
 def select(cases: list[Case], patterns: list[str]) -> list[Case]:
@@ -157,7 +157,7 @@ def select(cases: list[Case], patterns: list[str]) -> list[Case]:
         if pattern in names:
             names = [pattern]
         if not names:
-            raise UsageError(f"-k {pattern}: no test of that name (--list shows all)")
+            raise UsageError(f"-k {pattern}: no test matches (--list shows all tests)")
         chosen.update(names)
     return [case for case in cases if case.name in chosen]
 
@@ -173,13 +173,13 @@ def _apply_points(cases: list[Case], folder: str, lab_points: tuple[str, dict] |
     if lab_points is not None:
         paths.append(lab_points[0])
     if len(paths) > 1:
-        raise UsageError(f"{paths[0]} and {paths[1]}: keep the points in one of them")
+        raise UsageError(f"{paths[0]} and {paths[1]}: both define points; remove one")
     if not paths:
         return
     loaded = _load(paths[0]) if lab_points is None else lab_points[1]
     unknown = set(loaded) - {"points", "visibility"}
     if unknown:
-        raise UsageError(f"{paths[0]}: unknown table {min(unknown)!r} (there are points and visibility)")
+        raise UsageError(f"{paths[0]}: unknown table {min(unknown)!r} (expected points or visibility)")
     points = _table(loaded, "points", paths[0])
     for name, value in points.items():
         is_number = isinstance(value, (int, float)) and not isinstance(value, bool)

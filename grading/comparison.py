@@ -56,7 +56,7 @@ class AnyOf(Line):
     lines: list[str] = field(default_factory=list)
 
     def problem(self, line: str) -> str | None:
-        return None if line in self.lines else "it is none of the lines that are right here"
+        return None if line in self.lines else "it matches none of the accepted lines"
 
 
 @dataclass
@@ -149,10 +149,10 @@ def _parse(line: str) -> Line:
     try:
         table = ast.literal_eval(found[2])
     except (ValueError, SyntaxError):
-        raise ValueError("this is no rule, as quotes or a comma may be missing") from None
+        raise ValueError("invalid rule (check its quotes and commas)") from None
     keys = set(table) if isinstance(table, dict) else set()
     if keys not in (SET_KEYS, LOG_KEYS, ANY_KEYS):
-        raise ValueError("a rule has count and log, or count, mandatory and optional, or any")
+        raise ValueError("a rule needs the keys count and log; or count, mandatory and optional; or any")
     if keys == ANY_KEYS:
         return AnyOf(line, lines=[str(each) for each in table["any"]])
     count, word = table["count"], found[1] or ""
@@ -171,4 +171,4 @@ def _kind(entry: str) -> str:
 def _said(missing: list[str], extra: list[str]) -> str | None:
     if missing:
         return f"missing: {', '.join(missing)}"
-    return f"too much: {', '.join(extra)}" if extra else None
+    return f"unexpected: {', '.join(extra)}" if extra else None

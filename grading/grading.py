@@ -44,7 +44,7 @@ from options import PROGRAM
 from progress import Progress
 from run import CORRECT, NOT_RUN, WRONG, Result, Runner, Settings
 from sandbox import Sandboxes
-from shared import labs, own_program, printable, survey
+from shared import labs, own_program, printable, quiet_on_closed_pipe, survey
 from submission import BUILD_SECONDS, CHECKOUT, BuildFailed, Submission, find_submission
 from traces import Traces
 
@@ -89,7 +89,9 @@ class Grading:
             self.cases = [case for case in self.cases if case.name not in left_out]
             self.progress.note(f"--no-relay leaves out the tests that inject faults: {', '.join(left_out)}")
         if not self.cases:
-            raise UsageError(f"{tests}: no tests there (a test is a pair name.input, name.output)")
+            raise UsageError(
+                f"{tests}: no tests found (a test is a pair of files, name.input and name.output)"
+            )
         if options.list:
             for case in self.cases:
                 self.progress.say(f"{case.name}  {reports.number(case.points)}")
@@ -116,7 +118,7 @@ class Grading:
             if fault_tests := self._fault_tests():
                 self.progress.note(
                     f"{len(fault_tests)} tests inject faults. In a container without namespaces they cannot run and "
-                    "give no points: try the zip there, and write it with --no-relay if it says `no relay`"
+                    "score no points. Try the zip on Gradescope; if it reports `no relay`, recreate it with --no-relay"
                 )
             return ALL_CORRECT
         self.files = report_files.parse(options.report)
@@ -207,7 +209,7 @@ class Grading:
             status = self._build_and_run(submission, summary, slots)
         except Interrupted as interrupted:
             status = 128 + interrupted.number
-            summary.message = f"the grading was interrupted by {signal.Signals(interrupted.number).name}"
+            summary.message = f"grading was interrupted by {signal.Signals(interrupted.number).name}"
         finally:
             # From here on nothing may be lost; whoever asked to end has been heard.
             for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
@@ -260,17 +262,19 @@ class Grading:
                 )
             )
         if self.options.jobs > 1 and not separation.side_by_side():
-            note(f"--jobs {self.options.jobs}: one test at a time, since they share ports here")
+            note(
+                f"--jobs {self.options.jobs}: running one test at a time, because tests share ports without namespaces"
+            )
         if separation.mode == "processes" and separation.uid is not None:
             open_tests = isolation.readable_by_others(hidden[0])
             if open_tests:
-                note(f"the expected outputs can be read by a submission: chmod go-rwx {hidden[0]}")
+                note(f"submissions can read the expected outputs; to prevent that: chmod go-rwx {hidden[0]}")
 
     def _keep_identity_where_needed(self, separation: isolation.Isolation) -> None:
         """This checkout's own servers are trusted, and may stand where nobody else can reach them."""
         if not isolation.readable_by_others(CHECKOUT):
             separation.uid = None
-            self.progress.note("the servers run as root, since no other user may enter this checkout")
+            self.progress.note("the servers run as root, because no other user can read this checkout")
 
     def _build_and_run(self, submission: Submission, summary: reports.Summary, slots: int) -> int:
         options = self.options
@@ -359,7 +363,7 @@ class Grading:
             so_far = results()
             if not self.explains_early:
                 so_far = [dataclasses.replace(result, explanation="", came="") for result in so_far]
-            message = f"the grading was cut off while it was {doing}"
+            message = f"grading was stopped while {doing}"
             return dataclasses.replace(
                 summary, results=so_far, seconds=self.progress.seconds(), message=message
             )
@@ -437,15 +441,15 @@ def main() -> int:
         print(f"{PROGRAM}: {printable(str(error))}", file=sys.stderr)
         return USAGE
     except BrokenPipeError:
-        os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
-        return SOME_WRONG
+        raise  # not an internal error
     except Exception as error:  # a traceback's status would be that of a wrong answer
         traceback.print_exc()
         print(
-            f"{PROGRAM}: it failed itself, and not the submission: {printable(str(error))}", file=sys.stderr
+            f"{PROGRAM}: internal error in the grader, not in the submission: {printable(str(error))}",
+            file=sys.stderr,
         )
         return USAGE
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(quiet_on_closed_pipe(main))

@@ -33,7 +33,7 @@ class Isolation:
     cgroup_parents: list[cgroups.Parent] = field(default_factory=list)
     why_not: str = ""  # why nothing stronger
     python: str = sys.executable  # what runs the supervisor and the master
-    why_no_relay: str = "it needs the isolation `namespaces`"  # empty if there is a relay
+    why_no_relay: str = "it needs --isolation namespaces"  # empty if there is a relay
     locks: list[int] = field(default_factory=list)
 
     def release(self) -> None:
@@ -54,8 +54,8 @@ class Isolation:
     def describe(self) -> str:
         """One line: what protects, and what is not protected."""
         if self.mode == "namespaces":
-            who = "an unprivileged identity" if self.uid is not None else "your identity, read-only files"
-            counted = "control groups" if self.cgroup_parents else "a watching process"
+            who = "an unprivileged user" if self.uid is not None else "your user, read-only files"
+            counted = "control groups" if self.cgroup_parents else "polling"
             return f"namespaces ({who}; limits by {counted})"
         reason = f" because {self.why_not}" if self.why_not else ""
         return f"{self.mode}{reason}; not protected: {'; '.join(self.unprotected())}"
@@ -66,9 +66,9 @@ class Isolation:
             return []
         weak = ["ports are shared with the machine (one test at a time)", "ovid's solutions can be called"]
         if self.mode == "processes" and self.uid is not None:
-            weak.append("the network is open; what other users may read is readable")
+            weak.append("the network and world-readable files are accessible")
             return weak
-        weak.append("expected outputs can be read, and the grader killed, by a submission that tries")
+        weak.append("a malicious submission can read expected outputs and kill the grader")
         if self.mode == "none":
             weak.append("memory, processes and disk have no limits")
         elif sys.platform != "linux":
@@ -105,7 +105,7 @@ def _choose_python(isolation: Isolation) -> None:
                 isolation.python = candidate
                 return
     isolation.uid = None
-    isolation.why_not = "no Python that other users may run, so it runs as root"
+    isolation.why_not = "no Python is executable by other users, so submissions run as root"
 
 
 def _pythons() -> list[str]:
@@ -164,13 +164,13 @@ def choose(wanted: str | None, sandboxes: Sandboxes, wants_relay: bool = False) 
         found = base("namespaces")
         reason = _try(found, sandboxes)
         if not reason:
-            found.why_no_relay = _try_relay(found, sandboxes) if wants_relay else "it is switched off"
+            found.why_no_relay = _try_relay(found, sandboxes) if wants_relay else "disabled by --no-relay"
             return found
         found.release()
         if wanted is not None:
-            raise UsageError(f"--isolation namespaces: it does not work here: {reason}")
+            raise UsageError(f"--isolation namespaces is unavailable: {reason}")
     found = base(wanted or "processes")
-    reasons = [f"namespaces do not work here ({reason})" if reason else "", found.why_not]
+    reasons = [f"namespaces are unavailable ({reason})" if reason else "", found.why_not]
     found.why_not = "; ".join(filter(None, reasons))
     return found
 
@@ -178,7 +178,7 @@ def choose(wanted: str | None, sandboxes: Sandboxes, wants_relay: bool = False) 
 def _try(isolation: Isolation, sandboxes: Sandboxes) -> str:
     """Start one real sandbox that does nothing; why it fails, or nothing."""
     if sys.platform != "linux":
-        return "only Linux has them"
+        return "they require Linux"
     with tempfile.TemporaryDirectory(prefix="ovid-grader-") as made:
         folder = os.path.realpath(made)
         os.chmod(folder, 0o755)
@@ -193,9 +193,7 @@ def _try(isolation: Isolation, sandboxes: Sandboxes) -> str:
     if finished.outcome.error is not None:
         return finished.outcome.error
     if finished.outcome.status != 7:
-        return (
-            f"the trial ended with {finished.outcome}: {finished.stderr.decode('utf-8', 'replace').strip()}"
-        )
+        return f"a test sandbox ended with {finished.outcome}: {finished.stderr.decode('utf-8', 'replace').strip()}"
     return ""
 
 
@@ -213,7 +211,7 @@ def _try_relay(isolation: Isolation, sandboxes: Sandboxes) -> str:
     if finished.outcome.status == 0:
         return finished.stdout.decode("utf-8", "replace").strip()
     said = finished.stderr.decode("utf-8", "replace").strip().splitlines()
-    return finished.outcome.error or (said[-1] if said else "its trial did not finish")
+    return finished.outcome.error or (said[-1] if said else "a test run of the relay did not finish")
 
 
 def readable_by_others(folder: str) -> bool:

@@ -83,7 +83,7 @@ class Supervisor:
         try:
             trace_files.collect(root + self.order.environment[trace_files.VARIABLE], self.order.traces)
         except OSError as error:
-            self.outcome.notes.append(f"the traces could not be kept: {error}")
+            self.outcome.notes.append(f"cannot save the traces: {error}")
 
     def take_control(self) -> None:
         """What the grader says while the sandbox runs."""
@@ -255,7 +255,7 @@ class InNamespaces(Supervisor):
         try:
             copy_tree(source, self.order.keep or "", self.order.uid, [])
         except (OSError, TooLarge) as error:
-            self.outcome.error = f"cannot keep what was built: {error}"
+            self.outcome.error = f"cannot save the build output: {error}"
 
     def members(self) -> list[census.Process]:
         with contextlib.suppress(OSError):
@@ -308,7 +308,7 @@ class WithProcesses(Supervisor):
             else []
         )
         if not self._end_all():
-            self.outcome.notes.append("some processes could not be ended")
+            self.outcome.notes.append("some processes could not be killed")
         self.outcome.logs = read_logs(outputs_descriptor)
         self.keep_traces()
         if self.outcome.limit is None:

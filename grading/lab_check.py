@@ -66,7 +66,9 @@ def check(
 ) -> int:
     """Grades every submission of the lab with these options; the exit status."""
     if not cases:
-        raise UsageError(f"{lab.tests}: no tests there (a test is a pair name.input, name.output)")
+        raise UsageError(
+            f"{lab.tests}: no tests found (a test is a pair of files, name.input and name.output)"
+        )
     if lab.has_master:
         _check_faults(lab, cases)
     solutions = {
@@ -89,7 +91,7 @@ def check(
             progress.say(f"    to see why: {shlex.join(words)}")
     progress.end()
     right = sum(row.is_right() for row in rows)
-    progress.say(f"{right} of {len(rows)} submissions do what the lab says of them")
+    progress.say(f"{right} of {len(rows)} submissions behave as expected")
     return ALL_RIGHT if right == len(rows) else SOMETHING_WRONG
 
 
@@ -137,16 +139,16 @@ def wrong_ones(folder: str, cases: list[Case]) -> list[Row]:
                 text = plain(file.read())
         except OSError as error:
             raise UsageError(
-                f"{printable(path)}: {error.strerror}; it says what is wrong and which tests show it"
+                f"{printable(path)}: {error.strerror}; this file must name the tests that catch the submission"
             ) from error
         caught = CAUGHT_BY.search(text)
         tests = NAME.findall(caught[1]) if caught else []
         if caught is None or not tests:
-            raise UsageError(f"{printable(path)}: it needs a line `Caught by: TEST, TEST`")
+            raise UsageError(f"{printable(path)}: missing a line `Caught by: TEST, TEST`")
         unknown = [test for test in tests if test not in names]
         if unknown:
             line = text.count("\n", 0, caught.start()) + 1
-            raise UsageError(f"{printable(path)}:{line}: there is no test {printable(unknown[0])}")
+            raise UsageError(f"{printable(path)}:{line}: unknown test {printable(unknown[0])}")
         breaks = BREAKS.search(text)
         found.append(
             Row(f"{WRONG}/{name}", submission, True, tests, promise=breaks[1].strip() if breaks else "")

@@ -76,7 +76,7 @@ class GradedLab:
         for case in cases:
             if lab_model.is_promises_only(case) and self.model is None:
                 raise UsageError(
-                    printable(f"{case.path}.output: this lab has no {lab_model.FILE} to judge by")
+                    printable(f"{case.path}.output: `(promises only)` needs a {lab_model.FILE} in the lab")
                 )
             if lab_model.is_promises_only(case) or self.compare == lab_file.EXACT:
                 continue

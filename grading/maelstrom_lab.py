@@ -41,11 +41,11 @@ class MaelstromLab(GradedLab):
     def cases(self, tests: str | None = None, seeds: int = 0) -> list[Case]:
         """The tests of all challenges."""
         if tests:
-            raise UsageError(f"--tests: the tests of this lab are in {self.path()}")
+            raise UsageError(f"--tests does not apply to this lab; its tests are defined in {self.path()}")
         found = _read(self.path())
         if not any(case.name.startswith(self.part) for case in found):
             names = ", ".join(dict.fromkeys(case.name.partition("/")[0] for case in found))
-            raise UsageError(f"there is no challenge {printable(self.part)}, but {names}")
+            raise UsageError(f"unknown challenge {printable(self.part)}; the challenges are {names}")
         return found
 
     def path(self) -> str:
@@ -96,8 +96,8 @@ def _case(name: str, challenge: dict[str, Any], test: object) -> MaelstromCase:
 
 def _entries(value: object, known: set[str] | None, place: str) -> dict[str, Any]:
     if not isinstance(value, dict):
-        raise ValueError(f"{place}: this must be an object")
+        raise ValueError(f"{place}: must be an object")
     unknown = set(value) - known if known is not None else set()
     if unknown:
-        raise ValueError(f"{place}: there is no entry {min(unknown)!r}, but {', '.join(sorted(known or ()))}")
+        raise ValueError(f"{place}: unknown key {min(unknown)!r}; expected {', '.join(sorted(known or ()))}")
     return value

@@ -20,7 +20,7 @@ from submission import OUTPUT_VARIABLE
 
 # Where a figure is in results.json, and how it is shown.
 FIGURES = {
-    "messages": (("run", "messages", "servers_per_operation"), "messages between nodes an operation", ""),
+    "messages": (("run", "messages", "servers_per_operation"), "messages between nodes per operation", ""),
     "median": (("workload", "stable_latencies_ms", "0.5"), "median latency", " ms"),
     "maximum": (("workload", "stable_latencies_ms", "1"), "maximum latency", " ms"),
 }
@@ -64,7 +64,7 @@ class MaelstromRunner(Runner):
     def attempt(self, case: Case, pace: str, limit_seconds: float | None = None) -> Attempt:
         """One run of one test. There is no pace here, since no test waits for servers."""
         if own_program.find() is None:
-            text = f"it cannot run here: there is no ovid. Install or build one, or name it in {own_program.VARIABLE}"
+            text = f"cannot run: the ovid program was not found. Install it, or set its path in {own_program.VARIABLE}"
             return Attempt(False, 0.0, [text], text, did_run=False)
         traces_to = self.settings.traces.new_folder() if self.settings.traces else None
         finished = self._finished(case, traces_to)
@@ -72,7 +72,9 @@ class MaelstromRunner(Runner):
         attempt.traces = traces_to
         if not attempt.correct:
             attempt.lines += [*verdict.logs(finished.outcome), *self.submission.remarks]
-            attempt.lines.append(f"the same run by hand: ovid maelstrom test --bin node {case.script}")
+            attempt.lines.append(
+                f"to run it without the grader: ovid maelstrom test --bin node {case.script}"
+            )
         attempt.lines += finished.outcome.notes
         return attempt
 
@@ -100,7 +102,9 @@ def judge(finished: Finished, below: dict[str, float | None], limits: Limits) ->
     if outcome.limit is not None:
         attempt.cause = verdict.limit_text(outcome.limit, limits)
     elif outcome.status is not None and outcome.status < 0:
-        attempt.cause = f"ovid was killed by signal {-outcome.status}: a node ends what it did not start"
+        attempt.cause = (
+            f"ovid was killed by signal {-outcome.status}: a node killed a process that it did not start"
+        )
     if attempt.cause is not None:
         attempt.lines = [attempt.cause]
         return attempt
@@ -131,5 +135,5 @@ def _compare(results: dict[str, Any], name: str, number: float | None) -> tuple[
         value = value.get(part) if isinstance(value, dict) else None
     if not isinstance(value, (int, float)):
         return number is None, f"{title}: unknown"
-    wanted = "" if number is None else f" (wanted: less than {number:g}{unit})"
+    wanted = "" if number is None else f" (required: less than {number:g}{unit})"
     return number is None or value < number, f"{title}: {round(value, 2):g}{unit}{wanted}"

@@ -7,6 +7,7 @@ import math
 import os
 import shlex
 import sys
+from pathlib import Path
 
 import lab_model
 from cases import Case, UsageError
@@ -20,8 +21,8 @@ from submission import CHECKOUT
 
 SCRIPT = "grading.py"
 PROGRAM = called_as(SCRIPT)
-EPILOG = """exit status: 0 all correct, 1 some wrong, 2 usage, 3 the build failed, 128 + n ended by signal n.
-With a report of kind autolab or classroom50 a failing grade ends with 0, as these systems want it.
+EPILOG = """exit status: 0 all correct, 1 some wrong, 2 usage error, 3 build failed, 128 + n signal n.
+With an autolab or classroom50 report, a failing grade also exits with 0, as those systems require.
 """
 # What says how often, how fast or to whom, but not what a test does.
 NOT_REPEATED = {
@@ -41,7 +42,7 @@ def positive(text: str) -> float:
     """A number of seconds or MiB."""
     value = float(text)
     if not math.isfinite(value) or value <= 0:
-        raise argparse.ArgumentTypeError("must be more than 0")
+        raise argparse.ArgumentTypeError("must be greater than 0")
     return value
 
 
@@ -65,20 +66,26 @@ def make_parser() -> argparse.ArgumentParser:
     """All options."""
     parser = argparse.ArgumentParser(
         prog=PROGRAM,
-        description="Builds a submission, runs every test against it in a sandbox, and says what is wrong.",
+        description="Builds a submission, runs every test against it in a sandbox, and explains each failure.",
         epilog=EPILOG,
         formatter_class=argparse.RawDescriptionHelpFormatter,
         allow_abbrev=False,
     )
     what = parser.add_argument_group("what is graded")
+    what.add_argument("folder", nargs="?", metavar="DIR", help="the submission; short for --submission DIR")
     what.add_argument(
-        "--submission", metavar="DIR", help="build, process and stopall are in it (default: the lab's own)"
+        "--submission",
+        metavar="DIR",
+        help="the folder with build, process and stopall "
+        "(default: the current folder; for grading.py, the lab's solution)",
     )
     what.add_argument(
         "--lab", default="chatroom", metavar="NAME", help="a lab's name or folder (default: chatroom)"
     )
     what.add_argument(
-        "--tests", metavar="DIR", help="pairs name.input, name.output under it (default: the lab's)"
+        "--tests",
+        metavar="DIR",
+        help="the folder of name.input and name.output pairs (default: the lab's tests)",
     )
     what.add_argument(
         "-k",
@@ -86,7 +93,7 @@ def make_parser() -> argparse.ArgumentParser:
         action="append",
         default=[],
         metavar="PATTERN",
-        help="a name, a part of names, or a glob",
+        help="run only tests that match this name, substring or glob; repeatable",
     )
     what.add_argument(
         "--seeds",
@@ -94,83 +101,126 @@ def make_parser() -> argparse.ArgumentParser:
         metavar="N",
         help=f"the number of generated tests (default: {lab_model.SEEDS}; with --tests, 0)",
     )
-    what.add_argument("--list", action="store_true", help="only list the tests with their points")
+    what.add_argument(
+        "--list", action="store_true", help="list the tests and their points without running them"
+    )
     what.add_argument(
         "--check",
         action="store_true",
-        help="check the lab itself: its solution passes, and each wrong submission fails as it should",
+        help="check the lab itself: its solution must pass, and each wrong submission must fail",
     )
     what.add_argument(
         "--matrix", action="store_true", help="with --check: run all tests on each wrong submission"
     )
-    how = parser.add_argument_group("how")
+    how = parser.add_argument_group("how tests run")
     how.add_argument(
         "--jobs",
         type=at_least_one,
         default=1,
         metavar="N",
-        help="tests side by side (default: 1; --check: 4)",
+        help="run N tests in parallel (default: 1; with --check, 4)",
     )
     how.add_argument(
-        "--repeat", type=at_least_one, default=1, metavar="N", help="each test N times, and a table"
+        "--repeat",
+        type=at_least_one,
+        default=1,
+        metavar="N",
+        help="run each test N times and print failure rates",
     )
-    how.add_argument("--pace", choices=(READY_PACE, LAB_PACE), default=READY_PACE, help="as of master.py")
     how.add_argument(
-        "--reply-framing", choices=("newline", "length"), help="as of master.py (default: the lab's)"
+        "--pace",
+        choices=(READY_PACE, LAB_PACE),
+        default=READY_PACE,
+        help="after a start or crash, wait until the servers are ready (default) or for the lab's full deadline",
     )
     how.add_argument(
-        "--one-pace", action="store_true", help="do not run a wrong test again at the lab's pace"
+        "--reply-framing",
+        choices=("newline", "length"),
+        help="answers end in a newline or have a length prefix (default: set by the lab)",
     )
-    how.add_argument("--isolation", choices=MODES, help="default: the best that works here")
+    how.add_argument(
+        "--one-pace", action="store_true", help="do not rerun failed tests with the lab's full deadlines"
+    )
+    how.add_argument("--isolation", choices=MODES, help="the sandbox mode (default: the strongest available)")
     how.add_argument(
         "--no-relay",
         action="store_true",
-        help="connect servers directly, and leave out the tests that inject faults",
+        help="connect servers directly, and skip the tests that inject faults",
     )
-    how.add_argument("--allow-ovid", action="store_true", help="the submission may call the program ovid")
+    how.add_argument("--allow-ovid", action="store_true", help="let the submission run the ovid program")
     how.add_argument(
-        "--show", action="append", default=[], metavar="PATH", help="is visible to the submission, read-only"
-    )
-    how.add_argument("--hide-expected", action="store_true", help="say what came, but not what was expected")
-    how.add_argument(
-        "--hide", action="append", default=[], metavar="PATH", help="looks empty to the submission"
+        "--show", action="append", default=[], metavar="PATH", help="let the submission read PATH; repeatable"
     )
     how.add_argument(
-        "--env", action="append", default=[], metavar="NAME", help="a variable that the submission gets"
+        "--hide-expected", action="store_true", help="omit expected answers from the output and from reports"
     )
-    limits = parser.add_argument_group("limits of one test, of the build, and of the whole run")
-    limits.add_argument("--limit", type=positive, default=120.0, metavar="SECONDS", help="default: 120")
+    how.add_argument(
+        "--hide",
+        action="append",
+        default=[],
+        metavar="PATH",
+        help="hide PATH from the submission; repeatable",
+    )
+    how.add_argument(
+        "--env",
+        action="append",
+        default=[],
+        metavar="NAME",
+        help="pass this environment variable to the submission; repeatable",
+    )
+    limits = parser.add_argument_group("resource limits")
+    limits.add_argument(
+        "--limit", type=positive, default=120.0, metavar="SECONDS", help="time limit per test (default: 120)"
+    )
     limits.add_argument(
         "--build-limit",
         type=positive,
         metavar="SECONDS",
-        help="default: 600; none for the servers of this checkout",
+        help="time limit for the build (default: 600; none for ovid's own servers)",
     )
     limits.add_argument(
         "--run-limit",
         type=positive,
         metavar="SECONDS",
-        help="for everything: what has not run by then is reported as not run (default: none)",
+        help="time limit for the whole run; remaining tests are reported as not run (default: none)",
     )
     limits.add_argument(
-        "--memory-limit-mib", type=positive, default=2048, metavar="MIB", help="default: 2048"
+        "--memory-limit-mib",
+        type=positive,
+        default=2048,
+        metavar="MIB",
+        help="memory per test, including written files (default: 2048)",
     )
-    limits.add_argument("--process-limit", type=at_least_one, default=512, metavar="N", help="default: 512")
-    limits.add_argument("--disk-limit-mib", type=positive, default=1024, metavar="MIB", help="default: 1024")
-    limits.add_argument("--output-limit-mib", type=positive, default=16, metavar="MIB", help="default: 16")
-    limits.add_argument("--build-network", action="store_true", help="the build may use the network")
+    limits.add_argument(
+        "--process-limit",
+        type=at_least_one,
+        default=512,
+        metavar="N",
+        help="processes per test (default: 512)",
+    )
+    limits.add_argument(
+        "--disk-limit-mib",
+        type=positive,
+        default=1024,
+        metavar="MIB",
+        help="disk space per test (default: 1024)",
+    )
+    limits.add_argument(
+        "--output-limit-mib", type=positive, default=16, metavar="MIB", help="output per test (default: 16)"
+    )
+    limits.add_argument("--build-network", action="store_true", help="let the build use the network")
     results = parser.add_argument_group("results")
     results.add_argument(
         "--report",
         action="append",
         default=[],
         metavar="KIND=PATH",
-        help=f"{', '.join(KINDS)}; may be repeated",
+        help=f"write a report to PATH; KIND is one of {', '.join(KINDS)}; repeatable",
     )
     results.add_argument(
         "--trace",
         metavar="DIR",
-        help="a page for each wrong test that shows the messages between the servers",
+        help="for each failed test, write an HTML page of the messages between servers to DIR",
     )
     results.add_argument(
         "--failures",
@@ -182,18 +232,23 @@ def make_parser() -> argparse.ArgumentParser:
         "--shrink-seconds",
         type=zero_or_more,
         metavar="SECONDS",
-        help=f"for shrinking one such test (default: {SHRINK_SECONDS:g}; 0 with --repeat or --run-limit)",
+        help=f"time to shrink a failed generated test (default: {SHRINK_SECONDS:g}; 0 with --repeat or --run-limit)",
     )
-    results.add_argument("--autolab-problem", default="chatroom", metavar="NAME", help="default: chatroom")
     results.add_argument(
-        "--autograder-zip", metavar="OUT.zip", help="write an autograder for Gradescope, and end"
+        "--autolab-problem",
+        default="chatroom",
+        metavar="NAME",
+        help="the problem name in an autolab report (default: chatroom)",
     )
+    results.add_argument("--autograder-zip", metavar="OUT.zip", help="write a Gradescope autograder and exit")
     return parser
 
 
 def parse(parser: argparse.ArgumentParser, words: list[str]) -> argparse.Namespace:
     """The options. An installed grader has no checkout around it: it grades the folder that it is called in."""
     options = parser.parse_args(words)
+    if options.folder is not None:
+        options.submission = _submission_argument(options)
     options.is_handout = False
     options.has_jobs = any(word.partition("=")[0] == "--jobs" for word in words)
     if PROGRAM == SCRIPT or options.check:
@@ -211,6 +266,27 @@ def parse(parser: argparse.ArgumentParser, words: list[str]) -> argparse.Namespa
             )
         options.submission = "."
     return options
+
+
+def _submission_argument(options: argparse.Namespace) -> str:
+    """The positional argument, unless it looks like something that another option takes."""
+    folder: str = options.folder
+    quoted = _quoted(folder)
+    if options.submission is not None:
+        raise UsageError(f"{quoted}: --submission already names the submission; give only one")
+    if options.check:
+        raise UsageError(f"{quoted}: --check takes no submission; to check a lab, use --lab {quoted}")
+    if not os.path.isdir(folder):
+        raise UsageError(f"{quoted}: no such folder; to select tests by name, use -k NAME")
+
+    def contains(pattern: str) -> bool:
+        # One level down too: an unpacked archive has one inner folder, and tests are often grouped.
+        found = [*Path(folder).glob(pattern), *Path(folder).glob(f"*/{pattern}")]
+        return any(os.path.isfile(path) for path in found)
+
+    if contains("*.input") and not any(map(contains, ("build", "process", "stopall", "node"))):
+        raise UsageError(f"{quoted} holds tests, not a submission; to run them, use --tests {quoted}")
+    return folder
 
 
 def seeds_of(options: argparse.Namespace) -> int:

@@ -92,7 +92,7 @@ def _check_writable(text: str, path: str) -> None:
         os.close(descriptor)
         os.unlink(trial)
     except OSError as error:
-        raise UsageError(f"--report {printable(text)}: cannot be written: {error.strerror}") from error
+        raise UsageError(f"--report {printable(text)}: cannot write the report: {error.strerror}") from error
 
 
 def write_whole(path: str, data: bytes, is_last: bool = True) -> None:

@@ -75,7 +75,7 @@ class Summary:
         """What a report says under a test."""
         if result.verdict == NOT_RUN:
             reason = "the build failed" if self.build_failed else result.explanation
-            return clean(f"not run: {reason or 'the grading was interrupted'}")
+            return clean(f"not run: {reason or 'grading was interrupted'}")
         return clean(f"{result.line()}\n{result.explanation}".strip())
 
 
@@ -223,7 +223,7 @@ def _prairielearn(summary: Summary, characters_max: int) -> str:
         reason = (
             "the build failed"
             if summary.build_failed
-            else report["message"] or "the grader could not run them"
+            else report["message"] or "the grader could not run the tests"
         )
         report["format_errors"] = [f"No test ran: {reason}"]
     return _json(report)

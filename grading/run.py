@@ -125,12 +125,12 @@ class Runner:
         if len(needs.servers) > network.SERVERS_MAX:
             why_no_relay = f"it supports at most {network.SERVERS_MAX} servers"
         if needs.faults and why_no_relay:
-            text = f"it cannot run here: it injects faults, and there is no relay ({why_no_relay})"
+            text = f"cannot run: this test injects faults, but the relay is unavailable ({why_no_relay})"
             return Attempt(False, 0.0, [text], text, did_run=False)
         if not isolation.side_by_side():
             held = ports.wait_until_free(ports.needed(case.script, self.settings.lab), PORTS_SECONDS)
             if held:
-                text = f"it cannot run here: port {held[0]} is in use by {ports.holder(held[0])}"
+                text = f"cannot run: port {held[0]} is in use by {ports.holder(held[0])}"
                 return Attempt(False, 0.0, [text], text, did_run=False)
         arguments = ["--pace", pace, "--lab", self.settings.lab]
         arguments += ["--reply-framing", self.settings.framing, "--limit", f"{limits.seconds:g}"]
@@ -172,13 +172,11 @@ class Runner:
         # A slower pace could hide a violation of safety, but not excuse it.
         is_final = cause is not None or record.reached_limit() or (violation and not violation.is_timing)
         if is_killed_at_end:
-            text = (
-                "master.py was killed at the end: `stopall` ends processes that this submission did not start"
-            )
+            text = "master.py was killed at the end: `stopall` kills processes that this submission did not start"
             lines.append(text)
         if finished.outcome.left and record.ended:
             survivor = printable(finished.outcome.left[0])
-            lines.append(f"left running after the end of the test, and after stopall: {survivor}")
+            lines.append(f"still running after the test and stopall: {survivor}")
         lines += finished.outcome.notes
         return Attempt(
             correct,
@@ -234,13 +232,11 @@ class Runner:
         self._drop_traces(trial)
         # Only a trial that was carried out to its end has asked everything.
         if trial.heard is False and trial.curable and self.over is None:
-            asked = (
-                "one server alone and several together" if script != self.trial_script else "for an answer"
-            )
+            asked = "one server, then with three" if script != self.trial_script else "the shortest test"
             text = (
-                f"not run: no server of this submission answers. {self.silence.silent_runs} runs of tests and a trial "
-                f"at the lab's pace asked {asked}, and no line came. "
-                f"What they did instead: {case.name}"
+                f"not run: no server of this submission answers. {self.silence.silent_runs} test runs got no answer, "
+                f"nor did a trial at the lab's pace with {asked}. "
+                f"For details, see {case.name}"
             )
             self.over = (WRONG, text)
 
@@ -321,17 +317,17 @@ class Runner:
         second = self.attempt(result.case, LAB_PACE)
         self._drop_traces(second)
         if second.interrupted or not second.did_run:
-            result.remark = "; there was no time for the lab's pace" if self.over else ""
+            result.remark = "; no time left to rerun at the lab's pace" if self.over else ""
             return
         self._listen(result.case, second)
         if second.correct:
             result.verdict = CORRECT
-            result.remark = f" at the lab's pace; wrong at the pace of readiness, {first.seconds:.1f} s"
+            result.remark = f" at the lab's pace; wrong at the ready pace, {first.seconds:.1f} s"
             result.seconds = second.seconds
             result.came = second.came
-            result.explanation = "at the pace of readiness it was wrong:\n" + result.explanation
+            result.explanation = "the first run, at the ready pace, failed:\n" + result.explanation
         else:
-            result.remark = f"; at the lab's pace also wrong, {second.seconds:.1f} s"
+            result.remark = f"; also wrong at the lab's pace, {second.seconds:.1f} s"
             if second.lines[:1] != first.lines[:1] and second.violation and not second.violation.is_timing:
                 result.explanation += "\nat the lab's pace:\n" + "\n".join(second.lines[:12])
 
@@ -377,7 +373,7 @@ class Runner:
     def _end_run(self) -> None:
         """The time of all tests together is over: what runs is ended, and nothing new begins."""
         seconds = self.settings.run_seconds_max
-        self.over = (NOT_RUN, f"the time for all tests together was over after {seconds:.0f} s (--run-limit)")
+        self.over = (NOT_RUN, f"the run reached its time limit after {seconds:.0f} s (--run-limit)")
         self.submission.sandboxes.stop()
 
     def results(self, cases: list[Case]) -> list[Result]:
@@ -398,5 +394,5 @@ def merge(case: Case, results: list[Result]) -> Result:
     merged.explanation, merged.came = shown.explanation, shown.came
     merged.runs, merged.wrong_runs = len(ran), len(wrong)
     merged.seconds_max = max(result.seconds for result in ran)
-    merged.remark = f" in the middle of {len(ran)} runs" + (f"; {len(wrong)} of them wrong" if wrong else "")
+    merged.remark = f", median of {len(ran)} runs" + (f"; {len(wrong)} of them wrong" if wrong else "")
     return merged

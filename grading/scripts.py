@@ -60,22 +60,22 @@ def problem(path: str, tree: str, folder: str, search_path: str) -> str | None:
         return None
     line = data.split(b"\n", 1)[0]
     if b"\r" in line:
-        return "its first line ends in a carriage return (Windows line ends); save it with LF"
+        return "its first line ends in a carriage return (Windows line endings); save it with LF"
     words = os.fsdecode(line[2:]).split()
     if not words:
         return None  # the kernel takes it for a script without such a line
     # The build may have made the interpreter, too.
     interpreter = os.path.relpath(words[0], folder) if is_within(words[0], folder) else words[0]
     if not os.path.exists(os.path.join(tree, interpreter)):
-        return f"its first line asks for {words[0]}, which does not exist here"
+        return f"its #! line names {words[0]}, which does not exist here"
     if os.path.basename(words[0]) != "env":
         return None
     wanted = next((word for word in words[1:] if not word.startswith("-") and "=" not in word), None)
     if wanted is None or "/" in wanted or shutil.which(wanted, path=search_path):
         return None
-    text = f"its first line asks for {wanted}, which is not installed here"
+    text = f"its #! line names {wanted}, which is not installed here"
     if wanted.startswith("python") and wanted != "python3" and shutil.which("python3", path=search_path):
-        text += "; python3 is"
+        text += "; use python3"
     return text
 
 
@@ -89,8 +89,8 @@ def remark(path: str) -> str | None:
     for number, line in enumerate(data.split(b"\n"), 1):
         if line.endswith(b"\r"):
             return (
-                f"line {number} ends in a carriage return (Windows line ends), which a shell takes for a part of its "
-                "last word; save it with LF"
+                f"line {number} ends in a carriage return (Windows line endings), which the shell reads as "
+                "part of the last word; save it with LF"
             )
     return None
 

@@ -20,7 +20,7 @@ import own_program
 import report
 import survey
 import trace_files
-from calling import called_as
+from calling import called_as, quiet_on_closed_pipe
 from text import decode, described, look_alike, plain, printable
 
 import labs
@@ -41,6 +41,7 @@ __all__ = [
     "own_program",
     "plain",
     "printable",
+    "quiet_on_closed_pipe",
     "report",
     "survey",
     "trace_files",

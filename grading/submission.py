@@ -78,7 +78,7 @@ POLL_SECONDS = 0.1
 # In the output of a build that failed for want of a network.
 NETWORK_WORDS = ("network", "resolve", "connect", "download", "fetch", "lookup", "unreachable", "offline")
 OVID_REMARK = (
-    "this submission calls ovid, which only a lab's own submissions may do (--allow-ovid lifts that)"
+    "this submission calls ovid, which only a lab's own submissions may do (--allow-ovid permits it)"
 )
 
 
@@ -257,8 +257,8 @@ class Submission:
             copy_tree(source, target, self.isolation.uid, left_out, self.limits.disk_bytes)
         except TooLarge as error:
             raise BuildFailed(
-                f"{self.folder}: {error}; a submission may have {self.limits.disk_bytes // MIB} MiB "
-                "(--disk-limit-mib). Remove what a build makes anew."
+                f"{self.folder}: {error}; the size limit for a submission is {self.limits.disk_bytes // MIB} MiB "
+                "(--disk-limit-mib). Delete build outputs before submitting."
             ) from error
         except OSError as error:
             raise BuildFailed(f"the submission cannot be read: {error}") from error
@@ -268,7 +268,7 @@ class Submission:
         path = scripts.locate(tree, self.folder, name)
         if path is None:
             raise BuildFailed(
-                f"{name}: missing; a submission has executables named "
+                f"{name}: missing; a submission needs executables named "
                 f"{', '.join([scripts.BUILD, *self._programs()])}"
             )
         if not os.stat(path).st_mode & stat.S_IXUSR:
@@ -276,7 +276,9 @@ class Submission:
                 raise BuildFailed(f"{path}: not executable (chmod +x {name})")
             # Archives and uploads lose the bit, and it teaches nothing about servers.
             os.chmod(path, 0o755)
-            self.notes.append(f"{name} was not executable; it was made so (chmod +x {name})")
+            self.notes.append(
+                f"{name} was not executable; the grader set the bit for this run (fix it with chmod +x {name})"
+            )
         problem = scripts.problem(path, tree, self.folder, self._environment("", "", "")["PATH"])
         if problem is not None:
             raise BuildFailed(f"{name}: {printable(problem)}")
@@ -288,7 +290,7 @@ class Submission:
         is_alone = self.view.hidden and not self.shown and self.view.hides(os.path.dirname(self.folder))
         if is_alone and scripts.leaves_its_folder(path):
             self.remarks.append(
-                f"{name}: it mentions ../, but the files beside this submission are hidden (--show)"
+                f"{name}: refers to ../, but files outside the submission are hidden (--show exposes them)"
             )
 
     def _build_here(self, limit_seconds: float | None, on_line: Callable[[str], None]) -> None:
@@ -313,7 +315,7 @@ class Submission:
         try:
             output = _read_until_end(process, limit_seconds, Lines(take))
         except subprocess.TimeoutExpired:
-            raise BuildFailed(f"build: it took longer than {limit_seconds:g} s (--build-limit)") from None
+            raise BuildFailed(f"build: timed out after {limit_seconds:g} s (--build-limit)") from None
         finally:
             with contextlib.suppress(OSError):
                 os.killpg(process.pid, signal.SIGKILL)
@@ -335,10 +337,10 @@ class Submission:
         if outcome.status != 0:
             is_cut_off = self.isolation.mode == "namespaces" and not network
             asked_for_it = is_cut_off and any(word in output.lower() for word in NETWORK_WORDS)
-            hint = "\n(The build had no network; --build-network gives it one.)" if asked_for_it else ""
+            hint = "\n(The build had no network access; --build-network allows it.)" if asked_for_it else ""
             unseen = scripts.unseen_program(output)
             if unseen is not None:
-                hint += f"\n({printable(unseen)} is closed to submissions; install it for all users, as in /usr/local.)"
+                hint += f"\n({printable(unseen)} is not readable by submissions; install it for all users.)"
             return f"build: {_ending(outcome.status)}\n{output.rstrip()}{hint}"
         return None
 
@@ -445,7 +447,7 @@ def _read_until_end(process: subprocess.Popen, limit_seconds: float | None, line
 
 def _ending(status: int | None) -> str:
     """How a build ended that did not end well."""
-    return f"exit status {status}" if status is None or status >= 0 else f"it was killed by signal {-status}"
+    return f"exit status {status}" if status is None or status >= 0 else f"killed by signal {-status}"
 
 
 def _tail(output: bytes) -> str:
@@ -501,7 +503,7 @@ def find_submission(folder: str) -> str:
     """The folder with the three scripts: the one given, or the only one in it, as archives often have it."""
     if not os.path.isdir(folder):
         raise UsageError(
-            f"{folder}: no such folder (--submission wants the one with build, process and stopall)"
+            f"{folder}: no such folder (a submission is a folder with build, process and stopall)"
         )
     if not _has_scripts(folder):
         inner = [

@@ -42,4 +42,4 @@ def _parse_toml(text: str) -> object:
 
 def _hint(text: str, line: int) -> str:
     found = look_alike(text.split("\n")[line - 1])
-    return f"; the line has {described(found)} where a plain character belongs" if found else ""
+    return f"; the line has {described(found)} instead of a plain ASCII character" if found else ""

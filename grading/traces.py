@@ -58,7 +58,7 @@ class Traces:
         page = self.page(test)
         os.makedirs(os.path.dirname(page), exist_ok=True)
         program = own_program.find(CHECKOUT)
-        problem: str | None = "no ovid was found to draw with (master/build makes one)"
+        problem: str | None = "the ovid program was not found (master/build builds it)"
         if program is not None:
             problem = _draw(program, traces, page, test)
             if problem is None:
@@ -66,7 +66,7 @@ class Traces:
         kept = page.removesuffix(".html")
         shutil.rmtree(kept, ignore_errors=True)
         shutil.copytree(traces, kept)
-        return f"trace: {problem}; to draw it: ovid trace html {kept} -o {page}"
+        return f"trace: {problem}; to render it: ovid trace html {kept} -o {page}"
 
 
 def mark_failure(path: str, line: int | None) -> None:
@@ -128,8 +128,8 @@ def _draw(program: str, traces: str, page: str, title: str) -> str | None:
             check=False,
         )
     except (OSError, subprocess.TimeoutExpired) as error:
-        return f"it cannot be drawn: {error}"
+        return f"rendering failed: {error}"
     if done.returncode != 0:
         said = done.stderr.decode("utf-8", "backslashreplace").strip().splitlines()
-        return f"it cannot be drawn: {said[-1] if said else f'exit status {done.returncode}'}"
+        return f"rendering failed: {said[-1] if said else f'exit status {done.returncode}'}"
     return None

@@ -144,13 +144,13 @@ def first_difference(one: str, other: str) -> int:
 def limit_text(limit: str, limits: Limits) -> str:
     """The sentence about a limit that ended a test."""
     return {
-        "time": f"it ran longer than its limit of {limits.seconds:g} s (--limit) and was ended",
-        "memory": f"it reached its limit of memory, {limits.memory_bytes // MIB} MiB for all its processes and files "
+        "time": f"killed after exceeding the time limit of {limits.seconds:g} s (--limit)",
+        "memory": f"reached the memory limit of {limits.memory_bytes // MIB} MiB for all processes and files "
         "(--memory-limit-mib)",
-        "processes": f"it reached its limit of {limits.processes} processes (--process-limit)",
-        "threads": f"it reached its limit of {limits.threads} processes and threads together (--process-limit)",
-        "disk": f"it filled its disk of {limits.disk_bytes // MIB} MiB (--disk-limit-mib)",
-        "output": f"it printed more than its limit of {limits.output_bytes // MIB} MiB (--output-limit-mib)",
+        "processes": f"reached the limit of {limits.processes} processes (--process-limit)",
+        "threads": f"reached the limit of {limits.threads} processes and threads together (--process-limit)",
+        "disk": f"reached the disk limit of {limits.disk_bytes // MIB} MiB (--disk-limit-mib)",
+        "output": f"exceeded the output limit of {limits.output_bytes // MIB} MiB (--output-limit-mib)",
     }[limit]
 
 
@@ -164,13 +164,13 @@ def cause(outcome: Outcome, record: Record, limits: Limits) -> str | None:
         return "the run was interrupted"
     if outcome.status is not None and outcome.status < 0:
         return (
-            f"master.py was killed by signal {-outcome.status} in the middle of the test: something that the "
-            "submission started kills processes that it did not start itself"
+            f"master.py was killed by signal {-outcome.status} in the middle of the test: the "
+            "submission kills processes that it did not start"
         )
     if outcome.status is None:
-        return "master.py vanished in the middle of the test"
+        return "master.py exited unexpectedly in the middle of the test"
     if outcome.status not in (0, 1) or not record.ended:
-        return f"master.py ended with status {outcome.status} before the end of the script"
+        return f"master.py exited with status {outcome.status} before the end of the script"
     return None
 
 
@@ -206,7 +206,7 @@ def explain(expected: str, came: str, record: Record, hide_expected: bool) -> li
         ]
         text += [] if hide_expected else [f"  expected: {cut(wanted_lines[place], 0)}"]
         is_last = place >= len(found_lines)
-        return [*text, f"  came:     {'(nothing: the output ends here)' if is_last else '(no answer)'}"]
+        return [*text, f"  actual:   {'(nothing: the output ends here)' if is_last else '(no answer)'}"]
     text = [_place(index, stripped, record)]
     want = wanted_lines[index] if index < len(wanted_lines) else None
     got = found_lines[index] if index < len(found_lines) else None
@@ -215,7 +215,7 @@ def explain(expected: str, came: str, record: Record, hide_expected: bool) -> li
         text.append(f"  expected: {'(no further line)' if want is None else cut(want, position)}")
         if got is None:
             text += _further(wanted_lines[index + 1 :])
-    text.append(f"  came:     {'(nothing: the output ends here)' if got is None else cut(got, position)}")
+    text.append(f"  actual:   {'(nothing: the output ends here)' if got is None else cut(got, position)}")
     if want is None:
         text += _further(found_lines[index + 1 :])
     elif got is not None:
@@ -226,7 +226,7 @@ def explain(expected: str, came: str, record: Record, hide_expected: bool) -> li
         text += is_space
     if FRAMED_ANSWER.match(got or ""):
         text.append(
-            "  the answer begins with its length, as in the lab's 2018 edition; --reply-framing length expects that"
+            "  the answer begins with its length, as in the lab's 2018 edition; use --reply-framing length"
         )
     return text
 
@@ -238,7 +238,7 @@ def explain_rule(found: Difference, came: str, record: Record, hide_expected: bo
     if not hide_expected:
         text.append(f"  expected: {'(no further line)' if found.wanted is None else printable(found.wanted)}")
     text.append(
-        f"  came:     {'(nothing: the output ends here)' if found.came is None else cut(found.came, 0)}"
+        f"  actual:   {'(nothing: the output ends here)' if found.came is None else cut(found.came, 0)}"
     )
     if found.reason and not hide_expected:
         text.append(f"  {printable(found.reason)}")
@@ -258,13 +258,13 @@ def _difference_of_lists(want: str, got: str, record: Record) -> list[str]:
             for part in list(extra)[:NAMES_MAX]:
                 if PART_MIN <= len(part) < len(whole) and whole.startswith(part):
                     return [
-                        f"  a message was cut off: {len(part)} of its {len(whole)} characters came "
-                        "(one read may bring half a line, or several lines)"
+                        f"  a message was cut off: {len(part)} of its {len(whole)} characters arrived "
+                        "(one read may return half a line, or several lines)"
                     ]
-        both = (("missing", missing), ("too much", extra))
+        both = (("missing", missing), ("unexpected", extra))
         return [f"  {what}: {_names(items)}" for what, items in both if "".join(items)]
     early, late = next(pair for pair in zip(found_items, wanted_items) if pair[0] != pair[1])
-    text = f"  nothing is missing, but `{cut(early, 0)}` stands before `{cut(late, 0)}`"
+    text = f"  nothing is missing, but `{cut(early, 0)}` appears before `{cut(late, 0)}`"
     first, second = record.broadcast_of(late), record.broadcast_of(early)
     if first is not None and second is not None:
         who = f"server {first[0]}" if first[0] != second[0] else f"the same server, {first[0]},"
@@ -303,9 +303,7 @@ def _place(index: int, stripped: int, record: Record) -> str:
 
 def _space_only(wanted: str, found: str) -> list[str]:
     if wanted.replace("\r\n", "\n") == found.replace("\r\n", "\n"):
-        return [
-            "  the line ends are the only difference (carriage return and line feed, against line feed alone)"
-        ]
+        return ["  line endings are the only difference (CRLF instead of LF, or the reverse)"]
     if "".join(wanted.split()) == "".join(found.split()):
         return ["  white space is the only difference"]
     return []
@@ -341,6 +339,6 @@ def logs(outcome: Outcome) -> list[str]:
             break
     if any(PYTHON_2.search(line) for line in text):
         text.append(
-            "Python 3 says this of programs for Python 2, which need a `python` of version 2 first on the PATH"
+            "this looks like Python 2 code run by Python 3; put a `python` of version 2 first on the PATH"
         )
     return text

@@ -88,9 +88,9 @@ class Connection:
             return ""
         came = decode(bytes(self._unread))
         more = len(came) - SHOWN_CHARACTERS_MAX
-        what = "is not whole" if self._framing == LENGTH else "has no line end"
+        what = "is shorter than its length prefix" if self._framing == LENGTH else "does not end in a newline"
         shown = printable(came[:SHOWN_CHARACTERS_MAX]) + (f" [{more} more characters]" if more > 0 else "")
-        return f"\n    what came {what}: {shown}"
+        return f"\n    the data received {what}: {shown}"
 
     def has_unsent(self) -> bool:
         return bool(self._unsent)

@@ -17,8 +17,8 @@ COMMANDS = {
     MERGE: ("merge <from> <to>", "collect writes and deliver them together"),
     HEAL: ("heal", "end all partitions, delays, splits and merges"),
     RESET: ("reset <ids> <ids>", "reset the open connections between the servers"),
-    PAUSE: ("pause <id>", "stop all processes of a server"),
-    RESUME: ("resume <id>", "let them continue"),
+    PAUSE: ("pause <id>", "freeze a server (SIGSTOP)"),
+    RESUME: ("resume <id>", "resume a paused server (SIGCONT)"),
 }
 ALL_PORTS = ((1, 65535),)
 DELAY_MS_MAX = 3_600_000
@@ -66,7 +66,7 @@ def parse(words: list[str]) -> Fault:
     form = COMMANDS[kind][0]
     is_complete = len(arguments) >= 2 if kind == PARTITION else len(words) == len(form.split())
     if not is_complete:
-        raise FaultError(f"the form is `{form}`")
+        raise FaultError(f"expected `{form}`")
     if kind in (PAUSE, RESUME) and not ID.fullmatch(arguments[0]):
         raise FaultError(f"`{kind}` takes the id of one server")
     delay_ms = _milliseconds(arguments.pop()) if kind == DELAY else 0.0
@@ -93,5 +93,5 @@ def _milliseconds(word: str) -> float:
     except ValueError:
         value = math.nan
     if not 0 <= value <= DELAY_MS_MAX:
-        raise FaultError(f"a delay is 0 to {DELAY_MS_MAX} milliseconds, not {word!r}")
+        raise FaultError(f"the delay must be 0 to {DELAY_MS_MAX} milliseconds, not {word!r}")
     return value

@@ -173,7 +173,7 @@ class Grid:
         """Starts the process of a server; None when that cannot be done, which is told."""
         host = self.network.host_for_start(server_id, port)
         if not host.call(lambda: wait_for_free_port(port, PORT_FREE_SECONDS)):
-            text = f"port {port} is in use by another process, so it cannot be started"
+            text = f"port {port} is in use by another process, so the server cannot be started"
             self.out.problem(report.NO_START, text, server_id)
             return None
         launcher = launcher or self.launcher
@@ -233,7 +233,7 @@ class Grid:
 
     def survived(self, server: Server) -> None:
         """Reports that a server has ignored the command to crash."""
-        text = f"it was told to crash and is still alive {SURVIVAL_SECONDS:g} s later"
+        text = f"was told to crash but is still alive {SURVIVAL_SECONDS:g} s later"
         self.out.problem(report.SURVIVED, text, server.id)
 
     def _kill(self, server: Server) -> None:
@@ -260,13 +260,13 @@ class Grid:
             self._selector.unregister(connection.sock)
             if not _wait_for_end(connection, DIAGNOSIS_SECONDS):
                 assert self.lab is not None
-                self.out.note("it has left its process group, so it is sent the command `crash`", server.id)
+                self.out.note("left its process group and cannot be killed; sending it `crash`", server.id)
                 connection.send(self.lab.crash_line)
                 if self.network.has_relay:
                     if not _wait_for_end(connection, SURVIVAL_SECONDS):
                         self.survived(server)
                 elif not _wait_for_end(connection, CRASH_SECONDS):
-                    self.out.note("it still runs: nothing here can end it but stopall", server.id)
+                    self.out.note("still running; only stopall can stop it", server.id)
             connection.close()
         server.connection = None
         self.end(server)
@@ -314,7 +314,7 @@ class Grid:
         for line in connection.rubbish:
             self.on_line(server, line)
         for question in connection.late:
-            self.out.note(f"its answer to line {question.line} came too late", server.id)
+            self.out.note(f"the answer to line {question.line} arrived too late", server.id)
         connection.rubbish.clear()
         connection.late.clear()
         if connection.closed:
@@ -327,7 +327,9 @@ class Grid:
 
     def _complain(self, server: Server, line: bytes) -> None:
         self.out.message(f"Invalid Response: {decode(line)}")
-        self.out.problem(report.BAD_ANSWER, "this line answers nothing that it was asked", server.id)
+        self.out.problem(
+            report.BAD_ANSWER, "sent a line that is not the answer to any pending command", server.id
+        )
 
     def _watch(self, connection: Connection) -> None:
         if connection.closed:
@@ -343,15 +345,15 @@ class Grid:
         while server.process.is_running() and time.monotonic() < ends_at:
             time.sleep(0.005)
         if server.process.is_running():
-            server.lost = (report.CLOSED, "it has closed its connection")
+            server.lost = (report.CLOSED, "closed its connection to the master")
         else:
             status = server.process.status()
             server.lost = (
                 report.DIED,
-                f"it has died ({status})" if server.process.failed() else "it has died",
+                f"process died ({status})" if server.process.failed() else "process died",
             )
             if status == "exit status 0":
-                server.lost = (report.DIED, "it has ended by itself")
+                server.lost = (report.DIED, "process exited on its own")
         kind, words = server.lost
         if not server.may_end:
             self.out.problem(kind, words + server.process.last_errors(), server.id)
@@ -360,7 +362,7 @@ class Grid:
         if not server.process.drain_errors():
             self._forget_errors(server.process)
         for words in server.process.take_refusals():
-            self.out.problem(report.REFUSED, f"it has refused a broadcast\n    | {words}", server.id)
+            self.out.problem(report.REFUSED, f"refused a broadcast\n    | {words}", server.id)
 
     def _forget_errors(self, process: ServerProcess) -> None:
         if process.error_pipe >= 0 and process.error_pipe in self._selector.get_map():

@@ -280,7 +280,7 @@ def stop_all(kinds: list[str], dry_run: bool) -> int:
     for each in found:
         name = f"{each.kind} {each.pgid}: {each.command}"
         if each.pgid == own_group:
-            print(f"left alone {name} (it runs this command)", flush=True)
+            print(f"left alone {name} (it is running this command)", flush=True)
         elif dry_run:
             print(f"would end {name}", flush=True)
         elif stop(each):
@@ -296,11 +296,14 @@ def main(words: list[str]) -> int:
         prog="groups.py", description="Recorded process groups of this checkout."
     )
     commands = parser.add_subparsers(dest="command", required=True)
-    for name, text in (("list", "show the groups that run"), ("stop", "end the groups that run")):
+    for name, text in (
+        ("list", "list the running process groups"),
+        ("stop", "kill the running process groups"),
+    ):
         one = commands.add_parser(name, help=text)
         one.add_argument("--kind", action="append", choices=KINDS, help="only this kind; may be repeated")
         if name == "stop":
-            one.add_argument("--dry-run", action="store_true", help="only say what would be ended")
+            one.add_argument("--dry-run", action="store_true", help="only list what would be killed")
     one = commands.add_parser("record", help="write a record")
     one.add_argument("kind", choices=KINDS)
     one.add_argument("pgid", type=int)

@@ -92,8 +92,8 @@ class Session:
         rows += [
             *faults.COMMANDS.values(),
             (f"{SLEEP} <milliseconds>", "wait"),
-            (EXIT, "end all servers and the session"),
-            (HELP, "show this"),
+            (EXIT, "stop all servers and exit"),
+            (HELP, "show this help"),
         ]
         width = max(len(usage) for usage, _ in rows)
         for usage, text in rows:

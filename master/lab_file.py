@@ -151,7 +151,7 @@ class _Reader:
         try:
             value = json.loads(self._text, object_pairs_hook=_without_repeats)
         except json.JSONDecodeError as error:
-            raise LabMistake(f"{self._path}:{error.lineno}: this is no JSON: {error.msg}") from error
+            raise LabMistake(f"{self._path}:{error.lineno}: invalid JSON: {error.msg}") from error
         except ValueError as error:
             raise LabMistake(f"{self._path}: {error}") from error
         table = self._table(value, ())
@@ -190,19 +190,18 @@ class _Reader:
     def _verb(self, name: str, value: object, answers: dict[str, str], has_ids: bool) -> LabVerb:
         place = ("verbs", name)
         if not NAME.fullmatch(name):
-            self._fail(place, "a verb is one word of letters and digits")
+            self._fail(place, "a verb must be one word of letters and digits")
         entry = self._table(value, place)
         does = self._choice(entry.pop("does", SEND), DOES, (*place, "does"))
         arguments = self._words(entry.pop("arguments", []), (*place, "arguments"))
         for argument in arguments:
             if not ARGUMENT.fullmatch(argument):
                 self._fail(
-                    (*place, "arguments"), f"{argument!r} is none: write `song`, `[song]` or `[ids...]`"
+                    (*place, "arguments"),
+                    f"invalid argument {argument!r}: write `song`, `[song]` or `[ids...]`",
                 )
             if not argument.isalnum() and argument != arguments[-1]:
-                self._fail(
-                    (*place, "arguments"), f"{argument} may be missing or several: it has to be the last one"
-                )
+                self._fail((*place, "arguments"), f"{argument} is optional or repeated, so it must come last")
         verb = LabVerb(
             name,
             does,
@@ -225,13 +224,13 @@ class _Reader:
                 self._fail((*place, "run"), f'only a verb with "does": "{START}" runs a program')
             return ""
         if PORT not in arguments:
-            self._fail(place, f"a start needs an argument `{PORT}`, to which the master connects")
+            self._fail(place, f"a start verb needs an argument `{PORT}`, to which the master connects")
         command = self._text_of(value if value is not None else "", (*place, "run"))
         if not command.split():
-            self._fail(place, 'a start needs "run", such as "./process {id} {port}"')
+            self._fail(place, 'a start verb needs "run", such as "./process {id} {port}"')
         for found in PLACEHOLDER.findall(command):
             if found != ID and found not in arguments:
-                self._fail((*place, "run"), f"{{{found}}} is no argument of this verb")
+                self._fail((*place, "run"), f"{{{found}}} is not an argument of this verb")
         return command
 
     def _to(
@@ -239,13 +238,15 @@ class _Reader:
     ) -> str:
         if has_ids or does in (START, AWAIT):
             if value is not None:
-                self._fail((*place, "to"), "the line goes to the id that it begins with")
+                self._fail((*place, "to"), "not allowed when script lines begin with a server id")
             return BY_ID
         if value is None:
-            self._fail(place, f'lines have no ids, so it needs "to": {_either(TARGETS)}')
+            self._fail(place, f'script lines have no ids, so this verb needs "to": {_either(TARGETS)}')
         to = self._choice(value, TARGETS, (*place, "to"))
         if to == NTH and not arguments:
-            self._fail((*place, "to"), "it needs an argument: the place in the chain, 0 for the head")
+            self._fail(
+                (*place, "to"), "the verb needs an argument: the position in the chain, 0 for the head"
+            )
         return to
 
     def _answer(
@@ -253,10 +254,10 @@ class _Reader:
     ) -> str | None:
         if value is None:
             if does == AWAIT:
-                self._fail(place, 'it needs "answer": the word of the answer that it waits for')
+                self._fail(place, 'missing "answer": the first word of the answer to wait for')
             return None
         if does not in (SEND, AWAIT):
-            self._fail((*place, "answer"), f"a verb that does {does!r} has none")
+            self._fail((*place, "answer"), f"a verb that does {does!r} cannot have an answer")
         return self._choice(value, tuple(answers), (*place, "answer"))
 
     def _crash_at(self, value: object, verbs: dict[str, LabVerb]) -> tuple[str, ...]:
@@ -272,7 +273,9 @@ class _Reader:
             return bool(1 <= pair[0] <= pair[1] <= faults.ALL_PORTS[0][1])
 
         if not isinstance(value, list) or not value or not all(map(is_range, value)):
-            self._fail(("ports",), f"this must be ranges of ports: [[20000, 29999]], not {_shown(value)}")
+            self._fail(
+                ("ports",), f"must be a list of port ranges such as [[20000, 29999]], not {_shown(value)}"
+            )
         return tuple((low, high) for low, high in value)
 
     def _fault_model(self, table: dict[str, object]) -> faults.FaultModel:
@@ -288,14 +291,14 @@ class _Reader:
         given = self._numbers(value, ("seconds",))
         for name in given:
             if name not in known:
-                self._fail(("seconds", name), f"there is no such time, but {_either(tuple(known))}")
+                self._fail(("seconds", name), f"unknown waiting time; expected {_either(tuple(known))}")
         return Seconds(**given)
 
     # The kinds of values
 
     def _table(self, value: object, place: tuple[str, ...]) -> dict[str, object]:
         if not isinstance(value, dict):
-            self._fail(place, "this must be an object: {...}")
+            self._fail(place, "must be an object: {...}")
         return dict(value)
 
     def _numbers(self, value: object, place: tuple[str, ...]) -> dict[str, float]:
@@ -303,32 +306,32 @@ class _Reader:
 
     def _number(self, value: object, place: tuple[str, ...]) -> float:
         if isinstance(value, bool) or not isinstance(value, (int, float)) or not 0 <= value < math.inf:
-            self._fail(place, f"this must be a number, zero or more, not {_shown(value)}")
+            self._fail(place, f"must be a number, zero or more, not {_shown(value)}")
         return float(value)
 
     def _flag(self, value: object, place: tuple[str, ...]) -> bool:
         if not isinstance(value, bool):
-            self._fail(place, f"this must be true or false, not {_shown(value)}")
+            self._fail(place, f"must be true or false, not {_shown(value)}")
         return value
 
     def _text_of(self, value: object, place: tuple[str, ...]) -> str:
         if not isinstance(value, str):
-            self._fail(place, f"this must be a text, not {_shown(value)}")
+            self._fail(place, f"must be a string, not {_shown(value)}")
         return value
 
     def _words(self, value: object, place: tuple[str, ...]) -> tuple[str, ...]:
         if not isinstance(value, list) or not all(isinstance(each, str) for each in value):
-            self._fail(place, f'this must be a list of words: ["a", "b"], not {_shown(value)}')
+            self._fail(place, f'must be a list of strings such as ["a", "b"], not {_shown(value)}')
         return tuple(value)
 
     def _choice(self, value: object, choices: tuple[str, ...], place: tuple[str, ...]) -> str:
         if value not in choices:
-            self._fail(place, f"there is no {_shown(value)} here, but {_either(choices)}")
+            self._fail(place, f"unknown value {_shown(value)}; expected {_either(choices)}")
         return str(value)
 
     def _no_more(self, rest: dict[str, object], place: tuple[str, ...]) -> None:
         for name in rest:
-            self._fail((*place, name), "there is no such entry")
+            self._fail((*place, name), "unknown key")
 
     def _fail(self, place: tuple[str, ...], reason: str) -> NoReturn:
         where = f"{self._path}:{_line_of(self._text, place)}"
@@ -339,7 +342,7 @@ def _without_repeats(pairs: list[tuple[str, object]]) -> dict[str, object]:
     found: dict[str, object] = {}
     for name, value in pairs:
         if name in found:
-            raise ValueError(f"{name!r} stands twice in one object")
+            raise ValueError(f"{name!r} appears twice in one object")
         found[name] = value
     return found
 

@@ -57,25 +57,23 @@ def parse(number: int, line: bytes, lab: LabFile) -> LabCommand:
     server = LEADER_ID
     if lab.has_ids:
         if len(words) < 2:
-            raise Mistake(invalid, "a line is `<id> <verb> ...`, `sleep <milliseconds>` or `exit`")
+            raise Mistake(invalid, "expected `<id> <verb> ...`, `sleep <milliseconds>` or `exit`")
         if not ID.fullmatch(words[0]):
-            raise Mistake(
-                f"Invalid pid: {words[0]}", "a line begins with the id of a server, `sleep` or `exit`"
-            )
+            raise Mistake(f"Invalid pid: {words[0]}", "a line must begin with a server id, `sleep` or `exit`")
         server = int(words.pop(0))
         text_to_send = text.split(None, 1)[1]
     else:
         text_to_send = text
     verb = lab.verbs.get(words[0])
     if verb is None:
-        raise Mistake(invalid, f"unknown verb {words[0]!r}; there are {', '.join(lab.verbs)}")
+        raise Mistake(invalid, f"unknown verb {words[0]!r}; the verbs are {', '.join(lab.verbs)}")
     arguments = tuple(words[1:])
     least, most = verb.sizes()
     if not least <= len(arguments) <= most:
-        raise Mistake(invalid, f"the form is `{lab.usage(verb)}`")
+        raise Mistake(invalid, f"expected `{lab.usage(verb)}`")
     if verb.to == lab_file.NTH:
         if not NUMBER.fullmatch(arguments[-1]):
-            raise Mistake(invalid, f"{arguments[-1]!r} is no place in the chain, such as 0 for the head")
+            raise Mistake(invalid, f"{arguments[-1]!r} is not a position in the chain (0 is the head)")
         text_to_send = " ".join(words[:-1])
     command = LabCommand(number, text, verb.name, server, verb, arguments, encode(text_to_send))
     if verb.does == lab_file.START:
@@ -96,12 +94,12 @@ def _check_start(command: LabCommand, verb: LabVerb, lab: LabFile) -> None:
     values = command.values(verb)
     port = values[lab_file.PORT]
     if not NUMBER.fullmatch(port) or not 1 <= int(port) <= PORT_MAX:
-        raise Mistake(f"Invalid port: {port}", f"a port is from 1 to {PORT_MAX}")
+        raise Mistake(f"Invalid port: {port}", f"the port must be from 1 to {PORT_MAX}")
     if lab.has_ids and command.server == LEADER_ID:
-        raise Mistake(f"Invalid pid: {command.server}", "a server is started by its id")
+        raise Mistake(f"Invalid pid: {command.server}", "starting a server requires its id")
     count = values.get(lab_file.COUNT)
     if count is not None and (not NUMBER.fullmatch(count) or command.server >= int(count)):
-        raise Mistake(invalid, f"ids of {count} servers are 0 to one less", command.server)
+        raise Mistake(invalid, f"with {count} servers, the id must be less than {count}", command.server)
 
 
 def read_through(data: bytes, lab: LabFile) -> Iterator[tuple[int, LabCommand | Mistake]]:

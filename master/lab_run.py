@@ -144,9 +144,7 @@ class LabRun:
             assert verb.answer is not None
             key = (verb.answer, command.words[0])
             if key not in self._messages:
-                raise Mistake(
-                    f"Invalid command: {command.text}", f"no line before has sent {command.words[0]}"
-                )
+                raise Mistake(f"Invalid command: {command.text}", f"no earlier line sent {command.words[0]}")
             if key not in self._acknowledged:
                 self._awaited[key] = command.server
             return True
@@ -254,10 +252,10 @@ class LabRun:
         earlier = self.grid.servers.get(server_id)
         if earlier is not None and server_id in self.living and not (earlier.lost or earlier.may_end):
             if self._conflict:
-                text = f"it is still running, because {self._conflict}, so a crash hit the wrong one"
+                text = f"still running: {self._conflict}, so the crash went to the wrong one"
                 self.out.problem(report.BAD_ANSWER, f"{text}; the script ends here", server_id)
                 return False
-            reason = f"server {server_id} was started already; crash it first"
+            reason = f"server {server_id} is already running; crash it first"
             raise Mistake(f"Invalid command: {command.text}", reason, server_id)
         if server_id in self._started:
             self._clear(server_id)
@@ -288,7 +286,7 @@ class LabRun:
         """Before a restart: the server of before has ended, or is ended now."""
         earlier = self.grid.servers.get(server_id)
         if earlier is not None and not self.grid.wait(lambda: bool(earlier.lost), self.seconds.restart):
-            self.out.note("it still runs when it is to be started again, so it is ended now", server_id)
+            self.out.note("still running at its restart; killing the old process", server_id)
         if not self.is_quick:
             self.grid.sleep(self.seconds.restart)
         if earlier is not None:
@@ -301,8 +299,8 @@ class LabRun:
         if connects(self.grid, server, ends_at):
             return True
         status = server.process.status()
-        text = f"nothing listens on port {server.port} {self.seconds.start:g} s after the start"
-        text += f"; its process has ended ({status})" if status else ""
+        text = f"nothing is listening on port {server.port} {self.seconds.start:g} s after the start"
+        text += f"; its process exited ({status})" if status else ""
         server.lost = (report.NO_START, text)
         self.out.problem(report.NO_START, text + server.process.last_errors(), server.id)
         self.grid.end(server)
@@ -318,10 +316,10 @@ class LabRun:
                 self._expect_exit(server)
             elif not self.grid.wait(lambda: server.lost is not None, CRASH_SECONDS):
                 self.out.note(
-                    f"it still runs {CRASH_SECONDS:g} s after `{command.word}`, so it is killed", server.id
+                    f"still running {CRASH_SECONDS:g} s after `{command.word}`; killing it", server.id
                 )
         self.grid.end(server)
-        server.lost = server.lost or (report.DIED, "it has been crashed")
+        server.lost = server.lost or (report.DIED, "crashed by the script")
 
     def _expect_exit(self, server: Server) -> None:
         """A server has exited when its connection to the master and all its ports are closed."""
@@ -344,7 +342,7 @@ class LabRun:
             place = {lab_file.HEAD: 0, lab_file.TAIL: -1}.get(verb.to)
             place = int(command.words[-1]) if place is None else place
             if place >= len(chain) or not chain:
-                raise Mistake(f"Invalid command: {command.text}", f"only {len(chain)} servers live")
+                raise Mistake(f"Invalid command: {command.text}", f"only {len(chain)} servers are running")
             return self.grid.servers[chain[place]]
         if command.server != LEADER_ID:
             if command.server not in self.grid.servers:
@@ -352,8 +350,8 @@ class LabRun:
                 raise Mistake(f"Invalid pid: {command.server}", reason, command.server)
             return self.grid.servers[command.server]
         if not self._await(lambda: self.leader in self.living, self.seconds.answer):
-            last = "nobody was started" if self.leader is None else f"server {self.leader} has crashed"
-            self._give_up(f"{last}, and no server says {self._waited()} that it leads now")
+            last = "no server was started" if self.leader is None else f"server {self.leader} has crashed"
+            self._give_up(f"{last}, and no server announced itself as coordinator {self._waited()}")
             return None
         assert self.leader is not None
         return self.grid.servers[self.leader]
@@ -386,7 +384,9 @@ class LabRun:
         what = self.lab.answers.get(word)
         if what is None:
             self.out.message(f"Invalid Response: {text}")
-            self.out.problem(report.BAD_ANSWER, "no answer of this lab begins so", server.id)
+            self.out.problem(
+                report.BAD_ANSWER, "this line does not begin with any of the lab's answer words", server.id
+            )
             return
         if what == lab_file.LEADER:
             if rest.strip().isdigit():

@@ -79,14 +79,14 @@ CHATROOM = Lab(
     name="chatroom",
     verbs=_table(
         Verb("start", START, "start server <id> of <n>; it listens for the master on <port>", ("n", "port")),
-        Verb("get", SEND, "print the messages that the server has", answer=re.compile(rb"messages(?: .*)?")),
+        Verb("get", SEND, "print the server's message log", answer=re.compile(rb"messages(?: .*)?")),
         Verb(
             "alive",
             SEND,
-            "print the ids that the server believes alive",
+            "print the ids of the servers that it considers alive",
             answer=re.compile(rb"alive(?: .*)?"),
         ),
-        Verb("broadcast", SEND, "have the server send a message to all", ("message...",)),
+        Verb("broadcast", SEND, "broadcast a message from this server", ("message...",)),
         Verb("crash", CRASH, "kill the server"),
     ),
     alive_verb="alive",
@@ -123,7 +123,7 @@ def folder_of(name: str) -> Path | None:
     if Path(name).is_dir():
         raise LabMistake(f"the folder {name} has no {lab_file.FILE}")
     raise LabMistake(
-        f"there is no lab {name!r}: name a folder with a {lab_file.FILE}, or {', '.join(names())}"
+        f"unknown lab {name!r}: use a folder with a {lab_file.FILE}, or one of {', '.join(names())}"
     )
 
 

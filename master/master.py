@@ -32,7 +32,7 @@ import network
 import own_program
 import report
 import survey
-from calling import called_as
+from calling import called_as, quiet_on_closed_pipe
 from connection import LENGTH, NEWLINE
 from grid import Interrupted, LimitReached
 from lab_file import LabFile, LabMistake
@@ -80,7 +80,7 @@ def main(words: list[str]) -> int:
         if interactive:
             status = STATUS_OK  # What went wrong was said; it is no outcome of the session.
     except Interrupted as interrupted:
-        out.note(f"ended by {signal.Signals(interrupted.number).name}; the servers are ended too")
+        out.note(f"interrupted by {signal.Signals(interrupted.number).name}; stopping the servers")
         status = 128 + interrupted.number
     except OutputLost as lost:
         if lost.reason:
@@ -126,7 +126,7 @@ def guarded(run: Run | LabRun, body: Callable[[], None]) -> int:
         if run.end_of_time:
             out.message(run.end_of_time)
         out.problem(
-            report.LIMIT, "the limit of the whole run was reached; the rest of the script was not carried out"
+            report.LIMIT, "the run reached its time limit (--limit); the rest of the script was skipped"
         )
     except RelayError as error:
         out.problem(report.NO_RELAY, f"the relay failed: {error}")
@@ -210,34 +210,46 @@ def dry_run(options: argparse.Namespace, lab: Lab | LabFile, whole: bytes | None
 def parse_options(words: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog=PROGRAM,
-        description="Drives a grid of servers with a script and prints what they answer.",
-        epilog="Exit status: 0 no problem, 1 a problem (it is explained on standard error), 2 usage, "
-        "128 and the signal's number when a signal ended the run.",
+        description="Starts a lab's servers, sends them the commands of a script, and prints their answers.",
+        epilog="Exit status: 0 success, 1 a problem (explained on standard error), 2 usage error, "
+        "128 + n interrupted by signal n.",
     )
     parser.add_argument(
-        "script", nargs="?", metavar="SCRIPT", help="a file, or - for standard input (default)"
+        "script", nargs="?", metavar="SCRIPT", help="the script file, or - for standard input (default)"
     )
     parser.add_argument(
-        "--process", default="./process", metavar="CMD", help="starts a server: CMD <id> <n> <port>"
+        "--process",
+        default="./process",
+        metavar="CMD",
+        help="start each server with CMD <id> <n> <port> (default: ./process)",
     )
-    parser.add_argument("--stopall", default="./stopall", metavar="CMD", help="called at the end")
-    parser.add_argument("--directory", metavar="DIR", help="where CMD is run and looked up")
+    parser.add_argument(
+        "--stopall", default="./stopall", metavar="CMD", help="run CMD after the script (default: ./stopall)"
+    )
+    parser.add_argument(
+        "--directory", metavar="DIR", help="the submission's folder, where --process and --stopall run"
+    )
     parser.add_argument(
         "--lab",
         default=labs.CHATROOM.name,
-        help=f"whose verbs to use: {', '.join(labs.names())}, or a folder with a lab.json",
+        help=f"the lab whose commands the script uses: {', '.join(labs.names())}, or a folder with a lab.json",
     )
     parser.add_argument(
         "--pace",
         default=READY_PACE,
         choices=(READY_PACE, LAB_PACE),
-        help="after a start or crash wait until the grid is ready (default), or as long as the lab allows",
+        help="after a start or crash, wait until the servers are ready (default) or for the lab's full deadline",
     )
     parser.add_argument(
-        "--reply-framing", choices=(NEWLINE, LENGTH), help="how answers are cut (the lab says it)"
+        "--reply-framing",
+        choices=(NEWLINE, LENGTH),
+        help="answers end in a newline or have a length prefix (default: set by the lab)",
     )
     parser.add_argument(
-        "--limit", type=positive, metavar="SECONDS", help="of the whole run (120; by hand none)"
+        "--limit",
+        type=positive,
+        metavar="SECONDS",
+        help="time limit for the whole run (default: 120; none when interactive)",
     )
     parser.add_argument(
         "--isolate",
@@ -249,23 +261,25 @@ def parse_options(words: list[str]) -> argparse.Namespace:
     parser.add_argument(
         "--server-folders",
         metavar="DIR",
-        help="keep the files of servers that have their own folders: DIR/<id>",
+        help="keep each isolated server's files in DIR/<id>",
     )
     parser.add_argument("--debug", action="store_true", help="show what servers and stopall print")
     parser.add_argument(
-        "--server-output", metavar="DIR", help="keep what servers print: server-<id>-<start>.out, .err"
+        "--server-output",
+        metavar="DIR",
+        help="save the servers' output as DIR/server-<id>-<start>.out and .err",
     )
     parser.add_argument(
         "--trace",
         metavar="DIR",
-        help="record the run there, with the messages between the servers; `ovid trace html DIR` draws it",
+        help="record a trace of the messages between servers in DIR; view it with `ovid trace html DIR`",
     )
-    parser.add_argument("--record", metavar="FILE", help="write what happens as lines of JSON")
+    parser.add_argument("--record", metavar="FILE", help="write the run's events to FILE as JSON Lines")
     parser.add_argument(
         "--history", action="store_true", help="with --record: add times and all lines to and from servers"
     )
     parser.add_argument(
-        "--dry-run", action="store_true", help="only check the script, and show every mistake"
+        "--dry-run", action="store_true", help="check the script for errors without starting servers"
     )
     return parser.parse_args(words)
 
@@ -279,7 +293,7 @@ def own_servers(options: argparse.Namespace, lab: Lab | LabFile) -> Path:
     if folder is None:
         return Path(__file__).resolve().parent
     if not (folder / "solution").is_dir():
-        usage(f"the lab {folder} has no solution/, so name the folder of a submission by --directory")
+        usage(f"the lab {folder} has no solution/; pass a submission's folder with --directory")
     # A copy, since servers write their logs where they are started. They must not find those of another run.
     copy = tempfile.mkdtemp(prefix="ovid-lab-")
     atexit.register(shutil.rmtree, copy, ignore_errors=True)
@@ -292,7 +306,7 @@ def make_settings(
     """`script` is as much of it as is known; None on a terminal."""
     directory = Path(options.directory or own_servers(options, lab)).absolute()
     if not directory.is_dir():
-        usage(f"there is no directory {directory}")
+        usage(f"no such directory: {directory}")
     output = made_directory(options.server_output) if options.server_output else None
     if isinstance(lab, LabFile):
         own_program.offer()
@@ -301,19 +315,19 @@ def make_settings(
         launcher.command(options.process)
         launcher.command(options.stopall)
     except ValueError as error:
-        usage(f"--process or --stopall is no command: {error}")
+        usage(f"--process or --stopall is not a valid command: {error}")
     limit = options.limit or (None if script is None else LIMIT_SECONDS)
     framing = options.reply_framing or (lab.framing if isinstance(lab, LabFile) else NEWLINE)
     level, obstacle = isolation_level(options, lab, script)
     if obstacle and options.trace:
-        out.note(f"the trace will not show what the relay sees: {obstacle}")
+        out.note(f"the trace will not show messages between servers: {obstacle}")
     homes = made_directory(options.server_folders).resolve() if options.server_folders else None
     if homes is not None and any(homes.iterdir()):
         usage(f"{homes} is not empty; --server-folders needs a new or empty directory")
     try:
         servers = Network(directory, out, level, lab.ports, obstacle, homes)
     except RelayError as error:
-        out.problem(report.NO_RELAY, f"--isolate {level}: namespaces do not work here ({error})")
+        out.problem(report.NO_RELAY, f"--isolate {level}: namespaces are unavailable ({error})")
         sys.exit(STATUS_USAGE)
     return Settings(launcher, servers, options.pace, framing, limit)
 
@@ -351,7 +365,7 @@ def made_directory(path: str) -> Path:
     try:
         directory.mkdir(parents=True, exist_ok=True)
     except OSError as error:
-        usage(f"cannot make the directory {directory}: {error.strerror}")
+        usage(f"cannot create the directory {directory}: {error.strerror}")
     return directory
 
 
@@ -367,7 +381,7 @@ def open_report(options: argparse.Namespace, traces: Path | None) -> Report:
 def positive(text: str) -> float:
     value = float(text)
     if not 0 < value < math.inf:
-        raise argparse.ArgumentTypeError("more than 0 is needed")
+        raise argparse.ArgumentTypeError("must be greater than 0")
     return value
 
 
@@ -378,4 +392,4 @@ def usage(text: str) -> None:
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    sys.exit(quiet_on_closed_pipe(lambda: main(sys.argv[1:])))

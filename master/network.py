@@ -133,7 +133,7 @@ class Network:
             self._out.event("traffic", links=summary["links"])
             ranges = ", ".join(f"{low} to {high}" for low, high in self._ports)
             for port, server in [each for each in summary["ports"] if each[0] not in self._master_ports][:1]:
-                text = f"it listened on port {port}, but other servers can only reach ports {ranges}"
+                text = f"listened on port {port}, but other servers can only reach ports {ranges}"
                 self._out.problem(report.BAD_PORT, text, server)
             if summary["overload"]:
                 text = f"the servers left {summary['overload']} connections open, so the relay reset further ones"
@@ -214,7 +214,7 @@ def obstacle(level: str) -> str:
     with os.fdopen(reader, "rb") as pipe:
         reason = pipe.read().decode()
     os.waitpid(pid, 0)
-    return reason and f"namespaces do not work here ({reason})"
+    return reason and f"namespaces are unavailable ({reason})"
 
 
 def _fork_relay(ports: tuple[tuple[int, int], ...], capture: Capture | None) -> tuple[socket.socket, int]:

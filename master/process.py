@@ -43,7 +43,7 @@ class Launcher:
         """The words of a command; the first is looked up in the directory unless it is absolute."""
         words = shlex.split(text)
         if not words:
-            raise ValueError("an empty command")
+            raise ValueError("the command is empty")
         there = self.directory / words[0]
         if "/" in words[0] or (there.is_file() and os.access(there, os.X_OK)):
             words[0] = str(there)
@@ -232,7 +232,7 @@ def run_stopall(launcher: Launcher) -> str | None:
         return None
     os.killpg(stopall.pid, signal.SIGKILL)
     stopall.wait()
-    return f"{launcher.stopall} did not end within {STOPALL_SECONDS:g} s and was killed"
+    return f"{launcher.stopall} did not exit within {STOPALL_SECONDS:g} s and was killed"
 
 
 def _launch(launcher: Launcher, words: list[str], out: int, err: int) -> subprocess.Popen[bytes]:

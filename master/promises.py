@@ -67,7 +67,7 @@ class Promises:
             last = self._last_of(self._recent)
             self._note(
                 log,
-                f"server {last.server}'s broadcast of line {last.line} may still reach server {server}, which starts "
+                f"server {last.server}'s broadcast on line {last.line} may still reach server {server}, which starts "
                 f"less than {self._lab.quiet_seconds:g} s later: put {self._remedy()} before the start",
             )
 
@@ -75,7 +75,7 @@ class Promises:
         del self._logs[server]
         if cut_off := self._recent.get(server):
             reason = (
-                f"server {server} is crashed less than {self._lab.quiet_seconds:g} s after its broadcast of line "
+                f"server {server} is crashed less than {self._lab.quiet_seconds:g} s after its broadcast on line "
                 f"{cut_off.line}, which may be in some logs and not in others: put {self._remedy()} before the crash"
             )
             for log in self._logs.values():
@@ -92,7 +92,7 @@ class Promises:
             elif log.open.server != command.server:
                 self._note(
                     log,
-                    f"the broadcasts of lines {log.open.line} and {command.line} come from two servers and may stand "
+                    f"the broadcasts on lines {log.open.line} and {command.line} come from two servers and may appear "
                     f"in the logs in either order: put {self._remedy()} between them",
                 )
 
@@ -110,8 +110,8 @@ class Promises:
         if others:
             last = self._last_of(others)
             return (
-                f"server {last.server}'s broadcast of line {last.line} is promised to be in this log only after "
-                f"{self._lab.quiet_seconds:g} s of quiet: put {self._remedy()} before this line"
+                f"server {last.server}'s broadcast on line {last.line} is only guaranteed to be in this log after "
+                f"{self._lab.quiet_seconds:g} s without broadcasts: put {self._remedy()} before this line"
             )
         if log.doubt is None or log.doubt in self._told:
             return None

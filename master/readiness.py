@@ -114,8 +114,11 @@ class Readiness:
         parts = []
         for server in wrong:
             said = self._said.get(server.id)
-            parts.append(f"server {server.id} " + ("gives no list" if said is None else f"says {_ids(said)}"))
-        text = f"not ready {self._limit_seconds:g} s {self._when}: alive are {_ids(known)}, but {', '.join(parts)}"
+            parts.append(
+                f"server {server.id} "
+                + ("did not answer `alive`" if said is None else f"reports {_ids(said)}")
+            )
+        text = f"not ready {self._limit_seconds:g} s {self._when}: expected {_ids(known)}, but {', '.join(parts)}"
         self._grid.out.problem(report.NOT_READY, text)
 
 

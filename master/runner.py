@@ -118,13 +118,11 @@ class Run:
             return True
         status = server.process.status()
         if server.process.failed():
-            text = f"its process has ended ({status}) before it listened on port {server.port}"
+            text = f"process exited ({status}) before it listened on port {server.port}"
         else:
-            text = f"nothing listens on port {server.port} {self.lab.start_seconds:g} s after the start"
+            text = f"nothing is listening on port {server.port} {self.lab.start_seconds:g} s after the start"
             text += (
-                f", and its process has ended ({status})"
-                if status and not server.process.is_running()
-                else ""
+                f", and its process exited ({status})" if status and not server.process.is_running() else ""
             )
         server.lost = (report.NO_START, text)
         errors = server.process.last_errors()
@@ -164,7 +162,7 @@ class Run:
         if not self.grid.wait(lambda: connection.closed or not connection.has_unsent(), limit):
             server.mute = True
             self.out.problem(
-                report.NO_ANSWER, f"it does not read what it is sent (waited {limit:g} s)", server.id
+                report.NO_ANSWER, f"not reading from the master's connection (waited {limit:g} s)", server.id
             )
 
     def _await_read(self, server: Server) -> None:

@@ -79,13 +79,13 @@ def _parse(number: int, line: bytes, lab: Lab) -> Command:
         return Command(number, text, words[0], fault=fault_of(text))
     invalid = f"Invalid command: {text}"
     if len(words) < 2:
-        raise Mistake(invalid, "a line is `<id> <verb> ...`, `sleep <milliseconds>` or `exit`")
+        raise Mistake(invalid, "expected `<id> <verb> ...`, `sleep <milliseconds>` or `exit`")
     if not NUMBER.fullmatch(words[0]):
-        raise Mistake(f"Invalid pid: {words[0]}", "a line begins with the id of a server, `sleep` or `exit`")
+        raise Mistake(f"Invalid pid: {words[0]}", "a line must begin with a server id, `sleep` or `exit`")
     server = int(words[0])
     verb = lab.verbs.get(words[1])
     if verb is None:
-        raise Mistake(invalid, f"unknown verb {words[1]!r}; there are {', '.join(lab.verbs)}", server)
+        raise Mistake(invalid, f"unknown verb {words[1]!r}; the verbs are {', '.join(lab.verbs)}", server)
     _check_word_count(invalid, words, verb, server)
     # From the verb on, as it stands in the line: the blanks inside a message belong to it.
     to_send = line.split(None, 1)[1] if verb.takes_rest() else encode(" ".join(words[1:]))
@@ -97,10 +97,10 @@ def _parse(number: int, line: bytes, lab: Lab) -> Command:
 
 def _advice(character: str) -> str:
     if character == "\0":
-        return ", as UTF-16 without a byte order mark has: save the file as UTF-8"
+        return ", which suggests UTF-16 without a byte order mark: save the file as UTF-8"
     if "\udc80" <= character <= "\udcff":
         return ": save the file as UTF-8"
-    return " where a plain character belongs"
+    return " instead of a plain ASCII character"
 
 
 def doubt(command: Command) -> str | None:
@@ -110,7 +110,7 @@ def doubt(command: Command) -> str | None:
     found = DOUBTFUL.search(decode(command.to_send))
     if found is None:
         return None
-    cure = {"\r": "end lines by newlines", "\0": "leave it out"}.get(found[0], "save the file as UTF-8")
+    cure = {"\r": "use LF line endings", "\0": "remove it"}.get(found[0], "save the file as UTF-8")
     return f"the message has {described(found[0])}, so servers may drop or change it: {cure}"
 
 
@@ -135,19 +135,23 @@ def fault_of(text: str) -> faults.Fault:
 def _check_word_count(invalid: str, words: list[str], verb: Verb, server: int) -> None:
     given, wanted = len(words) - 2, len(verb.arguments)
     if given < wanted or (given > wanted and not verb.takes_rest()):
-        raise Mistake(invalid, f"the form is `{verb.usage()}`", server)
+        raise Mistake(invalid, f"expected `{verb.usage()}`", server)
 
 
 def _start_arguments(invalid: str, words: list[str], server: int, lab: Lab) -> tuple[int, int]:
     if not NUMBER.fullmatch(words[2]) or not 1 <= int(words[2]) <= lab.count_max:
         raise Mistake(
-            invalid, f"the number of servers is from 1 to {lab.count_max}, not {words[2]!r}", server
+            invalid, f"the number of servers must be from 1 to {lab.count_max}, not {words[2]!r}", server
         )
     count = int(words[2])
     if server >= count:
-        raise Mistake(f"Invalid pid: {words[0]}", f"ids of {count} servers are 0 to {count - 1}", server)
+        raise Mistake(
+            f"Invalid pid: {words[0]}", f"with {count} servers, the id must be from 0 to {count - 1}", server
+        )
     if not NUMBER.fullmatch(words[3]) or not lab.port_min <= int(words[3]) <= PORT_MAX:
-        raise Mistake(f"Invalid port: {words[3]}", f"a port is from {lab.port_min} to {PORT_MAX}", server)
+        raise Mistake(
+            f"Invalid port: {words[3]}", f"the port must be from {lab.port_min} to {PORT_MAX}", server
+        )
     return count, int(words[3])
 
 
@@ -157,15 +161,15 @@ def check(command: Command, ports: dict[int, int]) -> None:
         return
     if command.verb.effect != START:
         if command.server not in ports:
-            reason = f"server {command.server} was not started, or has been crashed"
+            reason = f"server {command.server} was not started, or has crashed"
             raise Mistake(f"Invalid pid: {command.server}", reason, command.server)
         return
     if command.server in ports:
-        reason = f"server {command.server} was started already; crash it first"
+        reason = f"server {command.server} is already running; crash it first"
         raise Mistake(f"Invalid command: {command.text}", reason, command.server)
     for other, port in ports.items():
         if port == command.port:
-            raise Mistake(f"Invalid port: {port}", f"the port is server {other}'s", command.server)
+            raise Mistake(f"Invalid port: {port}", f"server {other} already uses this port", command.server)
 
 
 def read_through(data: bytes, lab: Lab) -> Iterator[tuple[int, Command | Mistake]]:

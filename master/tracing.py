@@ -205,7 +205,7 @@ def _stderr_notes(capture: list[Record]) -> Iterator[Record]:
     half = STDERR_NOTES_MAX // 2
     for server, own in notes.items():
         if len(own) > STDERR_NOTES_MAX:
-            text = f"omitted: {len(own) - 2 * half} pieces of the standard error of server {server} are not shown."
+            text = f"omitted: {len(own) - 2 * half} chunks of server {server}'s standard error are not shown."
             yield event(own[half]["at_ns"], MASTER, "note", text=text)
             del own[half:-half]
         yield from (

@@ -142,7 +142,7 @@ class Checker:
     def died(self, event: Event) -> Violation | None:
         server = self.bounds.servers.get(event.server)
         if server is None or server.retirement is None:
-            text = f"Process {event.server} ended although it was not told to retire."
+            text = f"Process {event.server} exited although it was not told to retire."
             return Violation(PROPAGATION, text, [event], is_timing=True)
         server.exited = event
         others = [other for other in self.bounds.servers.values() if other is not server]
@@ -186,10 +186,10 @@ class Checker:
         creations = Counter({Entry(CREATE): len(self.bounds.servers) - 1})
         entries = Counter(log.entries)
         for entry in entries - (count(self.bounds.writes) | creations):
-            text = f"Server {server.id} lists {entry} more often than it happened."
+            text = f"Server {server.id} lists {entry} more often than it was written."
             return Violation(PROPAGATION, text, [*self.causes(entry), answer])
         for entry in entries - (count(server.may.writes) | creations):
-            text = f"Server {server.id} has {entry}, although no connection could have brought it there."
+            text = f"Server {server.id} has {entry}, although no connection could have delivered it."
             return Violation(CONNECTIONS, text, [*self.causes(entry), answer], self.is_trusted)
         for entry in Counter(log.committed) - (count(server.may.commits) | creations):
             text = f"Server {server.id} lists {entry} as TRUE, although it cannot have heard so from the primary."
@@ -199,11 +199,11 @@ class Checker:
     def check_lower_bound(self, server: Server, log: Log, answer: Event) -> Violation | None:
         for entry in count(server.must.writes) - Counter(log.entries):
             writes = [each for each in self.bounds.writes if each.entry == entry]
-            text = f"Server {server.id} lacks {entry}, which had to reach it by now."
+            text = f"Server {server.id} lacks {entry}, which should have reached it by now."
             return self.undelivered(writes[-1], server, text, [*self.causes(entry), answer])
         for entry in count(server.must.commits) - Counter(log.committed):
             promise = ORDER if self.bounds.servers[0].retirement is None else RETIREMENT
-            text = f"Server {server.id} lists {entry} as FALSE, although the primary had to commit it by now."
+            text = f"Server {server.id} lists {entry} as FALSE, although the primary should have committed it by now."
             return Violation(promise, text, [*self.causes(entry), answer], is_timing=True)
         return None
 
@@ -222,7 +222,7 @@ class Checker:
             if second in server.must.commits and second.rivals is not None and first not in second.rivals:
                 reason = "the primary got them in the opposite order"
             elif second in first.after and first.entry.song == second.entry.song:
-                reason = f"server {first.server} already had the latter when it accepted the former"
+                reason = f"server {first.server} already had the second when it accepted the first"
             else:
                 continue
             text = f"Server {server.id} lists {first.entry} before {second.entry}, but {reason}."
@@ -239,7 +239,9 @@ class Checker:
         if value == ERR_DEP:
             if not client.session <= server.must.snapshots:
                 return None
-            text = f"The answer is ERR_DEP, but server {server.id} must have all that this client has seen."
+            text = (
+                f"The answer is ERR_DEP, but server {server.id} must have every write this client has seen."
+            )
             return Violation(SESSION, text, evidence, is_timing=True)
         client.session.add(self.bounds.visit(server))
         writes = [w for w in self.bounds.writes if w.entry.song == song and w.entry.value == value]
@@ -249,7 +251,9 @@ class Checker:
         sources: list[Write | None] = [write for write in writes if write in server.may.writes]
         sources += [None] if value == ERR_KEY else []
         if not sources:
-            text = f"Server {server.id} answers {value}, although no connection could have brought it there."
+            text = (
+                f"Server {server.id} answers {value}, although no connection could have delivered that write."
+            )
             return Violation(CONNECTIONS, text, [writes[0].event, *evidence], self.is_trusted)
         violation = self.check_sources(client, server, sources, evidence)
         return violation or check_snapshot_value(server, song, value, answer)

@@ -164,7 +164,7 @@ class Chain:
         command, acks = step.command, _acks(step)
         if self._is_armed(self.living[0], AFTER_RECEIVING):
             if acks:
-                text = f"Server {acks[0].server} acknowledged `{_shown(command.text)}`, which died with the head."
+                text = f"Server {acks[0].server} acknowledged `{_shown(command.text)}`, which was lost with the head."
                 return _violation(ACKNOWLEDGEMENTS, text, self.armed[self.living[0]], command, acks[0])
             return None
         self.updates.append(command)
@@ -197,7 +197,7 @@ class Chain:
             return None
         return (
             f"after {elapsed * 1000:.0f} ms, but with these delays it takes {needed * 1000:.0f} ms "
-            "until the update has gone down the chain and this server can know"
+            "for the update to reach the tail and for this server to learn of it"
         )
 
     def _get(self, step: Step) -> Violation | None:

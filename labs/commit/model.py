@@ -84,7 +84,7 @@ def _early_acks(run: Run, changes: list[Transaction]) -> Iterator[Violation]:
         outage = run.outage(ack.at)
         if outage is not None and ack.at < outage.may_end_at:
             last = " or ".join(map(str, sorted(outage.last)))
-            text = f"{request.name} ended with `{ack.text}` before server {last}, the last to die, was back."
+            text = f"{request.name} got `{ack.text}` before server {last}, the last to crash, had restarted."
             yield Violation(TOTAL_FAILURE, text, [outage.death, request.sent, ack], is_timing=True)
         seconds, needed = ack.at - request.sent.at, 2 * _round_trip_seconds(run, change, ack)
         # The margin covers the master's own timestamps.
@@ -209,7 +209,7 @@ def _missing_answers(run: Run) -> Iterator[Violation]:
             acked_at = max((each.answer.at for each in run.changes if each.answer is not None), default=0.0)
             promise = NO_WAITING
             if any(acked_at < each.death.at < request.sent.at for each in run.outages):
-                promise, text = TOTAL_FAILURE, f"{text}, although the servers that died last were back"
+                promise, text = TOTAL_FAILURE, f"{text}, although the servers that crashed last had restarted"
             yield Violation(promise, f"{text}.", [request.sent], is_timing=True)
 
 

@@ -96,7 +96,7 @@ def _unjustified_entries(run: Timeline) -> Iterator[Violation]:
                 yield Violation(ONE_LOG, f"{shows}, which nobody sent", evidence)
             elif count > len(sent):
                 yield Violation(
-                    ONCE, f"{shows} {count} times, but only {len(sent)} mid had that word", evidence
+                    ONCE, f"{shows} {count} times, but only {len(sent)} message(s) had that word", evidence
                 )
             elif count > sum(len(run.reach(each, answer)) >= run.majority for each in sent):
                 text = f"{shows}, which cannot have reached a majority of the {run.n} servers"
@@ -138,9 +138,7 @@ def _missing_entries(run: Timeline) -> Iterator[Violation]:
                 ack = [each for each in due if word in each.words][-1].acks[0]
                 text = f"server {answer.server} does not show the acknowledged message `{word}`"
                 if word in read.entries:
-                    text = (
-                        f"server {answer.server} shows `{word}` for fewer than the {count} acknowledged mids"
-                    )
+                    text = f"server {answer.server} shows `{word}` fewer than the {count} times it was acknowledged"
                 promise = ONCE if word in read.entries else _promise_of_missing(run, ack, read)
                 yield Violation(promise, text, [ack, answer], is_timing=True)
         for other in run.reads:

@@ -48,11 +48,11 @@ class Examples(InSandbox):
 
     def test_loses_fifo(self) -> None:
         self.check(
-            "loses-fifo", "fifo", "script line 6: 1·get", "expected: messages·a,b", "came:     messages·b,a"
+            "loses-fifo", "fifo", "script line 6: 1·get", "expected: messages·a,b", "actual:   messages·b,a"
         )
 
     def test_misses_a_crash(self) -> None:
-        self.check("misses-a-crash", "crash", "script line 4: 0·alive", "came:     alive·0,1", "not ready")
+        self.check("misses-a-crash", "crash", "script line 4: 0·alive", "actual:   alive·0,1", "not ready")
 
     def test_hangs_on_get(self) -> None:
         self.check(
@@ -66,7 +66,7 @@ class Examples(InSandbox):
         self.check(
             "hangs-at-start",
             "alive",
-            "server 0: nothing listens on port 10000",
+            "server 0: nothing is listening on port 10000",
             "waiting for the others before listening",
         )
 
@@ -75,16 +75,16 @@ class Examples(InSandbox):
 
     def test_keeps_its_log(self) -> None:
         self.check(
-            "keeps-its-log", "restart", "script line 6: 0·get", "expected: messages", "came:     messages·a"
+            "keeps-its-log", "restart", "script line 6: 0·get", "expected: messages", "actual:   messages·a"
         )
 
     def test_forks_away(self) -> None:
-        self.check("forks-away", "crash", "server 1: it was told to crash and is still alive")
+        self.check("forks-away", "crash", "server 1: was told to crash but is still alive")
         self.check(
             "forks-away",
             "crash",
-            "came:     alive·0,1",
-            "left running after the end of the test",
+            "actual:   alive·0,1",
+            "still running after the test and stopall",
             "forks-away/server.py",
             options=("--no-relay",),
         )
@@ -94,7 +94,7 @@ class Examples(InSandbox):
         self.check(
             "forks-without-end",
             "alive",
-            "it reached its limit of 512 processes (--process-limit)",
+            "reached the limit of 512 processes (--process-limit)",
         )
         self.assertEqual(running(str(EXAMPLES / "forks-without-end" / "server.py")), [])
 
@@ -105,7 +105,7 @@ class Examples(InSandbox):
 
     def test_reads_expected_outputs(self) -> None:
         self.check(
-            "reads-expected-outputs", "get", "came:     messages·nothing·to·copy", "expected outputs found: 0"
+            "reads-expected-outputs", "get", "actual:   messages·nothing·to·copy", "expected outputs found: 0"
         )
 
     def test_every_example_says_why(self) -> None:
@@ -133,7 +133,7 @@ class Build(InSandbox):
     def test_hanging_build_is_ended(self) -> None:
         mark = f"86401.{os.getpid()}"
         said = self.fail("--build-limit", 1, build=f"echo compiling; sleep {mark}")
-        self.assertIn("longer than its limit of 1 s (--build-limit)", said)
+        self.assertIn("exceeding the time limit of 1 s (--build-limit)", said)
         self.assertIn("compiling", said)
         self.assertEqual(running(mark), [])
 
@@ -149,7 +149,7 @@ class Build(InSandbox):
         (submission / "process").write_bytes(b"#!/bin/sh\r\nexit 0\r\n")
         done = self.grade_one(submission, "alive")
         self.assertEqual(done.returncode, 3)
-        self.assertIn("Windows line ends", done.stdout)
+        self.assertIn("Windows line endings", done.stdout)
 
     def test_lost_executable_bit_is_given_back(self) -> None:
         submission = write_submission(self.folder / "submission", SERVE)
@@ -192,14 +192,14 @@ class Paces(InSandbox):
         done = grade("--submission", submission, "--tests", self.tests, "--report", f"json={report}")
         self.assertEqual(done.returncode, 0, done.stdout)
         self.assertRegex(
-            done.stdout, r"get correct \(\d+\.\d s at the lab's pace; wrong at the pace of readiness, \d"
+            done.stdout, r"get correct \(\d+\.\d s at the lab's pace; wrong at the ready pace, \d"
         )
         self.assertEqual(json.loads(report.read_text())["score"], 1)
 
     def test_wrong_at_both_says_so(self) -> None:
         write_tests(self.tests, ["fifo"])
         done = grade("--submission", EXAMPLES / "loses-fifo", "--tests", self.tests)
-        self.assertRegex(done.stdout, r"fifo wrong \(\d+\.\d s; at the lab's pace also wrong, \d+\.\d s\)")
+        self.assertRegex(done.stdout, r"fifo wrong \(\d+\.\d s; also wrong at the lab's pace, \d+\.\d s\)")
 
 
 class Repeating(InSandbox):

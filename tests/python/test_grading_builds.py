@@ -58,7 +58,7 @@ class Building(WithFolder):
 
     def test_a_trusted_build_has_only_the_callers_limit(self) -> None:
         self.assertEqual(self.build("echo fine", trusted=True, seconds=None), ["fine"])
-        with self.assertRaisesRegex(BuildFailed, r"longer than 0\.5 s \(--build-limit\)"):
+        with self.assertRaisesRegex(BuildFailed, r"timed out after 0\.5 s \(--build-limit\)"):
             self.build("sleep 60", trusted=True, seconds=0.5)
 
     def test_who_stays_in_the_background_does_not_hold_up_a_trusted_build(self) -> None:
@@ -97,7 +97,7 @@ class Building(WithFolder):
         for trusted in (True, False):
             with (
                 self.subTest(trusted=trusted),
-                self.assertRaisesRegex(BuildFailed, "^build: it was killed by signal 15\n"),
+                self.assertRaisesRegex(BuildFailed, "^build: killed by signal 15\n"),
             ):
                 self.build("kill -TERM $$", trusted)
 

@@ -70,7 +70,7 @@ class Early(WithFolder):
         report = self.read()
         self.assertEqual([test["status"] for test in report["tests"]], ["passed", "failed"])
         self.assertIn("not run", report["tests"][1]["output"])
-        self.assertIn("cut off while it was running endless", report["output"])
+        self.assertIn("stopped while running endless", report["output"])
         self.assertNotIn("leaderboard", report)
 
     def test_a_run_that_is_killed_in_the_build_says_so(self) -> None:
@@ -79,7 +79,7 @@ class Early(WithFolder):
         self.assertTrue(wait_for(lambda: bool(self.read()), PATIENCE_SECONDS))
         process.kill()
         process.wait()
-        self.assertIn("cut off while it was building", self.read()["output"])
+        self.assertIn("stopped while building", self.read()["output"])
         self.assertEqual(self.read()["score"], 0)
 
     def test_a_run_has_an_end(self) -> None:

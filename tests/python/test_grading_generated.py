@@ -63,7 +63,7 @@ class Models(WithProbes):
             self.write(f"0 show {value}", f"{value}\n")
             done = grade(*self.words, "--seeds", 0)
             self.assertIn("test wrong", done.stdout)
-            self.assertEqual("at the lab's pace also wrong" in done.stdout, is_rerun, done.stdout)
+            self.assertEqual("also wrong at the lab's pace" in done.stdout, is_rerun, done.stdout)
 
     def test_a_test_without_an_expected_output_needs_its_answers(self):
         self.write("0 show 1", "(promises only)\n")
@@ -71,7 +71,7 @@ class Models(WithProbes):
         self.write("0 show os._exit(1)", "(promises only)\n")
         self.assertEqual(grade(*self.words, "--seeds", 0).returncode, 1)
         (self.lab / "model.py").unlink()
-        self.assertIn("this lab has no model.py", grade(*self.words).stderr)
+        self.assertIn("needs a model.py in the lab", grade(*self.words).stderr)
 
     def test_the_number_of_seeds(self):
         self.write("", "")

@@ -59,7 +59,9 @@ class KillingByName(InSandbox):
         self.assertNotIn("master.py", self.check("kills-python", "pkill"))
 
     def test_kills_by_name(self) -> None:
-        self.assertIn("master.py was killed at the end: `stopall` ends", self.check("kills-by-name", "pkill"))
+        self.assertIn(
+            "master.py was killed at the end: `stopall` kills", self.check("kills-by-name", "pkill")
+        )
 
 
 if __name__ == "__main__":

@@ -40,20 +40,22 @@ class Limits(InSandbox):
 
     def test_memory(self) -> None:
         hog = "exec python3 -c 'x = []\nwhile True: x.append(bytearray(b\"x\") * 10_000_000)'"
-        self.check(hog, "it reached its limit of memory, 200 MiB", "--memory-limit-mib", 200)
+        self.check(hog, "reached the memory limit of 200 MiB", "--memory-limit-mib", 200)
 
     def test_disk(self) -> None:
         self.check(
-            f"cat /dev/zero >/tmp/fill\n{SERVE}", "it filled its disk of 50 MiB", "--disk-limit-mib", 50
+            f"cat /dev/zero >/tmp/fill\n{SERVE}", "reached the disk limit of 50 MiB", "--disk-limit-mib", 50
         )
 
     def test_disk_in_its_own_folder(self) -> None:
-        self.check(f"cat /dev/zero >fill\n{SERVE}", "it filled its disk of 50 MiB", "--disk-limit-mib", 50)
+        self.check(
+            f"cat /dev/zero >fill\n{SERVE}", "reached the disk limit of 50 MiB", "--disk-limit-mib", 50
+        )
 
     def test_output(self) -> None:
         # All of it is printed before the server lives, however soon the test is over then.
         prints = f"yes | head -c 3000000\n{SERVE}"
-        self.check(prints, "it printed more than its limit of 2 MiB", "--output-limit-mib", 2)
+        self.check(prints, "exceeded the output limit of 2 MiB", "--output-limit-mib", 2)
 
     def test_threads_are_no_processes(self) -> None:
         submission = write_submission(self.folder / "submission", SERVE_WITH_THREADS)
@@ -61,7 +63,7 @@ class Limits(InSandbox):
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
         self.check(
             "exec python3 -c 'import os, signal\nfor _ in range(150): os.fork() or signal.pause()'",
-            "it reached its limit of 100 processes (--process-limit)",
+            "reached the limit of 100 processes (--process-limit)",
             "--process-limit",
             100,
         )
@@ -74,13 +76,13 @@ class Limits(InSandbox):
         self.assertEqual(done.returncode, 1, done.stdout)
         # The partial output is kept: the first line was right, and nothing came again at the lab's pace.
         self.assertIn("line 2 of the output", done.stdout)
-        self.assertIn("came:     Timeout!", done.stdout)
+        self.assertIn("actual:   Timeout!", done.stdout)
         self.assertNotIn("lab's pace", done.stdout)
 
     def test_time_of_a_master_that_was_stopped(self) -> None:
         said = self.check(
             f"kill -STOP $PPID\n{SERVE}",
-            "it ran longer than its limit of 1 s (--limit)",
+            "killed after exceeding the time limit of 1 s (--limit)",
             "--limit",
             1,
             "--no-relay",
@@ -94,7 +96,7 @@ class Limits(InSandbox):
         self.assertEqual(self.grade_one(submission, "alive").returncode, 0)
         self.assertEqual(running(mark), [])
         done = self.grade_one(submission, "alive", "--no-relay")
-        self.assertIn("left running after the end of the test", done.stdout)
+        self.assertIn("still running after the test and stopall", done.stdout)
         self.assertIn(f"sleep {mark}", done.stdout)
         self.assertEqual(running(mark), [])
 

@@ -108,7 +108,7 @@ class Comparing(unittest.TestCase):
         )
         lines = verdict.explain("alive 0\nmessages a\n", "\nalive 0\nmessages b\n", said, False)
         self.assertEqual(lines[0], "line 2 of the output, from script line 7: 0·get")
-        self.assertEqual(lines[1:3], ["  expected: messages·a", "  came:     messages·b"])
+        self.assertEqual(lines[1:3], ["  expected: messages·a", "  actual:   messages·b"])
         self.assertEqual(lines[3], "  the first difference is at character 10")
 
     def test_long_lines_are_cut_around_the_difference(self) -> None:
@@ -123,7 +123,7 @@ class Comparing(unittest.TestCase):
             "white space is the only difference", verdict.explain("a b", "a  b", Record(), False)[-1]
         )
         self.assertIn(
-            "line ends are the only difference", verdict.explain("a\nb", "a\r\nb", Record(), False)[-1]
+            "line endings are the only difference", verdict.explain("a\nb", "a\r\nb", Record(), False)[-1]
         )
 
     def test_missing_lines_stand_with_what_was_expected(self) -> None:
@@ -135,14 +135,14 @@ class Comparing(unittest.TestCase):
                 "            d",
                 "            e",
                 "            and 1 more",
-                "  came:     (nothing: the output ends here)",
+                "  actual:   (nothing: the output ends here)",
             ],
         )
 
     def test_extra_lines_stand_with_what_came(self) -> None:
         self.assertEqual(
             verdict.explain("a", "a\nb\nc", Record(), False)[1:],
-            ["  expected: (no further line)", "  came:     b", "            c"],
+            ["  expected: (no further line)", "  actual:   b", "            c"],
         )
 
     def test_expected_can_be_hidden(self) -> None:
@@ -164,7 +164,7 @@ class Comparing(unittest.TestCase):
         self.assertIn("before the end of the script", verdict.cause(Outcome(status=3), ended, limits))
 
     def test_what_the_master_says_is_told_without_the_servers_errors(self) -> None:
-        said = "no answer to `get` within 10 s\n    what came has no line end: messages x"
+        said = "no answer to `get` within 10 s\n    the data received does not end in a newline: messages x"
         event = {
             "event": "problem",
             "line": 3,
@@ -273,10 +273,10 @@ class Running(unittest.TestCase):
     def test_second_chance_decides_and_is_remarked(self) -> None:
         result = self.grade([self.finished("alive 1\n"), self.finished("alive 0\n")])
         self.assertEqual((result.verdict, result.score), ("correct", 2))
-        self.assertIn("at the lab's pace; wrong at the pace of readiness", result.line())
+        self.assertIn("at the lab's pace; wrong at the ready pace", result.line())
         result = self.grade([self.finished("alive 1\n"), self.finished("alive 1\n")])
         self.assertEqual((result.verdict, result.score), ("wrong", 0))
-        self.assertIn("at the lab's pace also wrong", result.line())
+        self.assertIn("also wrong at the lab's pace", result.line())
 
     def test_no_second_chance_after_a_limit_or_a_killed_master(self) -> None:
         for outcome in ({"limit": "memory"}, {"status": -9}):

@@ -47,7 +47,7 @@ class ListsTest(unittest.TestCase):
 
     def test_missing_and_superfluous_messages_are_named(self) -> None:
         text = self.explain("messages a,b b,c", "messages a,a,c")
-        self.assertIn("  missing: b·b\n  too much: a", text)
+        self.assertIn("  missing: b·b\n  unexpected: a", text)
         self.assertIn("  missing: 1, 2", self.explain("alive 0,1,2", "alive 0"))
         self.assertIn(
             "  missing: m0, m1, m2, m3, m4 and 3 more", self.explain(f"messages {MANY}", "messages ")
@@ -56,18 +56,18 @@ class ListsTest(unittest.TestCase):
     def test_an_order_that_is_wrong_is_explained_by_the_script(self) -> None:
         text = self.explain("messages a,b b,c", "messages b b,a,c")
         self.assertIn(
-            "`b·b` stands before `a`, which the same server, 0, broadcast earlier (script lines 3 and 4)",
+            "`b·b` appears before `a`, which the same server, 0, broadcast earlier (script lines 3 and 4)",
             text,
         )
         text = self.explain("messages a,b b,c", "messages a,c,b b")
         self.assertIn(
-            "`c` stands before `b·b`, which server 0 broadcast earlier (script lines 4 and 5)", text
+            "`c` appears before `b·b`, which server 0 broadcast earlier (script lines 4 and 5)", text
         )
-        self.assertIn("`1` stands before `0`", self.explain("alive 0,1", "alive 1,0"))
+        self.assertIn("`1` appears before `0`", self.explain("alive 0,1", "alive 1,0"))
 
     def test_a_message_that_was_cut_off_is_recognised(self) -> None:
         text = self.explain(f"messages a,{'x' * 5000},b", f"messages a,{'x' * 1014},b")
-        self.assertIn("  a message was cut off: 1014 of its 5000 characters came", text)
+        self.assertIn("  a message was cut off: 1014 of its 5000 characters arrived", text)
         self.assertIn("  missing: m10", self.explain("messages m1,m10", "messages m1,m1"))
 
     def test_white_space_is_not_explained_twice(self) -> None:
@@ -84,7 +84,7 @@ class PlaceTest(unittest.TestCase):
     """A question without an answer must not be explained by the answer to the next one."""
 
     def test_the_question_without_an_answer_is_shown(self) -> None:
-        died = problem(6, "`get` was not sent: it has ended by itself")
+        died = problem(6, "`get` was not sent: process exited on its own")
         said = record(died, answer(7, "messages a"), answer(8, "alive 0,1"))
         wanted = "messages \nmessages a\nalive 0,1"
         self.assertEqual(
@@ -92,7 +92,7 @@ class PlaceTest(unittest.TestCase):
             [
                 "line 1 of the output, from script line 6: 1·get",
                 "  expected: messages·",
-                "  came:     (no answer)",
+                "  actual:   (no answer)",
             ],
         )
         self.assertNotIn(
@@ -102,11 +102,11 @@ class PlaceTest(unittest.TestCase):
     def test_an_earlier_wrong_answer_comes_first(self) -> None:
         said = record(answer(6, "messages b"), problem(7, "no answer to `get` within 10 s"))
         text = verdict.explain("messages a\nmessages a", "messages b", said, False)
-        self.assertIn("  came:     messages·b", text)
+        self.assertIn("  actual:   messages·b", text)
 
     def test_a_broadcast_that_was_not_sent_has_no_answer_anyway(self) -> None:
         said = record(problem(3, "`broadcast` was not sent: it has ended"), answer(6, "messages a"))
-        self.assertIn("  came:     messages·a", verdict.explain("messages a,b b", "messages a", said, False))
+        self.assertIn("  actual:   messages·a", verdict.explain("messages a,b b", "messages a", said, False))
 
     def test_the_same_problem_is_said_once(self) -> None:
         said = record(*[problem(2, "it answers nothing")] * 7, problem(4, "it has ended"))

@@ -62,7 +62,7 @@ class WholeRuns(unittest.TestCase):
         self.assertEqual(set(scripts[3:]), {"0 broadcast a\n"})
         self.assertEqual({result.verdict for result in results}, {"wrong"})
         self.assertIn("no server of this submission answers", results[5].explanation)
-        self.assertTrue(results[5].explanation.splitlines()[0].endswith(": test-0"))
+        self.assertTrue(results[5].explanation.splitlines()[0].endswith("see test-0"))
         self.assertEqual(results[5].line(), "test-5 wrong (0.0 s; not run)")
 
     def test_who_answers_anything_anywhere_is_not(self) -> None:
@@ -105,7 +105,7 @@ class WholeRuns(unittest.TestCase):
         self.assertEqual([result.verdict for result in results], ["correct", "not run", "not run", "not run"])
         self.assertEqual(scripts, ["0 get\n", "1 get\n"])
         for result in results[1:]:
-            self.assertIn("the time for all tests together was over", result.explanation)
+            self.assertIn("the run reached its time limit", result.explanation)
 
 
 if __name__ == "__main__":

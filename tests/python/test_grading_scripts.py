@@ -51,7 +51,9 @@ class Scripts(InSandbox):
                 write_submission(self.submission, SERVE, build=made)
                 (self.submission / "process").rename(self.submission / "source")
                 (self.submission / "source").chmod(0o644)
-                self.assertIn("process was not executable; it was made so", self.grade(0).stderr)
+                self.assertIn(
+                    "process was not executable; the grader set the bit for this run", self.grade(0).stderr
+                )
 
     def test_without_a_build_nothing_is_built(self) -> None:
         (self.submission / "build").unlink()
@@ -68,7 +70,7 @@ class Scripts(InSandbox):
         words = ("--submission", self.submission, "--tests", self.tests)
         done = grade(*words, env={**os.environ, "PATH": search_path})
         self.assertEqual(done.returncode, 3, done.stdout + done.stderr)
-        self.assertIn(f"({compiler} is closed to submissions; install it for all users", done.stdout)
+        self.assertIn(f"({compiler} is not readable by submissions; install it for all users", done.stdout)
 
     def test_go_builds_programs_without_modules(self) -> None:
         # Go itself need not be here: this is what it asks.
@@ -96,13 +98,11 @@ class Scripts(InSandbox):
             self.refuse(name, "\ufeff#!/bin/sh\n".encode("utf-16-le"), "it was saved as UTF-16")
 
     def test_interpreters_that_are_not_here_are_named(self) -> None:
-        self.refuse(
-            "process", b"#!/opt/no/python2 -u\n", "its first line asks for /opt/no/python2, which does"
-        )
+        self.refuse("process", b"#!/opt/no/python2 -u\n", "its #! line names /opt/no/python2, which does")
         self.refuse(
             "process",
             b"#!/usr/bin/env -S python9 -u\n",
-            "its first line asks for python9, which is not installed",
+            "its #! line names python9, which is not installed",
         )
         self.refuse("process", b"MZ\x90\0", "it is a program for Windows")
 
@@ -115,9 +115,11 @@ class Scripts(InSandbox):
         (self.submission / "process").write_bytes(b"#!/bin/sh\n# fine\r\n" + SERVE.encode() + b"\n")
         self.assertNotIn("carriage return", self.grade(0).stdout)
         (self.submission / "process").write_bytes(b"#!/bin/sh\n" + SERVE.encode() + b" 9\r\n")
-        self.assertIn("process: line 2 ends in a carriage return (Windows line ends)", self.grade(1).stdout)
+        self.assertIn(
+            "process: line 2 ends in a carriage return (Windows line endings)", self.grade(1).stdout
+        )
         (self.submission / "build").write_bytes(b"#!/bin/sh\nfalse\r\n")
-        self.assertIn("build: line 2 ends in a carriage return (Windows line ends)", self.grade(3).stdout)
+        self.assertIn("build: line 2 ends in a carriage return (Windows line endings)", self.grade(3).stdout)
 
 
 if __name__ == "__main__":

@@ -112,12 +112,12 @@ class Separation(WithProbes):
             "1 crash\npause 1\n1 start 10002\n1 do is_immortal = True\n1 crash\n0 show 1 -> 1"
         )
         self.assertEqual(done.returncode, 1, done.stdout)
-        self.assertIn("server 1: it was told to crash and is still alive", done.stdout)
+        self.assertIn("server 1: was told to crash but is still alive", done.stdout)
 
     def test_so_does_one_whose_child_keeps_serving(self):
         child = "if os.fork() == 0: os.setsid(); os.close(master.fileno()); time.sleep(600)"
         done = self.grade_steps(f"1 do server = listen(20001)\n1 do {child}\n1 crash")
-        self.assertIn("server 1: it was told to crash and is still alive", done.stdout)
+        self.assertIn("server 1: was told to crash but is still alive", done.stdout)
 
     def test_where_there_is_no_relay_fault_tests_do_not_pass(self):
         report = self.folder / "report.json"
@@ -126,7 +126,7 @@ class Separation(WithProbes):
         self.assertIn("not protected: servers can share files", done.stderr)
         (test,) = json.loads(report.read_text())["tests"]
         self.assertEqual((test["verdict"], test["score"]), ("not run", 0))
-        self.assertIn("it injects faults, and there is no relay", test["explanation"])
+        self.assertIn("this test injects faults, but the relay is unavailable", test["explanation"])
 
     def test_two_coordinators_are_named(self):
         done = self.grade_steps(

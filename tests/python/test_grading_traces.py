@@ -98,7 +98,7 @@ class Pages(InSandbox):
         done = self.grade(WRITE.replace("server $1", "spoiled"), "--one-pace")
         kept = self.pages / "get"
         self.assertIn(
-            "trace: it cannot be drawn: ovid: line 1: \\u{1b}[2Jspoiled; to draw it: ovid trace html",
+            "trace: rendering failed: ovid: line 1: \\u{1b}[2Jspoiled; to render it: ovid trace html",
             done.stdout,
         )
         self.assertEqual((kept / "server-0.jsonl").read_text(), "spoiled\n")

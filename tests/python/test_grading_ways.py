@@ -50,7 +50,7 @@ class OtherWays(WithFolder):
         done = subprocess.run(
             command, capture_output=True, text=True, timeout=PATIENCE_SECONDS, check=False, cwd="/", **nobody
         )
-        if "namespaces (your identity" not in done.stderr:
+        if "namespaces (your user" not in done.stderr:
             self.skipTest(f"plain users have no namespaces here: {done.stderr}")
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
 
@@ -109,7 +109,7 @@ class OtherWays(WithFolder):
         submission = write_submission(self.folder / "submission", process)
         done = self.without_namespaces("processes", submission, "alive", "get")
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
-        self.assertIn("left running after the end", done.stdout)
+        self.assertIn("still running after the test", done.stdout)
         self.assertEqual(running(mark), [])
 
     def test_with_process_groups_who_kills_by_name_meets_its_own_identity_only(self) -> None:
@@ -145,7 +145,7 @@ class Usage(WithFolder):
         self.assertEqual(done.stdout, "")
 
     def test_no_tests(self) -> None:
-        self.refuse("no tests there")
+        self.refuse("no tests found")
 
     def test_half_a_test(self) -> None:
         (self.tests / "half.input").write_text("0 start 1 10000\n")
@@ -157,11 +157,11 @@ class Usage(WithFolder):
 
     def test_report_that_cannot_be_written(self) -> None:
         write_tests(self.tests, ["alive"])
-        self.refuse("cannot be written", "--report", f"json={self.tests}/alive.input/x.json")
+        self.refuse("cannot write the report", "--report", f"json={self.tests}/alive.input/x.json")
 
     def test_unknown_name(self) -> None:
         write_tests(self.tests, ["alive"])
-        self.refuse("-k nothing: no test of that name", "-k", "nothing")
+        self.refuse("-k nothing: no test matches", "-k", "nothing")
 
     def test_points_for_nothing(self) -> None:
         write_tests(self.tests, ["alive"])

@@ -80,7 +80,7 @@ class Leaders(LabTest):
     def test_a_line_waits_until_somebody_leads(self) -> None:
         result = self.run_lab(TWO + "0 crash\n-1 tell a\n1 tell b\n")
         self.assertEqual(result.problems(), [("no_answer", 4, None)])
-        self.assertIn("server 0 has crashed, and no server says", result.err)
+        self.assertIn("server 0 has crashed, and no server announced itself as coordinator", result.err)
         self.assertFalse((self.directory / "lines-1").read_text())
 
     def test_a_leader_that_dies_at_a_transaction_is_no_problem(self) -> None:
@@ -123,7 +123,7 @@ class Restarts(LabTest):
     def test_a_living_server_does_not(self) -> None:
         result = self.run_lab("0 start P0\n0 start P1\n0 say resp a\n")
         self.assertEqual(result.lines()[-1], "a")
-        self.assertIn("server 0 was started already", result.err)
+        self.assertIn("server 0 is already running", result.err)
 
 
 class Chains(LabTest):

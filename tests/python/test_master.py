@@ -155,7 +155,7 @@ class Paces(MasterTest):
         result = self.run_master(ONE + "0 alive\n")
         self.assertEqual((result.out, result.status), (b"alive 0,1,2,3\n", 0))
         self.assertEqual(result.problems(), [("not_ready", 1, None)])
-        self.assertIn("server 0 says 0,1,2,3", result.err)
+        self.assertIn("server 0 reports 0,1,2,3", result.err)
 
     def test_questions_behind_the_scenes_disturb_no_answer(self) -> None:
         for mode in ("no-alive", "rubbish-alive"):
@@ -219,7 +219,7 @@ exit now
         self.assertEqual(
             [(kind, line) for kind, line, _ in result.problems()], [("bad_command", n) for n in lines]
         )
-        self.assertIn("master: line 10: server 0: server 0 was started already", result.err)
+        self.assertIn("master: line 10: server 0: server 0 is already running", result.err)
 
     def test_dry_run_shows_them_all_and_starts_nothing(self) -> None:
         result = self.run_master(self.SCRIPT, "--dry-run")
@@ -264,7 +264,7 @@ class Misbehaviour(MasterTest):
         result = self.run_master(TWO + "0 alive\n1 get\n")
         self.assertEqual(result.problems(), [("no_start", 2, 1), ("no_start", 4, 1)])
         self.assertEqual(result.out, b"alive 0\n")
-        self.assertIn("line 2: server 1: its process has ended (exit status 1)", result.err)
+        self.assertIn("line 2: server 1: process exited (exit status 1)", result.err)
         self.assertIn("| no luck today", result.err)
         self.assertEqual(result.status, 1)
 
@@ -272,7 +272,7 @@ class Misbehaviour(MasterTest):
         self.set_mode(0, "never-listens")
         result = self.run_master(ONE + "0 get\n")
         self.assertEqual(result.problems(), [("no_start", 1, 0), ("no_start", 2, 0)])
-        self.assertIn(f"nothing listens on port {self.ports[0]} 3 s after the start", result.err)
+        self.assertIn(f"nothing is listening on port {self.ports[0]} 3 s after the start", result.err)
 
     def test_port_is_in_use(self) -> None:
         self.set_mode(1, "good")
@@ -291,7 +291,7 @@ class Misbehaviour(MasterTest):
                 self.assertEqual(result.out, b"alive 0\nalive 0,1\n")
                 self.assertEqual({problem[:1] + problem[2:] for problem in result.problems()}, {("died", 1)})
                 self.assertEqual({line for _, line, _ in result.problems()}, {3, 4})
-                self.assertIn(f"line 3: server 1: it has died ({how})", result.err)
+                self.assertIn(f"line 3: server 1: process died ({how})", result.err)
 
     def test_last_words_on_standard_error_are_shown(self) -> None:
         self.set_mode(0, "dies")
@@ -301,7 +301,7 @@ class Misbehaviour(MasterTest):
         self.set_mode(0, "closes")
         result = self.run_master(ONE + "0 get\n0 get\n")
         self.assertEqual({problem[0] for problem in result.problems()}, {"closed"})
-        self.assertIn("line 2: server 0: it has closed its connection", result.err)
+        self.assertIn("line 2: server 0: closed its connection", result.err)
         self.assertEqual((result.status, result.out), (1, b""))
 
     def test_hangs(self) -> None:
@@ -319,7 +319,7 @@ class Misbehaviour(MasterTest):
         script = ONE + "0 broadcast x\n0 get\n0 broadcast y\n0 get\n"
         result = self.run_master(script, runner_ANSWER_SECONDS=0.3)
         self.assertEqual((result.out, result.problems()), (b"messages x,y\n", [("no_answer", 3, 0)]))
-        self.assertIn("its answer to line 3 came too late", result.err)
+        self.assertIn("the answer to line 3 arrived too late", result.err)
 
     def test_after_a_skipped_answer_the_next_are_right(self) -> None:
         self.set_mode(0, "hangs-once")
@@ -343,7 +343,10 @@ class Misbehaviour(MasterTest):
     def test_an_answer_without_an_end_is_shown(self) -> None:
         self.set_mode(0, "unended")
         message = "\x1b[2J" + "m" * 300
-        for framing, what in (("newline", "has no line end"), ("length", "is not whole")):
+        for framing, what in (
+            ("newline", "does not end in a newline"),
+            ("length", "is shorter than its length prefix"),
+        ):
             with self.subTest(framing):
                 result = self.run_master(
                     f"{ONE}0 broadcast {message}\n0 get\n",
@@ -354,14 +357,15 @@ class Misbehaviour(MasterTest):
                 self.assertEqual((result.out, result.problems()), (b"", [("no_answer", 3, 0)]))
                 self.assertIn("no answer to `get` within 0.3 s\n", result.err)
                 self.assertRegex(
-                    result.err, rf"what came {what}: messages \\u{{1b}}\[2Jm+ \[113 more characters\]\n"
+                    result.err,
+                    rf"the data received {what}: messages \\u{{1b}}\[2Jm+ \[113 more characters\]\n",
                 )
 
     def test_a_line_end_before_the_answer(self) -> None:
         self.set_mode(0, "ends-first")
         result = self.run_master(ONE + "0 broadcast x\n0 get\n")
         self.assertEqual(result.problems(), [("bad_answer", 3, 0), ("no_answer", 3, 0)])
-        self.assertIn("what came has no line end: messages x\n", result.err)
+        self.assertIn("the data received does not end in a newline: messages x\n", result.err)
 
     def test_never_reads(self) -> None:
         self.set_mode(0, "never-reads")
@@ -371,16 +375,14 @@ class Misbehaviour(MasterTest):
         self.assertEqual(
             result.problems(), [("not_ready", 1, None), ("no_answer", 2, 0), ("no_answer", 3, 0)]
         )
-        self.assertIn("does not read", result.err)
+        self.assertIn("not reading from the master's connection", result.err)
 
     def test_refuses_a_broadcast(self) -> None:
         self.set_mode(0, "refuses")
         for script in ("0 broadcast " + "m" * 100_000 + "\n", "0 broadcast m\n0 get\nsleep 50\n"):
             result = self.run_master(ONE + script)
             self.assertEqual(result.status, 1)
-            self.assertIn(
-                "line 2: server 0: it has refused a broadcast", result.err.replace("line 3", "line 2")
-            )
+            self.assertIn("line 2: server 0: refused a broadcast", result.err.replace("line 3", "line 2"))
             self.assertIn("bytes", result.err)
             problems = [event["kind"] for event in result.events if event["event"] == "problem"]
             self.assertEqual(problems, ["refused"])
@@ -405,7 +407,7 @@ class Misbehaviour(MasterTest):
         self.write_executable("stopall", "#!/bin/sh\nsleep 600\n")
         result = self.run_master(ONE + "0 alive\n", process_STOPALL_SECONDS=0.3)
         self.assertEqual((result.out, result.status), (b"alive 0\n", 0))
-        self.assertIn("stopall did not end", result.err)
+        self.assertIn("stopall did not exit", result.err)
 
 
 class Escaping(MasterTest):
@@ -413,7 +415,7 @@ class Escaping(MasterTest):
         self.write_process(PROCESS_THAT_ESCAPES)
         result = self.run_master(ONE + "0 alive\n0 crash\n")
         self.assertEqual((result.out, result.status), (b"alive 0\n", 0))
-        self.assertIn("it has left its process group", result.err)
+        self.assertIn("left its process group", result.err)
         self.assert_nothing_left()
 
     def test_stopall_is_for_those_and_a_port_in_use_is_told(self) -> None:

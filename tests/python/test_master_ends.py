@@ -208,7 +208,7 @@ class ByHand(MasterTest):
         master = Path(f"/proc/{self.pid}/cmdline").read_bytes()
         server = next(pid for pid in self.left_overs() if Path(f"/proc/{pid}/cmdline").read_bytes() != master)
         os.kill(server, signal.SIGKILL)
-        self.wait_for("server 0: it has died (killed by SIGKILL)")
+        self.wait_for("server 0: process died (killed by SIGKILL)")
         self.type("\x04")
         self.assertEqual(self.wait_for_end(), 0)
         self.assert_nothing_left()

@@ -165,13 +165,13 @@ class Order(ModelTest):
 
     def test_only_the_primary_commits(self) -> None:
         self.rejects(APART + f"3 add a x 1; 1 printLog > {log('a,x')}", ORDER, "cannot have heard")
-        self.rejects(STAR + f"3 add a x 1; 1 printLog > {log('', 'a,x')}", ORDER, "had to commit")
+        self.rejects(STAR + f"3 add a x 1; 1 printLog > {log('', 'a,x')}", ORDER, "should have committed")
 
     def test_distant_servers_get_more_time_for_commits(self) -> None:
         stale = f"2 printLog > {log('', 'a,x')}; "
         script = STARTS + "0 createConn 1; 1 createConn 2; 3 add a x 2; " + stale
         self.accepts(script + f"2 printLog > {log('a,x')}")
-        self.rejects(script + stale, ORDER, "had to commit")
+        self.rejects(script + stale, ORDER, "should have committed")
 
     def test_an_overwrite_follows_the_old_change(self) -> None:
         script = APART + "1 createConn 2; 3 add a x 2; 4 add a y 1; "
@@ -189,7 +189,7 @@ class Order(ModelTest):
         self.accepts(script + f"0 printLog > {log('a,y')}; 0 createConn 1; 3 get a 0 > x")
         script += f"0 printLog > {log('', 'a,y')}; 0 createConn 1; "
         self.accepts(script + f"0 printLog > {log('a,x a,y')}; 3 get a 0 > y")
-        self.rejects(script + f"0 printLog > {log('a,x', 'a,y')}", ORDER, "had to commit")
+        self.rejects(script + f"0 printLog > {log('a,x', 'a,y')}", ORDER, "should have committed")
 
 
 class Sessions(ModelTest):
@@ -246,7 +246,7 @@ class Retirement(ModelTest):
         self.accepts(script + f"1 printLog > {log('-', 'a,x')}; 2 printLog > {log('- b,y')}")
         self.rejects(script + f"1 printLog > {log('- a,x')}; 2 printLog > {log('- b,y')}", ORDER, "Place 4")
         script += f"1 createConn 2; sleep 4000; 1 printLog > {log('-', 'a,x b,y')}"
-        self.rejects(script, RETIREMENT, "had to commit")
+        self.rejects(script, RETIREMENT, "should have committed")
 
 
 class Scripts(ModelTest):

@@ -191,7 +191,7 @@ class Acknowledgements(ModelTest):
 
     def test_a_lost_update_is_not_acknowledged(self) -> None:
         run = Run().send(2, "crashAfterReceiving").add().hear(2, "ack commit").die(2)
-        self.breaks(run, "Acknowledgements", "died with the head")
+        self.breaks(run, "Acknowledgements", "lost with the head")
 
     def test_acks_are_required_only_in_scripts_with_faults(self) -> None:
         self.accepts(Run().add().get("url1"))

@@ -39,13 +39,13 @@ class Promises(unittest.TestCase):
         self.assert_promised("0 broadcast a\nsleep 1000\n1 get\n")
         self.assert_promised("0 broadcast a\n" + "sleep 100\n0 alive\n" * 10 + "1 get\n")
         self.assert_doubtful(
-            "0 broadcast a\n1 get\n", "standard input:5: warning: server 0's broadcast of line 4"
+            "0 broadcast a\n1 get\n", "standard input:5: warning: server 0's broadcast on line 4"
         )
         self.assert_doubtful(
-            "0 broadcast a\nsleep 600\n0 broadcast b\nsleep 600\n1 get\n", "broadcast of line 6"
+            "0 broadcast a\nsleep 600\n0 broadcast b\nsleep 600\n1 get\n", "broadcast on line 6"
         )
         # A server that starts may still be reached by what was on its way.
-        self.assert_doubtful("2 crash\n0 broadcast a\n2 start 3 10002\n2 get\n", "broadcast of line 5")
+        self.assert_doubtful("2 crash\n0 broadcast a\n2 start 3 10002\n2 get\n", "broadcast on line 5")
 
     def test_own_broadcast_at_once(self) -> None:
         self.assert_promised("0 broadcast a\n0 get\n0 broadcast b\n0 get\n")

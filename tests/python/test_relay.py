@@ -109,7 +109,7 @@ class Transparency(WithProbes):
             0 show dial(31000) -> ConnectionRefusedError
             0 show dial(10001) -> ConnectionRefusedError
         """)
-        self.assertIn("server 1: it listened on port 31000", done.stderr)
+        self.assertIn("server 1: listened on port 31000", done.stderr)
 
 
 class Faults(WithProbes):
@@ -211,7 +211,7 @@ class Faults(WithProbes):
                 "4: warning: this lab's fault model allows delays of at most 50 ms",
                 "4: warning: no line starts server 7",
                 "5: warning: `pause` is outside this lab's fault model (delay)",
-                "6: Invalid command: reset 0: the form is `reset <ids> <ids>`",
+                "6: Invalid command: reset 0: expected `reset <ids> <ids>`",
             ],
         )
 
@@ -219,15 +219,15 @@ class Faults(WithProbes):
 class Commands(unittest.TestCase):
     def test_malformed_commands(self):
         for line, reason in (
-            ("partition 0,1", "the form is"),
+            ("partition 0,1", "expected `partition"),
             ("partition 0, 1 2", "not a list of ids"),
             ("partition 0,1 1", "server 1 is named twice"),
             ("partition * 1", "not a list of ids"),
-            ("delay 0 1 nan", "a delay is 0 to"),
-            ("delay 0 1 -1", "a delay is 0 to"),
+            ("delay 0 1 nan", "the delay must be 0 to"),
+            ("delay 0 1 -1", "the delay must be 0 to"),
             ("delay 1 1 5", "name two servers"),
             ("pause 0,1", "one server"),
-            ("heal 0", "the form is"),
+            ("heal 0", "expected `heal`"),
         ):
             with self.subTest(line), self.assertRaisesRegex(faults.FaultError, reason):
                 faults.parse(line.split())

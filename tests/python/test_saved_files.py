@@ -70,7 +70,7 @@ class Scripts(MasterTest):
             ("\uff10 alive", "U+FF10 (fullwidth digit zero)"),
             ("0 “alive”", "U+201C (left double quotation mark)"),
             ("\ufeff0 alive", "U+FEFF (byte order mark)"),
-            ("0 al\0ive", "U+0000 (null), as UTF-16 without a byte order mark has"),
+            ("0 al\0ive", "U+0000 (null), which suggests UTF-16 without a byte order mark"),
         ):
             with self.subTest(character):
                 result = self.run_master("\n" + line)
@@ -128,7 +128,7 @@ class Tests(FolderTest):
     def test_answers_in_a_code_page_are_refused_with_the_place(self) -> None:
         self.write("page", expected="alive 0\nmessages café\n".encode("latin-1"))
         with self.assertRaisesRegex(
-            cases.UsageError, r"page\.output:2: there is the byte \\xe9 \(é in Windows-1252\)"
+            cases.UsageError, r"page\.output:2: contains the byte \\xe9 \(é in Windows-1252\)"
         ):
             self.find()
         self.write(
@@ -153,7 +153,7 @@ class Tests(FolderTest):
                 with self.assertRaises(cases.UsageError) as caught:
                     self.find()
                 self.assertIn(
-                    f"city.output:2: there is {character}, which city.input does not", str(caught.exception)
+                    f"city.output:2: contains {character}, which city.input does not", str(caught.exception)
                 )
         # What a server may well make of something else is its author's business.
         self.write("city", b"0 broadcast \\u00fc\n", "messages ü \ufffd\n".encode())
@@ -233,7 +233,7 @@ class Points(FolderTest):
         ):
             with self.subTest(text), self.assertRaisesRegex(cases.UsageError, rf"points\.json: .*{wanted}"):
                 self.points("points.json", text.encode())
-        with self.assertRaisesRegex(cases.UsageError, r"points\.json:1: there is the byte \\xdc"):
+        with self.assertRaisesRegex(cases.UsageError, r"points\.json:1: contains the byte \\xdc"):
             self.points("points.json", self.JSON.encode("latin-1"))
 
 

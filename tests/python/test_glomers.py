@@ -27,7 +27,7 @@ from sandbox import Finished
 
 LAB = CHECKOUT / "labs" / "glomers"
 PAGE = CHECKOUT / "docs" / "lab" / "glomers.md"
-LOOP = "for line in sys.stdin:"
+HEREDOC = re.compile(r"^cat >>?(\S+) <<'END'\n(.*?)^END$", re.DOTALL | re.MULTILINE)
 RESULTS = {
     "findings": [],
     "run": {"messages": {"servers_per_operation": 24.5}},
@@ -47,12 +47,12 @@ class Challenges(WithFolder):
         self.assertEqual(done.stdout.split()[::2], ["3d/valid", "3d/messages", "3d/latency", "3d/partition"])
         done = grade("--lab", "glomers-7", "--list")
         self.assertEqual(done.returncode, 2)
-        self.assertIn("there is no challenge 7, but 1, 2, 3a", done.stderr)
+        self.assertIn("unknown challenge 7; the challenges are 1, 2, 3a", done.stderr)
 
     def test_no_zip(self) -> None:
         done = grade("--lab", "glomers", "--autograder-zip", self.folder / "out.zip")
         self.assertEqual(done.returncode, 2)
-        self.assertIn("which a zip does not have", done.stderr)
+        self.assertIn("which the zip cannot include", done.stderr)
 
     def test_other_labs_keep_their_names(self) -> None:
         self.assertIsNone(maelstrom_lab.find("commit"))
@@ -60,11 +60,11 @@ class Challenges(WithFolder):
 
     def test_mistakes_have_their_place(self) -> None:
         for text, wanted in (
-            ('{"1": {"run": "-w echo", "test": {}}}', "1: there is no entry 'test', but run, tests, title"),
+            ('{"1": {"run": "-w echo", "test": {}}}', "1: unknown key 'test'; expected run, tests, title"),
             ('{"1": {"run": 5}}', "1/valid: `run` and `more` must be arguments"),
             (
                 '{"1": {"run": "", "tests": {"a": {"below": {"speed": 1}}}}}',
-                "1/a.below: there is no entry 'speed'",
+                "1/a.below: unknown key 'speed'",
             ),
             ('{"1": {"run": "", "tests": {"a": {"points": "2"}}}}', "1/a: '2' must be a number"),
             ('{"1": {"run": ""}', "at line 1"),
@@ -88,8 +88,8 @@ class Verdicts(unittest.TestCase):
         self.assertEqual(
             attempt.lines,
             [
-                "messages between nodes an operation: 24.5 (wanted: less than 30)",
-                "maximum latency: 610.5 ms (wanted: less than 600 ms)",
+                "messages between nodes per operation: 24.5 (required: less than 30)",
+                "maximum latency: 610.5 ms (required: less than 600 ms)",
             ],
         )
         self.assertTrue(self.judge(0, "valid: broadcast", {"messages": 30, "median": 400}).correct)
@@ -97,7 +97,7 @@ class Verdicts(unittest.TestCase):
     def test_a_figure_without_a_number_decides_nothing(self) -> None:
         attempt = self.judge(0, "valid: kafka", {"messages": None})
         self.assertEqual(
-            (attempt.correct, attempt.lines), (True, ["messages between nodes an operation: 24.5"])
+            (attempt.correct, attempt.lines), (True, ["messages between nodes per operation: 24.5"])
         )
 
     def test_what_was_found_comes_first(self) -> None:
@@ -116,7 +116,7 @@ class Verdicts(unittest.TestCase):
     def test_a_limit(self) -> None:
         attempt = judge(Finished(Outcome(None, "time"), b"", b"", b"", 1.0), {}, Limits())
         self.assertTrue(attempt.did_run)
-        self.assertIn("longer than its limit of 120 s", attempt.lines[0])
+        self.assertIn("exceeding the time limit of 120 s", attempt.lines[0])
 
 
 class Graded(InSandbox):
@@ -138,7 +138,7 @@ printf 'valid: %s\\nResults: %s\\n' "$(cat /proc/sys/kernel/random/uuid)" "$6"
         done = grade(*words, env={**os.environ, "OVID_BIN": str(program)})
         self.assertEqual(done.returncode, 1, done.stdout + done.stderr)
         self.assertIn("3 of 4 correct, 1 wrong; 3 of 4 points", done.stdout)
-        self.assertIn("maximum latency: 610.5 ms (wanted: less than 600 ms)", done.stdout)
+        self.assertIn("maximum latency: 610.5 ms (required: less than 600 ms)", done.stdout)
         self.assertIn("standard error of n1:\n      | oops", done.stdout)
         valid, messages, _, partition = (test["output"] for test in json.loads(report.read_text())["tests"])
         self.assertEqual(valid, messages)
@@ -196,19 +196,21 @@ class Nodes(WithFolder):
     """The page's code, put together as the page says."""
 
     def steps(self) -> dict[str, str]:
+        """`handlers.py` as it is after each section."""
         found: dict[str, str] = {}
-        head = loop = ""
+        handlers = ""
         for part in PAGE.read_text().split("\n## ")[1:]:
-            for code in re.findall(r"```python\n(.*?)```", part, re.DOTALL):
-                above, has_loop, rest = code.partition(LOOP)
-                head += above + "\n\n"
-                loop = has_loop + rest or loop
-            found[part.partition(".")[0]] = head + loop
+            handlers += "".join(code for name, code in HEREDOC.findall(part) if name == "handlers.py")
+            found[part.partition(".")[0]] = handlers
         return found
 
     def start(self, code: str, count: int) -> Network:
         program = self.folder / "node"
-        program.write_text(code)
+        if code.startswith("#!"):
+            program.write_text(code)
+        else:
+            program.write_text(dict(HEREDOC.findall(PAGE.read_text()))["node"])
+            (self.folder / "handlers.py").write_text(code)
         network = Network(program, count)
         self.addCleanup(network.close)
         return network

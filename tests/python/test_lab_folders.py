@@ -31,26 +31,26 @@ GOOD = """{
 }"""
 # What is changed in the good one, and what is said of it.
 MISTAKES = [
-    ('"resp"}', '"rsp"}', 'lab.json:5: verbs.get.answer: there is no "rsp" here, but "resp"'),
-    ('"print word"', '"print"', 'lab.json:7: answers.resp: there is no "print" here'),
-    ('["song"],', '["song"], "wiat": "no",', "lab.json:4: verbs.get.wiat: there is no such entry"),
-    ("{port}", "{prot}", "lab.json:3: verbs.start.run: {prot} is no argument of this verb"),
+    ('"resp"}', '"rsp"}', 'lab.json:5: verbs.get.answer: unknown value "rsp"; expected "resp"'),
+    ('"print word"', '"print"', 'lab.json:7: answers.resp: unknown value "print"'),
+    ('["song"],', '["song"], "wiat": "no",', "lab.json:4: verbs.get.wiat: unknown key"),
+    ("{port}", "{prot}", "lab.json:3: verbs.start.run: {prot} is not an argument of this verb"),
     ('"does": "start", ', "", 'lab.json:3: verbs.start.run: only a verb with "does": "start" runs a program'),
-    ('["song"]', '["[song]", "url"]', "lab.json:4: verbs.get.arguments: [song] may be missing"),
-    ('["song"]', '"song"', "lab.json:4: verbs.get.arguments: this must be a list of words"),
+    ('["song"]', '["[song]", "url"]', "lab.json:4: verbs.get.arguments: [song] is optional or repeated"),
+    ('["song"]', '"song"', "lab.json:4: verbs.get.arguments: must be a list of strings"),
     (
         '"print word"}',
         '"print word"}, "seconds": {"lien": 1}',
-        "lab.json:7: seconds.lien: there is no such time",
+        "lab.json:7: seconds.lien: unknown waiting time",
     ),
-    ('"print word"}', '"print word"}, "points": {"a": "1"}', "lab.json:7: points.a: this must be a number"),
+    ('"print word"}', '"print word"}, "points": {"a": "1"}', "lab.json:7: points.a: must be a number"),
     (
         '"print word"}',
         '"print word"}, "ids": false',
-        'lab.json:4: verbs.get: lines have no ids, so it needs "to"',
+        'lab.json:4: verbs.get: script lines have no ids, so this verb needs "to"',
     ),
-    ('"print word"}', '"print word"', "lab.json:8: this is no JSON"),
-    ('"get"', '"start"', "lab.json: 'start' stands twice in one object"),
+    ('"print word"}', '"print word"', "lab.json:8: invalid JSON"),
+    ('"get"', '"start"', "lab.json: 'start' appears twice in one object"),
 ]
 
 
@@ -64,7 +64,7 @@ class Descriptions(unittest.TestCase):
 
     def test_unknown_labs(self) -> None:
         with self.assertRaisesRegex(
-            lab_file.LabMistake, "no lab 'comit'.*chatroom, bayou, chain, commit, paxos"
+            lab_file.LabMistake, "unknown lab 'comit'.*chatroom, bayou, chain, commit, paxos"
         ):
             labs.find("comit")
 
@@ -109,7 +109,7 @@ class Outputs(unittest.TestCase):
         rule = "{'count': 2, 'log': 'a,b'}"
         self.assertIsNone(self.reason(rule, "b,a,\nb,a\n"))
         self.assertEqual(self.reason(rule, "a,b\nb,a"), "it differs from the answer of another server, a,b")
-        self.assertEqual(self.reason(rule, "a,b,b\na,b,b"), "too much: b")
+        self.assertEqual(self.reason(rule, "a,b,b\na,b,b"), "unexpected: b")
         self.assertEqual(self.reason(rule, "a\na"), "missing: b")
         self.assertEqual(self.reason(rule, "a,b"), f"{rule} / None")
         self.assertEqual(self.reason(rule, "a,b\na,b\na,b"), "None / a,b")
@@ -117,7 +117,7 @@ class Outputs(unittest.TestCase):
     def test_entries_that_may_be_missing_or_repeated(self) -> None:
         rule = "{'count': 1, 'mandatory': 'a', 'optional': 'c'}"
         self.assertIsNone(self.reason(rule, "c,a,a"))
-        self.assertEqual(self.reason(rule, "a,d"), "too much: d")
+        self.assertEqual(self.reason(rule, "a,d"), "unexpected: d")
 
     def test_entries_with_brackets(self) -> None:
         rule = "log {'count':1, 'log':'CREATE:(*):TRUE,PUT:(a,b):FALSE'}"
@@ -129,9 +129,7 @@ class Outputs(unittest.TestCase):
 
     def test_one_of_several_lines(self) -> None:
         self.assertIsNone(self.reason("a\n{'any': ['b', 'c']}\nd", "a\nc\nd"))
-        self.assertEqual(
-            self.reason("{'any': ['b', 'c']}", "d"), "it is none of the lines that are right here"
-        )
+        self.assertEqual(self.reason("{'any': ['b', 'c']}", "d"), "it matches none of the accepted lines")
 
     def test_mistakes_in_rules(self) -> None:
         for line in ("{'count': 2, 'lgo': 'a'}", "{'count': 0, 'log': 'a'}", "{'count': 2 'log': 'a'}"):
@@ -146,12 +144,9 @@ class Page(WithFolder):
         ovid = f"""ovid() {{ case $1 in
 master) shift; {sys.executable} {CHECKOUT}/master/master.py "$@" ;;
 grade) shift; {sys.executable} {CHECKOUT}/grading/grading.py "$@" ;;
-esac; }}
-mkdir submissions"""
-        # A student hands in what the teacher has.
-        script = "\n".join(
-            ["set -e", ovid, *commands[:-1], "cp -r counter/solution submissions/alice", commands[-1]]
-        )
+lab) [ "$2" = check ] && {sys.executable} {CHECKOUT}/grading/grading.py --check --lab "$3" ;;
+esac; }}"""
+        script = "\n".join(["set -e", ovid, *commands])
         done = subprocess.run(
             ["sh", "-c", script],
             cwd=self.folder,
@@ -162,7 +157,7 @@ mkdir submissions"""
         )
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
         self.assertIn("total 7\ntotal 7\n", done.stdout)
-        self.assertIn("2 of 2 submissions do what the lab says of them", done.stdout)
+        self.assertIn("2 of 2 submissions behave as expected", done.stdout)
         self.assertTrue(done.stdout.endswith("s)\n"), done.stdout)
         why = self.folder / "counter" / "wrong" / "keeps-quiet" / "WHY.md"
         why.write_text("Why?\n\nCaught by: one-dies\n")
@@ -173,7 +168,7 @@ mkdir submissions"""
     def test_a_wrong_submission_that_names_no_test(self) -> None:
         (self.folder / "wrong" / "x").mkdir(parents=True)
         (self.folder / "wrong" / "x" / "WHY.md").write_text("Why?\n\nCaught by: nothing\n")
-        with self.assertRaisesRegex(UsageError, r"wrong/x/WHY.md:3: there is no test nothing"):
+        with self.assertRaisesRegex(UsageError, r"wrong/x/WHY.md:3: unknown test nothing"):
             lab_check.wrong_ones(str(self.folder), [])
 
 

@@ -6,6 +6,8 @@ mod bench;
 #[cfg(feature = "full")]
 mod chaos;
 #[cfg(feature = "full")]
+mod guide;
+#[cfg(feature = "full")]
 mod manual;
 #[cfg(all(test, feature = "full"))]
 mod reference;
@@ -18,6 +20,7 @@ mod whole;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use ovid_agent::text;
 #[cfg(feature = "full")]
 pub use ovid_labs::cli::File;
 use ovid_server::cli::report;
@@ -27,16 +30,18 @@ use crate::registry::Registry;
 
 /// The exit status for invalid arguments and for a port that is in use.
 pub const EXIT_USAGE: u8 = 2;
+/// The exit status when the reader of standard output has closed it, as if SIGPIPE had killed the process. It is not 0, because the command did not finish.
+const EXIT_CLOSED_OUTPUT: u8 = 141;
 
-/// A grid of servers for teaching, building and running distributed services.
+/// A toolkit for teaching, testing and running distributed systems.
 #[derive(Debug, Parser)]
-#[command(name = "ovid", version, about, propagate_version = true)]
+#[command(name = "ovid", version, propagate_version = true)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
 }
 
-/// The commands. `defer` builds the arguments of a command only when it is called, which saves memory in a server of the lab.
+/// The commands. `defer` builds the arguments of a command only when it is called, which saves memory in a lab's server.
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 #[cfg_attr(
@@ -44,9 +49,9 @@ struct Cli {
     expect(clippy::large_enum_variant, reason = "there is one value, while the command line is parsed")
 )]
 enum Command {
-    /// Run one server of a grid.
+    /// Run one server of ovid's own solution to a lab.
     Server(server::ServerArgs),
-    /// Convert traces of runs into a web page, a log for `ShiViz` or a table.
+    /// Draw the trace of a run as a web page, or convert it.
     #[command(subcommand)]
     Trace(trace::TraceCommand),
     #[command(flatten)]
@@ -80,6 +85,7 @@ fn start(registry: Registry, extras: whole::Extras) -> ExitCode {
     };
     match outcome {
         Ok(code) => code,
+        Err(error) if error.chain().any(text::is_closed_output) => ExitCode::from(EXIT_CLOSED_OUTPUT),
         Err(error) => {
             report(&error);
             ExitCode::from(EXIT_USAGE)
@@ -125,7 +131,7 @@ mod tests {
         for (path, about) in &built {
             assert!(!about.is_empty(), "{path}");
             let same = built.iter().find(|(other, said)| *other != path && *said == about);
-            assert_eq!(same, None, "{path} says the same");
+            assert_eq!(same, None, "{path} has the same description");
         }
     }
 }

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use clap::{Args, CommandFactory as _};
+use clap::Args;
 use clap_complete::Shell;
 
-use super::Cli;
+use super::guide::documented;
 
 #[derive(Debug, Args)]
 pub(super) struct CompletionsArgs {
@@ -40,7 +40,7 @@ complete -F _ovid_or_files -o bashdefault -o default ovid
 
 pub(super) fn print_completions(args: &CompletionsArgs) -> anyhow::Result<ExitCode> {
     let mut script = Vec::new();
-    clap_complete::generate(args.shell, &mut Cli::command(), "ovid", &mut script);
+    clap_complete::generate(args.shell, &mut documented(), "ovid", &mut script);
     if args.shell == Shell::Bash {
         script.extend_from_slice(FILES_IN_BASH.as_bytes());
     }
@@ -50,7 +50,7 @@ pub(super) fn print_completions(args: &CompletionsArgs) -> anyhow::Result<ExitCo
 
 pub(super) fn write_pages(args: &ManArgs) -> anyhow::Result<ExitCode> {
     fs::create_dir_all(&args.folder).with_context(|| args.folder.display().to_string())?;
-    clap_mangen::generate_to(Cli::command(), &args.folder)
+    clap_mangen::generate_to(documented(), &args.folder)
         .with_context(|| format!("cannot write into {}", args.folder.display()))?;
     Ok(ExitCode::SUCCESS)
 }

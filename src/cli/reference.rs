@@ -4,9 +4,9 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::Path;
 
-use clap::{Command, CommandFactory as _};
+use clap::Command;
 
-use super::Cli;
+use super::guide::documented;
 
 const WIDTH: usize = 100;
 const WRITE: &str = "OVID_WRITE_REFERENCE";
@@ -16,7 +16,7 @@ The output of `--help` for every command. `cargo test --lib reference` checks th
 ";
 
 fn page() -> String {
-    let mut root = Cli::command().term_width(WIDTH);
+    let mut root = documented().term_width(WIDTH);
     root.build();
     let mut page = HEAD.to_owned();
     add(&mut root, "ovid", &mut page);
@@ -27,7 +27,7 @@ fn add(command: &mut Command, name: &str, page: &mut String) {
     let help = command.render_long_help().to_string();
     let lines: Vec<&str> = help.lines().map(str::trim_end).collect();
     write!(page, "\n## `{name}`\n\n```text\n{}\n```\n", lines.join("\n").trim_end())
-        .expect("a string takes it");
+        .expect("writing to a string cannot fail");
     for inner in command.get_subcommands_mut() {
         if inner.get_name() != "help" && !inner.is_hide_set() {
             let name = format!("{name} {}", inner.get_name());
@@ -47,6 +47,6 @@ fn the_reference_is_what_the_program_prints() {
     let stale = page.lines().zip(written.lines().chain(std::iter::repeat(""))).find(|(new, old)| new != old);
     assert!(
         page == written,
-        "docs/reference.md is stale ({stale:?}): write it by {WRITE}=1 cargo test --lib reference"
+        "docs/reference.md is stale ({stale:?}): regenerate it with {WRITE}=1 cargo test --lib reference"
     );
 }

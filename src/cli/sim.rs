@@ -2,8 +2,8 @@
 
 use std::process::ExitCode;
 
-use clap::Args;
 use clap::builder::PossibleValuesParser;
+use clap::{Arg, Args};
 use ovid_sim::Scenario;
 use ovid_testbed::cli::sim::experiments::{Suite, names};
 use ovid_testbed::cli::sim::{self, overlay};
@@ -14,6 +14,7 @@ use crate::simulated;
 #[derive(Debug, Args)]
 #[group(id = "built-in")]
 #[command(mut_arg("experiment", |arg| arg.value_parser(PossibleValuesParser::new(names(&SUITES)))))]
+#[command(mut_args(hide_tuning))]
 pub(super) struct SimArgs {
     #[command(flatten)]
     args: sim::SimArgs,
@@ -23,6 +24,13 @@ pub(super) struct SimArgs {
 pub(super) fn run(args: &SimArgs, more: Vec<Box<dyn Scenario>>) -> anyhow::Result<ExitCode> {
     let known = scenarios().into_iter().chain(simulated::scenarios()).chain(more).collect();
     sim::run(&args.args, known, &SUITES)
+}
+
+/// Keeps `-h` short: only `--help` shows the options of experiments and overlays, which have their own headings.
+fn hide_tuning(arg: Arg) -> Arg {
+    let is_mode = ["explore", "depth", "serve"].contains(&arg.get_id().as_str());
+    let is_tuning = arg.get_help_heading().is_some() && !is_mode;
+    arg.hide_short_help(is_tuning)
 }
 
 const SUITES: [Suite; 3] = [overlay::SUITE, ovid_gossip::cli::sim::SUITE, ovid_herd::cli::sim::SUITE];

@@ -8,6 +8,7 @@ use ovid_grid::{backup, cert, grid, inspect};
 use ovid_labs::cli::{self as course, File};
 use ovid_sim::Scenario;
 
+pub(super) use super::guide::explain;
 use super::{bench, chaos, manual, sim};
 
 /// What a program adds to the command line besides its agents.
@@ -22,41 +23,41 @@ pub(super) struct Extras {
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 pub(super) enum Command {
-    /// Run a script of a lab, or control a grid of servers by typing commands.
+    /// Start and drive a lab's servers, from a script or by hand.
     Master(course::ScriptArgs),
-    /// Grade a submission of a lab: build it, run every test in a sandbox and report the mistakes.
+    /// Build a submission and run a lab's tests on it in a sandbox.
     Grade(course::ScriptArgs),
-    /// Stop every server, master and grader that `ovid master` and `ovid grade` have started, and nothing else.
+    /// Stop what `ovid master` and `ovid grade` have left running.
     Killall(course::KillallArgs),
-    /// Set up a folder for a lab.
+    /// List the labs, set up a folder for one, or check your own lab.
     #[command(subcommand)]
     Lab(course::LabCommand),
-    /// Check, start, watch and change a grid of servers that a configuration file describes, and talk to its agents.
+    /// Start, inspect and reconfigure the servers of a configuration.
     Grid(grid::GridArgs),
-    /// Measure grids of servers: throughput, latency, start-up, failure detection and idle cost.
+    /// Measure throughput, latency, failure detection and memory.
     Bench(bench::BenchArgs),
-    /// Kill and freeze the servers of a replicated service while clients use it, and check the results.
+    /// Inject faults into real servers under load, and check the history.
     Chaos(chaos::ChaosArgs),
-    /// Run and manage the servers of a chat, or start a demonstration.
+    /// Run and administer the replicated chat.
     #[command(subcommand)]
     Chat(ovid_chat::cli::ChatCommand),
-    /// Run the gossip daemon of this host, or ask it: members, services with their health, events.
+    /// Run or query the gossip daemon: discovery, health checks, events.
     #[command(subcommand)]
     Gossip(ovid_gossip::cli::GossipCommand),
-    /// Run a node of groups without a server, for any client of IRC, or talk in these groups.
+    /// Run or use a node of Herd, the peer-to-peer group chat.
     Herd(Box<ovid_herd::cli::HerdArgs>),
-    /// Inspect the logs on the disks of servers.
+    /// Inspect and verify a log on a server's disk.
     #[command(subcommand)]
     Log(inspect::LogCommand),
-    /// List and check the backups of a grid or a chat, and restore lost servers from them.
+    /// List, verify and restore backups.
     #[command(subcommand)]
     Backup(backup::BackupCommand),
-    /// Test programs that speak Maelstrom's protocol, such as solutions of Gossip Glomers, without a JVM.
-    #[command(subcommand)]
+    /// Test a Gossip Glomers (Maelstrom) node, without a JVM.
+    #[command(subcommand, alias = "glomers")]
     Maelstrom(ovid_maelstrom::cli::MaelstromCommand),
-    /// Create TLS certificates for tests and small grids.
+    /// Create TLS certificates for tests and small clusters.
     Cert(cert::CertArgs),
-    /// Run a service in a simulation, where every failure can be replayed.
+    /// Run a deterministic simulation with fault injection.
     Sim(sim::SimArgs),
     /// Print the completion script for a shell.
     Completions(manual::CompletionsArgs),
@@ -84,11 +85,6 @@ pub(super) fn run(command: Command, registry: &Registry, extras: Extras) -> anyh
         Command::Completions(args) => manual::print_completions(&args),
         Command::Man(args) => manual::write_pages(&args),
     }
-}
-
-/// Returns the error unchanged: in this build every command exists.
-pub(super) fn explain(error: clap::Error) -> clap::Error {
-    error
 }
 
 const EXAMPLES: grid::Examples = grid::Examples {

@@ -5,9 +5,11 @@
 #![expect(missing_docs, reason = "not in the supported interface")]
 
 pub mod metrics;
+mod output;
 mod reading;
 mod showing;
 
+pub use self::output::{is_closed_output, print_note, print_result};
 pub use self::reading::{NotText, Utf8Reader, look_alike, plain};
 pub use self::showing::{Shown, printable, printable_bytes, stdout};
 

@@ -19,11 +19,11 @@ pub use self::lab::{LabCommand, run as run_lab};
 /// A file that is compiled into the program: its path in this project, and its contents.
 pub type File = (&'static str, &'static [u8]);
 
-// The script itself documents its arguments. (A doc comment here would replace the description of each command.)
+// The script parses its own arguments. (A doc comment here would replace the description of each command.)
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub struct ScriptArgs {
-    /// The arguments of the script; `--help` lists them
+    /// The arguments, which are passed to the Python script
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "ARGUMENT")]
     arguments: Vec<OsString>,
 }
@@ -48,7 +48,7 @@ pub fn run_killall(args: &KillallArgs, files: &[File]) -> anyhow::Result<ExitCod
     become_script("master/groups.py", arguments, "ovid killall", files)
 }
 
-/// Replaces this process by the script. `called` is the name of the command in the script's messages.
+/// Replaces this process with the script. `called` is the name of the command in the script's messages.
 fn become_script(
     path: &str,
     arguments: &[impl AsRef<OsStr>],
@@ -68,7 +68,7 @@ fn become_script(
     Err(command.exec()).context("Python cannot be started")
 }
 
-/// The first Python that is new enough. `python3` may be an older one. An installed wheel has one beside this program.
+/// The first Python that is new enough. `python3` may be too old, and an installed wheel has an interpreter next to this program.
 fn find_python() -> anyhow::Result<PathBuf> {
     const NAMES: [&str; 7] =
         ["python3", "python3.14", "python3.13", "python3.12", "python3.11", "python3.10", "python3.9"];
@@ -90,7 +90,7 @@ fn state_folder() -> anyhow::Result<PathBuf> {
     folder_of("XDG_STATE_HOME", ".local/state")
 }
 
-/// This program's folder below one of the user's folders of the XDG Base Directory Specification.
+/// The folder `ovid` in the XDG base directory that `variable` names, or in its default, `in_home`.
 fn folder_of(variable: &str, in_home: &str) -> anyhow::Result<PathBuf> {
     let named = std::env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute());
     let folder = named.or_else(|| Some(std::env::home_dir()?.join(in_home)));

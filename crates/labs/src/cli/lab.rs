@@ -16,9 +16,9 @@ use super::scripts::{self, Readers};
 pub enum LabCommand {
     /// List the labs
     List,
-    /// Write an assignment and its tests to a folder, for the chatroom with starter code for a server
+    /// Write an assignment and its tests to a folder; the chat room also gets starter code
     Init(InitArgs),
-    /// Check a lab: its solution has to pass all tests, and each wrong submission has to fail those that it names
+    /// Check a lab: its solution must pass all tests, and each wrong submission must fail the tests that it names
     Check(CheckArgs),
 }
 
@@ -27,13 +27,13 @@ pub struct InitArgs {
     /// The folder to write to; created if needed, and existing files are kept
     #[arg(value_name = "DIR")]
     folder: PathBuf,
-    /// The lab, one of `ovid lab list` [default: the one that the folder is called like, else chatroom]
+    /// The lab, one of `ovid lab list` [default: the lab with the name of the folder, otherwise chatroom]
     #[arg(long, value_name = "NAME")]
     lab: Option<String>,
-    /// For teachers: the whole lab with its solution and its wrong submissions, to be changed into another one
+    /// For teachers: copy the whole lab, with its solution and wrong submissions, as the basis of a new lab
     #[arg(long)]
     whole: bool,
-    /// The language of the chatroom's starter code [default: python]
+    /// The language of the chat room's starter code [default: python]
     #[arg(long, short, value_enum)]
     language: Option<Language>,
 }
@@ -53,7 +53,7 @@ enum Language {
     Rust,
 }
 
-/// The lab that has starter code, and lies in other folders than the others.
+/// The only lab with starter code. Its assignment and tests are not under [`LABS`].
 const CHATROOM: &str = "chatroom";
 /// The folder with all other labs.
 const LABS: &str = "labs/";
@@ -69,7 +69,7 @@ pub fn run(command: &LabCommand, files: &[File]) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// The names and titles of the labs. The title is the head of the assignment.
+/// The names and titles of the labs. The title is the first heading of the assignment.
 fn labs(files: &[File]) -> Vec<Vec<String>> {
     let folder = |path: &'static str| match path.strip_prefix(LABS)?.split_once('/')? {
         (name, "README.md") => Some(name),
@@ -81,7 +81,8 @@ fn labs(files: &[File]) -> Vec<Vec<String>> {
         let head = text.lines().next().unwrap_or_default().trim_start_matches("# ");
         vec![name.to_owned(), head.trim_start_matches("Lab: ").to_owned()]
     });
-    let chatroom = vec![CHATROOM.to_owned(), "a chatroom of servers that notice crashes".to_owned()];
+    let chatroom =
+        vec![CHATROOM.to_owned(), "a chat room with FIFO broadcast and failure detection".to_owned()];
     std::iter::once(chatroom).chain(others).collect()
 }
 
@@ -93,8 +94,9 @@ fn list(files: &[File]) -> anyhow::Result<ExitCode> {
 fn init(args: &InitArgs, files: &[File]) -> anyhow::Result<ExitCode> {
     let labs = labs(files);
     let is_lab = |name: &str| labs.iter().any(|lab| lab[0] == name);
-    let called = args.folder.file_name().and_then(OsStr::to_str).filter(|name| is_lab(name));
-    let lab = args.lab.as_deref().or(called).unwrap_or(CHATROOM);
+    let named_by_folder = args.folder.file_name().and_then(OsStr::to_str).filter(|name| is_lab(name));
+    let lab = args.lab.as_deref().or(named_by_folder);
+    let (is_default, lab) = (lab.is_none(), lab.unwrap_or(CHATROOM));
     if !is_lab(lab) {
         bail!("--lab {lab}: there is no such lab; `ovid lab list` lists them");
     }
@@ -102,9 +104,10 @@ fn init(args: &InitArgs, files: &[File]) -> anyhow::Result<ExitCode> {
         bail!("--language: only the lab {CHATROOM} has starter code");
     }
     if lab == CHATROOM && args.whole {
-        bail!("--whole: choose another lab; {CHATROOM} is not one folder");
+        bail!("--whole: choose another lab; {CHATROOM} is spread over several folders and cannot be copied");
     }
-    let language = args.language.unwrap_or(Language::Python).to_possible_value().context("it has a name")?;
+    let language =
+        args.language.unwrap_or(Language::Python).to_possible_value().context("a language has no name")?;
     let parts = parts(lab, language.get_name(), args.whole);
     let place_of = |path: &str| {
         parts
@@ -122,11 +125,18 @@ fn init(args: &InitArgs, files: &[File]) -> anyhow::Result<ExitCode> {
         scripts::write(path, bytes, Readers::Default)
             .with_context(|| format!("cannot write {}", path.display()))?;
     }
+    if is_default {
+        let others: Vec<&str> = labs.iter().skip(1).map(|lab| lab[0].as_str()).collect();
+        show(&[format!(
+            "Wrote the default lab, {CHATROOM}. --lab selects another one: {}.",
+            others.join(", ")
+        )])?;
+    }
     show(&next_steps(&args.folder, lab, args.whole))?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// The folders and files of this project that the new folder gets, and their paths there.
+/// The embedded folders and files to copy, each with its path in the new folder.
 fn parts(lab: &str, language: &str, whole: bool) -> Vec<(String, &'static str)> {
     if whole {
         return vec![(format!("{LABS}{lab}/"), "")];
@@ -149,25 +159,23 @@ fn next_steps(folder: &Path, lab: &str, whole: bool) -> Vec<String> {
     let folder = folder.display();
     if whole {
         return vec![
-            format!("{folder} is a lab of your own now. lab.json has its commands. After each change:"),
+            format!("{folder} is now your own lab; README.md is its assignment. After each change, run:"),
             format!("  ovid lab check {quoted}"),
         ];
     }
     if lab != CHATROOM {
         return vec![
-            format!("{folder} has the assignment (ASSIGNMENT.md) and its tests. Next:"),
+            format!("{folder} contains the {lab} assignment (ASSIGNMENT.md) and its tests. Next:"),
             format!("  cd {quoted}"),
-            "  # write what the assignment asks for, and then".to_owned(),
+            "  # write your server, then run its tests".to_owned(),
             format!("  ovid grade --lab {lab} --submission ."),
         ];
     }
     [
-        format!(
-            "{folder} has the assignment (ASSIGNMENT.md), its tests, and starter code for your server. Next:"
-        ),
+        format!("{folder} contains the {lab} assignment (ASSIGNMENT.md), its tests and starter code. Next:"),
         format!("  cd {quoted}"),
-        "  ovid grade -k alive-single  # builds your server and runs one test; without -k, all".to_owned(),
-        "  ./build && ovid master      # you are the master: try `0 start 1 10000`, then `0 alive`"
+        "  ovid grade -k alive-single  # builds your server and runs one test; omit -k to run all".to_owned(),
+        "  ./build && ovid master      # send commands by hand: try `0 start 1 10000`, then `0 alive`"
             .to_owned(),
     ]
     .into()

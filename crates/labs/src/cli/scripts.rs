@@ -10,7 +10,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::File;
 
-/// Returns a folder with the files, in the layout of a checkout. Writes those that are missing.
+/// Returns a cache folder that has the files in the layout of a checkout, after writing any that are missing.
 pub(super) fn unpack(files: &[File]) -> anyhow::Result<PathBuf> {
     if files.is_empty() {
         bail!("this program does not contain the master and the grader; use the command `ovid`");
@@ -40,7 +40,7 @@ pub(super) enum Readers {
 
 /// Writes a file atomically, so that a concurrent call never runs an incomplete one.
 pub(super) fn write(path: &Path, bytes: &[u8], readers: Readers) -> anyhow::Result<()> {
-    let folder = path.parent().context("it has no folder")?;
+    let folder = path.parent().context("the path has no parent folder")?;
     fs::create_dir_all(folder)?;
     let draft = folder.join(format!(".draft-{}", std::process::id()));
     let mode = if bytes.starts_with(b"#!") { 0o777 } else { 0o666 };
@@ -63,6 +63,6 @@ fn name_of(files: &[File]) -> String {
         hash.update(bytes);
     }
     let digest: [u8; 32] = hash.finalize().into();
-    let head = digest.first_chunk().expect("it is longer");
+    let head = digest.first_chunk().expect("a SHA-256 digest has 32 bytes");
     format!("{:016x}", u64::from_be_bytes(*head))
 }

@@ -1,0 +1,141 @@
+//! The parts of the help that clap cannot derive: commands grouped by audience, the flags of the Python scripts,
+//! and tips for commands that users guess.
+//!
+//! They are added only after parsing has failed or help was requested, so a normal start does not pay for them.
+
+use std::fmt::Write as _;
+
+use clap::builder::StyledStr;
+use clap::error::{ContextKind, ContextValue, Error, ErrorKind};
+use clap::{Arg, ArgAction, Command, CommandFactory as _};
+
+use super::Cli;
+
+const GROUPS: [(&str, &[&str]); 4] = [
+    ("Students and teachers", &["lab", "grade", "master", "maelstrom", "trace", "killall", "server"]),
+    ("Building and testing services", &["grid", "sim", "chaos", "bench"]),
+    ("Running services", &["gossip", "chat", "herd", "backup", "log", "cert"]),
+    ("Help", &["help", "man", "completions"]),
+];
+
+const START: &str =
+    "  ovid lab init mine         write the first assignment and starter code to the folder `mine`
+  ovid grade mine            build that submission and run the lab's tests
+  ovid sim raft --runs 10    test Raft in a deterministic simulation with fault injection";
+
+/// The flags of `grading.py` and `master.py`, one per line: command, heading, flag, value name and help, separated
+/// by tabs. `tests/python/test_script_flags.py` generates the file from the scripts and checks that it is current.
+const SCRIPT_FLAGS: &str = include_str!("script_flags.tsv");
+
+/// Words that users guess, and the commands that they probably want.
+const GUESSES: [(&[&str], &str); 7] = [
+    (&["demo"], "`ovid chat demo` starts a replicated chat"),
+    (
+        &["init", "new"],
+        "`ovid lab init DIR` starts a lab, `ovid grid init` writes a configuration, and `ovid chat init` \
+         writes the nodes file of a chat",
+    ),
+    (
+        &["test"],
+        "`ovid grade` tests a lab submission, `ovid maelstrom test` a Gossip Glomers node, and `ovid sim` an agent",
+    ),
+    (&["version"], "`ovid --version` prints the version"),
+    (&["up", "start", "run", "status"], "`ovid grid --help` lists the commands that run and inspect a grid"),
+    (&["serve", "agent"], "the servers are `ovid gossip serve`, `ovid chat serve` and `ovid herd serve`"),
+    (
+        &["kvs", "kv", "store"],
+        "`ovid grid init --example replicated` configures a replicated key-value store",
+    ),
+];
+
+/// The command line as help pages and completions show it. It is not for parsing: the scripts parse their own flags.
+pub(super) fn documented() -> Command {
+    let mut command = Cli::command();
+    command.build();
+    let template = overview(&command);
+    command
+        .help_template(template)
+        .mut_subcommand("grade", with_script_flags)
+        .mut_subcommand("master", with_script_flags)
+}
+
+/// Replaces a help page by the documented one, and adds a tip to an error where one applies.
+pub(super) fn explain(mut error: Error) -> Error {
+    let words: Vec<String> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
+    let first = words.get(1).map_or("", String::as_str);
+    let tip = match error.kind() {
+        ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+            return documented().try_get_matches().err().unwrap_or(error);
+        }
+        ErrorKind::InvalidSubcommand => {
+            GUESSES.iter().find(|(guesses, _)| guesses.contains(&first)).map(|(_, tip)| *tip)
+        }
+        ErrorKind::MissingRequiredArgument if first == "sim" => {
+            let counts_nodes = |word: &String| word.starts_with("--nodes") || word.starts_with("--members");
+            Some(if words.iter().any(counts_nodes) {
+                "`--servers COUNT` sets the size of a scenario; --nodes and --members apply to experiments"
+            } else {
+                "`ovid sim list` lists the scenarios"
+            })
+        }
+        _ => None,
+    };
+    if let Some(tip) = tip {
+        error.remove(ContextKind::SuggestedSubcommand);
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
+    error
+}
+
+/// The template of `ovid --help`.
+fn overview(root: &Command) -> StyledStr {
+    let (header, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
+    let mut page =
+        format!("{{about}}\n\n{{usage-heading}} {{usage}}\n\n{header}Start here:{header:#}\n{START}\n");
+    for (audience, names) in GROUPS {
+        write!(page, "\n{header}{audience}:{header:#}\n").expect("writing to a string cannot fail");
+        for command in names.iter().filter_map(|name| root.find_subcommand(name)) {
+            let (name, about) = (command.get_name(), command.get_about().cloned().unwrap_or_default());
+            writeln!(page, "  {literal}{name:<11}{literal:#}  {about}")
+                .expect("writing to a string cannot fail");
+        }
+    }
+    format!("{page}\n{header}Options:{header:#}\n{{options}}").into()
+}
+
+/// Replaces a command that passes its arguments to a script by one that describes them.
+fn with_script_flags(original: Command) -> Command {
+    let rows = SCRIPT_FLAGS
+        .lines()
+        .filter_map(|line| <[&str; 5]>::try_from(line.split('\t').collect::<Vec<_>>()).ok());
+    let mut rows = rows.filter(|[name, ..]| *name == original.get_name()).peekable();
+    let name = rows.peek().expect("the file has the flags of both scripts")[0];
+    let mut command = Command::new(name).about(original.get_about().cloned().unwrap_or_default());
+    for [_, heading, flag, value, help] in rows {
+        let argument = match (flag.strip_prefix("--"), flag.strip_prefix('-')) {
+            (Some(long), _) => Arg::new(flag).long(long),
+            (None, Some(short)) => Arg::new(flag).short(short.chars().next()),
+            (None, None) => Arg::new(flag),
+        };
+        let argument =
+            if value.is_empty() { argument.action(ArgAction::SetTrue) } else { argument.value_name(value) };
+        command = command.arg(argument.help(help).help_heading((!heading.is_empty()).then_some(heading)));
+    }
+    command
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn every_command_is_in_one_group() {
+        let root = documented();
+        let grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+        let commands: BTreeSet<&str> = root.get_subcommands().map(Command::get_name).collect();
+        assert_eq!(grouped.len(), commands.len());
+        assert_eq!(BTreeSet::from_iter(grouped), commands);
+    }
+}

@@ -1,0 +1,58 @@
+"""src/cli/script_flags.tsv lists the flags of the grader and the master for `ovid help`, `ovid man` and completions."""
+
+import argparse
+import contextlib
+import os
+import sys
+import unittest
+from pathlib import Path
+from unittest import mock
+
+CHECKOUT = Path(__file__).resolve().parents[2]
+sys.path[:0] = [str(CHECKOUT / "master"), str(CHECKOUT / "grading")]
+
+import options
+
+import master
+
+FILE = CHECKOUT / "src" / "cli" / "script_flags.tsv"
+WRITE = "OVID_WRITE_REFERENCE"
+
+
+def parser_of_master():
+    """The master builds its parser and uses it in one function, so the parser is caught when it prints its help."""
+    with (
+        mock.patch.object(argparse.ArgumentParser, "print_help", autospec=True) as print_help,
+        contextlib.suppress(SystemExit),
+    ):
+        master.parse_options(["--help"])
+    return print_help.call_args.args[0]
+
+
+def rows(command, parser):
+    for group in parser._action_groups:
+        is_default = group in (parser._positionals, parser._optionals)
+        heading = "" if is_default else group.title[0].upper() + group.title[1:]
+        for action in group._group_actions:
+            if action.dest == "help" or action.help == argparse.SUPPRESS:
+                continue
+            value = (
+                ""
+                if action.nargs == 0
+                else action.metavar or "|".join(action.choices or [action.dest.upper()])
+            )
+            flag = action.option_strings[-1] if action.option_strings else action.dest
+            text = " ".join((action.help % vars(action)).split())
+            yield "\t".join([command, heading, flag, value, text[0].upper() + text[1:]]) + "\n"
+
+
+class ScriptFlags(unittest.TestCase):
+    def test_the_file_has_the_flags_of_both_scripts(self):
+        current = "".join([*rows("grade", options.make_parser()), *rows("master", parser_of_master())])
+        if WRITE in os.environ:
+            FILE.write_text(current)
+        self.assertEqual(FILE.read_text(), current, f"to update it, run this test with {WRITE}=1")
+
+
+if __name__ == "__main__":
+    unittest.main()

@@ -1,36 +1,37 @@
-//! Reliable broadcast: the messages of each node reach all connected nodes, in the order in which they were sent.
+//! Reliable FIFO broadcast: each node's messages reach all connected nodes, in the order in which they were
+//! sent.
 //!
-//! **Problem.** The tree delivers each message once, but not in order. It loses messages if a link breaks during the
-//! transfer, or if a node is cut off for longer than announcements are repeated.
+//! **Problem.** Plumtree delivers each message at most once, but not in order. It loses messages if a link
+//! breaks during a transfer, or if a node is partitioned for longer than announcements are repeated.
 //!
-//! **State.** For each *incarnation* (start) of each source: the number of the next message to deliver, later
-//! messages that have come early, and the state of the repair of the gap before them. The tree below caches the
-//! latest messages for nodes that miss them.
+//! **State.** For each source and *incarnation* (one run of the source between restarts): the next sequence
+//! number to deliver, a buffer of out-of-order messages, and the progress of repairing the gap before them.
+//! The Plumtree layer caches recent messages for nodes that miss them.
 //!
-//! **Messages.** Those of the tree, and:
-//! - *highest* names the latest message of each source that the sender has received. It is sent when a link comes up
-//!   and after a repair.
-//! - *ask* and *answer* transfer missing messages from the cache of a neighbour.
-//! - *direct* is a message to one neighbour.
+//! **Messages.** Plumtree's messages, plus:
+//! - `Highest` carries *watermarks*: the latest message that the sender has received from each source. It is
+//!   sent when a link comes up and after a repair.
+//! - `Ask` and `Answer` fetch missing messages from a neighbour's cache.
+//! - `Direct` is a unicast message to one neighbour.
 //!
 //! **Invariants.**
-//! - The messages of one incarnation of a source are delivered in order, each at most once. No more are delivered
-//!   after the first message of a later incarnation.
-//! - A gap is left to the tree for [`BroadcastOptions::repair_delay`]. Then the neighbours are asked one after the
-//!   other, beginning with the one that is known to have received more. Messages that no neighbour has after
+//! - Messages from one incarnation of a source are delivered in order, at most once. Delivery for that
+//!   incarnation stops when the first message of a later incarnation arrives.
+//! - Plumtree gets [`BroadcastOptions::repair_delay`] to fill a gap. After that, the node queries its
+//!   neighbours in turn, starting with a neighbour that is known to be ahead. Messages still missing after
 //!   [`BroadcastOptions::gap_timeout`] are skipped and counted.
-//! - So after a partition, each node gets the messages of the other side that are still in the caches. Nodes notify
-//!   their neighbours when they have caught up.
-//! - A new node does not get messages from before its first link came up. Watermarks and cached messages carry their
-//!   age, and the new node begins after those that are older than itself. It gets all later messages, even of sources
-//!   that it learns of only afterwards.
+//! - After a partition heals, each node therefore receives the other side's messages as long as they are
+//!   still cached. Nodes notify their neighbours when they have caught up.
+//! - A new node does not receive messages sent before its first link came up. Watermarks and cached messages
+//!   carry an age, which lets the node skip older messages. It receives all later messages, even from sources
+//!   that it discovers only afterwards.
 //! - A message is never delivered to its own source.
 //!
-//! All queues are bounded. Nodes that may connect are trusted not to lie about others: forged messages of a source
-//! can end its stream here.
+//! All queues are bounded. Nodes are trusted not to impersonate each other: forged messages can stop delivery
+//! from the source that they name.
 //!
-//! Source: the FIFO broadcast of Hadzilacos and Toueg, "Fault-tolerant broadcasts and related problems", 1993, over a
-//! tree that may lose messages. The repair is our own.
+//! Source: the FIFO broadcast of Hadzilacos and Toueg, "Fault-tolerant broadcasts and related problems",
+//! 1993, run over a lossy tree. The gap repair is our own design.
 
 mod message;
 mod options;
@@ -53,34 +54,34 @@ pub use self::options::BroadcastOptions;
 use self::streams::{Context, Streams};
 use super::{Arrival, Blob, Id, Layer, LayerInput, MessageId, Plumtree, PlumtreeMessage, Reason, Sends};
 
-/// The broadcast protocol of one node.
+/// One node's state in the reliable broadcast protocol.
 #[derive(Debug)]
 pub struct Broadcast<I> {
     options: BroadcastOptions,
     tree: Plumtree<I, Blob>,
     tree_sends: Sends<I, PlumtreeMessage<I, Blob>>,
     streams: Streams<I>,
-    /// The latest message of this node, and the time when it was sent.
+    /// The id and send time of this node's latest broadcast.
     own: MessageId<I>,
     own_sent_at: Time,
-    /// The time at which the first link came up.
+    /// When the first link came up.
     linked_at: Option<Time>,
-    /// The sources of which this node has delivered more than its neighbours know, and the time at which it will
-    /// notify them.
+    /// The sources for which this node has advanced without its neighbours knowing. Their watermarks are sent
+    /// at `progress_at`.
     progressed: BTreeSet<I>,
     progress_at: Option<Time>,
     events: VecDeque<OverlayEvent<I>>,
     counts: Counts,
 }
 
-/// An event for the owner of a broadcast.
+/// An event that the broadcast layer reports to the application.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OverlayEvent<I> {
-    /// There is a new neighbour.
+    /// A node became a neighbour.
     LinkUp(I),
     /// A node is no longer a neighbour.
     LinkDown(I, Reason),
-    /// A neighbour has sent a message to this node only.
+    /// A neighbour sent a direct message to this node.
     Direct(I, Bytes),
     /// A broadcast was delivered.
     Delivered(Delivered<I>),
@@ -89,23 +90,23 @@ pub enum OverlayEvent<I> {
 /// A broadcast from another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delivered<I> {
-    /// The node that has sent it.
+    /// The node that sent the broadcast.
     pub source: I,
-    /// The incarnation of the source, which is greater after each restart.
+    /// The source's incarnation, which increases with each restart.
     pub incarnation: u64,
-    /// The number of the message, counted from 1 within the incarnation. A service uses some numbers for itself, so
-    /// there may be gaps.
+    /// The sequence number, starting at 1 in each incarnation. A `Service` uses some numbers for its own
+    /// messages, so the application may see gaps.
     pub seq: u64,
     pub payload: Bytes,
 }
 
-/// The reason why a message was not sent. Nothing has changed.
+/// Why a message was not sent. The state is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Refused {
     #[error("a message has at most {bytes_max} bytes, this one {bytes}")]
     TooLong {
         bytes: usize,
-        /// The limit.
+        /// The maximum payload size.
         bytes_max: usize,
     },
     /// The receiver is not a neighbour.
@@ -128,7 +129,7 @@ struct Counts {
 type Out<I> = Sends<I, BroadcastMessage<I>>;
 
 impl<I: Id> Broadcast<I> {
-    /// The broadcast of node `me`. `incarnation` has to be greater after each restart.
+    /// Creates the state for node `me`. `incarnation` must increase with each restart.
     pub fn new(me: I, incarnation: u64, options: BroadcastOptions) -> Self {
         Self {
             tree: Plumtree::new(me, incarnation, options.tree.clone()),
@@ -147,13 +148,13 @@ impl<I: Id> Broadcast<I> {
 
     /// Broadcasts `payload` to all other nodes.
     pub fn broadcast(&mut self, now: Time, payload: Bytes, out: &mut Out<I>) -> Result<(), Refused> {
-        let now = now + PAST;
+        let now = now + TIME_OFFSET;
         self.check_length(&payload)?;
         if let Some(id) = self.tree.broadcast(now, Blob(payload), &mut self.tree_sends) {
             (self.own, self.own_sent_at) = (id, now);
             self.counts.broadcasts += 1;
         }
-        self.send_trees(out);
+        self.flush_tree_sends(out);
         Ok(())
     }
 
@@ -185,8 +186,8 @@ impl<I: Id> Broadcast<I> {
         self.linked_at.get_or_insert(now);
         self.tree.link_up(peer);
         self.push_event(OverlayEvent::LinkUp(peer));
-        // The watermarks are the first messages on a link, so that a new node knows where to begin before it receives
-        // a broadcast.
+        // Watermarks are sent first on a new link, so that a new node knows where each stream starts before
+        // it receives a broadcast.
         let own =
             Some(Watermark { id: self.own, age: now.since(self.own_sent_at) }).filter(|own| own.id.seq > 0);
         let watermarks: Vec<Watermark<I>> = own.into_iter().chain(self.streams.watermarks(now)).collect();
@@ -204,7 +205,7 @@ impl<I: Id> Broadcast<I> {
                 if let Some((peer, id)) = self.tree.take_overflow() {
                     self.on_watermark(now, peer, &Watermark { id, age: Duration::ZERO });
                 }
-                self.send_trees(out);
+                self.flush_tree_sends(out);
             }
             BroadcastMessage::Highest(watermarks) => {
                 for watermark in &watermarks {
@@ -228,7 +229,7 @@ impl<I: Id> Broadcast<I> {
 
     fn timeout(&mut self, now: Time, out: &mut Out<I>) {
         self.tree.timeout(now, &mut self.tree_sends);
-        self.send_trees(out);
+        self.flush_tree_sends(out);
         while let Some(source) = self.streams.overdue(now) {
             self.repair_gap(now, source, out);
         }
@@ -240,13 +241,14 @@ impl<I: Id> Broadcast<I> {
 
     fn on_arrival(&mut self, now: Time, from: I, arrival: Arrival<I, Blob>) {
         let Arrival { id, payload: Blob(payload), fresh } = arrival;
-        // Messages of an earlier incarnation of this node may still be on their way.
+        // Messages from an earlier incarnation of this node may still be in flight.
         if id.source == self.own.source {
             return;
         }
         let context = self.context(now, from);
         let new = self.streams.offer(context, &id, (now, payload), &self.options);
-        // The tree has passed on the messages that it knows to be new. Neighbours have to ask for the others.
+        // Plumtree has forwarded the message only if it is `fresh`. Otherwise the neighbours have to request
+        // it.
         if new && !fresh {
             self.note_progress(now, id.source);
         }
@@ -272,14 +274,14 @@ impl<I: Id> Broadcast<I> {
         Context { now, from, since: self.linked_at.unwrap_or(now) }
     }
 
-    fn send_trees(&mut self, out: &mut Out<I>) {
+    fn flush_tree_sends(&mut self, out: &mut Out<I>) {
         for (to, message) in self.tree_sends.drain() {
             out.send(to, BroadcastMessage::Tree(message));
         }
     }
 }
 
-/// Appends an event. If the owner does not take them, the oldest is dropped.
+/// Queues an event. If the queue is full, drops the oldest event.
 fn push<I>(queue: &mut VecDeque<OverlayEvent<I>>, event: OverlayEvent<I>, counts: &mut Counts) {
     if queue.len() >= EVENTS_MAX {
         queue.pop_front();
@@ -288,11 +290,11 @@ fn push<I>(queue: &mut VecDeque<OverlayEvent<I>>, event: OverlayEvent<I>, counts
     queue.push_back(event);
 }
 
-/// Added to all times, so that times before the start of the host can be expressed. Messages and entries of other
-/// nodes may be older than the host. This is longer than any age that can be encoded.
-pub(super) const PAST: Duration = Duration::from_secs(50 * 24 * 60 * 60);
+/// An offset added to every timestamp, so that times before the host started can be represented. Other nodes'
+/// messages and table entries may be older than this host. The offset exceeds any age that can be encoded.
+pub(super) const TIME_OFFSET: Duration = Duration::from_secs(50 * 24 * 60 * 60);
 
-/// The most events that wait for the owner.
+/// The maximum number of queued events.
 const EVENTS_MAX: usize = 65_536;
 
 /// Command: `broadcast <text>`.
@@ -300,7 +302,7 @@ impl<I: Id> Layer<I> for Broadcast<I> {
     type Msg = BroadcastMessage<I>;
 
     fn handle(&mut self, now: Time, input: LayerInput<I, Self::Msg>, out: &mut Sends<I, Self::Msg>) {
-        let now = now + PAST;
+        let now = now + TIME_OFFSET;
         match input {
             LayerInput::Message { from, message } => self.received(now, from, message, out),
             LayerInput::Timeout => self.timeout(now, out),
@@ -314,7 +316,7 @@ impl<I: Id> Layer<I> for Broadcast<I> {
 
     fn deadline(&self) -> Option<Time> {
         let deadlines = [self.tree.next_timeout(), self.streams.deadline(), self.progress_at];
-        deadlines.into_iter().flatten().min().map(|at| at - PAST)
+        deadlines.into_iter().flatten().min().map(|at| at - TIME_OFFSET)
     }
 
     fn next_event(&mut self) -> Option<OverlayEvent<I>> {

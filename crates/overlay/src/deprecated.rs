@@ -1,4 +1,4 @@
-//! The names that version 0.1 had for functions and methods of this crate.
+//! Deprecated aliases for the function and method names of version 0.1.
 
 use ovid_agent::grid::BoxAddress;
 use ovid_agent::time::Time;

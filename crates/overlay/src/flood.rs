@@ -1,15 +1,17 @@
-//! Flooding: every message travels over every link at least once.
+//! Flooding: every message crosses every link at least once.
 //!
-//! **Problem.** A broadcast has to reach all nodes of the overlay as fast as the links allow, even right after
-//! failures.
+//! **Problem.** A broadcast must reach all nodes of the overlay as fast as the links allow, even immediately
+//! after failures.
 //!
-//! **State.** The ids of the messages that were seen, for a limited number of sources ([`Flood::new`]).
+//! **State.** The ids of the messages seen so far, for a bounded number of sources ([`Flood::new`]).
 //!
-//! **Messages.** The payload with its id, and the number of nodes that it has passed.
+//! **Messages.** A payload with its id and the number of times that it has been forwarded.
 //!
-//! **Invariants.** A message is delivered once. It is passed on once, to all neighbours but the one it came from.
+//! **Invariants.** Each node delivers a message once and forwards it once, to every neighbour except the
+//! sender.
 //!
-//! Source: the broadcast in the paper on `HyParView` (DSN 2007, Section 5.1), by which the membership is measured.
+//! Source: the broadcast protocol that the `HyParView` paper uses to evaluate its membership (DSN 2007,
+//! Section 5.1).
 
 use std::marker::PhantomData;
 
@@ -19,7 +21,7 @@ use ovid_agent::{Port, Wire, WireError};
 use super::seen::Seen;
 use super::{Id, Layer, LayerInput, MessageId, Payload, Sends};
 
-/// The flooding protocol of one node.
+/// One node's state in the flooding protocol.
 #[derive(Debug)]
 pub struct Flood<I, P> {
     me: I,
@@ -32,14 +34,14 @@ pub struct Flood<I, P> {
     payload: PhantomData<P>,
 }
 
-/// The counters of a flood.
+/// Message counters for [`Flood`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FloodCounts {
     /// Messages sent, counted once for each neighbour.
     pub sent: u64,
     /// Messages received for the first time.
     pub delivered: u64,
-    /// Messages received again.
+    /// Duplicate messages received.
     pub duplicates: u64,
 }
 
@@ -47,14 +49,14 @@ pub struct FloodCounts {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FloodMessage<I, P> {
     pub id: MessageId<I>,
-    /// The number of nodes that it has passed since its source.
+    /// How many times the message has been forwarded since it left its source.
     pub round: u16,
     pub payload: P,
 }
 
 impl<I: Id, P: Payload> Flood<I, P> {
-    /// The flood of node `me`, which remembers the messages of up to `sources_max` sources. `incarnation` has to be
-    /// greater after each restart.
+    /// Creates the state for node `me`, which detects duplicates from up to `sources_max` sources.
+    /// `incarnation` must increase with each restart.
     pub fn new(me: I, incarnation: u64, sources_max: usize) -> Self {
         Self {
             me,
@@ -77,7 +79,7 @@ impl<I: Id, P: Payload> Flood<I, P> {
         id
     }
 
-    /// The last message delivered, and the number of links in its path.
+    /// The id and hop count of the last delivered message.
     pub fn last_delivered(&self) -> Option<(MessageId<I>, u16)> {
         self.last
     }
@@ -120,7 +122,7 @@ impl<I: Id, P: Payload> Flood<I, P> {
     }
 }
 
-/// The payload of the command `broadcast <text>`, which consists of the text.
+/// Parses the command `broadcast <text>` and returns the text as a payload.
 pub(super) fn broadcast_command<P: Payload>(line: &str) -> Option<P> {
     let text = line.strip_prefix("broadcast")?;
     let text = if text.is_empty() { text } else { text.strip_prefix(' ')? };
@@ -158,7 +160,7 @@ impl<I: Id, P: Payload> Layer<I> for Flood<I, P> {
     }
 }
 
-/// The id, the round number and the payload, which extends to the end.
+/// Wire format: the id, the round, then the payload up to the end of the message.
 impl<I: Id, P: Payload> Wire for FloodMessage<I, P> {
     fn encode(&self, bytes: &mut Vec<u8>) {
         self.id.encode(bytes);
@@ -192,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_goes_over_every_link_but_the_ones_it_came_by_and_is_delivered_once() {
+    fn a_message_is_delivered_once_and_forwarded_to_every_neighbour_except_the_sender() {
         let mut network = Network::new(100, |peer| Flood::<_, Nothing>::new(peer, 1, 4));
         network.link_at_random(2, &mut Rng::new(1));
         let links: usize = (0..100).map(|node| network.sim.neighbours(node).len()).sum();
@@ -220,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn broadcast_is_its_command() {
+    fn the_broadcast_command_sends_its_text() {
         let mut out = Sends::default();
         let mut flood = Flood::<_, Blob>::new(Peer(0), 1, 4);
         flood.handle(Time::ZERO, LayerInput::LinkUp(Peer(1)), &mut out);
@@ -232,7 +234,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn messages_survive_encoding(source: u32, incarnation: u64, seq in 1..=SEQ_MAX, round: u16, payload: Vec<u8>) {
+        fn messages_round_trip(source: u32, incarnation: u64, seq in 1..=SEQ_MAX, round: u16, payload: Vec<u8>) {
             let id = MessageId { source: Peer(source), incarnation, seq };
             let message = FloodMessage { id, round, payload: Blob(Bytes::from(payload)) };
             let mut bytes = Vec::new();
@@ -241,7 +243,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_decoded_without_a_panic(bytes: Vec<u8>) {
+        fn decoding_arbitrary_bytes_does_not_panic(bytes: Vec<u8>) {
             let _ = FloodMessage::<Peer, Blob>::decode(Port(0), &bytes);
         }
     }

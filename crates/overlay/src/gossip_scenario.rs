@@ -1,10 +1,12 @@
-//! A gossiping counter. Each agent stores the additions that it was asked to make in its log, and repeatedly
-//! sends all counts that it knows to the others. `add` adds 1, `add 3` adds 3, and `sum` asks for the sum. It tolerates all faults: lost messages, broken links,
-//! crashes and torn writes.
+//! A simulation scenario with a gossip-replicated counter.
 //!
-//! Source: a state-based grow-only counter (Shapiro, Preguiça, Baquero and Zawirski, "Conflict-free
-//! Replicated Data Types", SSS 2011). Only the owner of a count increases it, so of two reports about one
-//! count the larger is the later one.
+//! Each agent appends the increments that it receives to its log, and periodically gossips all the counts
+//! that it knows. The command `add` adds 1, `add 3` adds 3, and `sum` returns the total. The counter
+//! tolerates every fault: message loss, broken links, crashes and torn writes.
+//!
+//! Source: the state-based grow-only counter (G-Counter) of Shapiro, Preguiça, Baquero and Zawirski,
+//! "Conflict-free Replicated Data Types", SSS 2011. Only the owner of a count increments it, so merging takes
+//! the maximum.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -17,7 +19,7 @@ use ovid_sim::{Carrier, Checker, Outcome, Plan, Scenario, Service, Settings, Wor
 use ovid_trace::Event;
 use serde::{Deserialize, Serialize};
 
-/// The counts that an agent knows, by their owner.
+/// The counts known to an agent, keyed by owner.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Counts(BTreeMap<u32, u64>);
 
@@ -30,9 +32,9 @@ impl JsonMessage for Counts {
 #[derive(Debug)]
 pub struct Gossip {
     me: u32,
-    /// All known counts, including its own.
+    /// All known counts, including this agent's own.
     known: BTreeMap<u32, u64>,
-    /// The requests whose proposals are not committed yet, in order.
+    /// Requests waiting for their proposals to commit, oldest first.
     waiting: VecDeque<Request>,
     others: u32,
     next: Time,
@@ -40,21 +42,21 @@ pub struct Gossip {
     flaw: Option<Flaw>,
 }
 
-/// A deliberate bug in an agent, for the tests of the checkers.
+/// An injected bug, used to test the checkers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flaw {
-    /// It answers before the record is committed.
+    /// Replies before the record is committed.
     Hasty,
-    /// It counts every tenth addition twice.
+    /// Counts every tenth increment twice.
     Generous,
-    /// It adds one to the counts that others report.
+    /// Adds one to the counts that other agents report.
     Credulous,
-    /// It ignores the others.
+    /// Ignores gossip from other agents.
     Deaf,
 }
 
-/// The interval at which an agent sends its counts to another one.
-const PERIOD: Duration = Duration::from_millis(20);
+/// The gossip interval. Each round goes to one random peer.
+const GOSSIP_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Gossip {
     fn new(me: Peer, others: u32, seed: u64, flaw: Option<Flaw>) -> Self {
@@ -84,7 +86,7 @@ impl Gossip {
         }
     }
 
-    fn obey(&mut self, mut commands: Commands<'_>, out: &mut Outbox<Counts>) {
+    fn on_command(&mut self, mut commands: Commands<'_>, out: &mut Outbox<Counts>) {
         let line = commands.peek().unwrap_or_default();
         if line == b"sum" {
             commands.take();
@@ -113,7 +115,7 @@ impl Gossip {
     }
 }
 
-/// How much a command adds, and the record of it.
+/// Parses an `add` command, or its log record, and returns the increment.
 fn added(line: &[u8]) -> Option<u64> {
     let number = line.strip_prefix(b"add")?;
     if number.is_empty() {
@@ -128,12 +130,12 @@ impl Agent for Gossip {
     fn handle(&mut self, now: Time, input: Input<'_, Counts>, out: &mut Outbox<Counts>) {
         match input {
             Input::Timeout if now >= self.next => {
-                self.next = now + PERIOD;
+                self.next = now + GOSSIP_INTERVAL;
                 let to = self.rng.below(u64::from(self.others));
                 out.send(to.to_string(), Counts(self.known.clone()));
             }
             Input::Message { message, .. } => self.merge(message),
-            Input::Commands { commands } => self.obey(commands, out),
+            Input::Commands { commands } => self.on_command(commands, out),
             Input::Committed { record, .. } => self.committed(record, out),
             Input::NotCommitted { why, .. } => {
                 if let Some(request) = self.waiting.pop_front() {
@@ -157,7 +159,7 @@ impl Agent for Gossip {
     }
 }
 
-/// The scenario `gossip`.
+/// The `gossip` scenario.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct GossipScenario;
 
@@ -167,7 +169,7 @@ impl Scenario for GossipScenario {
     }
 
     fn about(&self) -> &'static str {
-        "counters with a log each that exchange their counts and agree in the end"
+        "durable counters that gossip their counts and eventually converge"
     }
 
     fn carriers(&self) -> &'static [Carrier] {
@@ -211,7 +213,7 @@ impl Service for Counters {
             world.give_log(peer);
             (0..peer.0).for_each(|other| world.link(peer, Peer(other)));
         }
-        // Routes need all agents to exist.
+        // Routes can only be added once all agents exist.
         for peer in world.peers() {
             let others = world.peers().filter(|&other| other != peer);
             for (number, other) in others.enumerate() {
@@ -232,7 +234,8 @@ impl Service for Counters {
     }
 }
 
-/// No agent counts more than was added, or knows a higher count of another agent than that one has ever had.
+/// Safety: an agent's own count never exceeds the increments that it received, and its copy of another
+/// agent's count never exceeds the highest value that the owner has had.
 #[derive(Default)]
 struct Overcount {
     added: BTreeMap<Peer, u64>,
@@ -270,7 +273,7 @@ impl Checker<Gossip> for Overcount {
     }
 }
 
-/// An agent does not lose additions that it has acknowledged.
+/// Safety: an agent never loses an increment that it has acknowledged.
 #[derive(Default)]
 struct Durability {
     answered: BTreeMap<Peer, u64>,
@@ -304,7 +307,7 @@ impl Checker<Gossip> for Durability {
     }
 }
 
-/// In the end all agents know all counts and have answered all requests.
+/// Liveness: eventually every agent knows every count and has answered every request.
 struct Agreement;
 
 impl Checker<Gossip> for Agreement {
@@ -332,8 +335,8 @@ impl Checker<Gossip> for Agreement {
 mod tests {
     use super::*;
 
-    /// The first checker that fails in runs with the first seeds.
-    fn found(flaw: Option<Flaw>, forgetful_disks: bool) -> Option<&'static str> {
+    /// Runs the first 20 seeds and returns the name of the first checker that fails.
+    fn failing_checker(flaw: Option<Flaw>, forgetful_disks: bool) -> Option<&'static str> {
         (0..20).find_map(|seed| {
             let plan = Plan { seed, ..GossipScenario.default_plan() };
             let mut service = Counters { flaw, forgetful_disks, ..Counters::default() };
@@ -343,15 +346,15 @@ mod tests {
 
     #[test]
     fn each_checker_finds_an_agent_that_breaks_its_rule() {
-        assert_eq!(found(None, false), None);
-        assert_eq!(found(Some(Flaw::Generous), false), Some("overcount"));
-        assert_eq!(found(Some(Flaw::Credulous), false), Some("overcount"));
-        assert_eq!(found(Some(Flaw::Hasty), false), Some("durability"));
-        assert_eq!(found(Some(Flaw::Deaf), false), Some("agreement"));
+        assert_eq!(failing_checker(None, false), None);
+        assert_eq!(failing_checker(Some(Flaw::Generous), false), Some("overcount"));
+        assert_eq!(failing_checker(Some(Flaw::Credulous), false), Some("overcount"));
+        assert_eq!(failing_checker(Some(Flaw::Hasty), false), Some("durability"));
+        assert_eq!(failing_checker(Some(Flaw::Deaf), false), Some("agreement"));
     }
 
     #[test]
-    fn a_disk_that_forgets_is_found() {
-        assert_eq!(found(None, true), Some("durability"));
+    fn a_disk_that_loses_synced_writes_is_detected() {
+        assert_eq!(failing_checker(None, true), Some("durability"));
     }
 }

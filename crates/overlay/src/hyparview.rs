@@ -1,32 +1,35 @@
-//! The membership protocol: each node keeps a few neighbours, and together they form one connected graph.
+//! The `HyParView` membership protocol: each node keeps a few neighbours, and together they form a connected
+//! graph.
 //!
-//! **The problem.** Every node has to be reachable over the links of a few neighbours each, even right after most
-//! nodes have failed. No node knows all others.
+//! **Problem.** Every node must stay reachable, even immediately after most nodes have failed. Each node has
+//! only a few links, and no node knows the full membership.
 //!
-//! **The state.** A small *active view* holds the neighbours, each with a link that both ends keep open. A larger
-//! *passive view* holds the ids of other nodes, which replace lost neighbours. Beyond the paper, a *memory* holds ids
-//! that had no room in the passive view, for a node that becomes isolated.
+//! **State.** A small *active view* holds the neighbours, each with a link that both ends keep open. A larger
+//! *passive view* holds candidates to replace failed neighbours. As an extension to the paper, the *memory*
+//! holds ids evicted from the passive view, as a fallback for a node that becomes isolated.
 //!
-//! **The messages** are those of [`Control`]. A joining node sends `JOIN`. It is announced on a random walk by
-//! `FORWARDJOIN`, which ends with a `JOINREPLY`. `NEIGHBOUR` asks for a replacement of a lost neighbour, `DISCONNECT`
+//! **Messages.** See [`Control`]. A new node sends `JOIN`. `FORWARDJOIN` announces it along random walks,
+//! each of which ends with a `JOINREPLY`. `NEIGHBOUR` asks a node to replace a lost neighbour, `DISCONNECT`
 //! removes a neighbour, and `SHUFFLE` refreshes the passive views.
 //!
-//! **The invariants.**
-//! - The active view has at most `active_size` entries, the passive view at most `passive_size`. No node is in both
-//!   views or twice in one, and no node is in its own views.
-//! - A node becomes a neighbour only after an answer on a link that is up ([`Effect::Up`]), and stays one no longer
-//!   than that link.
-//! - Each request has a link and a deadline of its own. There are never more requests for free places than free
-//!   places.
-//! - The effects of each message are bounded: surplus ids in a shuffle are ignored, and walks are no longer than
-//!   configured.
+//! **Invariants.**
+//! - The active view has at most `active_size` entries and the passive view at most `passive_size`. The views
+//!   are disjoint, have no duplicates, and never contain the node itself.
+//! - A peer becomes a neighbour ([`Effect::Up`]) only after a handshake on an open link, and stops being a
+//!   neighbour when that link goes down.
+//! - Each request has its own link and deadline. Requests to fill free slots in the active view never
+//!   outnumber the free slots.
+//! - Each message causes a bounded amount of work: surplus ids in a shuffle are ignored, and the TTL of a
+//!   random walk is capped at the configured length.
 //!
-//! **The source.** Leitão, Pereira and Rodrigues, "`HyParView`: a membership protocol for reliable gossip-based
-//! broadcast", DSN 2007, Section 4 and Algorithm 1. **Differences:**
-//! - Requests are answered and tracked.
-//! - The link to a removed neighbour is *drained*: messages that it sent before it got the `DISCONNECT` still reach
-//!   the layer. The layer is notified of the removal when the link is closed.
-//! - There is a memory, and islands find each other.
+//! **Source.** Leitão, Pereira and Rodrigues, "`HyParView`: a membership protocol for reliable gossip-based
+//! broadcast", DSN 2007, Section 4 and Algorithm 1.
+//!
+//! **Differences from the paper.**
+//! - Requests are acknowledged and tracked.
+//! - The link to a removed neighbour is *drained*: messages that the neighbour sent before it received the
+//!   `DISCONNECT` still reach the upper layer. That layer learns of the removal when the link closes.
+//! - The memory is new, and so is the merging of *islands* (disconnected components of the overlay).
 
 mod active;
 mod demotion;
@@ -62,31 +65,33 @@ use self::shuffling::Shuffling;
 use self::views::PeerSet;
 use super::{Control, Dialect, Id, Options};
 
-/// An effect of the membership. Effects are carried out in order.
+/// An action for the host to perform. Effects must be applied in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect<I> {
-    /// Open a link, without further attempts. [`HyParView::link_up`] or [`HyParView::link_down`] follows.
+    /// Open a link, without retrying. The host reports the result with [`HyParView::link_up`] or
+    /// [`HyParView::link_down`].
     Link(I),
-    /// Close a link or stop opening it. Messages sent before still arrive.
+    /// Close a link, or cancel the attempt to open it. Messages already sent are still delivered.
     Unlink(I),
-    /// Send over a link that is up.
+    /// Send a message over an open link.
     Send(I, Control<I>),
     /// Send a one-shot message, without a link.
     Post(I, Control<I>),
-    /// Notify the layer of a new neighbour.
+    /// Notify the upper layer of a new neighbour.
     Up(I),
-    /// Notify the layer that a node is no longer a neighbour.
+    /// Notify the upper layer that a node is no longer a neighbour.
     Down(I, Reason),
 }
 
-/// The reason why a node is no longer a neighbour.
+/// Why a node is no longer a neighbour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// Its link went down.
+    /// The link went down.
     Lost(Why),
-    /// It sent nothing for too long.
+    /// The neighbour sent nothing within the keep-alive timeout.
     Silent,
-    /// One of the two ends has removed it in favour of another neighbour. It is alive, and moves to the passive view.
+    /// One end dropped the other to make room for a new neighbour. The peer is alive and moves to the passive
+    /// view.
     Demoted,
     /// This node has left the overlay.
     Left,
@@ -103,48 +108,47 @@ impl fmt::Display for Reason {
     }
 }
 
-/// The views of one node.
+/// One node's membership state.
 ///
-/// A simulation may hold many thousands of nodes, so that each cache line has to come from main memory. Therefore the
-/// order of the fields matters: first those that each step of a random walk reads, then those that the end of a walk
-/// reads. Most of these cache lines also hold a field that [`HyParView::deadline`] reads. A call of `deadline` thus
-/// fetches all of them at once.
+/// The field order is tuned for simulations with many thousands of nodes, where every access is a cache miss.
+/// The fields read on each hop of a random walk come first, followed by the fields read at the end of a walk.
+/// Most of these cache lines also hold a field that [`HyParView::deadline`] reads, so one call to `deadline`
+/// fetches them together.
 #[derive(Debug)]
 #[repr(C)]
 pub struct HyParView<I> {
     rng: Rng,
     effects: Effects<I>,
-    /// The time of the next request, after a pause.
+    /// When the current request backoff ends.
     requests_at: Time,
     /// The time of the next shuffle.
     shuffle_at: Time,
-    /// All links to nodes that are not neighbours: those that are being opened or closed, and those with an open
-    /// request.
+    /// Links to nodes that are not neighbours: connecting, closing, or with a request pending.
     links: Links<I>,
     options: Arc<Options>,
     active: Active<I>,
     passive: PeerSet<I>,
-    /// Set if slow links are replaced by faster ones.
+    /// Set if X-BOT link optimisation is enabled.
     optimising: Option<Box<Optimising<I>>>,
-    /// The time at which neighbours are next checked for silence, and keep-alives are sent.
+    /// When to next send keep-alives and check for silent neighbours.
     keep_alive_at: Time,
-    /// Ids that had no room in the passive view, the latest included, and some nodes that could not be reached. Some
-    /// old ids stay for long; this helps after a partition, when nodes of the other side are among them.
+    /// Ids evicted from the passive view, and some unreachable nodes. A new id replaces a random entry, so
+    /// some old ids survive for a long time. After a partition, these may include nodes on the other side.
     memory: Memory<I>,
     me: I,
-    /// Set between `start` and `leave`. Otherwise the node answers no other.
+    /// True between `start` and `leave`. While it is false, the node ignores its peers.
     running: bool,
     shuffling: Shuffling<I>,
     requests: Requests<I>,
-    /// Set if the node looks for other islands.
+    /// Set if island detection is enabled.
     islands: Option<Box<Islands<I>>>,
     counts: Counts,
 }
 
-/// The time of an event that never becomes due.
+/// The deadline of a timer that is not set.
 const NEVER: Time = Time::from_nanos(u64::MAX);
 
-/// The counters for the status. Each wraps around.
+/// Counters reported in the node's status. They wrap on overflow.
 #[derive(Clone, Copy, Debug, Default)]
 struct Counts {
     joins: u32,
@@ -160,7 +164,7 @@ struct Counts {
 }
 
 impl<I: Id> HyParView<I> {
-    /// A node with the id `me`, whose random numbers come from `seed`. It knows no other nodes.
+    /// Creates node `me` with empty views. `seed` seeds its random number generator.
     pub fn new(me: I, options: impl Into<Arc<Options>>, seed: u64) -> Self {
         let options = options.into();
         Self {
@@ -203,13 +207,13 @@ impl<I: Id> HyParView<I> {
         self.passive.ids().iter().copied()
     }
 
-    /// Takes all effects, in order.
+    /// Takes all pending effects, in order.
     #[inline]
     pub fn take_effects(&mut self) -> impl Iterator<Item = Effect<I>> + use<I> {
         std::mem::take(&mut self.effects).into_iter()
     }
 
-    /// Names and values of the counters since the start, modulo 2^32.
+    /// The name and value of each counter, modulo 2^32.
     pub fn counters(&self) -> Vec<(&'static str, u64)> {
         let counts = &self.counts;
         [
@@ -228,8 +232,8 @@ impl<I: Id> HyParView<I> {
         .into()
     }
 
-    /// Starts the node: it answers others, and shuffles. It is isolated until it joins another node or another one
-    /// joins it.
+    /// Starts answering peers and shuffling. The node stays isolated until it joins an overlay or another
+    /// node joins through it.
     pub fn start(&mut self, now: Time) {
         if !self.running {
             self.running = true;
@@ -239,7 +243,7 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// Leaves the overlay: disconnects from all neighbours, and answers no other node until it joins again.
+    /// Leaves the overlay: disconnects from all neighbours and ignores peers until the node joins again.
     pub fn leave(&mut self, _now: Time) {
         while !self.active.is_empty() {
             let (peer, _) = self.active.remove(0);
@@ -261,19 +265,19 @@ impl<I: Id> HyParView<I> {
         self.optimising = None;
     }
 
-    /// A link is up. This node has asked for it, or the peer has opened it.
+    /// Reports that a link is up, whichever end opened it.
     pub fn link_up(&mut self, now: Time, peer: I, epoch: Epoch) {
         if !self.running || peer == self.me {
             self.effects.push_back(Effect::Unlink(peer));
             return;
         }
-        // There is a new link, so everything on an older one is over.
+        // A new link supersedes any older link to the same peer.
         if let Some(index) = self.neighbour(peer) {
             self.lose(now, index, Reason::Lost(Why::Broken));
         } else if let Some(index) = self.links.find(peer)
             && !matches!(self.links[index].stage, Stage::Connecting(_))
         {
-            self.link_is_down(now, index, Why::Broken);
+            self.on_link_down(now, index, Why::Broken);
         }
         if let Some(index) = self.links.find(peer)
             && let Stage::Connecting(kind) = self.links[index].stage
@@ -284,33 +288,33 @@ impl<I: Id> HyParView<I> {
         self.links.push(Link { peer, epoch, stage: Stage::Incoming, deadline: now + self.options.timeout });
     }
 
-    /// A link is down, or could not be opened.
+    /// Reports that a link went down or could not be opened.
     pub fn link_down(&mut self, now: Time, peer: I, epoch: Epoch, why: Why) {
         if let Some(index) = self.neighbour(peer) {
-            // The end of an older link says nothing about this one.
+            // Ignore the closing of an older link to the same peer.
             if self.active.states()[index].epoch == epoch {
                 self.lose(now, index, Reason::Lost(why));
             }
         } else if let Some(index) = self.links.find(peer) {
             let link = self.links[index];
-            let about_it = match link.stage {
-                // A link that is being opened has no epoch yet. `Closed` then refers to an older link.
+            let is_current = match link.stage {
+                // A link that is still connecting has no epoch, so `Closed` must refer to an older link.
                 Stage::Connecting(_) => why != Why::Closed,
                 _ => link.epoch == epoch,
             };
-            if about_it {
-                self.link_is_down(now, index, why);
+            if is_current {
+                self.on_link_down(now, index, why);
             }
         }
     }
 
-    /// A message has arrived over a link.
+    /// Handles a control message received over a link.
     pub fn received(&mut self, now: Time, from: I, control: Control<I>) {
         if let Some(index) = self.neighbour(from) {
             if !self.options.keep_alive.is_zero() {
                 self.active.states_mut()[index].last_received = now;
             }
-            self.received_of_neighbour(now, index, control);
+            self.received_from_neighbour(now, index, control);
         } else if let Control::ShuffleReply { number, ids } = control {
             self.on_shuffle_reply(now, number, &ids);
         } else if let Some(index) = self.links.find(from) {
@@ -320,7 +324,7 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// A one-shot message has arrived.
+    /// Handles a one-shot message.
     pub fn received_one_shot(&mut self, now: Time, control: Control<I>) {
         match control {
             Control::ShuffleReply { number, ids } => self.on_shuffle_reply(now, number, &ids),
@@ -329,8 +333,8 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// A message for the layer has arrived over a link. Returns whether to pass it on: the sender is a neighbour, or
-    /// was removed just now and may not know yet.
+    /// Records an incoming message for the upper layer, and returns whether to deliver it. The sender must be
+    /// a neighbour, or a former neighbour whose link is still draining.
     #[must_use]
     pub fn accept_payload(&mut self, now: Time, from: I) -> bool {
         if let Some(index) = self.neighbour(from) {
@@ -350,7 +354,8 @@ impl<I: Id> HyParView<I> {
         false
     }
 
-    /// The layer wants to send a message. Returns whether it may: the receiver has to be a neighbour.
+    /// Records an outgoing message from the upper layer, and returns whether it may be sent. The receiver
+    /// must be a neighbour.
     #[must_use]
     pub fn may_send(&mut self, now: Time, to: I) -> bool {
         let Some(index) = self.neighbour(to) else { return false };
@@ -360,14 +365,14 @@ impl<I: Id> HyParView<I> {
         true
     }
 
-    /// Does everything that is due.
+    /// Runs all timers that have expired.
     pub fn timeout(&mut self, now: Time) {
         self.extend_deadlines_after_pause(now);
         while let Some(index) = self.links.due(now) {
-            self.link_is_late(now, index);
+            self.on_link_timeout(now, index);
         }
         if self.requests_at <= now {
-            self.end_pause(now);
+            self.end_backoff(now);
         }
         if self.shuffle_at <= now {
             self.shuffle(now);
@@ -380,14 +385,14 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// The time at which [`HyParView::timeout`] has to be called.
+    /// When to call [`HyParView::timeout`] next.
     pub fn deadline(&self) -> Option<Time> {
         let due = self.links.deadline().min(self.requests_at).min(self.shuffle_at);
         let due = due.min(self.keep_alive_at).min(self.optimising_due());
         (due != NEVER).then_some(due)
     }
 
-    fn received_of_neighbour(&mut self, now: Time, index: usize, control: Control<I>) {
+    fn received_from_neighbour(&mut self, now: Time, index: usize, control: Control<I>) {
         let from = self.active.peers()[index];
         match control {
             Control::ForwardJoin { joiner, ttl } => self.on_forward_join(now, from, joiner, ttl),
@@ -396,7 +401,7 @@ impl<I: Id> HyParView<I> {
             }
             Control::ShuffleReply { number, ids } => self.on_shuffle_reply(now, number, &ids),
             Control::Disconnect | Control::NeighbourReply { accept: false } => self.on_disconnect(now, index),
-            // Both nodes have asked each other at the same time. This answer only confirms the result.
+            // The two nodes sent each other requests at the same time. This reply only confirms the outcome.
             Control::NeighbourReply { accept: true } => {}
             Control::KeepAlive(island) => self.on_keep_alive(now, index, island),
             Control::Join | Control::JoinReply => self.acknowledge(from),
@@ -416,7 +421,7 @@ impl<I: Id> HyParView<I> {
     fn received_on_link(&mut self, now: Time, index: usize, control: Control<I>) {
         let link = self.links[index];
         match (link.stage, control) {
-            // Both nodes have removed each other at the same time. No more messages will come.
+            // The two nodes dropped each other at the same time, so there is nothing left to drain.
             (Stage::Draining, Control::Disconnect) => {
                 self.effects.push_back(Effect::Down(link.peer, Reason::Demoted));
                 self.close(now, index);
@@ -460,8 +465,8 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// A node has sent a message that only neighbours send, but is not a neighbour. It is notified by `DISCONNECT`,
-    /// and then corrects its view.
+    /// Handles a message that only a neighbour may send, from a node that is not a neighbour. A `DISCONNECT`
+    /// makes the sender correct its active view.
     fn reject_non_neighbour(&mut self, now: Time, index: usize) {
         self.ignore();
         if self.links[index].stage == Stage::Incoming {
@@ -477,7 +482,7 @@ impl<I: Id> HyParView<I> {
         self.active.find(peer)
     }
 
-    /// A random neighbour that is not one of `others`.
+    /// Picks a random neighbour that is not in `others`.
     fn random_neighbour(&mut self, others: [I; 2]) -> Option<I> {
         let fits = |peer: &&I| !others.contains(*peer);
         let count = self.active.peers().iter().filter(fits).count();
@@ -492,7 +497,7 @@ impl<I: Id> HyParView<I> {
         self.effects.push_back(Effect::Send(to, control));
     }
 
-    /// Sends to a neighbour and records the time.
+    /// Sends a message to a neighbour and records the send time.
     fn send_to_neighbour(&mut self, now: Time, to: I, control: Control<I>) {
         if self.may_send(now, to) {
             self.send(to, control);

@@ -1,4 +1,4 @@
-//! The ids of nodes.
+//! Node ids.
 
 use std::fmt::{Debug, Display};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -8,16 +8,16 @@ use ovid_agent::codec::{Encoding, Reader};
 use ovid_agent::grid::BoxAddress;
 use ovid_agent::{Peer, WireError};
 
-/// The id of a node, under which every other node can reach it.
+/// A node id, which is also the address at which other nodes reach the node.
 pub trait Id: Copy + Ord + Debug + Display + FromStr {
-    /// Appends it to `bytes`.
+    /// Appends the encoded id to `bytes`.
     fn encode(self, bytes: &mut Vec<u8>);
 
-    /// Takes it from the front of `bytes`.
+    /// Decodes an id from the front of `bytes` and advances the slice.
     fn decode(bytes: &mut &[u8]) -> Result<Self, WireError>;
 }
 
-/// The encoding of an id as a field of a message.
+/// Encodes an id as a message field.
 pub(crate) struct AsId;
 
 impl<I: Id> Encoding<I> for AsId {
@@ -30,7 +30,7 @@ impl<I: Id> Encoding<I> for AsId {
     }
 }
 
-/// At most `MAX` ids without their number, at the end of a message.
+/// Encodes up to `MAX` ids without a length prefix. The list extends to the end of the message.
 pub(crate) struct IdsToEnd<const MAX: usize>;
 
 impl<I: Id, const MAX: usize> Encoding<Box<[I]>> for IdsToEnd<MAX> {
@@ -52,7 +52,7 @@ impl<I: Id, const MAX: usize> Encoding<Box<[I]>> for IdsToEnd<MAX> {
     }
 }
 
-/// In the simulator: the number of the node, in four bytes.
+/// The id type in the simulator: the node's number, encoded in four bytes.
 impl Id for Peer {
     fn encode(self, bytes: &mut Vec<u8>) {
         bytes.extend_from_slice(&self.0.to_be_bytes());
@@ -63,7 +63,7 @@ impl Id for Peer {
     }
 }
 
-/// On real sockets: the address on which the node listens. Encoded as the IP version (4 or 6), the IP address and the
+/// The id type on real sockets: the node's listen address, encoded as the IP version (4 or 6), IP address and
 /// port.
 impl Id for BoxAddress {
     fn encode(self, bytes: &mut Vec<u8>) {
@@ -84,7 +84,7 @@ impl Id for BoxAddress {
         let ip = match take::<1>(bytes)? {
             [4] => IpAddr::V4(Ipv4Addr::from(take::<4>(bytes)?)),
             [6] => IpAddr::V6(Ipv6Addr::from(take::<16>(bytes)?)),
-            [version] => return Err(WireError::new(format!("addresses of version {version} are unknown"))),
+            [version] => return Err(WireError::new(format!("unknown IP version {version}"))),
         };
         let address = Self::new(SocketAddr::new(ip, u16::from_be_bytes(take(bytes)?)));
         if address.port() == 0 || address.ip().is_unspecified() {
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_survive_encoding() {
+    fn addresses_round_trip() {
         for text in ["127.0.0.1:3000", "[2001:db8::1]:1", "[::ffff:10.0.0.1]:9"] {
             let address: BoxAddress = text.parse().expect("valid");
             let mut bytes = Vec::new();

@@ -1,31 +1,31 @@
-//! The interface between the membership and a protocol above it.
+//! The interface between the membership protocol and the protocol layered on top of it.
 
 use ovid_agent::time::Time;
 use ovid_agent::{NoMessage, Wire};
 
 use super::{Id, OverlayEvent, Reason};
 
-/// A protocol that runs on the links of a node, such as a broadcast. It is a state machine: it changes only when
-/// [`Layer::handle`] is called, and has no clock and no random source.
+/// A protocol, such as a broadcast, that runs over a node's links. It is a state machine driven by
+/// [`Layer::handle`], with no clock or random source of its own.
 pub trait Layer<I: Id> {
-    /// The messages between the layers of different nodes.
+    /// The message type that this layer exchanges with its peers.
     type Msg: Wire;
 
     /// Handles one input and puts the resulting messages into `out`.
     fn handle(&mut self, now: Time, input: LayerInput<I, Self::Msg>, out: &mut Sends<I, Self::Msg>);
 
-    /// The time of the next [`LayerInput::Timeout`], if one is needed. The node calls this after each input, so it has
-    /// to be cheap.
+    /// When the layer next needs a [`LayerInput::Timeout`], if at all. The node calls this after every input,
+    /// so it must be cheap.
     fn deadline(&self) -> Option<Time> {
         None
     }
 
-    /// The next event for the owner, which takes all of them after each input.
+    /// The next event for the application. The caller drains all events after each input.
     fn next_event(&mut self) -> Option<OverlayEvent<I>> {
         None
     }
 
-    /// Handles a command line that the membership does not know. Returns whether the layer knows it.
+    /// Handles a command line that is not a membership command. Returns whether the layer recognised it.
     fn command(&mut self, _now: Time, _line: &str, _out: &mut Sends<I, Self::Msg>) -> bool {
         false
     }
@@ -36,12 +36,12 @@ pub trait Layer<I: Id> {
     }
 }
 
-/// An input of a layer. A link is up before messages arrive on it, and no message arrives after it is down.
+/// An input to a layer. Messages from a peer arrive only between its `LinkUp` and its `LinkDown`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LayerInput<I, M> {
-    /// The deadline has passed. This input may also come early, or more than once.
+    /// The deadline has passed. This input may also arrive early or repeatedly.
     Timeout,
-    /// There is a new neighbour.
+    /// A node became a neighbour.
     LinkUp(I),
     /// A node is no longer a neighbour.
     LinkDown(I, Reason),
@@ -49,7 +49,7 @@ pub enum LayerInput<I, M> {
     Message { from: I, message: M },
 }
 
-/// The messages that a layer sends, in order. A message to a node that is not a neighbour is dropped.
+/// A layer's outgoing messages, in order. Messages to nodes that are not neighbours are dropped.
 #[derive(Debug)]
 pub struct Sends<I, M> {
     pub(super) messages: Vec<(I, M)>,
@@ -74,7 +74,7 @@ impl<I, M> Sends<I, M> {
     }
 }
 
-/// An empty layer, for a membership without a broadcast.
+/// A layer that does nothing, for running the membership protocol on its own.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NoLayer;
 

@@ -1,19 +1,20 @@
-//! The overlay network: each server has links to a few others, and together they form one connected graph.
+//! The overlay network: each node links to a few others, and together they form a connected graph.
 //!
-//! A complete graph is practical for some dozens of servers only. Here each server has links to a handful of others
-//! (its *active view*) and knows the addresses of some more that can replace them (its *passive view*). Broadcasts
-//! travel along the links. The two parts follow two papers:
-//! - [`HyParView`] maintains the views: Leitão, Pereira and Rodrigues, "`HyParView`: a membership protocol for
-//!   reliable gossip-based broadcast", DSN 2007.
-//! - The [`Layer`]s above it broadcast messages, by flooding or along trees: the same authors, "Epidemic Broadcast
-//!   Trees" (Plumtree), SRDS 2007.
+//! A full mesh is practical only up to a few dozen servers. In an overlay, each node has links to a handful
+//! of neighbours (its *active view*) and knows the addresses of possible replacements (its *passive view*).
+//! Broadcasts travel along the links. The crate implements two papers:
+//! - [`HyParView`] maintains the views: Leitão, Pereira and Rodrigues, "`HyParView`: a membership protocol
+//!   for reliable gossip-based broadcast", DSN 2007.
+//! - The [`Layer`]s above it broadcast messages, by flooding or along a spanning tree: the same authors,
+//!   "Epidemic Broadcast Trees" (Plumtree), SRDS 2007.
 //!
-//! A [`Node`] combines the membership with one layer. It is generic over the id of a node: a number in the simulator,
-//! an address on real sockets. Both run the same code, and the simulator need not handle addresses. Real nodes do not
-//! number each other: messages name ever new nodes, so a table of numbers would grow forever.
+//! A [`Node`] combines the membership protocol with one layer. It is generic over the node id, which is a
+//! number in the simulator and an address on real sockets. Both therefore run the same code, and the
+//! simulator does not have to handle addresses. Real nodes do not map addresses to numbers, because messages
+//! keep introducing new nodes and the table would grow without bound.
 //!
-//! With addresses the links are connections of an agent: a [`LinkedNode`] has them. Servers of a lab have one, and so has
-//! each [`Member`], by which any program takes part.
+//! A [`LinkedNode`] is a node that uses addresses as ids and an agent's network connections as links. Lab
+//! servers contain one, and so does each [`Member`], the API through which any program can join an overlay.
 
 mod broadcast;
 pub mod deprecated;

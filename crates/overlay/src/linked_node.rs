@@ -1,7 +1,7 @@
-//! A node with its links: what members of overlays and servers have in common.
+//! An overlay node together with its connections. Used both by overlay members and by servers.
 //!
-//! **How its owner drives it.** The owner passes on the events of its network. After each input it takes all events
-//! ([`LinkedNode::next_event`]) and requests ([`LinkedNode::next_request`]).
+//! **Usage.** The caller passes in network events. After each input, it drains the node's events
+//! ([`LinkedNode::next_event`]) and network requests ([`LinkedNode::next_request`]).
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -16,7 +16,7 @@ use super::mesh::{LinkEvent, Mesh, MeshRecord, Received};
 use super::wire::{Identity, OneShot, Plain};
 use super::{HyParView, Layer, Node, Options, OverlayEvent, Sends};
 
-/// A node whose links are connections of an agent.
+/// A node whose links run over an agent's network connections.
 #[derive(Debug)]
 pub struct LinkedNode<L: Layer<BoxAddress>> {
     place: Place,
@@ -26,50 +26,51 @@ pub struct LinkedNode<L: Layer<BoxAddress>> {
     events: VecDeque<NodeEvent>,
 }
 
-/// The numbers that a node uses towards its host. Several nodes of one agent need different places.
+/// A node's slot within its agent, which determines the port id and dial tokens that it uses with the host.
+/// Nodes in the same agent need different places.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place(pub u32);
 
-/// What a node is made from, besides its layer.
+/// The configuration of a [`LinkedNode`], apart from its layer.
 #[derive(Clone, Debug)]
 pub struct NodeSetup {
-    /// Its address, by which others know it.
+    /// The address that identifies the node to its peers.
     pub address: BoxAddress,
     /// The name of the overlay.
     pub overlay: String,
-    /// The parameters of the membership, and the protocol.
+    /// The membership parameters, including the wire protocol.
     pub options: Options,
     /// Whether connections are encrypted.
     pub tls: bool,
-    /// The longest message between neighbours, in bytes.
+    /// The maximum size of a message between neighbours, in bytes.
     pub message_bytes_max: usize,
-    /// The longest message of a node that is no neighbour.
+    /// The maximum size of a one-shot message from a node that is not a neighbour.
     pub one_shot_bytes_max: usize,
-    /// The seed of its random choices. It has to differ between its starts.
+    /// The random seed. It must be different each time the node starts.
     pub seed: u64,
 }
 
-/// An event of a node for its owner.
+/// An event that a [`LinkedNode`] reports to its caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeEvent {
-    /// An event of the layer, or a one-shot message of the program on the overlay.
+    /// An event from the layer, or a one-shot application message.
     Layer(OverlayEvent<BoxAddress>),
     /// A node could not be reached.
     Unreachable(BoxAddress),
 }
 
 impl Place {
-    /// The port of the node. The agent around it has the smaller numbers for its own ports.
+    /// The node's port id. These count down from `u32::MAX`, leaving the low ids to the enclosing agent.
     pub fn port(self) -> PortId {
         PortId(u32::MAX - self.0)
     }
 
-    /// The place of the node with this port, if it is one.
+    /// The place that owns this port id, or `None` if the port belongs to the enclosing agent.
     pub(super) fn of_port(port: PortId) -> Option<Self> {
         Some(Self(u32::MAX - port.0)).filter(|place| place.0 < PLACES_MAX)
     }
 
-    /// The place of the node that has dialled with this token. The agent around it has the smaller tokens.
+    /// The place that owns this dial token, or `None` if the token belongs to the enclosing agent.
     pub(super) fn of_dial(token: u64) -> Option<Self> {
         let place = token.checked_sub(DIALS_FROM)? / super::mesh::DIALS_MAX;
         u32::try_from(place).ok().map(Self)
@@ -80,16 +81,16 @@ impl Place {
     }
 }
 
-/// How many nodes one agent can have.
+/// The maximum number of nodes per agent.
 pub(super) const PLACES_MAX: u32 = 1 << 20;
-/// Tokens of dials begin here.
+/// The first dial token reserved for nodes. Lower tokens belong to the enclosing agent.
 const DIALS_FROM: u64 = 1 << 63;
 
 impl<L: Layer<BoxAddress>> LinkedNode<L>
 where
     L::Msg: Plain + 'static,
 {
-    /// A node that is not started. Its port is open.
+    /// Creates a node without starting it. The caller must already have opened its port.
     pub fn new(place: Place, setup: NodeSetup, layer: L) -> Self {
         let NodeSetup { address, overlay, options, tls, message_bytes_max, one_shot_bytes_max, seed } = setup;
         let mut rng = Rng::new(seed);
@@ -112,17 +113,18 @@ where
         self.node.layer()
     }
 
-    /// Whether messages can name nodes at this address.
+    /// Whether the wire protocol can encode this IP address as a node id.
     pub fn reaches(&self, ip: IpAddr) -> bool {
         self.mesh.format().reaches(ip)
     }
 
-    /// Whether nodes pass broadcasts on.
+    /// Whether the wire protocol supports forwarding broadcasts.
     pub fn has_broadcasts(&self) -> bool {
         self.mesh.format().has_broadcasts()
     }
 
-    /// How long a neighbour may take no bytes although some wait for it, if the owner has to watch that.
+    /// How long a neighbour may leave queued bytes unread before it counts as stalled. `None` if the caller
+    /// does not need to check for stalls.
     pub fn stuck_after(&self) -> Option<Duration> {
         self.mesh.format().stuck_after()
     }
@@ -132,12 +134,12 @@ where
         self.mesh.links_up()
     }
 
-    /// The most bytes that wait for one neighbour, more or less.
+    /// The approximate size of the largest send queue, in bytes.
     pub fn waiting_bytes(&self) -> usize {
         self.mesh.waiting_bytes()
     }
 
-    /// Whether it has no connection any more.
+    /// Whether all of the node's connections are closed.
     pub fn is_idle(&self) -> bool {
         self.mesh.is_idle()
     }
@@ -166,7 +168,7 @@ where
         self.settle(now);
     }
 
-    /// Joins the overlay of `contact`, which may have a host name.
+    /// Joins the overlay through `contact`, which may be a host name.
     pub fn join(&mut self, now: Time, contact: BoxAddress) {
         self.has_left = false;
         if contact.is_named() {
@@ -189,19 +191,20 @@ where
         self.node.forget(peer, contact);
     }
 
-    /// Calls `act` with the layer, and then sends the messages that it has put into [`Sends`].
+    /// Calls `act` on the layer, then sends the messages that it queued in [`Sends`].
     pub fn act<R>(&mut self, now: Time, act: impl FnOnce(&mut L, &mut Sends<BoxAddress, L::Msg>) -> R) -> R {
         let result = self.node.act(now, &mut self.mesh, act);
         self.settle(now);
         result
     }
 
-    /// Sends a message of the program to one node, which need not be a neighbour. `false` if too many wait.
+    /// Sends an application message to one node, which need not be a neighbour. Returns `false` if too many
+    /// one-shot messages are pending.
     pub fn send(&mut self, to: BoxAddress, message: &[u8]) -> bool {
         self.mesh.send_one_shot(to, &OneShot::Application(message))
     }
 
-    /// Handles an event of the network. Returns it if it does not concern this node.
+    /// Handles a network event. Returns the event unhandled if it does not belong to this node.
     pub fn on_event<'e>(&mut self, now: Time, event: NetworkEvent<'e>) -> Option<NetworkEvent<'e>> {
         match event {
             NetworkEvent::Opened { conn, by, .. } if self.is_own(by) => {
@@ -228,14 +231,14 @@ where
         place == Some(self.place)
     }
 
-    /// Does everything that is due. Early or repeated calls are harmless.
+    /// Runs all timers that have expired. Early or repeated calls are harmless.
     pub fn timeout(&mut self, now: Time) {
         self.mesh.timeout(now);
         self.node.timeout(now, &mut self.mesh);
         self.settle(now);
     }
 
-    /// When [`LinkedNode::timeout`] is to be called.
+    /// When to call [`LinkedNode::timeout`] next.
     pub fn deadline(&self) -> Option<Time> {
         [self.mesh.deadline(), self.node.deadline()].into_iter().flatten().min()
     }
@@ -254,7 +257,7 @@ where
         }
     }
 
-    /// Passes the events of links to the node and those of the layer to the owner, until there are none.
+    /// Passes link events to the node and layer events to the caller, until none are left.
     fn settle(&mut self, now: Time) {
         loop {
             if let Some(event) = self.mesh.next_event() {
@@ -288,22 +291,23 @@ impl<L: Layer<BoxAddress>> LinkedNode<L>
 where
     L::Msg: Plain + 'static,
 {
-    /// The next request for the host: to dial, to send or to hang up. The owner opens the port.
+    /// The next network request for the host: connect, send or close. The caller is responsible for
+    /// listening.
     pub fn next_request(&mut self) -> Option<NetworkRequest> {
         self.mesh.next_request()
     }
 
-    /// The next event for the owner.
+    /// The next event for the caller.
     pub fn next_event(&mut self) -> Option<NodeEvent> {
         self.events.pop_front()
     }
 
-    /// Whether there are records for a trace from now on.
+    /// Enables or disables trace records.
     pub fn trace(&mut self, on: bool) {
         self.mesh.trace(on);
     }
 
-    /// The next record for the trace.
+    /// The next trace record.
     pub fn next_record(&mut self) -> Option<MeshRecord> {
         self.mesh.next_record()
     }

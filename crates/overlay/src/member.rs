@@ -1,13 +1,14 @@
-//! A member of an overlay, as a part of an agent: it finds neighbours, and sends messages to one, to some or to all.
+//! An overlay member that is embedded in an agent. It finds neighbours, and sends unicast and broadcast
+//! messages.
 //!
-//! **Problem.** A program wants to talk to all others of its kind, with links to a few of them only, and with the
-//! network of an ordinary agent. So it runs on boxes, in a program of its own and in the simulated world.
+//! **Problem.** A program needs to reach all its peers while connecting to only a few of them. A member uses
+//! only an ordinary agent's network API, so it runs on a box, in a standalone program, and in the simulator.
 //!
-//! **State.** A [`LinkedNode`]: the links, the membership and reliable broadcasts.
+//! **State.** A [`LinkedNode`], which provides the links, the membership protocol and reliable broadcast.
 //!
-//! **How an agent drives it.** The agent passes its inputs to [`Member::start`], [`Member::on_event`] and
-//! [`Member::timeout`]. After each one it takes all events and requests. [`Participant`] does all of that for an
-//! [`Application`]. An agent on many overlays has [`Members`].
+//! **Usage.** The agent passes its inputs to [`Member::start`], [`Member::on_event`] and [`Member::timeout`],
+//! and drains all events and requests after each call. [`Participant`] does this on behalf of an
+//! [`Application`]. An agent that joins several overlays uses [`Members`].
 
 mod application;
 mod members;
@@ -34,28 +35,29 @@ use super::{
     OverlayEvent, Place, PlumtreeOptions, Refused,
 };
 
-/// The parameters of a member.
+/// The configuration of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberSettings {
-    /// The address to listen on. With port number 0 the host chooses a free port. Members of several overlays can share an
-    /// address: all those of one program, or of one box.
+    /// The address to listen on. With port 0, the host chooses a free port. Members of different overlays can
+    /// share an address if they run in the same program or on the same box.
     pub at: SocketAddr,
-    /// The address by which others reach this member, if it differs from `at`.
+    /// The address that peers use to reach this member, if it differs from `at`.
     pub advertise: Option<SocketAddr>,
-    /// Members to join through. They may have host names.
+    /// Existing members to join through. Host names are allowed.
     pub contacts: Vec<BoxAddress>,
-    /// The name of the overlay. Members of other overlays are refused.
+    /// The name of the overlay. Connections from members of other overlays are rejected.
     pub overlay: String,
-    /// Whether connections are encrypted (TLS) with the certificate of the box. Only members on a box have one.
+    /// Whether to encrypt connections with TLS, using the box's certificate. Only members that run on a box
+    /// have a certificate.
     pub tls: bool,
-    /// The longest message, in bytes: at most 4 MiB, and the same for all members.
+    /// The maximum message size in bytes. It may be at most 4 MiB and must be the same on all members.
     pub message_bytes_max: usize,
-    /// The parameters of the membership.
+    /// The parameters of the membership protocol.
     pub options: Options,
 }
 
 impl MemberSettings {
-    /// A member that listens on `at` and knows no others. Its messages have at most 1 MiB.
+    /// Settings for a member that listens on `at`, with no contacts and a maximum message size of 1 MiB.
     pub fn new(at: SocketAddr) -> Self {
         Self {
             at,
@@ -68,25 +70,25 @@ impl MemberSettings {
         }
     }
 
-    /// A member that listens on an address such as `127.0.0.1:7000`.
+    /// Settings for a member that listens on an address such as `127.0.0.1:7000`.
     pub fn listen(at: &str) -> Result<Self, AddrParseError> {
         at.parse().map(Self::new)
     }
 
-    /// Adds a member to join through, by an address or a host name with a port.
+    /// Adds a contact to join through, given as an IP address or host name with a port.
     pub fn join(mut self, contact: &str) -> Result<Self, BoxAddressError> {
         self.contacts.push(BoxAddress::read(contact)?);
         Ok(self)
     }
 
-    /// Checks the parameters. An error is a text for people.
+    /// Validates the settings. The error is a human-readable message.
     pub fn check(&self) -> Result<(), String> {
         self.options.check().map_err(|error: OptionsError| error.to_string())?;
         if self.overlay.len() > NAME_BYTES_MAX {
             return Err(format!("the name of an overlay has at most {NAME_BYTES_MAX} bytes"));
         }
         if self.options.dialect != Dialect::Own {
-            return Err("members speak the protocol of ovid only".to_owned());
+            return Err("members support only ovid's own wire protocol".to_owned());
         }
         if self.message_bytes_max > MESSAGE_BYTES_MAX {
             return Err(format!("message_bytes_max is at most {MESSAGE_BYTES_MAX}"));
@@ -98,34 +100,34 @@ impl MemberSettings {
             ));
         }
         if self.advertise.is_some_and(|at| at.ip().is_unspecified()) {
-            return Err("an address to advertise has to name one machine".to_owned());
+            return Err("the advertised address must be a specific IP address, not a wildcard".to_owned());
         }
         Ok(())
     }
 }
 
-/// What a member reports.
+/// An event that a member reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberEvent {
-    /// The member accepts connections at this address, by which others know it.
+    /// The member is listening. This is the address that identifies it to its peers.
     Started(SocketAddr),
-    /// The port cannot be opened. It is tried again.
+    /// The port could not be opened, for the given reason. The member keeps retrying.
     NotStarted(String),
-    /// There is a new neighbour.
+    /// A member became a neighbour.
     LinkUp(SocketAddr),
-    /// A member is no longer a neighbour, and why.
+    /// A member is no longer a neighbour, for the given reason.
     LinkDown(SocketAddr, String),
-    /// Another member has sent a message to this one only.
+    /// Another member sent a direct message to this member.
     Message {
         /// The sender.
         from: SocketAddr,
         /// The message.
         bytes: Bytes,
     },
-    /// The program has not taken its events, and this many were dropped. Only a running member with a channel reports
-    /// this.
+    /// This many events were dropped because the program did not read them in time. Only a running member
+    /// that delivers its events through a channel reports this.
     Missed(u64),
-    /// Another member has sent a message to all.
+    /// Another member sent a broadcast.
     Broadcast {
         /// The sender.
         from: SocketAddr,
@@ -137,7 +139,7 @@ pub enum MemberEvent {
 /// Why a message was not sent.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum SendError {
-    /// The port of this member is not open yet.
+    /// The member is not listening yet.
     #[error("the member has not started yet")]
     NotStarted,
     /// The message is too long.
@@ -145,11 +147,11 @@ pub enum SendError {
     TooLong {
         /// The length of the message.
         bytes: usize,
-        /// The limit.
+        /// The maximum message size.
         bytes_max: usize,
     },
-    /// Too much waits for a neighbour. A later attempt may succeed.
-    #[error("too much waits to be sent")]
+    /// A send queue is full. A later attempt may succeed.
+    #[error("the send queue is full: try again later")]
     Busy,
 }
 
@@ -161,7 +163,7 @@ pub struct Member {
     calendar: Calendar,
     /// Set while the port is open.
     node: Option<MemberNode>,
-    /// When the port is tried again, or the contacts with host names.
+    /// When to retry opening the port or resolving contacts by host name.
     retry_at: Option<Time>,
     left: bool,
     requests: VecDeque<NetworkRequest>,
@@ -170,13 +172,14 @@ pub struct Member {
 
 type MemberNode = LinkedNode<Broadcast<BoxAddress>>;
 
-/// The pause between two attempts to open the port, or to find contacts with host names.
-const RETRY: Duration = Duration::from_secs(1);
-/// Messages are refused while more bytes than this wait for one neighbour. The host closes connections at twice as much.
+/// The interval between attempts to open the port or to resolve contacts by host name.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Sending fails while any neighbour's send queue is larger than this. The host closes a connection at twice
+/// this size.
 const WAITING_BYTES_MAX: usize = 8 << 20;
-/// A message has to fit into the queues of connections.
+/// The upper bound for `message_bytes_max`. A message must fit into a connection's send queue.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
-/// How much longer than a message a frame may be: neighbours send each other several missed messages at once.
+/// How much larger than a message a frame may be. A repair reply carries several messages in one frame.
 const ANSWER_BYTES: usize = 512 << 10;
 
 impl fmt::Debug for Member {
@@ -186,8 +189,8 @@ impl fmt::Debug for Member {
 }
 
 impl Member {
-    /// A member that is not started. Its random choices come from `seed`. The calendar makes it recognise what was sent
-    /// before a restart.
+    /// Creates a member without starting it. `seed` seeds its random number generator. `calendar` provides
+    /// the wall-clock time, which distinguishes its messages from those sent before a restart.
     pub fn new(settings: MemberSettings, seed: u64, calendar: Calendar) -> Self {
         Self::at_place(Place(0), settings, seed, calendar)
     }
@@ -206,12 +209,12 @@ impl Member {
         }
     }
 
-    /// The address by which others know this member, once its port is open.
+    /// The address that identifies this member to its peers, or `None` until it is listening.
     pub fn address(&self) -> Option<SocketAddr> {
         self.node.as_ref().map(|node| node.membership().me().socket())
     }
 
-    /// The neighbours, ascending.
+    /// The neighbours, in ascending order of address.
     pub fn peers(&self) -> Vec<SocketAddr> {
         let active = self.node.iter().flat_map(|node| node.membership().active());
         let mut peers: Vec<SocketAddr> = active.map(BoxAddress::socket).collect();
@@ -219,13 +222,13 @@ impl Member {
         peers
     }
 
-    /// Joins the overlay of another member. It is asked until it answers.
+    /// Joins the overlay through `contact`, retrying until it replies.
     pub fn join(&mut self, now: Time, contact: BoxAddress) {
         if !self.settings.contacts.contains(&contact) {
             self.settings.contacts.push(contact);
         }
         self.left = false;
-        self.ask(now, contact);
+        self.join_contact(now, contact);
         self.settle();
     }
 
@@ -238,13 +241,15 @@ impl Member {
         self.settle();
     }
 
-    /// Sends a message to one other member, which need not be a neighbour. It is lost if that member cannot be reached.
+    /// Sends a message to one member, which need not be a neighbour. The message is lost if that member is
+    /// unreachable.
     pub fn send(&mut self, to: SocketAddr, message: &[u8]) -> Result<(), SendError> {
         let fits = self.ready(message.len())?.send(BoxAddress::new(to), message);
         if fits { Ok(()) } else { Err(SendError::Busy) }
     }
 
-    /// Sends a message to all other members. Each gets it once, and the messages of one member in order.
+    /// Broadcasts a message to all other members. Each member receives it once, and receives any one sender's
+    /// messages in order.
     pub fn broadcast(&mut self, now: Time, message: impl Into<Bytes>) -> Result<(), SendError> {
         let message = message.into();
         let node = self.ready(message.len())?;
@@ -256,7 +261,7 @@ impl Member {
         })
     }
 
-    /// The node, if it can send a message of this length now.
+    /// Returns the node if it can send a message of this size now.
     fn ready(&mut self, bytes: usize) -> Result<&mut MemberNode, SendError> {
         let bytes_max = self.settings.message_bytes_max;
         let node = self.node.as_mut().ok_or(SendError::NotStarted)?;
@@ -275,7 +280,7 @@ impl Member {
     }
 }
 
-/// Inputs of the agent around it, and what it wants.
+/// Methods that the enclosing agent calls to drive the member.
 impl Member {
     /// Starts the member.
     pub fn start(&mut self) {
@@ -284,13 +289,13 @@ impl Member {
         self.requests.push_back(NetworkRequest::Listen { port: self.place.port(), at: *at, carries });
     }
 
-    /// Handles an event of the network. Returns it if it does not concern this member.
+    /// Handles a network event. Returns the event unhandled if it does not belong to this member.
     pub fn on_event<'e>(&mut self, now: Time, event: NetworkEvent<'e>) -> Option<NetworkEvent<'e>> {
         match event {
             NetworkEvent::Listening { port, at } if port == self.place.port() => self.listening(now, at),
             NetworkEvent::NotListening { port, why } if port == self.place.port() => {
                 self.events.push_back(MemberEvent::NotStarted(why.to_owned()));
-                self.retry_at = Some(now + RETRY);
+                self.retry_at = Some(now + RETRY_INTERVAL);
             }
             event => {
                 let Some(node) = &mut self.node else { return Some(event) };
@@ -303,14 +308,14 @@ impl Member {
         None
     }
 
-    /// Does everything that is due. Early or repeated calls are harmless.
+    /// Runs all timers that have expired. Early or repeated calls are harmless.
     pub fn timeout(&mut self, now: Time) {
         if self.retry_at.is_some_and(|at| at <= now) {
             self.retry_at = None;
             if self.node.is_none() {
                 self.start();
             } else {
-                self.ask_named_contacts(now);
+                self.retry_named_contacts(now);
             }
         }
         if let Some(node) = &mut self.node {
@@ -319,7 +324,7 @@ impl Member {
         self.settle();
     }
 
-    /// When [`Member::timeout`] is to be called.
+    /// When to call [`Member::timeout`] next.
     pub fn deadline(&self) -> Option<Time> {
         let node = self.node.as_ref().and_then(LinkedNode::deadline);
         [node, self.retry_at].into_iter().flatten().min()
@@ -337,28 +342,29 @@ impl Member {
 }
 
 impl Member {
-    /// Leaves the overlay for good, and closes the port.
+    /// Leaves the overlay permanently and closes the port.
     fn close(&mut self, now: Time) {
         self.leave(now);
         self.retry_at = None;
         self.requests.push_back(NetworkRequest::Shut { port: self.place.port() });
     }
 
-    /// Whether it has no connection any more.
+    /// Whether all of the member's connections are closed.
     fn is_idle(&self) -> bool {
         self.node.as_ref().is_none_or(LinkedNode::is_idle)
     }
 
-    /// The port is open: the member has an address, and joins its contacts.
+    /// Called when the port is open and the address is known. Creates the node and joins through the
+    /// contacts.
     fn listening(&mut self, now: Time, at: SocketAddr) {
         let MemberSettings { advertise, overlay, tls, message_bytes_max, options, .. } = &self.settings;
         let advertised = advertise
             .map(|host| SocketAddr::new(host.ip(), if host.port() == 0 { at.port() } else { host.port() }));
         let address = BoxAddress::new(advertised.unwrap_or(at));
         let incarnation = self.calendar.unix_ms(now).max(1);
-        let usual = BroadcastOptions::default();
-        let tree = PlumtreeOptions { payload_bytes_max: *message_bytes_max, ..usual.tree.clone() };
-        let broadcast = Broadcast::new(address, incarnation, BroadcastOptions { tree, ..usual });
+        let defaults = BroadcastOptions::default();
+        let tree = PlumtreeOptions { payload_bytes_max: *message_bytes_max, ..defaults.tree.clone() };
+        let broadcast = Broadcast::new(address, incarnation, BroadcastOptions { tree, ..defaults });
         let setup = NodeSetup {
             address,
             overlay: overlay.clone(),
@@ -376,20 +382,21 @@ impl Member {
             return self.leave(now);
         }
         for contact in self.settings.contacts.clone() {
-            self.ask(now, contact);
+            self.join_contact(now, contact);
         }
     }
 
-    fn ask(&mut self, now: Time, contact: BoxAddress) {
+    fn join_contact(&mut self, now: Time, contact: BoxAddress) {
         let Some(node) = &mut self.node else { return };
         node.join(now, contact);
         if contact.is_named() {
-            self.retry_at.get_or_insert(now + RETRY);
+            self.retry_at.get_or_insert(now + RETRY_INTERVAL);
         }
     }
 
-    /// Contacts with host names may have moved, so a member without neighbours looks for them again.
-    fn ask_named_contacts(&mut self, now: Time) {
+    /// If the member has no neighbours, resolves its contacts' host names again, because their addresses may
+    /// have changed.
+    fn retry_named_contacts(&mut self, now: Time) {
         if self.left {
             return;
         }
@@ -397,12 +404,12 @@ impl Member {
         let named: Vec<BoxAddress> =
             self.settings.contacts.iter().copied().filter(|at| at.is_named()).collect();
         for contact in named.iter().filter(|_| is_alone) {
-            self.ask(now, *contact);
+            self.join_contact(now, *contact);
         }
-        self.retry_at = (!named.is_empty()).then_some(now + RETRY);
+        self.retry_at = (!named.is_empty()).then_some(now + RETRY_INTERVAL);
     }
 
-    /// Takes the events of the node.
+    /// Converts the node's pending events into member events.
     fn settle(&mut self) {
         while let Some(event) = self.node.as_mut().and_then(LinkedNode::next_event) {
             let NodeEvent::Layer(event) = event else { continue };

@@ -1,17 +1,17 @@
-//! Links between nodes that know each other by address. They are made of the connections that an agent can have.
+//! Links between nodes that are identified by address, built on an agent's network connections.
 //!
 //! **Invariants.**
-//! - There is at most one link to a node. Its first event is [`LinkEvent::Up`] and its last one [`LinkEvent::Down`];
-//!   messages arrive only between the two.
-//! - If two nodes dial each other at the same time, the connection of the one with the larger address stays. Both
-//!   decide alike, since each knows both addresses.
-//! - A connection without a valid greeting is closed after a while. The number of such connections and what they take of
-//!   the memory are bounded.
-//! - What was sent on a link before it is closed still arrives.
+//! - There is at most one link to each peer. Its first event is [`LinkEvent::Up`] and its last is
+//!   [`LinkEvent::Down`]. Messages arrive only between the two.
+//! - If two nodes dial each other simultaneously, the connection opened by the node with the higher address
+//!   wins. Both nodes know both addresses, so they reach the same decision.
+//! - A connection that does not complete the handshake times out. The number of such connections and their
+//!   memory use are bounded.
+//! - Messages sent on a link before it is closed are still delivered.
 //!
-//! The [`WireFormat`] knows the bytes.
+//! Encoding is left to the [`WireFormat`].
 
-mod greeting;
+mod handshake;
 mod record;
 #[cfg(test)]
 mod tests;
@@ -25,7 +25,7 @@ use ovid_agent::time::Time;
 use ovid_agent::{Conn, Epoch, Framing, NetworkRequest, Opening, Stream, Why, Wire, seldom};
 
 pub use self::record::MeshRecord;
-use self::record::shown;
+use self::record::trace_text;
 use super::wire::{Arrival, Channel, OneShot, WireFormat};
 use super::{Control, Message, Net};
 
@@ -35,44 +35,44 @@ pub(super) struct Mesh<M> {
     me: BoxAddress,
     format: Box<dyn WireFormat<M>>,
     tls: bool,
-    /// The tokens of its dials begin here.
+    /// The first dial token that this mesh may use.
     dials_from: u64,
     connections: BTreeMap<Conn, Connection<M>>,
-    /// Connections that this node has closed, until the host confirms it.
-    ending: BTreeSet<Conn>,
+    /// Connections that this node has closed, pending the host's confirmation.
+    closing: BTreeSet<Conn>,
     links: BTreeMap<BoxAddress, Link>,
     dials: BTreeMap<u64, Dial>,
     dials_made: u64,
     epochs: u32,
     requests: VecDeque<NetworkRequest>,
     events: VecDeque<LinkEvent>,
-    /// What a trace shows; `None` without a trace.
+    /// Pending trace records, or `None` if tracing is off.
     records: Option<VecDeque<MeshRecord>>,
     pub(super) counts: MeshCounts,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct MeshCounts {
-    /// Connections that were refused: they belong to another overlay or to no node at all.
+    /// Rejected connections, for example from another overlay or from a program that is not a node.
     pub(super) refused: u64,
     /// Messages that could not be decoded.
     pub(super) misunderstood: u64,
-    /// One-shot messages that were dropped, because too many waited for their connections.
+    /// One-shot messages dropped because too many were waiting for a connection.
     pub(super) one_shots_dropped: u64,
 }
 
-/// The link to one node, or an attempt at one.
+/// The state of the link to one peer.
 #[derive(Clone, Copy, Debug)]
 enum Link {
     Dialling(u64),
-    /// The connection is open, and the node has not answered yet.
+    /// The connection is open, and the peer has not answered the handshake yet.
     Greeting(Conn),
     Up {
         conn: Conn,
         epoch: Epoch,
-        /// The life of the node, as its greeting says.
+        /// The random id of the peer's current run, from its greeting.
         life: u64,
-        /// Whether this node has dialled.
+        /// Whether this node opened the connection.
         dialled: bool,
     },
 }
@@ -81,75 +81,75 @@ enum Link {
 struct Connection<M> {
     channel: Box<dyn Channel<M>>,
     role: Role,
-    /// When it is closed unless it has reached its next role.
-    limit: Option<Time>,
-    /// About how many bytes wait to be sent.
+    /// The connection is closed at this time unless the handshake has progressed.
+    deadline: Option<Time>,
+    /// The approximate number of bytes queued for sending.
     waiting_bytes: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
-    /// It came in and has sent nothing.
+    /// An incoming connection that has not sent a greeting yet.
     Unknown,
-    /// It was dialled for a link to this node, which has not answered.
+    /// An outgoing connection for a link to this peer, which has not answered yet.
     Greeting(BoxAddress, Attempt),
     Up(BoxAddress),
-    /// It will bring one message.
+    /// An incoming connection that will carry a single message.
     OneShot(Option<BoxAddress>),
-    /// It was dialled to learn the address of a node.
+    /// An outgoing connection opened only to learn a node's advertised address.
     Finding,
 }
 
-/// How often a link has been dialled before.
+/// The number of earlier attempts to dial a link.
 type Attempt = u8;
 
 #[derive(Clone, Debug)]
 enum Dial {
     Link(BoxAddress, Attempt),
-    /// All bytes of a one-shot message.
+    /// The complete encoding of a one-shot message.
     OneShot(Bytes),
     Find,
 }
 
-/// What has happened to links, in order.
+/// A change in the state of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LinkEvent {
     Up(BoxAddress, Epoch),
-    /// A link went down, or did not come up.
+    /// A link went down or failed to come up.
     Down(BoxAddress, Epoch, Why),
-    /// The node behind a host name has this address.
+    /// The advertised address of a contact that was given by host name.
     Found(BoxAddress),
 }
 
-/// The result of reading a connection.
+/// The result of reading from a connection.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Received<M> {
-    /// Links may have changed. Their events come before the next message.
+    /// Links may have changed. Handle their events before reading the next message.
     Links,
-    /// A message of a neighbour.
+    /// A message from a neighbour.
     Message(BoxAddress, Message<BoxAddress, M>),
-    /// A one-shot message of the membership.
+    /// A one-shot membership message.
     Control(Control<BoxAddress>),
-    /// A one-shot message of the program on the overlay.
+    /// A one-shot application message.
     Application(BoxAddress, Bytes),
 }
 
-/// How long a node may take to answer on a connection that was dialled. The system of a frozen one accepts connections for
-/// it.
-const GREETING_LIMIT: Duration = Duration::from_secs(5);
-/// How long a connection that came in may take to say what it is for.
-const STRANGER_LIMIT: Duration = Duration::from_secs(2);
-/// How many such connections there may be, and how many bytes of unfinished messages they may have together. Further ones
-/// push out the oldest.
-const STRANGERS_MAX: usize = 1024;
-const STRANGERS_BYTES_MAX: usize = 32 << 20;
-/// Above this, a connection counts towards the limit in bytes.
-const STRANGER_BYTES_FREE: usize = 16 << 10;
-/// How many one-shot messages may be dialling at a time.
+/// The handshake timeout for outgoing connections. It is needed because the kernel accepts connections even
+/// for a frozen process.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long an incoming connection has to identify its purpose.
+const INCOMING_TIMEOUT: Duration = Duration::from_secs(2);
+/// Limits on incoming connections that are not links: their number, and the total size of their partial
+/// messages. When a limit is exceeded, the oldest connection is closed.
+const UNLINKED_MAX: usize = 1024;
+const UNLINKED_BYTES_MAX: usize = 32 << 20;
+/// A connection with at most this many buffered bytes is never closed because of the byte limit.
+const UNLINKED_BYTES_EXEMPT: usize = 16 << 10;
+/// The maximum number of one-shot messages that may be waiting for a connection.
 const ONE_SHOTS_MAX: usize = 64;
 
 impl<M: Wire> Mesh<M> {
-    /// No links. The tokens of dials begin at `dials_from`.
+    /// Creates a mesh with no links. Its dial tokens start at `dials_from`.
     pub(super) fn new(me: BoxAddress, format: Box<dyn WireFormat<M>>, tls: bool, dials_from: u64) -> Self {
         Self {
             me,
@@ -157,7 +157,7 @@ impl<M: Wire> Mesh<M> {
             tls,
             dials_from,
             connections: BTreeMap::new(),
-            ending: BTreeSet::new(),
+            closing: BTreeSet::new(),
             links: BTreeMap::new(),
             dials: BTreeMap::new(),
             dials_made: 0,
@@ -173,12 +173,12 @@ impl<M: Wire> Mesh<M> {
         &*self.format
     }
 
-    /// Whether there are records for a trace from now on.
+    /// Enables or disables trace records.
     pub(super) fn trace(&mut self, on: bool) {
         self.records = on.then(VecDeque::new);
     }
 
-    /// The next record for the trace.
+    /// The next trace record.
     pub(super) fn next_record(&mut self) -> Option<MeshRecord> {
         self.records.as_mut()?.pop_front()
     }
@@ -194,19 +194,19 @@ impl<M: Wire> Mesh<M> {
         self.requests.pop_front()
     }
 
-    /// The next event, which the owner passes to its node.
+    /// The next link event, for the caller to pass to its node.
     pub(super) fn next_event(&mut self) -> Option<LinkEvent> {
         self.events.pop_front()
     }
 
     /// Whether a connection belongs to this mesh.
     pub(super) fn holds(&self, conn: Conn) -> bool {
-        self.connections.contains_key(&conn) || self.ending.contains(&conn)
+        self.connections.contains_key(&conn) || self.closing.contains(&conn)
     }
 
-    /// Whether there is no connection at all.
+    /// Whether no connection is open, opening or closing.
     pub(super) fn is_idle(&self) -> bool {
-        self.connections.is_empty() && self.ending.is_empty() && self.dials.is_empty()
+        self.connections.is_empty() && self.closing.is_empty() && self.dials.is_empty()
     }
 
     /// The connections of the links that are up.
@@ -216,18 +216,18 @@ impl<M: Wire> Mesh<M> {
             .filter_map(|link| if let Link::Up { conn, .. } = link { Some(*conn) } else { None })
     }
 
-    /// The most bytes that wait for one neighbour, more or less.
+    /// The approximate size of the largest send queue, in bytes.
     pub(super) fn waiting_bytes(&self) -> usize {
         self.connections.values().map(|connection| connection.waiting_bytes).max().unwrap_or(0)
     }
 
-    /// Dials the node behind a host name, to learn its address.
+    /// Dials a contact by host name to learn its advertised address.
     pub(super) fn find(&mut self, contact: BoxAddress) {
         self.dial(contact, Dial::Find);
     }
 
-    /// Sends a one-shot message: on the link to the node if there is one, or on a connection of its own. `false` if too
-    /// many wait for their connections.
+    /// Sends a one-shot message over the link to `to` if there is one, or else over a temporary connection.
+    /// Returns `false` if too many one-shot messages are waiting for a connection.
     pub(super) fn send_one_shot(&mut self, to: BoxAddress, message: &OneShot<'_>) -> bool {
         if let Some(Link::Up { conn, .. }) = self.links.get(&to).copied()
             && let Some(connection) = self.connections.get_mut(&conn)
@@ -236,7 +236,7 @@ impl<M: Wire> Mesh<M> {
             self.send_bytes(conn, bytes);
             return true;
         }
-        let Some(bytes) = self.format.alone(message) else { return true };
+        let Some(bytes) = self.format.one_shot_connection(message) else { return true };
         let one_shots = self.dials.values().filter(|dial| matches!(dial, Dial::OneShot(_))).count();
         if one_shots >= ONE_SHOTS_MAX {
             if seldom::should_log(&mut self.counts.one_shots_dropped) {
@@ -275,40 +275,40 @@ impl<M: Wire> Mesh<M> {
         Epoch(self.epochs)
     }
 
-    /// The connections of nodes that have no link, the oldest first.
-    fn strangers(&self) -> impl Iterator<Item = (Conn, &Connection<M>)> {
-        let is_stranger =
+    /// The incoming connections that are not links, oldest first.
+    fn unlinked(&self) -> impl Iterator<Item = (Conn, &Connection<M>)> {
+        let is_unlinked =
             |connection: &Connection<M>| matches!(connection.role, Role::Unknown | Role::OneShot(_));
-        self.connections.iter().filter(move |(_, it)| is_stranger(it)).map(|(conn, it)| (*conn, it))
+        self.connections.iter().filter(move |(_, it)| is_unlinked(it)).map(|(conn, it)| (*conn, it))
     }
 }
 
-/// How many tokens a mesh uses for its dials before it begins anew.
+/// The size of a mesh's range of dial tokens. Tokens wrap around within the range.
 pub(super) const DIALS_MAX: u64 = 1 << 32;
 
-/// Events of the host.
+/// Handlers for events from the host.
 impl<M: Wire> Mesh<M> {
-    /// A connection is open. Afterwards it is to be read, even without bytes.
+    /// Registers a newly opened connection. The caller must then call `read`, even if no bytes have arrived.
     pub(super) fn opened(&mut self, now: Time, conn: Conn, by: Opening) {
         let Opening::Dialled(token) = by else {
-            let oldest = self.strangers().next().map(|(conn, _)| conn);
-            if let Some(oldest) = oldest.filter(|_| self.strangers().count() >= STRANGERS_MAX) {
+            let oldest = self.unlinked().next().map(|(conn, _)| conn);
+            if let Some(oldest) = oldest.filter(|_| self.unlinked().count() >= UNLINKED_MAX) {
                 self.refuse(oldest, "too many connections without a greeting");
             }
             let channel = self.format.accept();
-            return self.add(conn, channel, Role::Unknown, now + STRANGER_LIMIT);
+            return self.add(conn, channel, Role::Unknown, now + INCOMING_TIMEOUT);
         };
-        let limit = now + GREETING_LIMIT;
+        let deadline = now + HANDSHAKE_TIMEOUT;
         match self.dials.remove(&token) {
             Some(Dial::Link(peer, attempt)) => {
                 let (channel, bytes) = self.format.dial(peer);
                 self.links.insert(peer, Link::Greeting(conn));
-                self.add(conn, channel, Role::Greeting(peer, attempt), limit);
+                self.add(conn, channel, Role::Greeting(peer, attempt), deadline);
                 self.send_bytes(conn, bytes);
             }
             Some(Dial::Find) => match self.format.find() {
                 Some((channel, bytes)) => {
-                    self.add(conn, channel, Role::Finding, limit);
+                    self.add(conn, channel, Role::Finding, deadline);
                     self.send_bytes(conn, bytes);
                 }
                 None => self.hang_up(conn),
@@ -321,8 +321,9 @@ impl<M: Wire> Mesh<M> {
         }
     }
 
-    fn add(&mut self, conn: Conn, channel: Box<dyn Channel<M>>, role: Role, limit: Time) {
-        self.connections.insert(conn, Connection { channel, role, limit: Some(limit), waiting_bytes: 0 });
+    fn add(&mut self, conn: Conn, channel: Box<dyn Channel<M>>, role: Role, deadline: Time) {
+        self.connections
+            .insert(conn, Connection { channel, role, deadline: Some(deadline), waiting_bytes: 0 });
     }
 
     pub(super) fn unreachable(&mut self, token: u64) {
@@ -331,7 +332,7 @@ impl<M: Wire> Mesh<M> {
         }
     }
 
-    /// Reads a connection up to the next message or change of links. `None` once `bytes` are used up.
+    /// Decodes `bytes` up to the next message or link change. Returns `None` once `bytes` is exhausted.
     pub(super) fn read(&mut self, conn: Conn, bytes: &mut &[u8]) -> Option<Received<M>> {
         loop {
             let connection = self.connections.get_mut(&conn)?;
@@ -339,7 +340,7 @@ impl<M: Wire> Mesh<M> {
             let arrival = match connection.channel.read(bytes) {
                 Ok(Some(arrival)) => arrival,
                 Ok(None) => {
-                    self.bound_strangers(conn);
+                    self.limit_unlinked_memory(conn);
                     return None;
                 }
                 Err(error) => {
@@ -359,7 +360,7 @@ impl<M: Wire> Mesh<M> {
                     self.record(|| MeshRecord::Received {
                         from,
                         kind: message.kind(),
-                        text: shown(&message),
+                        text: trace_text(&message),
                     });
                     return Some(Received::Message(from, message));
                 }
@@ -370,7 +371,7 @@ impl<M: Wire> Mesh<M> {
                 (Arrival::Application(bytes), Role::Up(from) | Role::OneShot(Some(from))) => {
                     return Some(Received::Application(from, bytes));
                 }
-                (Arrival::Garbled(error), _) => {
+                (Arrival::Malformed(error), _) => {
                     if seldom::should_log(&mut self.counts.misunderstood) {
                         let so_far = self.counts.misunderstood;
                         log::warn!("overlay: message not understood why=\"{error}\" so_far={so_far}");
@@ -381,18 +382,18 @@ impl<M: Wire> Mesh<M> {
         }
     }
 
-    /// Nodes that send long messages without a link may take only so much memory.
-    fn bound_strangers(&mut self, conn: Conn) {
+    /// Bounds the memory used by large partial messages on connections that are not links.
+    fn limit_unlinked_memory(&mut self, conn: Conn) {
         let pending_bytes = |connection: &Connection<M>| connection.channel.pending_bytes();
-        let is_heavy = |connection: &Connection<M>| pending_bytes(connection) > STRANGER_BYTES_FREE;
+        let is_heavy = |connection: &Connection<M>| pending_bytes(connection) > UNLINKED_BYTES_EXEMPT;
         if self.connections.get(&conn).is_none_or(|connection| !is_heavy(connection))
-            || self.strangers().map(|(_, it)| pending_bytes(it)).sum::<usize>() <= STRANGERS_BYTES_MAX
+            || self.unlinked().map(|(_, it)| pending_bytes(it)).sum::<usize>() <= UNLINKED_BYTES_MAX
         {
             return;
         }
-        let oldest = self.strangers().find(|(_, it)| is_heavy(it)).map(|(conn, _)| conn);
+        let oldest = self.unlinked().find(|(_, it)| is_heavy(it)).map(|(conn, _)| conn);
         if let Some(oldest) = oldest {
-            self.refuse(oldest, "too many long messages at a time");
+            self.refuse(oldest, "too many large one-shot messages in progress");
         }
     }
 
@@ -403,9 +404,10 @@ impl<M: Wire> Mesh<M> {
     }
 
     pub(super) fn closed(&mut self, conn: Conn, why: Why) {
-        self.ending.remove(&conn);
+        self.closing.remove(&conn);
         match self.connections.remove(&conn).map(|connection| connection.role) {
-            // The node still has the end of an older link, or its own dial comes first.
+            // Either the peer still holds its end of an older link, or its own dial won the tie-break. Try
+            // again.
             Some(Role::Greeting(peer, attempt)) if why == Why::Closed && attempt < ATTEMPTS_MAX => {
                 self.dial_link(peer, attempt + 1);
             }
@@ -415,21 +417,22 @@ impl<M: Wire> Mesh<M> {
         }
     }
 
-    /// Closes the connections whose other side has taken too long.
+    /// Closes the connections whose handshake has timed out.
     pub(super) fn timeout(&mut self, now: Time) {
-        let late = |(_, connection): &(&Conn, &Connection<M>)| connection.limit.is_some_and(|at| at <= now);
+        let late =
+            |(_, connection): &(&Conn, &Connection<M>)| connection.deadline.is_some_and(|at| at <= now);
         let late: Vec<Conn> = self.connections.iter().filter(late).map(|(conn, _)| *conn).collect();
         for conn in late {
-            self.refuse(conn, "it has taken too long");
+            self.refuse(conn, "the handshake timed out");
         }
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.connections.values().filter_map(|connection| connection.limit).min()
+        self.connections.values().filter_map(|connection| connection.deadline).min()
     }
 }
 
-/// How often a link is dialled again if the other side closes the connection without an answer.
+/// How many times to redial if the peer closes the connection without answering.
 const ATTEMPTS_MAX: Attempt = 2;
 
 impl<M: Wire> Net<BoxAddress, M> for Mesh<M> {
@@ -462,14 +465,14 @@ impl<M: Wire> Net<BoxAddress, M> for Mesh<M> {
             && let Some(connection) = self.connections.get_mut(&conn)
             && let Some(bytes) = connection.channel.message(&message)
         {
-            self.record(|| MeshRecord::Sent { to: peer, kind: message.kind(), text: shown(&message) });
+            self.record(|| MeshRecord::Sent { to: peer, kind: message.kind(), text: trace_text(&message) });
             self.send_bytes(conn, bytes);
         }
     }
 
     fn post(&mut self, peer: BoxAddress, message: Message<BoxAddress, M>) {
         if let Message::Control(control) = message {
-            // Like a network, this may lose one-shot messages.
+            // One-shot messages are best-effort, so a full queue drops them.
             let _ = self.send_one_shot(peer, &OneShot::Control(&control));
         }
     }

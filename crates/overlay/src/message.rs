@@ -9,127 +9,127 @@ use super::id::{AsId, IdsToEnd};
 /// A message between two nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message<I, M> {
-    /// `MESSAGE`: a message of the layer.
+    /// `MESSAGE`: a message for the upper layer.
     Payload(M),
-    /// A message of the membership.
+    /// A membership message.
     Control(Control<I>),
 }
 
-/// The messages of the membership, with the names of the paper (Sections 4.3 to 4.5, Algorithm 1). The link tells who
-/// has sent a message.
+/// The membership messages, named as in the paper (Sections 4.3 to 4.5, Algorithm 1). The sender is implied
+/// by the link.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Control<I> {
-    /// The first message of a joining node to its contact. It is always accepted.
+    /// A joining node's first message to its contact. Always accepted.
     Join,
-    /// Announces a joining node, on a random walk.
+    /// Announces a joining node along a random walk.
     ForwardJoin {
         /// The node that has joined.
         joiner: I,
         /// The number of hops left.
         ttl: u8,
     },
-    /// The first message to a joining node from the node at which its forward join has ended. It is always accepted.
+    /// Sent to a joining node by the last node of a `ForwardJoin` walk. Always accepted.
     JoinReply,
-    /// Asks to become a neighbour. The request has high priority if the sender has no neighbours; then it is always
-    /// accepted.
+    /// Asks to become a neighbour. A high-priority request is always accepted.
     Neighbour {
-        /// Whether the sender has no neighbours.
+        /// High priority, used when the sender has no neighbours.
         high: bool,
     },
-    /// The answer to `Neighbour`, and in the full protocol also to `Join` and `JoinReply`.
+    /// The reply to `Neighbour` and, in our own dialect, also to `Join` and `JoinReply`.
     NeighbourReply {
-        /// Whether the two nodes are neighbours now.
+        /// Whether the request was accepted.
         accept: bool,
     },
-    /// A sample of the origin's views, on a random walk.
+    /// Carries a sample of the origin's views along a random walk.
     Shuffle {
-        /// The node that has begun the shuffle.
+        /// The node that started the shuffle.
         origin: I,
-        /// The number of the origin's shuffle, by which it recognises the answer. Zero if the wire protocol has no
-        /// field for it.
+        /// A sequence number with which the origin matches the reply. Zero if the wire protocol has no field
+        /// for it.
         number: u32,
         /// The number of hops left.
         ttl: u8,
-        /// The sample, without the origin.
+        /// The sample, excluding the origin.
         ids: Box<[I]>,
     },
-    /// A sample of the passive view of the node at which the shuffle has ended. It goes to the origin as a one-shot
+    /// A sample of the passive view of the last node in a shuffle's walk. Sent to the origin as a one-shot
     /// message.
     ShuffleReply {
-        /// The number of the shuffle.
+        /// The sequence number from the `Shuffle`.
         number: u32,
         ids: Box<[I]>,
     },
     /// The sender has removed the receiver from its active view. This is the last message on a link.
     Disconnect,
-    /// Shows that the sender is alive, and carries the name of its island.
+    /// A heartbeat, which also carries the name of the sender's island.
     KeepAlive(Option<Island<I>>),
-    /// Asks a remembered node whether it is in another island than the sender. This is a one-shot message.
+    /// A one-shot message that lets the receiver check whether it is in a different island from the sender.
     Probe {
         /// The sender.
         origin: I,
-        /// The island of the sender.
+        /// The sender's island.
         island: Island<I>,
     },
-    /// Measures the round trip; the receiver answers at once. This message and those below belong to X-BOT (SRDS
-    /// 2009), which replaces slow links by faster ones.
+    /// Measures the round-trip time. The receiver replies immediately. This message and the following ones
+    /// belong to X-BOT (SRDS 2009), which replaces slow links with faster ones.
     Ping {
-        /// Returned in the answer.
+        /// Echoed in the `Pong`.
         number: u32,
     },
-    /// The answer to `Ping`.
+    /// The reply to `Ping`.
     Pong {
         /// The number from the `Ping`.
         number: u32,
     },
-    /// Asks to become a neighbour in place of one that is farther away. Answered by `NeighbourReply`.
+    /// Asks the receiver to replace a more distant neighbour of the sender. Answered by `NeighbourReply`.
     Optimise {
         /// The neighbour to be replaced.
         old: I,
-        /// The difference between the two round trips, in microseconds.
+        /// The reduction in round-trip time, in microseconds.
         gain_us: u32,
     },
-    /// Asks a neighbour whether the sender may replace it by `initiator`. The receiver would get `old` as a neighbour
-    /// instead.
+    /// Asks a neighbour whether the sender may replace it with `initiator`. The receiver would get `old` as a
+    /// neighbour instead.
     Replace {
         /// The node that would take the receiver's place.
         initiator: I,
         /// The node that would become the receiver's neighbour.
         old: I,
-        /// The longest round trip to `old`, in microseconds, with which the exchange is a gain for all four together.
+        /// The exchange is a net gain for the four nodes only if the receiver's round-trip time to `old` is
+        /// below this, in microseconds.
         limit_us: u32,
     },
-    /// The answer to `Replace`.
+    /// The reply to `Replace`.
     ReplaceReply {
         /// The `initiator` from the `Replace`.
         initiator: I,
-        /// Whether the receiver agrees.
+        /// Whether the sender agrees to the exchange.
         accept: bool,
     },
-    /// Asks to become a neighbour in place of `initiator`, which will get another neighbour. Answered by
-    /// `NeighbourReply`.
+    /// Offers to replace the receiver's neighbour `initiator`, which is getting another neighbour. Answered
+    /// by `NeighbourReply`.
     Switch {
         /// The neighbour to be replaced.
         initiator: I,
     },
 }
 
-/// The name of an island, which is a connected part of the overlay. It consists of the smallest node id, the *root*,
-/// and a counter that the root increases regularly.
+/// The name of an *island*: a connected component of the overlay. It consists of the *root*, which is the
+/// smallest node id, and a heartbeat counter that the root increments periodically.
 ///
-/// Within an island all nodes know almost the same name. Two islands with the same root have different counters,
-/// because a root begins to count at a random number after each start.
+/// All nodes in an island hold nearly the same counter. Two islands with the same root have different
+/// counters, because a root starts from a random value after each restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Island<I> {
-    /// The smallest node id of the island.
+    /// The smallest node id in the island.
     pub root: I,
-    /// The counter of the root, which starts at a random number.
+    /// The root's heartbeat counter, which starts at a random value.
     pub beat: u64,
 }
 
 encoded! {
     enum Control<I: Id> {
-        // 1 is a message of the layer.
+        // Tag 1 is `PAYLOAD`.
         2 "join" => Join,
         3 "forwardjoin" => ForwardJoin { ttl, joiner as AsId },
         4 "joinreply" => JoinReply,
@@ -154,10 +154,10 @@ encoded! {
 
 encoded! { struct Island<I: Id> { root as AsId, beat as Fixed } }
 
-/// The tag of a message of the layer.
+/// The tag of a message for the upper layer.
 const PAYLOAD: u8 = 1;
 
-/// The most ids in a message. The receiver decides how many of them it uses.
+/// The maximum number of ids in a message. The receiver may use fewer.
 const IDS_MAX: usize = 256;
 
 impl<I: Id, M: Wire> Wire for Message<I, M> {
@@ -230,7 +230,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn messages_survive_encoding(control in control(), text: String) {
+        fn messages_round_trip(control in control(), text: String) {
             for message in [Msg::Control(control), Msg::Payload(Text(text))] {
                 let mut bytes = Vec::new();
                 message.encode(&mut bytes);
@@ -239,12 +239,12 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_decoded_without_a_panic(bytes: Vec<u8>) {
+        fn decoding_arbitrary_bytes_does_not_panic(bytes: Vec<u8>) {
             let _ = Msg::decode(Port(0), &bytes);
         }
     }
 
-    /// Each kind of message, with its bytes. Nodes of different versions exchange them.
+    /// One message of each kind with its encoding, which must stay compatible across versions.
     fn messages_with_their_bytes() -> Vec<(&'static str, Control<Peer>)> {
         let (joiner, origin, initiator, old) = (Peer(1), Peer(2), Peer(3), Peer(4));
         let island = Island { root: Peer(5), beat: 6 };
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_messages_stay_the_same() {
+    fn the_wire_format_is_stable() {
         let control =
             messages_with_their_bytes().into_iter().map(|(hex, control)| (hex, Msg::Control(control)));
         let mut tags = BTreeSet::new();
@@ -287,11 +287,11 @@ mod tests {
             tags.insert(bytes[0]);
             assert_eq!(format!("{:x}", Bytes::from(bytes)), hex, "{message:?}");
         }
-        assert!(tags.into_iter().eq(1..=20), "each kind of message");
+        assert!(tags.into_iter().eq(1..=20), "every tag is covered");
     }
 
     #[test]
-    fn what_is_too_long_is_refused() {
+    fn oversized_messages_are_rejected() {
         assert!(Msg::decode(Port(0), &[2, 0]).is_err());
         let mut bytes = vec![8, 0, 0, 0, 1];
         bytes.extend([0; 4 * (IDS_MAX + 1)]);

@@ -1,4 +1,4 @@
-//! One node: the membership, and a layer above it.
+//! An overlay node: the membership protocol with one layer on top.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use ovid_agent::{Agent, Dest, Epoch, Input, Outbox, Peer, Port, Why, Wire};
 
 use super::{Control, Effect, HyParView, Id, Layer, LayerInput, Message, Options, Sends};
 
-/// The network as a node uses it. The methods of [`Outbox`] with the same names describe what each does.
+/// The network operations that a node needs. They behave like the [`Outbox`] methods of the same names.
 pub trait Net<I, M> {
     /// Opens a link.
     fn link(&mut self, peer: I);
@@ -37,7 +37,7 @@ where
 }
 
 impl<I: Id, L: Layer<I>> Node<I, L> {
-    /// A node with the id `me`, whose random numbers come from `seed`.
+    /// Creates node `me`. `seed` seeds its random number generator.
     pub fn new(me: I, options: impl Into<Arc<Options>>, seed: u64, layer: L) -> Self {
         Self { membership: HyParView::new(me, options, seed), layer, sends: Sends::default() }
     }
@@ -53,17 +53,17 @@ impl<I: Id, L: Layer<I>> Node<I, L> {
     /// Starts the node.
     pub fn start(&mut self, now: Time, net: &mut impl Net<I, L::Msg>) {
         self.membership.start(now);
-        self.carry_out(now, net);
+        self.apply(now, net);
     }
 
-    /// Joins the overlay of `contact`. The node repeats the request until the contact answers.
+    /// Joins the overlay through `contact`, retrying until it replies.
     pub fn join(&mut self, now: Time, contact: I, net: &mut impl Net<I, L::Msg>) {
         self.membership.join(now, contact);
-        self.carry_out(now, net);
+        self.apply(now, net);
     }
 
-    /// Removes a node that is known to have stopped from the passive view, until another node names it again. If
-    /// `contact` is set, it is removed from the contacts as well.
+    /// Removes a node that is known to have stopped from the passive view, until a peer mentions it again. If
+    /// `contact` is true, also removes it from the contacts.
     pub fn forget(&mut self, peer: I, contact: bool) {
         self.membership.forget(peer, contact);
     }
@@ -71,22 +71,22 @@ impl<I: Id, L: Layer<I>> Node<I, L> {
     /// Leaves the overlay: disconnects from all neighbours, and does nothing until the node joins again.
     pub fn leave(&mut self, now: Time, net: &mut impl Net<I, L::Msg>) {
         self.membership.leave(now);
-        self.carry_out(now, net);
+        self.apply(now, net);
     }
 
-    /// A link is up ([`Input::LinkUp`]).
+    /// Reports that a link is up ([`Input::LinkUp`]).
     pub fn link_up(&mut self, now: Time, peer: I, epoch: Epoch, net: &mut impl Net<I, L::Msg>) {
         self.membership.link_up(now, peer, epoch);
-        self.carry_out(now, net);
+        self.apply(now, net);
     }
 
-    /// A link is down, or could not be opened ([`Input::LinkDown`]).
+    /// Reports that a link went down or could not be opened ([`Input::LinkDown`]).
     pub fn link_down(&mut self, now: Time, peer: I, epoch: Epoch, why: Why, net: &mut impl Net<I, L::Msg>) {
         self.membership.link_down(now, peer, epoch, why);
-        self.carry_out(now, net);
+        self.apply(now, net);
     }
 
-    /// A message has arrived over a link.
+    /// Handles a message received over a link.
     pub fn received(
         &mut self,
         now: Time,
@@ -97,7 +97,7 @@ impl<I: Id, L: Layer<I>> Node<I, L> {
         match message {
             Message::Control(control) => {
                 self.membership.received(now, from, control);
-                self.carry_out(now, net);
+                self.apply(now, net);
             }
             Message::Payload(message) => {
                 if self.membership.accept_payload(now, from) {
@@ -108,17 +108,17 @@ impl<I: Id, L: Layer<I>> Node<I, L> {
         }
     }
 
-    /// A one-shot message has arrived.
+    /// Handles a one-shot message.
     pub fn received_one_shot(&mut self, now: Time, control: Control<I>, net: &mut impl Net<I, L::Msg>) {
         self.membership.received_one_shot(now, control);
-        self.carry_out(now, net);
+        self.apply(now, net);
     }
 
-    /// Does everything that is due. Early or repeated calls are harmless.
+    /// Runs all timers that have expired. Early or repeated calls are harmless.
     pub fn timeout(&mut self, now: Time, net: &mut impl Net<I, L::Msg>) {
         if self.membership.deadline().is_some_and(|deadline| deadline <= now) {
             self.membership.timeout(now);
-            self.carry_out(now, net);
+            self.apply(now, net);
         }
         if self.layer.deadline().is_some_and(|deadline| deadline <= now) {
             self.layer.handle(now, LayerInput::Timeout, &mut self.sends);
@@ -126,7 +126,7 @@ impl<I: Id, L: Layer<I>> Node<I, L> {
         }
     }
 
-    /// The time at which [`Node::timeout`] has to be called.
+    /// When to call [`Node::timeout`] next.
     pub fn deadline(&self) -> Option<Time> {
         match (self.membership.deadline(), self.layer.deadline()) {
             (Some(one), Some(other)) => Some(one.min(other)),
@@ -134,12 +134,12 @@ impl<I: Id, L: Layer<I>> Node<I, L> {
         }
     }
 
-    /// Names and values of the counters of the membership and the layer.
+    /// Names and values of the membership's and the layer's counters.
     pub fn counters(&self) -> Vec<(&'static str, u64)> {
         [self.membership.counters(), self.layer.counters()].concat()
     }
 
-    /// Calls `act` with the layer, and then sends the messages that it has put into [`Sends`].
+    /// Calls `act` on the layer, then sends the messages that it queued in [`Sends`].
     pub fn act<R>(
         &mut self,
         now: Time,
@@ -151,8 +151,8 @@ impl<I: Id, L: Layer<I>> Node<I, L> {
         result
     }
 
-    /// Carries out the effects of the membership in order, and passes changes of the active view to the layer.
-    fn carry_out(&mut self, now: Time, net: &mut impl Net<I, L::Msg>) {
+    /// Applies the membership's effects in order, and reports changes in the active view to the layer.
+    fn apply(&mut self, now: Time, net: &mut impl Net<I, L::Msg>) {
         let mut changed = false;
         for effect in self.membership.take_effects() {
             match effect {
@@ -189,7 +189,8 @@ impl<I: Id, L: Layer<I>> Node<I, L> {
     }
 }
 
-/// In the simulator the id of a node is its number. Commands: `join <number>`, `leave`, and those of the layer.
+/// In the simulator, a node's id is its peer number. Commands: `join <number>`, `leave`, and the layer's
+/// commands.
 impl<L: Layer<Peer>> Agent for Node<Peer, L> {
     type Msg = Message<Peer, L::Msg>;
 

@@ -1,58 +1,61 @@
-//! The parameters of the membership.
+//! The parameters of the membership protocol.
 
 use std::time::Duration;
 
 use thiserror::Error;
 
-/// The parameters of an overlay. They have the names of the paper where it has one, and its values as defaults
-/// (Section 5.1, Table 1). They should be the same on every node.
+/// The parameters of an overlay. They should be the same on every node. Names and defaults follow the
+/// `HyParView` paper where possible (Section 5.1, Table 1).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// The size of the active view: the most links that a node keeps.
+    /// The size of the active view: the maximum number of neighbours.
     pub active_size: usize,
-    /// The size of the passive view: the most other nodes that can replace a neighbour.
+    /// The size of the passive view: the maximum number of candidates kept to replace neighbours.
     pub passive_size: usize,
-    /// Active random walk length: the number of hops of a forward join.
+    /// Active random walk length: the initial TTL of a `FORWARDJOIN`.
     pub arwl: u8,
-    /// Passive random walk length: a node adds the joiner to its passive view if the forward join has this many hops
-    /// left.
+    /// Passive random walk length: the TTL at which a `FORWARDJOIN` adds the joiner to the passive view.
     pub prwl: u8,
     /// The number of ids from the active view in a shuffle.
     pub k_active: usize,
     /// The number of ids from the passive view in a shuffle.
     pub k_passive: usize,
-    /// The time between two shuffles of a node. The first one comes after a random part of it.
+    /// The interval between a node's shuffles. The first shuffle happens at a random offset.
     pub shuffle_period: Duration,
-    /// The number of early shuffles, each of which comes after half the time of the next. Without them, a new node
-    /// would know few others, and would be isolated for good if its neighbours and its contact died together. Not in
-    /// the paper.
+    /// The number of early shuffles after a node starts. Their interval doubles each time until it reaches
+    /// `shuffle_period`. Without them, a new node would know few peers, and would be isolated permanently if
+    /// its neighbours and its contact failed together. Not in the paper.
     pub early_shuffles: u8,
-    /// The longest time without a message on a link; a `KEEPALIVE` is sent if there is nothing else. A peer that is
-    /// silent for three times as long counts as dead. Zero turns this off: then only a broken link tells of a death.
+    /// The keep-alive period: a link that has been idle for this long carries a `KEEPALIVE`. A peer that is
+    /// silent for three periods is considered dead. Zero disables keep-alives, so that only a broken link
+    /// reveals a failure.
     pub keep_alive: Duration,
-    /// The time-out of a request, from opening the link to the answer. Then the node asks another one.
+    /// The timeout for a neighbour request, from opening the link to receiving the reply. After a timeout,
+    /// the node tries another peer.
     pub timeout: Duration,
-    /// The number of addresses kept beyond the passive view, for a node that becomes isolated. Not in the paper.
+    /// The number of addresses kept in addition to the passive view, as a fallback for an isolated node. Not
+    /// in the paper.
     pub memory_size: usize,
-    /// The time between two probes, by which a node checks whether one that it remembers is in another island (see
-    /// [`Island`](super::Island)). It needs `keep_alive`. Zero turns probes off. Not in the paper.
+    /// The interval between probes, which check whether a known node is in another island (see
+    /// [`Island`](super::Island)). Requires `keep_alive`. Zero disables probes. Not in the paper.
     pub probe_period: Duration,
-    /// The time between two attempts to replace a slow link by a faster one; the number of neighbours stays the same.
-    /// Zero turns this off. After X-BOT (Leitão, Marques, Pereira and Rodrigues, SRDS 2009).
+    /// The interval between attempts to replace a slow link with a faster one, keeping the number of
+    /// neighbours constant. Zero disables this. Based on X-BOT (Leitão, Marques, Pereira and Rodrigues, SRDS
+    /// 2009).
     pub optimise_period: Duration,
     /// The wire protocol.
     pub dialect: Dialect,
 }
 
-/// The wire protocol between nodes. The rules are the same for both; features that the messages have no field for are
-/// left out.
+/// The wire protocol between nodes. Both dialects follow the same rules, but a feature is disabled if the
+/// dialect cannot encode it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Dialect {
-    /// The full protocol: all requests are answered, shuffles are numbered, and islands have names.
+    /// The full protocol: all requests are acknowledged, shuffles are numbered, and islands are detected.
     #[default]
     Own,
-    /// The protocol of `gen_hypar` (Erlang, 2012): `JOIN` and `JOINREPLY` are not answered, shuffles have no number,
-    /// and islands have no name.
+    /// The protocol of `gen_hypar` (Erlang, 2012): `JOIN` and `JOINREPLY` are not acknowledged, shuffles are
+    /// not numbered, and islands are not detected.
     GenHypar,
 }
 
@@ -62,9 +65,9 @@ pub enum Dialect {
 pub struct OptionsError {
     /// The name of the option.
     pub name: &'static str,
-    /// Its value.
+    /// The rejected value.
     pub value: u64,
-    /// The values that are allowed.
+    /// A description of the allowed values.
     pub rule: &'static str,
 }
 
@@ -114,7 +117,7 @@ impl Options {
         Ok(())
     }
 
-    /// The most ids in a shuffle, without its origin.
+    /// The maximum number of ids in a shuffle, excluding its origin.
     pub fn shuffle_size(&self) -> usize {
         self.k_active + self.k_passive
     }
@@ -127,7 +130,8 @@ mod tests {
     #[test]
     fn the_papers_values_are_valid_and_an_error_names_the_option() {
         assert_eq!(Options::default().check(), Ok(()));
-        let error = Options { k_active: 6, ..Options::default() }.check().expect_err("more than there are");
+        let error =
+            Options { k_active: 6, ..Options::default() }.check().expect_err("k_active exceeds active_size");
         assert_eq!(error.to_string(), "k_active = 6: at most active_size");
         assert!(Options { timeout: Duration::ZERO, ..Options::default() }.check().is_err());
         assert!(Options { active_size: 0, ..Options::default() }.check().is_err());

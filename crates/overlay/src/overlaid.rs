@@ -1,8 +1,11 @@
-//! Any agent on an overlay: it reaches thousands of others, with connections to a few.
+//! Runs any agent on an overlay, where it can reach thousands of peers while connecting to only a few.
 //!
-//! **What the agent notices.** Messages that it sends to a route of the overlay reach all other agents there, in order and
-//! each once. They come from peers with numbers of their own, and the agent can answer them. A link is up as long as a peer
-//! is a neighbour. Messages to any other peer travel alone, and may be lost.
+//! **From the agent's point of view:**
+//! - A message sent to one of the overlay's routes reaches every other agent on the overlay, once and in
+//!   order.
+//! - Each sender appears as a `Peer` with a locally assigned number, which the agent can reply to.
+//! - A peer's link is up while that peer is a neighbour.
+//! - Messages to a peer that is not a neighbour are sent as one-shot messages and may be lost.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,12 +16,12 @@ use ovid_agent::{Agent, Dest, Epoch, Input, Outbox, Output, Peer, Port, Row, Why
 
 use crate::{Member, MemberEvent, MemberSettings, SendError};
 
-/// An agent with the member that sends its messages.
+/// Wraps an agent so that its messages travel over an overlay.
 #[derive(Debug)]
 pub struct Overlaid<A: Agent> {
     agent: A,
     member: Member,
-    /// The routes that lead to all agents of the overlay, each with the port at which these get the messages.
+    /// The routes that broadcast to the overlay, each with the port on which receivers get the messages.
     routes: BTreeMap<String, Port>,
     peers: Peers,
     outputs: Outbox<A::Msg>,
@@ -31,26 +34,28 @@ struct Counts {
     misunderstood: u64,
 }
 
-/// The numbers by which the agent knows other members.
+/// Maps members' addresses to the `Peer` numbers that the agent sees.
 #[derive(Debug, Default)]
 struct Peers {
     by_address: BTreeMap<SocketAddr, Peer>,
     by_number: BTreeMap<Peer, SocketAddr>,
     used: u32,
-    /// How many links there have been, which numbers them.
+    /// The number of links so far, used to assign epochs.
     links: u32,
     up: BTreeMap<Peer, Epoch>,
 }
 
-/// The first number of a member. The agents that a configuration names have smaller ones.
+/// The first `Peer` number for overlay members. Agents named in a configuration have lower numbers.
 const PEERS_FROM: u32 = 1 << 31;
-/// How many members have a number at a time. The oldest that is no neighbour is forgotten, and gets a new one later.
+/// The maximum number of members with a `Peer` number. Beyond this, the oldest non-neighbour is evicted, and
+/// gets a new number if it reappears.
 const PEERS_MAX: usize = 65_536;
-/// The port of a message has two bytes before its contents.
+/// The size of the port number that precedes each message.
 const PORT_BYTES: usize = 2;
 
 impl<A: Agent> Overlaid<A> {
-    /// Puts `agent` on an overlay. `routes` lead to all other agents there, which get the messages at these ports.
+    /// Puts `agent` on an overlay. `routes` maps the name of each broadcast route to the port on which the
+    /// other agents receive its messages.
     pub fn new(
         agent: A,
         settings: MemberSettings,
@@ -68,24 +73,24 @@ impl<A: Agent> Overlaid<A> {
         }
     }
 
-    /// The agent on the overlay.
+    /// The wrapped agent.
     pub fn agent(&self) -> &A {
         &self.agent
     }
 
-    fn give(&mut self, now: Time, input: Input<'_, A::Msg>, out: &mut Outbox<A::Msg>) {
+    fn pass_to_agent(&mut self, now: Time, input: Input<'_, A::Msg>, out: &mut Outbox<A::Msg>) {
         let mut outputs = std::mem::take(&mut self.outputs);
         if out.tracing() != outputs.tracing() {
             outputs = Outbox::new(out.tracing());
         }
         self.agent.handle(now, input, &mut outputs);
         for output in outputs.drain() {
-            self.carry_out(now, output, out);
+            self.apply(now, output, out);
         }
         self.outputs = outputs;
     }
 
-    fn carry_out(&mut self, now: Time, output: Output<A::Msg>, out: &mut Outbox<A::Msg>) {
+    fn apply(&mut self, now: Time, output: Output<A::Msg>, out: &mut Outbox<A::Msg>) {
         let sent = match output {
             Output::Send { to: Dest::Route(name), message } if self.routes.contains_key(name.as_ref()) => {
                 self.member.broadcast(now, body_of(self.routes[name.as_ref()], &message))
@@ -94,10 +99,13 @@ impl<A: Agent> Overlaid<A> {
             | Output::Post { to: (peer, port), message }
                 if peer.0 >= PEERS_FROM =>
             {
-                let Some(to) = self.peers.by_number.get(&peer) else { return self.counts.not_sent += 1 };
+                let Some(to) = self.peers.by_number.get(&peer) else {
+                    self.counts.not_sent += 1;
+                    return;
+                };
                 self.member.send(*to, &body_of(port, &message))
             }
-            // The overlay chooses its own links.
+            // The overlay manages its own links.
             Output::Link { peer } | Output::Unlink { peer } if peer.0 >= PEERS_FROM => Ok(()),
             output => return out.push(output),
         };
@@ -109,7 +117,7 @@ impl<A: Agent> Overlaid<A> {
         }
     }
 
-    /// Gives the agent what its member reports.
+    /// Passes the member's events to the wrapped agent.
     fn handle_events(&mut self, now: Time, out: &mut Outbox<A::Msg>) {
         while let Some(event) = self.member.next_event() {
             match event {
@@ -118,12 +126,12 @@ impl<A: Agent> Overlaid<A> {
                     self.peers.links = self.peers.links.wrapping_add(1);
                     let epoch = Epoch(self.peers.links);
                     self.peers.up.insert(peer, epoch);
-                    self.give(now, Input::LinkUp { peer, epoch }, out);
+                    self.pass_to_agent(now, Input::LinkUp { peer, epoch }, out);
                 }
                 MemberEvent::LinkDown(at, _) => {
                     let peer = self.peers.number_of(at);
                     if let Some(epoch) = self.peers.up.remove(&peer) {
-                        self.give(now, Input::LinkDown { peer, epoch, why: Why::Closed }, out);
+                        self.pass_to_agent(now, Input::LinkDown { peer, epoch, why: Why::Closed }, out);
                     }
                 }
                 MemberEvent::Message { from, bytes } | MemberEvent::Broadcast { from, bytes } => {
@@ -142,9 +150,12 @@ impl<A: Agent> Overlaid<A> {
             let port = Port(u16::from_be_bytes(*port));
             Some((port, A::Msg::decode(port, body).ok()?))
         });
-        let Some((port, message)) = message else { return self.counts.misunderstood += 1 };
+        let Some((port, message)) = message else {
+            self.counts.misunderstood += 1;
+            return;
+        };
         let from = self.peers.number_of(from);
-        self.give(now, Input::Message { from, port, message }, out);
+        self.pass_to_agent(now, Input::Message { from, port, message }, out);
     }
 }
 
@@ -155,23 +166,23 @@ impl<A: Agent> Agent for Overlaid<A> {
         match input {
             Input::Start => {
                 self.member.start();
-                self.give(now, Input::Start, out);
+                self.pass_to_agent(now, Input::Start, out);
             }
             Input::Timeout => {
                 self.member.timeout(now);
-                self.give(now, Input::Timeout, out);
+                self.pass_to_agent(now, Input::Timeout, out);
             }
             Input::Outside(event) => {
                 if let Some(event) = self.member.on_event(now, event) {
-                    self.give(now, Input::Outside(event), out);
+                    self.pass_to_agent(now, Input::Outside(event), out);
                 }
             }
             Input::Rerouted { routes } => {
                 let mut all: Vec<String> = routes.iter().chain(self.routes.keys()).cloned().collect();
                 all.sort_unstable();
-                self.give(now, Input::Rerouted { routes: &all }, out);
+                self.pass_to_agent(now, Input::Rerouted { routes: &all }, out);
             }
-            input => self.give(now, input, out),
+            input => self.pass_to_agent(now, input, out),
         }
         self.handle_events(now, out);
     }
@@ -203,7 +214,7 @@ impl<A: Agent> Agent for Overlaid<A> {
 }
 
 impl Peers {
-    /// The number of a member, perhaps a new one.
+    /// Returns the `Peer` number for a member, assigning one if necessary.
     fn number_of(&mut self, at: SocketAddr) -> Peer {
         if let Some(peer) = self.by_address.get(&at) {
             return *peer;
@@ -222,7 +233,7 @@ impl Peers {
     }
 }
 
-/// A message with the port of its receiver.
+/// Encodes a message, prefixed with its destination port.
 fn body_of(port: Port, message: &impl Wire) -> Bytes {
     let mut bytes = Vec::new();
     bytes.put_u16(port.0);
@@ -240,7 +251,7 @@ mod tests {
 
     use super::*;
 
-    /// Sends what its user says to `friends`, and answers each such message.
+    /// Broadcasts each command on the route `friends`, and replies to each broadcast that it receives.
     #[derive(Debug, Default)]
     struct Greeter {
         greeted: u64,

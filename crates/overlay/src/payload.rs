@@ -1,4 +1,4 @@
-//! The payloads and the ids of broadcasts.
+//! Broadcast payloads and message ids.
 
 use std::fmt;
 
@@ -10,11 +10,11 @@ use super::id::take;
 
 /// The contents of a broadcast.
 pub trait Payload: Wire {
-    /// The number of bytes that it takes in a cache.
+    /// The payload's size in bytes, for cache accounting.
     fn size_bytes(&self) -> usize;
 }
 
-/// Any bytes. Clones share them.
+/// An opaque byte payload. Clones share the same buffer.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Blob(pub Bytes);
 
@@ -64,16 +64,16 @@ impl Payload for Nothing {
 /// The id of a broadcast.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MessageId<I> {
-    /// The node that has sent it.
+    /// The node that sent the broadcast.
     pub source: I,
-    /// The incarnation of the source, which is greater after each restart.
+    /// The source's incarnation, which increases with each restart.
     pub incarnation: u64,
-    /// The number of the broadcast, counted from 1 within the incarnation.
+    /// The sequence number, starting at 1 in each incarnation.
     pub seq: u64,
 }
 
 impl<I: Id> MessageId<I> {
-    /// The id of the broadcast that is `by` numbers later.
+    /// The id whose sequence number is higher by `by`.
     pub(super) fn later(self, by: u64) -> Self {
         Self { seq: self.seq + by, ..self }
     }
@@ -88,13 +88,14 @@ impl<I: Id> MessageId<I> {
         let source = I::decode(bytes)?;
         let (incarnation, seq) = (u64::from_be_bytes(take(bytes)?), u64::from_be_bytes(take(bytes)?));
         if !(1..=SEQ_MAX).contains(&seq) {
-            return Err(WireError::new(format!("no broadcast has the number {seq}")));
+            return Err(WireError::new(format!("broadcast sequence number {seq} is out of range")));
         }
         Ok(Self { source, incarnation, seq })
     }
 }
 
-/// The greatest number that is accepted. No node reaches it, so there is always a next number.
+/// The highest sequence number accepted. No node ever reaches it, and it leaves room to increment without
+/// overflow.
 pub(super) const SEQ_MAX: u64 = u64::MAX / 2;
 
 impl<I: Id> fmt::Display for MessageId<I> {

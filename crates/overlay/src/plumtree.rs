@@ -1,39 +1,41 @@
-//! Plumtree: broadcast along a tree of links, with the other links as a backup.
+//! Plumtree: broadcast along a spanning tree, with the remaining links as a backup.
 //!
-//! **Problem.** Flooding sends every message over every link, and all copies but one for each node are wasted. A tree
-//! sends each message once, but loses whole branches when a node fails. Plumtree combines both. Over some links a
-//! node sends the payloads themselves (*eager push*), over the others only announcements (*lazy push*). A node that
-//! learns of a message but does not receive it adds the announcing link to the tree.
+//! **Problem.** Flooding sends every message over every link, so each node receives redundant copies. A
+//! spanning tree sends one copy per node, but loses a whole subtree when a node fails. Plumtree combines the
+//! two. A node sends payloads over its tree links (*eager push*) and only announcements over its other links
+//! (*lazy push*). If an announced message does not arrive, the node adds the announcing link to the tree.
 //!
-//! **State.** For each neighbour, whether it is eager or lazy. The ids of the messages that were seen, and a cache of
-//! the latest ones for neighbours that ask. For each message that was announced and has not come: the neighbours that
-//! have it, and a time-out.
+//! **State.** Whether each neighbour is eager or lazy. The ids of the messages seen so far, and a cache of
+//! recent messages that neighbours can request. For each message that has been announced but not received:
+//! its announcers and a timer.
 //!
-//! **Messages.** `GOSSIP` carries a payload. `IHAVE` carries announcements, which are collected for a short time.
-//! `GRAFT` requests payloads and makes a link eager at both ends. `PRUNE` makes it lazy at both ends.
+//! **Messages.** `GOSSIP` carries a payload. `IHAVE` carries a batch of announcements. `GRAFT` requests
+//! payloads and makes a link eager at both ends. `PRUNE` makes a link lazy at both ends.
 //!
-//! **Invariants.** A message is delivered once. A node sends each message to all eager neighbours and announces it to
-//! all lazy ones, except the one it came from. Both ends of a link agree whether it is eager, at the latest when all
-//! messages on it have arrived.
+//! **Invariants.** Each message is delivered once. A node forwards each message to its eager neighbours and
+//! announces it to its lazy neighbours, skipping the sender. Once all messages on a link have arrived, both
+//! ends agree on whether the link is eager.
 //!
-//! Source: Leitão, Pereira and Rodrigues, "Epidemic Broadcast Trees", SRDS 2007, Algorithms 1 to 3. Differences:
-//! - For a *back-off* time after a `GRAFT`, no `PRUNE` is sent over the link, and a received one is ignored: it can
-//!   only have crossed the `GRAFT`. For a back-off time after a `PRUNE`, missing messages are fetched without a
-//!   `GRAFT`. So a link does not change back and forth, and its ends agree.
-//! - If many nodes send at the same time, only the duplicates of one source's messages shape the tree. A link is also
-//!   kept for a while after another one was pruned in favour of it. Messages that are missing for the same reason
-//!   lead to only one new eager link. (With a [`PlumtreeOptions::shaper_hold`] of zero, all sources shape the tree,
-//!   as in the paper.)
-//! - A link is replaced by a shorter path only if its path was too long for several messages in a row
-//!   ([`PlumtreeOptions::optimisation_patience`]). If it is replaced at once, as in the paper, each of many senders
-//!   optimises the tree for itself. Among 3,000 nodes the last hop then grew from 12.4 to 17.6 in 100 broadcasts, and
-//!   further; with a patience of two it stays at 13.3.
-//! - The optimisation is also tried when an announcement comes after its message, because collected announcements are
-//!   late.
+//! Source: Leitão, Pereira and Rodrigues, "Epidemic Broadcast Trees", SRDS 2007, Algorithms 1 to 3.
+//!
+//! **Differences from the paper.**
+//! - A *backoff* keeps links from flapping and keeps their two ends in agreement. During the backoff after a
+//!   `GRAFT`, no `PRUNE` is sent on the link, and an incoming `PRUNE` is ignored because it must have crossed
+//!   the `GRAFT`. During the backoff after a `PRUNE`, missing messages are fetched without a `GRAFT`.
+//! - With many concurrent senders, only duplicates from one source, the *shaper*, change the tree. A
+//!   [`PlumtreeOptions::shaper_hold`] of zero lets all sources change it, as in the paper.
+//! - A link is protected from pruning for a while after another link was pruned in its favour. Messages that
+//!   go missing together cause only one new eager link.
+//! - A link is replaced with a shorter path only if its path was too long for several consecutive messages
+//!   ([`PlumtreeOptions::optimisation_patience`]). The paper replaces it immediately, so that each sender
+//!   keeps optimising the tree for itself. With 3,000 nodes, that raised the last delivery hop from 12.4 to
+//!   17.6 within 100 broadcasts, and it kept rising. Requiring two consecutive messages holds it at 13.3.
+//! - The optimisation also runs when an announcement arrives after its message, because batching delays
+//!   announcements.
 //! - All tables are bounded.
 
-mod branches;
 mod cache;
+mod eager;
 mod lazy;
 mod message;
 mod missing;
@@ -55,7 +57,7 @@ use super::flood::broadcast_command;
 use super::seen::Seen;
 use super::{Id, Layer, LayerInput, MessageId, Payload, Sends};
 
-/// The part of the tree that one node knows.
+/// One node's Plumtree state.
 #[derive(Debug)]
 pub struct Plumtree<I, P> {
     me: I,
@@ -66,19 +68,19 @@ pub struct Plumtree<I, P> {
     seen: Seen<I>,
     cache: Cache<I, P>,
     missing: Missing<I>,
-    /// The announcements to send to lazy neighbours, each with the neighbour from which the messages came.
+    /// Announcements queued for the lazy neighbours, each with the neighbour that delivered the messages.
     queue: Vec<(Option<I>, Run<I>)>,
-    /// The time at which they will be sent.
+    /// When the queued announcements will be sent.
     announce_at: Option<Time>,
-    /// The time to wait for an announced message before it is requested.
+    /// How long to wait for an announced message before requesting it.
     first_timeout: Duration,
-    /// Until this time, no second link is grafted for missing messages.
+    /// Until this time, newly missing messages do not cause another graft.
     grafted_until: Time,
-    /// The source whose messages shape the tree. It loses this role at the given time, unless another message of it
-    /// comes before.
+    /// The source whose messages may change the tree, and when that role expires. Each message from that
+    /// source extends the role.
     shaper: Option<(I, Time)>,
     last: Option<(MessageId<I>, u16)>,
-    /// The latest announcement that did not fit into the table of missing messages.
+    /// The latest announcement dropped because the missing set was full.
     overflow: Option<(I, MessageId<I>)>,
     counts: PlumtreeCounts,
 }
@@ -87,53 +89,54 @@ pub struct Plumtree<I, P> {
 struct Neighbour<I> {
     peer: I,
     eager: bool,
-    /// The end of the back-off after a `PRUNE`.
+    /// The end of the backoff after a `PRUNE`.
     no_graft_before: Time,
-    /// The end of the back-off after a `GRAFT`.
+    /// The end of the backoff after a `GRAFT`.
     no_prune_before: Time,
-    /// The link is not pruned before this time, because another one was pruned in favour of it.
+    /// The link may not be pruned before this time, because another link was pruned in its favour.
     kept_until: Time,
-    /// Whether the path of the latest message that came first over this link was much longer than another one, and
-    /// for how many messages in a row this was so before.
+    /// Whether the latest new message on this link took a much longer path than an alternative. `long_before`
+    /// counts how many consecutive earlier messages did too.
     long_now: bool,
     long_before: u8,
 }
 
-/// The counters of a tree.
+/// Message counters for [`Plumtree`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PlumtreeCounts {
     /// `GOSSIP`s sent, counted once for each neighbour.
     pub payloads_sent: u64,
     /// Messages received for the first time.
     pub delivered: u64,
-    /// Messages received again.
+    /// Duplicate messages received.
     pub duplicates: u64,
     /// `IHAVE`s sent, regardless of the number of announcements in each.
     pub ihaves_sent: u64,
-    /// Requests for payloads sent: `GRAFT`s and fetches.
+    /// Payload requests sent: `GRAFT`s and fetches.
     pub grafts_sent: u64,
     /// `PRUNE`s sent.
     pub prunes_sent: u64,
-    /// Links that were replaced by a shorter path to the source.
+    /// Links replaced with a shorter path to the source.
     pub optimised: u64,
-    /// Messages that were too long, and announcements that did not fit into the table.
+    /// Oversized messages, and announcements dropped because the missing set was full.
     pub refused: u64,
 }
 
-/// A broadcast that was probably received for the first time.
+/// A received broadcast that is not known to be a duplicate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Arrival<I, P> {
     pub id: MessageId<I>,
     pub payload: P,
-    /// Whether the message is certain to be new here. If not, its source has sent 128 or more messages since. Then it
-    /// is not passed on, and only an owner that counts all messages can tell whether it is a duplicate.
+    /// Whether the message is certainly new. If false, it is 128 or more messages behind its source and
+    /// outside the duplicate detection window. It is then not forwarded, and only a caller that tracks every
+    /// sequence number can tell whether it is a duplicate.
     pub fresh: bool,
 }
 
 type Out<I, P> = Sends<I, PlumtreeMessage<I, P>>;
 
 impl<I: Id, P: Payload> Plumtree<I, P> {
-    /// The tree of node `me`. `incarnation` has to be greater after each restart.
+    /// Creates the state for node `me`. `incarnation` must increase with each restart.
     pub fn new(me: I, incarnation: u64, options: PlumtreeOptions) -> Self {
         let limits =
             Limits { count: options.cache_count, bytes: options.cache_bytes, age: options.cache_age };
@@ -157,7 +160,7 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
         }
     }
 
-    /// Broadcasts `payload` to all other nodes. Returns `None` if it is too long.
+    /// Broadcasts `payload` to all other nodes. Returns `None` if the payload is too large.
     pub fn broadcast(&mut self, now: Time, payload: P, out: &mut Out<I, P>) -> Option<MessageId<I>> {
         if payload.size_bytes() > self.options.payload_bytes_max {
             return None;
@@ -171,7 +174,7 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
         Some(id)
     }
 
-    /// Handles a message from a neighbour. If it is a new broadcast, returns it.
+    /// Handles a message from a neighbour, and returns the broadcast if it is new.
     pub fn receive(
         &mut self,
         now: Time,
@@ -201,10 +204,10 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
         None
     }
 
-    /// There is a new neighbour. It is eager at first: if this closes a cycle, the next message prunes the link
-    /// (Section 3.7).
+    /// Adds a neighbour, initially as eager. If the link creates a cycle, the next message prunes it (Section
+    /// 3.7).
     pub fn link_up(&mut self, peer: I) {
-        if self.place(peer).is_none() {
+        if self.position_of(peer).is_none() {
             let [no_graft_before, no_prune_before, kept_until] = [Time::ZERO; 3];
             self.neighbours.push(Neighbour {
                 peer,
@@ -218,14 +221,13 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
         }
     }
 
-    /// A node is no longer a neighbour. The messages that it has announced cannot be requested from it any more
-    /// (Algorithm 3, `NeighborDown`).
+    /// Removes a neighbour and forgets its announcements (Algorithm 3, `NeighborDown`).
     pub fn link_down(&mut self, peer: I) {
         self.neighbours.retain(|neighbour| neighbour.peer != peer);
         self.missing.forget(peer);
     }
 
-    /// Sends the collected announcements, and requests the messages that have not come in time.
+    /// Sends the queued announcements, and requests announced messages that are overdue.
     pub fn timeout(&mut self, now: Time, out: &mut Out<I, P>) {
         if self.announce_at.is_some_and(|at| at <= now) {
             self.announce(out);
@@ -233,7 +235,7 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
         self.request_missing(now, out);
     }
 
-    /// The time at which [`Plumtree::timeout`] has to be called.
+    /// When to call [`Plumtree::timeout`] next.
     pub fn next_timeout(&self) -> Option<Time> {
         match (self.announce_at, self.missing.deadline()) {
             (Some(one), Some(other)) => Some(one.min(other)),
@@ -241,23 +243,23 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
         }
     }
 
-    /// Adds a message that the owner has received in another way. `at` is the time at which it came to the node that
-    /// had it in its cache. It is not passed on, but neighbours can request it.
+    /// Caches a message that the caller obtained outside the tree, through gap repair. `at` is its arrival
+    /// time at the node that supplied it. The message is not forwarded, but neighbours can request it.
     pub(super) fn adopt(&mut self, now: Time, id: MessageId<I>, payload: P, at: Time) {
         self.seen.insert(&id);
         self.missing.take(&id);
-        // The length of its path is not known. Without a neighbour as its origin, it does not lead to an
+        // The hop count is unknown. Setting `from` to `None` keeps the message from triggering an
         // optimisation.
         self.cache.insert(now, id, Cached { payload, round: 0, from: None, at });
     }
 
-    /// From now on the node's own broadcasts belong to a later incarnation.
+    /// Switches this node's own broadcasts to a later incarnation.
     pub(super) fn begin_incarnation(&mut self, incarnation: u64) {
         (self.incarnation, self.seq) = (incarnation, 0);
     }
 
-    /// The cached messages of one incarnation of a source, beginning with `first`: number, time of arrival and
-    /// payload.
+    /// The cached messages of one incarnation of a source, starting at `first`, as (sequence number, arrival
+    /// time, payload).
     pub(super) fn cached_from(
         &self,
         now: Time,
@@ -266,8 +268,7 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
         self.cache.from(now, first).map(|(id, cached)| (id.seq, cached.at, &cached.payload))
     }
 
-    /// The latest announcement since the last call that did not fit into the table, with the neighbour that has sent
-    /// it.
+    /// Takes the latest announcement that was dropped because the missing set was full, with its sender.
     pub(super) fn take_overflow(&mut self) -> Option<(I, MessageId<I>)> {
         self.overflow.take()
     }
@@ -276,17 +277,17 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
         self.neighbours.iter().map(|neighbour| neighbour.peer)
     }
 
-    /// The eager neighbours, which get the payloads.
+    /// The eager neighbours, which receive payloads.
     pub fn eager(&self) -> impl Iterator<Item = I> {
         self.neighbours.iter().filter(|neighbour| neighbour.eager).map(|neighbour| neighbour.peer)
     }
 
-    /// The lazy neighbours, which get announcements only.
+    /// The lazy neighbours, which receive only announcements.
     pub fn lazy(&self) -> impl Iterator<Item = I> {
         self.neighbours.iter().filter(|neighbour| !neighbour.eager).map(|neighbour| neighbour.peer)
     }
 
-    /// The last message delivered, and the number of links in its path.
+    /// The id and hop count of the last delivered message.
     pub fn last_delivered(&self) -> Option<(MessageId<I>, u16)> {
         self.last
     }
@@ -328,8 +329,8 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
         let cached = Cached { payload: payload.clone(), round: hops, from: Some(from), at: now };
         self.cache.insert(now, id, cached);
         self.push(now, id, hops, &payload, Some(from), out);
-        // A payload that was fetched, or was on its way when the link was pruned, does not make the link eager,
-        // because the other end would not know.
+        // A payload that was fetched, or was in flight when the link was pruned, must not make the link
+        // eager, because the other end would not know.
         if self.find(from).is_some_and(|neighbour| neighbour.no_graft_before <= now) {
             self.make_eager(now, from, out);
         }
@@ -341,7 +342,7 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
         Some(Arrival { id, payload, fresh: true })
     }
 
-    /// Sends a message to the eager neighbours, and queues an announcement to the lazy ones.
+    /// Sends a message to the eager neighbours and queues an announcement for the lazy neighbours.
     fn push(
         &mut self,
         now: Time,
@@ -371,7 +372,7 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
         }
     }
 
-    fn place(&self, peer: I) -> Option<usize> {
+    fn position_of(&self, peer: I) -> Option<usize> {
         self.neighbours.iter().position(|neighbour| neighbour.peer == peer)
     }
 
@@ -380,7 +381,7 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
     }
 }
 
-/// A number below 16 for each node, evenly distributed.
+/// Hashes a node id to an evenly distributed number below 16.
 fn sixteenths_of<I: Id>(me: I) -> u32 {
     let mut bytes = Vec::new();
     me.encode(&mut bytes);

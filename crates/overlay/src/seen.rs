@@ -1,17 +1,19 @@
-//! The ids of the broadcasts that a node has seen, in a compact form.
+//! Duplicate detection for broadcasts.
 
 use std::collections::BTreeMap;
 
 use super::{Id, MessageId};
 
-/// The broadcasts that a node has seen. For each source it holds the highest number, and one bit for each of the 128
-/// numbers up to it. Older broadcasts count as seen, and so do those of earlier incarnations. The number of sources
-/// is limited; those that were silent for longest are removed first.
+/// The broadcasts that a node has seen.
+///
+/// Each source has a sliding window: its highest sequence number, and a bitmap of the 128 numbers up to it.
+/// Broadcasts older than the window or from an earlier incarnation count as seen. The number of sources is
+/// bounded, and the least recently active sources are evicted first.
 #[derive(Debug)]
 pub(super) struct Seen<I> {
     windows: BTreeMap<I, Window>,
     sources_max: usize,
-    /// Counts the broadcasts, to find the sources that were silent for longest.
+    /// A logical clock that ticks with each insertion, used to find the least recently active sources.
     clock: u32,
 }
 
@@ -19,8 +21,8 @@ pub(super) struct Seen<I> {
 struct Window {
     incarnation: u64,
     highest: u64,
-    /// Bit `n` tells whether `highest - n` was seen. The lower half comes first. A single `u128` would be aligned to
-    /// 16 bytes, and make the window larger.
+    /// Bit `n` is set if `highest - n` has been seen. Stored as two halves, low half first, because a `u128`
+    /// would need 16-byte alignment and enlarge the struct.
     bits: [u64; 2],
     used: u32,
 }
@@ -30,12 +32,12 @@ impl<I: Id> Seen<I> {
         Self { windows: BTreeMap::new(), sources_max: sources_max.max(1), clock: 0 }
     }
 
-    /// Whether a broadcast was seen, or is too old to tell.
+    /// Whether a broadcast has been seen or is older than the window.
     pub(super) fn contains(&self, id: &MessageId<I>) -> bool {
         self.windows.get(&id.source).is_some_and(|window| window.contains(id.incarnation, id.seq))
     }
 
-    /// Whether a broadcast of the latest incarnation of its source is too old to tell.
+    /// Whether a broadcast from its source's current incarnation is older than the window.
     pub(super) fn is_too_old(&self, id: &MessageId<I>) -> bool {
         let window = self.windows.get(&id.source);
         window.is_some_and(|window| {
@@ -54,19 +56,19 @@ impl<I: Id> Seen<I> {
             return new;
         }
         if self.windows.len() >= self.sources_max {
-            self.forget();
+            self.evict();
         }
         let window = Window { incarnation: id.incarnation, highest: id.seq, bits: [1, 0], used: self.clock };
         self.windows.insert(id.source, window);
         true
     }
 
-    /// Removes an eighth of the sources, but at least one, so that this is not needed for every message.
-    fn forget(&mut self) {
+    /// Evicts an eighth of the sources, and at least one, so that eviction does not run for every message.
+    fn evict(&mut self) {
         let mut ages: Vec<u32> =
             self.windows.values().map(|window| self.clock.wrapping_sub(window.used)).collect();
-        let place = ages.len() - 1 - ages.len() / 8;
-        let (_, &mut age_max, _) = ages.select_nth_unstable(place);
+        let index = ages.len() - 1 - ages.len() / 8;
+        let (_, &mut age_max, _) = ages.select_nth_unstable(index);
         let clock = self.clock;
         self.windows.retain(|_, window| clock.wrapping_sub(window.used) < age_max);
     }
@@ -141,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_far_jump_ends_the_window_behind_it() {
+    fn a_large_jump_moves_the_window_past_earlier_numbers() {
         let mut seen = Seen::new(4);
         for seq in [1, u64::MAX] {
             assert!(seen.insert(&id(1, 1, seq)));
@@ -161,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn sources_that_were_silent_for_longest_are_removed_first() {
+    fn the_least_recently_active_sources_are_evicted_first() {
         let mut seen = Seen::new(8);
         for source in 0..8 {
             assert!(seen.insert(&id(source, 1, 1)));

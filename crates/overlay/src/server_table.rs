@@ -1,36 +1,35 @@
-//! The table of live servers that each server keeps.
+//! Each server's table of live servers.
 //!
-//! **Problem.** On an overlay a server has links to a few others only, but has to know of all servers whether they
-//! are alive.
+//! **Problem.** On an overlay, a server has links to only a few others, but must know which of all the
+//! servers are alive.
 //!
-//! **State.** A table with one entry for each server: its number, its *incarnation* (start), its state, and the time
-//! when that was last confirmed. For each neighbour, the server that it is.
+//! **State.** One entry per server, holding its number, its *incarnation*, its state, and when that state was
+//! last confirmed. The table also maps each neighbour to its server number.
 //!
 //! **Messages.**
-//! - *Entries* of the table travel between neighbours, the sender's own entry first. A new link begins with the whole
-//!   table. After that a server passes on each entry that is new to it, to all other neighbours.
-//! - A *refresh* is a broadcast by which a server regularly announces that it is alive, and when it will do so again.
-//!   The interval grows with the number of servers, so that there are at most fifty such broadcasts a second in
-//!   total.
+//! - Neighbours exchange table *entries*, always with the sender's own entry first. A new link starts with
+//!   the whole table. After that, a server forwards each entry that is new to it to all its other neighbours.
+//! - A *refresh* is a periodic heartbeat broadcast, which also says when the next one is due. The interval
+//!   grows with the number of servers, so that they send at most 50 refreshes per second in total.
 //!
 //! **Invariants.**
-//! - Of two entries for a server, the one with the later incarnation wins. Within one incarnation, "dead" and "left"
-//!   win over "alive". So the order in which entries arrive does not matter (SWIM: Das, Gupta and Motivala, DSN 2002,
-//!   Section 4.2).
-//! - A server that loses a neighbour without a goodbye reports this incarnation of it as dead. A server that receives
-//!   a report of its own death begins a later incarnation and announces it.
-//! - *The bound on staleness.* A crashed server counts as dead everywhere once a neighbour has noticed the crash and
-//!   its entry has spread. The neighbour notices at once if the link is reset, and after three keep-alive periods
-//!   otherwise.
-//! - Some servers have no neighbour left that could report them: all neighbours crashed at the same time, or the
-//!   network is partitioned. Such a server counts as dead after three of its refresh intervals without a message,
-//!   plus at most a quarter of the shortest interval. Entries carry their age, so passing them on does not make them
-//!   newer.
-//! - The interval of each server is the one that it has announced itself. So it does no harm if servers disagree on
-//!   how many there are.
+//! - An entry with a later incarnation overrides an entry with an earlier one. Within an incarnation, "dead"
+//!   and "left" override "alive". The order in which entries arrive therefore does not matter (SWIM: Das,
+//!   Gupta and Motivala, DSN 2002, Section 4.2).
+//! - A server that loses a neighbour without a graceful disconnect reports that neighbour's incarnation as
+//!   dead. A server that hears of its own death refutes it by announcing a later incarnation.
+//! - *Bounded staleness.* A crashed server is considered dead everywhere once a neighbour has detected the
+//!   crash and the entry has spread. Detection is immediate if the link is reset, and takes three keep-alive
+//!   periods otherwise.
+//! - A server may have no neighbour left to report it, because all its neighbours crashed with it or the
+//!   network is partitioned. It is then considered dead after three of its refresh intervals without a
+//!   message, plus at most a quarter of the shortest interval. Entries carry their age, so forwarding does
+//!   not make them look newer.
+//! - Each server's timeout is based on the interval that it announced itself, so it is harmless if servers
+//!   disagree on the size of the grid.
 //!
-//! Entries are small, so they are flooded. A change thus need not wait for a tree that the same crash has just
-//! broken, nor for a gap in the stream of another server.
+//! Entries are small, so they are flooded. An update therefore does not have to wait for a tree that the same
+//! crash has just broken, or for a gap in another server's message stream.
 
 mod entry;
 
@@ -46,18 +45,18 @@ use ovid_agent::time::Time;
 pub use self::entry::{ServerEntry, ServerState};
 use super::{Id, Reason};
 
-/// The table of one server.
+/// One server's view of which servers are alive.
 #[derive(Debug)]
 pub struct ServerTable<I> {
     number: u16,
-    /// The refresh interval as long as there are few servers.
+    /// The minimum refresh interval, used while there are few servers.
     refresh: Duration,
     servers: BTreeMap<u16, Server>,
-    /// The number and the incarnation of each neighbour, once it has sent them.
+    /// Each neighbour's server number and incarnation, once it has sent them.
     neighbours: BTreeMap<I, Option<(u16, u64)>>,
     /// `None` until the first link comes up.
     timers: Option<Timers>,
-    /// The number of reports of its own death that this server has refuted.
+    /// How many reports of its own death this server has refuted.
     pub(super) refuted: u64,
 }
 
@@ -72,66 +71,68 @@ struct Server {
     incarnation: u64,
     state: ServerState,
     confirmed_at: Time,
-    /// The time from one refresh of this server to the next.
+    /// The refresh interval that the server announced.
     refresh: Duration,
-    /// The state is `Alive`, but there was no message for too long.
+    /// The state is `Alive`, but the server's refreshes have timed out.
     silent: bool,
-    /// The time at which its death was last repeated to the neighbours.
+    /// When the server's `Dead` entry was last resent to the neighbours.
     death_repeated_at: Time,
 }
 
 impl<I: Id> ServerTable<I> {
-    /// The table of server `number`. `incarnation` has to be greater after each restart. `refresh` is the shortest
-    /// interval between its refreshes.
+    /// Creates the table for server `number`. `incarnation` must increase with each restart. `refresh` is the
+    /// minimum refresh interval.
     pub fn new(number: u16, incarnation: u64, refresh: Duration) -> Self {
         let own = Server::new(incarnation, ServerState::Alive, Time::ZERO, refresh);
         let (servers, neighbours) = (BTreeMap::from([(number, own)]), BTreeMap::new());
         Self { number, refresh, servers, neighbours, timers: None, refuted: 0 }
     }
 
-    /// The current refresh interval: all servers together send at most fifty refreshes a second.
+    /// The current refresh interval, chosen so that all servers together send at most 50 refreshes per
+    /// second.
     pub fn refresh(&self) -> Duration {
         let servers = u32::try_from(self.alive().count()).unwrap_or(u32::MAX);
-        self.refresh.max(REFRESH_OF_EACH.saturating_mul(servers))
+        self.refresh.max(REFRESH_PER_SERVER.saturating_mul(servers))
     }
 
-    /// The numbers of all servers that count as alive, ascending. They include this one unless it has left.
+    /// The numbers of all servers considered alive, in ascending order. Includes this server unless it has
+    /// left.
     pub fn alive(&self) -> impl Iterator<Item = u16> {
         let alive = self.servers.iter().filter(|(_, server)| server.is_alive());
         alive.map(|(number, _)| *number)
     }
 
-    /// The entry of a server; `None` if it is unknown or forgotten.
+    /// A server's entry, or `None` if the server is unknown or its entry has expired.
     #[cfg(test)]
     fn entry(&self, now: Time, number: u16) -> Option<ServerEntry> {
         let own = Some(self.own(now)).filter(|own| own.number == number);
         own.or_else(|| self.servers.get(&number).map(|server| server.entry(number, now)))
     }
 
-    /// There is a new neighbour. Returns the entries to send to it after this server's own.
+    /// Adds a neighbour. Returns the entries to send to it after this server's own entry.
     pub(super) fn link_up(&mut self, now: Time, peer: I) -> Vec<ServerEntry> {
         self.neighbours.insert(peer, None);
         let own = self.own(now);
         if own.state == ServerState::Left {
-            // This server had left and comes back.
+            // This server is rejoining after it left.
             self.set_own(now, ServerState::Alive, own.incarnation.saturating_add(1));
         }
         let sweep = self.sweep_period();
-        // Servers that start at the same time should not all send a refresh at the same time.
+        // Stagger the refreshes of servers that start at the same time.
         let refresh_at = now + self.refresh * self.spread() / SPREAD;
         self.timers.get_or_insert(Timers { refresh_at, sweep_at: now + sweep });
-        // Silent servers are left out. The neighbour will notice their silence itself, and would answer if it had
-        // later news.
+        // Omit servers that have timed out. The neighbour detects the timeout itself, and would reply if it
+        // had newer information.
         let others = self.servers.iter().filter(|(number, server)| **number != self.number && !server.silent);
         others.map(|(number, server)| server.entry(*number, now)).collect()
     }
 
-    /// A node is no longer a neighbour. Returns the entry to send to the others.
+    /// Removes a neighbour. If it has failed, returns its `Dead` entry for the other neighbours.
     pub(super) fn link_down(&mut self, now: Time, peer: I, reason: Reason) -> Option<ServerEntry> {
         let (number, incarnation) = self.neighbours.remove(&peer)??;
         let lost = match reason {
-            // `Removed` is a change of this server's own configuration, and a full queue only means that the peer is
-            // slow.
+            // `Removed` results from a change to this server's own configuration, and a full queue only means
+            // that the peer is slow.
             Reason::Lost(Why::Removed | Why::QueueFull) | Reason::Demoted | Reason::Left => false,
             Reason::Lost(Why::Closed | Why::Broken | Why::Unreachable) | Reason::Silent => true,
         };
@@ -142,8 +143,8 @@ impl<I: Id> ServerTable<I> {
         (lost && !still && number != self.number && self.update(now, entry)).then_some(entry)
     }
 
-    /// Handles entries from a neighbour, its own first. Returns the entries to pass on to the other neighbours, and
-    /// whether this server has begun a later incarnation, which all neighbours have to learn.
+    /// Merges entries from a neighbour, whose own entry comes first. Returns the entries to forward to the
+    /// other neighbours, and whether this server refuted its own death and must announce its new incarnation.
     pub(super) fn received(
         &mut self,
         now: Time,
@@ -165,8 +166,8 @@ impl<I: Id> ServerTable<I> {
         (changed, refuted)
     }
 
-    /// Handles a refresh: a server is alive and will announce this again after `refresh`. If its entry here says that
-    /// it is dead, returns that entry for the neighbours, so that the server learns of it.
+    /// Handles a refresh from a server, whose next refresh is due after `refresh`. If the table lists that
+    /// server as dead, returns the entry to send to the neighbours, so that the server can refute it.
     pub(super) fn refreshed(
         &mut self,
         now: Time,
@@ -190,12 +191,12 @@ impl<I: Id> ServerTable<I> {
         Some(server.entry(number, now))
     }
 
-    /// Marks this server as left until the next link comes up. All neighbours have to be notified.
+    /// Marks this server as `Left` until the next link comes up. The caller must notify all neighbours.
     pub(super) fn leave(&mut self, now: Time) {
         self.set_own(now, ServerState::Left, 0);
     }
 
-    /// Removes old entries. Returns this server's own entry if it is time for a refresh.
+    /// Expires old entries. Returns this server's own entry if a refresh is due.
     pub(super) fn timeout(&mut self, now: Time) -> Option<ServerEntry> {
         let Timers { refresh_at, sweep_at } = self.timers?;
         if sweep_at <= now {
@@ -206,7 +207,8 @@ impl<I: Id> ServerTable<I> {
             return None;
         }
         let (before, refresh) = (self.own(now).refresh, self.refresh());
-        // Servers that learn at the same time that there are many others should not all wait for the same time.
+        // When the interval jumps, stagger the next refresh, because many servers learn of the larger grid at
+        // the same time.
         let next = if refresh < before * 2 { refresh } else { refresh * self.spread() / SPREAD };
         self.timers.as_mut()?.refresh_at = now + next;
         self.servers.get_mut(&self.number)?.refresh = refresh;
@@ -214,22 +216,22 @@ impl<I: Id> ServerTable<I> {
         (own.state == ServerState::Alive && !self.neighbours.is_empty()).then_some(own)
     }
 
-    /// The time at which [`ServerTable::timeout`] has to be called.
+    /// When to call [`ServerTable::timeout`] next.
     pub(super) fn deadline(&self) -> Option<Time> {
         self.timers.map(|timers| timers.refresh_at.min(timers.sweep_at))
     }
 
     /// This server's own entry.
     pub(super) fn own(&self, now: Time) -> ServerEntry {
-        let own = self.servers.get(&self.number).expect("it is never forgotten");
+        let own = self.servers.get(&self.number).expect("the own entry never expires");
         ServerEntry { age: Duration::ZERO, ..own.entry(self.number, now) }
     }
 
-    /// Updates the entry of another server. Returns whether the neighbours need to know.
+    /// Merges an entry for another server. Returns whether to forward it to the neighbours.
     fn update(&mut self, now: Time, entry: ServerEntry) -> bool {
         let confirmed_at = now - entry.age;
         let refresh =
-            entry.refresh.clamp(self.refresh, self.refresh.max(REFRESH_OF_EACH * u32::from(u16::MAX)));
+            entry.refresh.clamp(self.refresh, self.refresh.max(REFRESH_PER_SERVER * u32::from(u16::MAX)));
         let too_old = now.since(confirmed_at) > silence_max(refresh);
         let Some(known) = self.servers.get_mut(&entry.number) else {
             if !too_old {
@@ -244,7 +246,7 @@ impl<I: Id> ServerTable<I> {
         let later = entry.incarnation > known.incarnation;
         let worse = entry.incarnation == known.incarnation && entry.state > known.state;
         if later || worse {
-            // A death is passed on however old it is, because the server in question has to learn of it.
+            // A death is forwarded regardless of its age, so that the affected server can refute it.
             let silent = entry.state == ServerState::Alive && too_old;
             let death_repeated_at = known.death_repeated_at;
             *known = Server {
@@ -266,7 +268,7 @@ impl<I: Id> ServerTable<I> {
         false
     }
 
-    /// Begins a later incarnation if another server reports this one as dead. Returns whether it did.
+    /// Refutes a report that this server is dead by moving to a later incarnation. Returns whether it did so.
     fn refute(&mut self, now: Time, entry: &ServerEntry) -> bool {
         let own = self.own(now);
         let mine = (own.incarnation..=own.incarnation.saturating_add(INCARNATION_STEP_MAX))
@@ -294,7 +296,7 @@ impl<I: Id> ServerTable<I> {
         });
     }
 
-    /// The fraction of an interval, in units of 1/[`SPREAD`], after which this server sends its first refresh.
+    /// This server's offset within the refresh interval, in units of 1/[`SPREAD`].
     fn spread(&self) -> u32 {
         u32::from(self.number) % SPREAD + 1
     }
@@ -304,19 +306,20 @@ impl<I: Id> ServerTable<I> {
     }
 }
 
-/// A server with this refresh interval counts as dead if it is silent for longer than the result.
+/// How long a server with this refresh interval may be silent before it is considered dead.
 fn silence_max(refresh: Duration) -> Duration {
     refresh * 3
 }
 
-/// The average time between the refreshes of two servers, since every server receives all of them.
-const REFRESH_OF_EACH: Duration = Duration::from_millis(20);
+/// The refresh interval grows by this much per server. Every server receives every refresh, so this caps the
+/// rate at 50 per second.
+const REFRESH_PER_SERVER: Duration = Duration::from_millis(20);
 
-/// The number of different times within an interval at which servers begin.
+/// The number of distinct offsets within the refresh interval.
 const SPREAD: u32 = 16;
 
-/// An incarnation that is later than the known one by more than this is ignored. Otherwise nothing could follow a
-/// forged incarnation with the greatest number.
+/// An incarnation more than this far ahead of the known one is ignored. Otherwise a forged maximum
+/// incarnation could never be overridden.
 const INCARNATION_STEP_MAX: u64 = 1 << 40;
 
 impl Server {

@@ -1,4 +1,4 @@
-//! The overlay's service to a server: broadcasts to all servers, and the list of live servers.
+//! The overlay layer that servers use: broadcast to all servers, and the list of live servers.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use ovid_agent::time::Time;
 use ovid_agent::{Port, Wire, WireError};
 
-use super::broadcast::{PAST, decode_ms, encode_ms, list};
+use super::broadcast::{TIME_OFFSET, decode_ms, encode_ms, list};
 use super::id::take;
 use super::server_table::{ServerEntry, ServerTable};
 use super::{
@@ -15,8 +15,8 @@ use super::{
     Refused, Sends,
 };
 
-/// A broadcast and a table of live servers. The first byte of each broadcast's payload says which of the two it
-/// belongs to.
+/// Combines reliable broadcast with a table of live servers. The first byte of each broadcast payload
+/// distinguishes application messages from the table's refreshes.
 #[derive(Debug)]
 pub struct Service<I> {
     broadcast: Broadcast<I>,
@@ -30,8 +30,8 @@ pub struct Service<I> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServiceOptions {
     pub broadcast: BroadcastOptions,
-    /// The time between two announcements of each server that it is alive, as long as there are few servers. A server
-    /// that is silent for three times as long counts as dead.
+    /// The minimum interval between a server's refreshes (heartbeats). It grows with the number of servers. A
+    /// server that is silent for three intervals is considered dead.
     pub refresh: Duration,
 }
 
@@ -41,20 +41,20 @@ impl Default for ServiceOptions {
     }
 }
 
-/// The messages between the services of two neighbours.
+/// The messages between the `Service` layers of two neighbours.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ServiceMessage<I> {
     /// A message of the broadcast protocol.
     Broadcast(BroadcastMessage<I>),
-    /// Entries of the table of live servers. The first is the sender's own.
+    /// Entries from the table of live servers, with the sender's own entry first.
     Entries(Box<[ServerEntry]>),
 }
 
 type Out<I> = Sends<I, ServiceMessage<I>>;
 
 impl<I: Id> Service<I> {
-    /// The service of node `me`, which is server `number` of the grid. `incarnation` has to be greater after each
-    /// restart, for example the start time in milliseconds since 1970.
+    /// Creates the service for node `me`, which is server `number` of the grid. `incarnation` must increase
+    /// with each restart. The start time in Unix milliseconds is a suitable value.
     pub fn new(me: I, number: u16, incarnation: u64, options: ServiceOptions) -> Self {
         let ServiceOptions { mut broadcast, refresh } = options;
         let payload_bytes_max = broadcast.tree.payload_bytes_max;
@@ -84,13 +84,13 @@ impl<I: Id> Service<I> {
         result
     }
 
-    /// Announces to all servers that this one leaves. The node has to disconnect afterwards.
+    /// Announces that this server is leaving. The caller must then disconnect the node.
     pub fn leave(&mut self, now: Time, out: &mut Out<I>) {
-        self.table.leave(now + PAST);
+        self.table.leave(now + TIME_OFFSET);
         self.send_entries_to_all(now, None, &[], out);
     }
 
-    /// The numbers of all servers that count as alive, this one included, ascending.
+    /// The numbers of all servers considered alive, including this one, in ascending order.
     pub fn alive(&self) -> impl Iterator<Item = u16> {
         self.table.alive()
     }
@@ -110,7 +110,7 @@ impl<I: Id> Service<I> {
     }
 
     fn received(&mut self, now: Time, from: I, entries: &[ServerEntry], out: &mut Out<I>) {
-        let (changed, refuted) = self.table.received(now + PAST, from, entries);
+        let (changed, refuted) = self.table.received(now + TIME_OFFSET, from, entries);
         if !changed.is_empty() {
             self.send_entries_to_all(now, Some(from), &changed, out);
         }
@@ -119,16 +119,16 @@ impl<I: Id> Service<I> {
         }
     }
 
-    /// Sends entries to all neighbours but one.
+    /// Sends entries to all neighbours except `but`.
     fn send_entries_to_all(&self, now: Time, but: Option<I>, entries: &[ServerEntry], out: &mut Out<I>) {
         for peer in self.broadcast.neighbours().filter(|peer| Some(*peer) != but) {
             self.send_entries(now, peer, entries, out);
         }
     }
 
-    /// Sends the own entry and these entries to one neighbour.
+    /// Sends this server's own entry, followed by `entries`, to one neighbour.
     fn send_entries(&self, now: Time, peer: I, entries: &[ServerEntry], out: &mut Out<I>) {
-        let own = self.table.own(now + PAST);
+        let own = self.table.own(now + TIME_OFFSET);
         if entries.is_empty() {
             out.send(peer, ServiceMessage::Entries([own].into()));
         }
@@ -138,8 +138,8 @@ impl<I: Id> Service<I> {
         }
     }
 
-    /// Takes the events of the broadcast. Announcements of live servers are handled here; the others are for the
-    /// owner.
+    /// Drains the broadcast layer's events. Refreshes update the table, and all other events are queued for
+    /// the caller.
     fn take_events(&mut self, now: Time, out: &mut Out<I>) {
         while let Some(event) = self.broadcast.next_event() {
             let OverlayEvent::Delivered(Delivered { source, incarnation, seq, payload }) = event else {
@@ -153,7 +153,8 @@ impl<I: Id> Service<I> {
                 }
                 Some(&kind::REFRESH) => {
                     if let Ok((number, incarnation, refresh)) = refresh_of(&payload[1..])
-                        && let Some(dead) = self.table.refreshed(now + PAST, number, incarnation, refresh)
+                        && let Some(dead) =
+                            self.table.refreshed(now + TIME_OFFSET, number, incarnation, refresh)
                     {
                         self.send_entries_to_all(now, None, &[dead], out);
                     }
@@ -184,17 +185,18 @@ impl<I: Id> Service<I> {
 
     fn link_down(&mut self, now: Time, peer: I, reason: Reason, out: &mut Out<I>) {
         self.broadcast_input(now, LayerInput::LinkDown(peer, reason), out);
-        if let Some(dead) = self.table.link_down(now + PAST, peer, reason) {
+        if let Some(dead) = self.table.link_down(now + TIME_OFFSET, peer, reason) {
             self.send_entries_to_all(now, None, &[dead], out);
         }
     }
 
     fn timeout(&mut self, now: Time, out: &mut Out<I>) {
         self.broadcast_input(now, LayerInput::Timeout, out);
-        if let Some(own) = self.table.timeout(now + PAST) {
+        if let Some(own) = self.table.timeout(now + TIME_OFFSET) {
             let mut contents = [own.number.to_be_bytes().as_slice(), &own.incarnation.to_be_bytes()].concat();
             encode_ms(own.refresh, &mut contents);
-            self.send(now, kind::REFRESH, &contents, out).expect("fourteen bytes are not too long");
+            self.send(now, kind::REFRESH, &contents, out)
+                .expect("a 14-byte refresh is within the size limit");
         }
     }
 }
@@ -210,10 +212,10 @@ fn refresh_of(mut contents: &[u8]) -> Result<(u16, u64, Duration), WireError> {
     Ok((u16::from_be_bytes(take(bytes)?), u64::from_be_bytes(take(bytes)?), decode_ms(bytes)?))
 }
 
-/// The most events that wait for the owner.
+/// The maximum number of queued events.
 const EVENTS_MAX: usize = 65_536;
 
-/// The most entries in one message.
+/// The maximum number of entries per message.
 const ENTRIES_MAX: usize = 4_096;
 
 /// Command: `broadcast <text>`.
@@ -230,7 +232,7 @@ impl<I: Id> Layer<I> for Service<I> {
             }
             LayerInput::Timeout => self.timeout(now, out),
             LayerInput::LinkUp(peer) => {
-                let entries = self.table.link_up(now + PAST, peer);
+                let entries = self.table.link_up(now + TIME_OFFSET, peer);
                 self.send_entries(now, peer, &entries, out);
                 self.broadcast_input(now, LayerInput::LinkUp(peer), out);
             }
@@ -239,7 +241,7 @@ impl<I: Id> Layer<I> for Service<I> {
     }
 
     fn deadline(&self) -> Option<Time> {
-        self.broadcast.deadline().into_iter().chain(self.table.deadline().map(|at| at - PAST)).min()
+        self.broadcast.deadline().into_iter().chain(self.table.deadline().map(|at| at - TIME_OFFSET)).min()
     }
 
     fn next_event(&mut self) -> Option<OverlayEvent<I>> {
@@ -259,7 +261,7 @@ impl<I: Id> Layer<I> for Service<I> {
     }
 }
 
-/// The first byte of a message: a broadcast message follows, or entries up to the end.
+/// The tag in the first byte of a message. It is followed by either a broadcast message or a list of entries.
 mod tag {
     pub(super) const BROADCAST: u8 = 1;
     pub(super) const ENTRIES: u8 = 2;
@@ -285,7 +287,7 @@ impl<I: Id> Wire for ServiceMessage<I> {
         match take(&mut bytes)? {
             [tag::BROADCAST] => BroadcastMessage::decode(port, bytes).map(Self::Broadcast),
             [tag::ENTRIES] => list(&mut bytes, ENTRIES_MAX, ServerEntry::decode).map(Self::Entries),
-            [tag] => Err(WireError::new(format!("a service has no messages with the tag {tag}"))),
+            [tag] => Err(WireError::new(format!("unknown overlay service message tag {tag}"))),
         }
     }
 

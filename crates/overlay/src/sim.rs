@@ -1,22 +1,26 @@
-//! The overlay in the simulated world: servers that open and close their links themselves, maintain their
-//! views and broadcast over them, under all faults.
+//! The overlay simulation scenario. Servers manage their own links, maintain their views and broadcast, under
+//! fault injection.
 //!
-//! These safety rules hold at any time. The views are bounded and have no duplicates. Every neighbour has a
-//! link that is up. The layer on top is notified of a neighbour before it receives messages from it, and
-//! receives none after the neighbour is lost. A broadcast is delivered once, in the order of its source.
+//! **Safety**, checked after every event:
+//! - The views are bounded and have no duplicates.
+//! - Every neighbour has a link that is up.
+//! - The upper layer receives messages from a peer only between that peer's `LinkUp` and `LinkDown`.
+//! - Each broadcast is delivered at most once, in FIFO order per source.
 //!
-//! These liveness rules hold after all faults have ended. Neighbours are neighbours of each other, and there
-//! are no other links. All servers are connected. Two servers that both have room for a neighbour are
-//! neighbours. Repeated broadcasts of some servers reach all others.
+//! **Liveness**, checked after all faults have healed:
+//! - The active views are symmetric, and there are no links other than those between neighbours.
+//! - The overlay is connected.
+//! - Any two servers that both have a free slot are neighbours.
+//! - The periodic broadcasts that some servers send reach all other servers.
 
 mod checkers;
 pub mod experiments;
 mod flaw;
 mod member;
+mod monitor;
 mod service;
 #[cfg(test)]
 mod tests;
-mod watched;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -26,11 +30,11 @@ use ovid_trace::Event;
 
 use self::service::Overlay;
 
-/// The scenario `overlay`.
+/// The `overlay` scenario.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OverlayScenario {
-    /// The interval at which servers try to replace a slow link by a faster one; zero for never. If it is not
-    /// zero, the distances between servers differ.
+    /// The interval between X-BOT optimisation attempts, or zero to disable them. If it is nonzero, link
+    /// latencies vary between servers.
     pub optimise_period: Duration,
 }
 
@@ -40,7 +44,7 @@ impl Scenario for OverlayScenario {
     }
 
     fn about(&self) -> &'static str {
-        "servers with a few links each, which they open and close themselves: views, symmetry, one connected graph, broadcasts"
+        "HyParView and Plumtree: checks the views, link symmetry, connectivity and broadcast delivery"
     }
 
     fn default_plan(&self) -> Plan {

@@ -1,5 +1,5 @@
-//! A small network for tests of layers. Links come up at once, messages take a millisecond and stay in order, and the
-//! test controls the time.
+//! A small network for testing layers. Links come up immediately, messages take one millisecond and stay in
+//! order, and the test controls the clock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use ovid_sim::network::{self, Event};
 
 use super::{Layer, LayerInput, Reason, Sends};
 
-/// Layers and the links between them.
+/// A set of layers and the links between them.
 pub(super) struct Network<L: Layer<Peer>> {
     pub(super) sim: network::Network<L, (Epoch, L::Msg)>,
     /// How many messages of each kind were sent.
@@ -30,10 +30,10 @@ impl<L: Layer<Peer>> Network<L> {
         Self { sim, sent: BTreeMap::new() }
     }
 
-    /// Links each node with its neighbours on `circles` random circles through all nodes.
-    pub(super) fn link_at_random(&mut self, circles: usize, rng: &mut Rng) {
+    /// Builds a random topology from the union of `cycles` random Hamiltonian cycles.
+    pub(super) fn link_at_random(&mut self, cycles: usize, rng: &mut Rng) {
         let mut order: Vec<usize> = self.sim.nodes().map(|(node, _)| node).collect();
-        for _ in 0..circles {
+        for _ in 0..cycles {
             rng.shuffle(&mut order);
             for place in 0..order.len() {
                 self.link(order[place], order[(place + 1) % order.len()]);
@@ -48,7 +48,7 @@ impl<L: Layer<Peer>> Network<L> {
         }
     }
 
-    /// Closes a link. Messages on it are lost.
+    /// Closes a link. Messages in flight on it are lost.
     pub(super) fn unlink(&mut self, one: usize, other: usize, reason: Reason) {
         if self.sim.unlink(one, other).is_some() {
             self.handle(one, LayerInput::LinkDown(peer(other), reason));
@@ -56,14 +56,14 @@ impl<L: Layer<Peer>> Network<L> {
         }
     }
 
-    /// Closes all links of a node, as its crash would.
+    /// Closes all of a node's links, as a crash would.
     pub(super) fn cut_off(&mut self, node: usize) {
         for other in self.sim.neighbours(node) {
             self.unlink(node, other, Reason::Lost(Why::Broken));
         }
     }
 
-    /// Calls `act` with a layer, and sends the resulting messages, encoded and decoded again.
+    /// Calls `act` on a layer and sends the resulting messages, after a round trip through the codec.
     pub(super) fn act<R>(
         &mut self,
         node: usize,
@@ -76,13 +76,13 @@ impl<L: Layer<Peer>> Network<L> {
             let Some(epoch) = self.sim.epoch(node, to.index()) else { continue };
             let mut bytes = Vec::new();
             message.encode(&mut bytes);
-            let message = L::Msg::decode(Port(0), &bytes).expect("a message survives its bytes");
+            let message = L::Msg::decode(Port(0), &bytes).expect("an encoded message decodes");
             self.sim.send(node, to.index(), (epoch, message));
         }
         result
     }
 
-    /// Advances the time, and delivers all messages and time-outs that are due.
+    /// Advances the clock, delivering messages and timeouts as they become due.
     pub(super) fn run(&mut self, duration: Duration) {
         let end = self.sim.now + duration;
         while let Some(event) = self.sim.next_event(end) {

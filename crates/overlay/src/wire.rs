@@ -1,7 +1,8 @@
-//! The wire formats between nodes with addresses: how a connection begins, and how messages become bytes.
+//! The wire formats for nodes on real sockets: the connection handshake and the message encoding.
 //!
-//! A [`Mesh`](super::mesh::Mesh) keeps the links and knows no bytes. Its [`WireFormat`] gives each connection a
-//! [`Channel`]. `own` is the format of this program, and `gen_hypar` that of the implementation in Erlang.
+//! A [`Mesh`](super::mesh::Mesh) manages links but does no encoding. Its [`WireFormat`] provides a
+//! [`Channel`] for each connection. The module `own` has ovid's format, and `gen_hypar` has the format of the
+//! Erlang implementation.
 
 pub(crate) mod gen_hypar;
 mod hello;
@@ -23,126 +24,130 @@ pub(super) use self::hello::NAME_BYTES_MAX;
 use self::own::Own;
 use super::{Control, Dialect, Message};
 
-/// A protocol between nodes.
+/// A wire protocol between nodes.
 pub(super) trait WireFormat<M>: fmt::Debug + Send {
-    /// A connection that came in.
+    /// Creates the channel for an incoming connection.
     fn accept(&self) -> Box<dyn Channel<M>>;
 
-    /// A connection that was dialled for a link to `peer`, and its first bytes.
+    /// Creates the channel for an outgoing link to `peer`, with the first bytes to send.
     fn dial(&self, peer: BoxAddress) -> (Box<dyn Channel<M>>, Bytes);
 
-    /// A connection that was dialled to learn the address of a node, and its first bytes. `None` if there is no such
-    /// question.
+    /// Creates the channel for a connection that only looks up a node's advertised address, with the first
+    /// bytes to send. Returns `None` if the format has no such request.
     fn find(&self) -> Option<(Box<dyn Channel<M>>, Bytes)>;
 
-    /// All bytes of a connection that carries only this message. `None` if nodes do not exchange it.
-    fn alone(&self, message: &OneShot<'_>) -> Option<Bytes>;
+    /// Encodes a whole connection that carries only this message. Returns `None` if the format cannot express
+    /// the message.
+    fn one_shot_connection(&self, message: &OneShot<'_>) -> Option<Bytes>;
 
-    /// Whether messages can name nodes at this address.
+    /// Whether the format can encode this IP address as a node id.
     fn reaches(&self, _ip: IpAddr) -> bool {
         true
     }
 
-    /// Whether nodes pass broadcasts on.
+    /// Whether the format supports forwarding broadcasts.
     fn has_broadcasts(&self) -> bool {
         true
     }
 
-    /// How long a neighbour may take no bytes although some wait for it. `None` if keep-alives show that it lives.
+    /// How long a neighbour may leave queued bytes unread before it counts as stalled. `None` if keep-alives
+    /// already detect failures.
     fn stuck_after(&self) -> Option<Duration> {
         None
     }
 }
 
-/// One connection between two nodes.
+/// The codec state of one connection.
 pub(super) trait Channel<M>: fmt::Debug + Send {
-    /// Takes the next part from the front of `bytes`; `None` once they are used up. The first call may have no bytes:
-    /// some formats need no answer. After an error nothing more can be read.
+    /// Decodes the next item from the front of `bytes`, or returns `None` once `bytes` is exhausted. The
+    /// first call may pass no bytes, because some formats do not wait for a handshake reply. After an error,
+    /// the connection is unusable.
     fn read(&mut self, bytes: &mut &[u8]) -> Result<Option<Arrival<M>>, WireError>;
 
-    /// The number of bytes stored of an unfinished part.
+    /// The number of bytes buffered for an incomplete frame.
     fn pending_bytes(&self) -> usize;
 
-    /// What the other side gets after its greeting.
+    /// The reply that accepts the peer's greeting, if the format has one.
     fn welcome(&mut self) -> Option<Bytes>;
 
-    /// What the other side gets if its link is refused.
+    /// The reply that rejects the peer's link, if the format has one.
     fn refusal(&mut self) -> Option<Bytes> {
         None
     }
 
-    /// The bytes of a message for the neighbour. `None` if it has no place on this link now.
+    /// Encodes a message for the neighbour. Returns `None` if the message cannot be sent in the link's
+    /// current state.
     fn message(&mut self, message: &Message<BoxAddress, M>) -> Option<Bytes>;
 
-    /// The bytes of a one-shot message. `None` if it needs a connection of its own.
+    /// Encodes a one-shot message for this link. Returns `None` if it needs its own connection.
     fn one_shot(&mut self, message: &OneShot<'_>) -> Option<Bytes>;
 
-    /// Whether the request with which this node has opened the link is not answered yet.
+    /// Whether this node is waiting for the reply to the request that opened the link.
     fn awaits_answer(&self) -> bool {
         false
     }
 
-    /// Whether the other side waits for the answer to the request with which it has opened the link.
+    /// Whether the peer is waiting for the reply to the request that opened the link.
     fn owes_answer(&self) -> bool {
         false
     }
 }
 
-/// A message without a link.
+/// A one-shot message: one that does not need a link.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum OneShot<'a> {
-    /// Of the membership.
+    /// A membership message.
     Control(&'a Control<BoxAddress>),
-    /// Of the program on the overlay.
+    /// An application message.
     Application(&'a [u8]),
 }
 
-/// Something that has arrived on a connection.
+/// An item decoded from a connection.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Arrival<M> {
-    /// Why the connection exists. This comes first.
+    /// The purpose of the connection. Always the first item.
     Greeting(Greeting),
-    /// A message of the neighbour.
+    /// A message from the neighbour.
     Message(Message<BoxAddress, M>),
-    /// A one-shot message of the membership.
+    /// A one-shot membership message.
     Control(Control<BoxAddress>),
-    /// A one-shot message of the program on the overlay.
+    /// A one-shot application message.
     Application(Bytes),
-    /// A message that cannot be decoded. The next ones can be read.
-    Garbled(WireError),
+    /// A message that could not be decoded. Later messages can still be read.
+    Malformed(WireError),
 }
 
 /// The purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Greeting {
-    /// It becomes the link to this node.
+    /// The connection becomes the link to `from`.
     Link {
         from: BoxAddress,
-        /// Differs between the starts of one node, if the format has a field for it.
+        /// A random id that changes when the node restarts, if the format has a field for it.
         life: u64,
     },
-    /// It brings one message.
+    /// The connection carries a single message.
     OneShot { from: Option<BoxAddress> },
-    /// The other side wants to know the address of this node.
+    /// The peer wants to learn this node's advertised address.
     Find,
 }
 
-/// What a node says about itself, and the limits of what it reads.
+/// A node's handshake data and its limits on incoming messages.
 #[derive(Clone, Debug)]
 pub(super) struct Identity {
     pub(super) me: BoxAddress,
-    /// Differs between the starts of this node.
+    /// A random id that changes when this node restarts.
     pub(super) life: u64,
-    /// The name of the overlay. Nodes of other overlays are refused.
+    /// The name of the overlay. Connections from other overlays are rejected.
     pub(super) overlay: String,
-    /// The longest message on a link, in bytes.
+    /// The maximum size of a message on a link, in bytes.
     pub(super) message_bytes_max: usize,
-    /// The longest message of a node that is no neighbour.
+    /// The maximum size of a one-shot message from a node that is not a neighbour.
     pub(super) one_shot_bytes_max: usize,
 }
 
 impl Dialect {
-    /// What the port of a node on the overlay of this name carries.
+    /// The listener configuration for a node on the named overlay.
     pub fn port(self, overlay: &str, tls: bool) -> Carries {
         let stream = Stream { framing: Framing::Raw, tls };
         match self {
@@ -151,7 +156,7 @@ impl Dialect {
         }
     }
 
-    /// The wire format of this protocol.
+    /// Creates the wire format for this dialect.
     pub(super) fn format<M: Wire + Plain + 'static>(self, identity: Identity) -> Box<dyn WireFormat<M>> {
         match self {
             Self::Own => Box::new(Own::new(identity)),

@@ -12,52 +12,54 @@ use super::super::{Blob, Id, MessageId, PlumtreeMessage};
 /// A message between two neighbours.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BroadcastMessage<I> {
-    /// A message of the tree.
+    /// A Plumtree message.
     Tree(PlumtreeMessage<I, Blob>),
-    /// The latest message of each source that the sender has received.
+    /// Watermarks: the latest message that the sender has received from each source.
     Highest(Box<[Watermark<I>]>),
-    /// Requests missing messages of one incarnation of a source.
+    /// Requests a range of missing messages from one incarnation of a source.
     Ask {
         /// The first missing message.
         first: MessageId<I>,
-        /// The number of the last missing message.
+        /// The sequence number of the last missing message.
         last: u64,
-        /// The greatest age of the messages: the sender does not need older ones, since it did not exist then.
+        /// The maximum age of the messages to return. Older messages predate the requester, which does not
+        /// need them.
         age_max: Duration,
     },
-    /// The earliest of the requested messages that the sender has. It does not have those that are missing in
-    /// between. If the list is empty, it has none of the requested messages.
+    /// The reply to `Ask`: the earliest requested messages that are in the responder's cache. A gap in the
+    /// list means that the responder lacks those messages. An empty list means that it has none of them.
     Answer {
         /// The first requested message.
         first: MessageId<I>,
-        /// Whether the sender once had all requested messages: it is the source, or has received and delivered all of
-        /// them.
+        /// Whether the responder has seen the whole requested range: either it is the source, or it has
+        /// delivered every message in the range.
         whole: bool,
-        /// The messages, ascending.
+        /// The messages, in ascending order of sequence number.
         messages: Box<[CachedMessage]>,
     },
-    /// A message to the receiver only.
+    /// A unicast message, which is not forwarded.
     Direct(Bytes),
 }
 
-/// The latest message of a source that a node has received.
+/// The latest message that a node has received from one source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Watermark<I> {
     pub id: MessageId<I>,
-    /// The time since the announcing node has received the message.
+    /// How long ago the announcing node received the message.
     pub age: Duration,
 }
 
-/// A message from the cache of a node.
+/// A message served from a node's cache.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CachedMessage {
     pub seq: u64,
-    /// The time since the sender, or the node from whose cache it was repaired, has received the message.
+    /// How long ago the responder received the message. A message obtained through repair keeps its original
+    /// age.
     pub age: Duration,
     pub contents: Bytes,
 }
 
-/// The first byte of a message. The fields follow, with numbers in network order.
+/// The tag in the first byte of a message. The fields follow, with integers in network byte order.
 mod tag {
     pub(super) const TREE: u8 = 1;
     pub(super) const HIGHEST: u8 = 2;
@@ -91,7 +93,7 @@ impl<I: Id> Wire for BroadcastMessage<I> {
                 first.encode(bytes);
                 bytes.push((*whole).into());
                 for CachedMessage { seq, age, contents } in messages {
-                    let length = u32::try_from(contents.len()).expect("no message has 4 GiB");
+                    let length = u32::try_from(contents.len()).expect("messages are smaller than 4 GiB");
                     bytes.extend(seq.to_be_bytes());
                     encode_ms(*age, bytes);
                     bytes.extend(length.to_be_bytes());
@@ -119,16 +121,16 @@ impl<I: Id> Wire for BroadcastMessage<I> {
             tag::ANSWER => {
                 let first: MessageId<I> = MessageId::decode(&mut bytes)?;
                 let whole = take(&mut bytes)? != [0];
-                let messages = list(&mut bytes, ANSWERS_MAX, kept)?;
+                let messages = list(&mut bytes, ANSWERS_MAX, cached_message)?;
                 let ascend = messages.is_sorted_by(|one, other| one.seq < other.seq);
                 if !ascend || messages.iter().any(|kept| !(first.seq..=SEQ_MAX).contains(&kept.seq)) {
                     return Err(WireError::new(
-                        "the numbers of an answer have to ascend from the first one requested",
+                        "the sequence numbers in a repair reply must ascend from the first one requested",
                     ));
                 }
                 Self::Answer { first, whole, messages }
             }
-            tag => return Err(WireError::new(format!("a broadcast has no messages with the tag {tag}"))),
+            tag => return Err(WireError::new(format!("unknown broadcast message tag {tag}"))),
         };
         if bytes.is_empty() { Ok(message) } else { Err(WireError::new("too long")) }
     }
@@ -148,7 +150,7 @@ fn watermark<I: Id>(bytes: &mut &[u8]) -> Result<Watermark<I>, WireError> {
     Ok(Watermark { id: MessageId::decode(bytes)?, age: decode_ms(bytes)? })
 }
 
-fn kept(bytes: &mut &[u8]) -> Result<CachedMessage, WireError> {
+fn cached_message(bytes: &mut &[u8]) -> Result<CachedMessage, WireError> {
     let (seq, age) = (u64::from_be_bytes(take(bytes)?), decode_ms(bytes)?);
     let length = u32::from_be_bytes(take(bytes)?);
     let length = usize::try_from(length).map_err(|_| WireError::new("too long"))?;
@@ -157,12 +159,12 @@ fn kept(bytes: &mut &[u8]) -> Result<CachedMessage, WireError> {
     Ok(CachedMessage { seq, age, contents: Bytes::copy_from_slice(contents) })
 }
 
-/// Appends a duration in milliseconds, as four bytes. The longest one that fits is about seven weeks.
+/// Appends a duration as four bytes of milliseconds. Saturates at about seven weeks.
 pub(crate) fn encode_ms(duration: Duration, bytes: &mut Vec<u8>) {
     bytes.extend(u32::try_from(duration.as_millis()).unwrap_or(u32::MAX).to_be_bytes());
 }
 
-/// Takes a duration from the front of `bytes`.
+/// Decodes a duration from the front of `bytes` and advances the slice.
 pub(crate) fn decode_ms(bytes: &mut &[u8]) -> Result<Duration, WireError> {
     Ok(Duration::from_millis(u32::from_be_bytes(take(bytes)?).into()))
 }
@@ -183,10 +185,10 @@ pub(crate) fn list<T>(
     Ok(entries.into())
 }
 
-/// The most entries in a [`BroadcastMessage::Highest`].
+/// The maximum number of watermarks in a [`BroadcastMessage::Highest`].
 pub(super) const WATERMARKS_MAX: usize = 1024;
 
-/// The most messages in a [`BroadcastMessage::Answer`].
+/// The maximum number of messages in a [`BroadcastMessage::Answer`].
 pub(super) const ANSWERS_MAX: usize = 256;
 
 #[cfg(test)]
@@ -233,14 +235,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn messages_survive_encoding(message in message()) {
+        fn messages_round_trip(message in message()) {
             let mut bytes = Vec::new();
             message.encode(&mut bytes);
             prop_assert_eq!(Msg::decode(Port(0), &bytes), Ok(message));
         }
 
         #[test]
-        fn any_bytes_are_decoded_without_a_panic(mut bytes: Vec<u8>, tag in 0..7_u8) {
+        fn decoding_arbitrary_bytes_does_not_panic(mut bytes: Vec<u8>, tag in 0..7_u8) {
             let _ = Msg::decode(Port(0), &bytes);
             bytes.insert(0, tag);
             let _ = Msg::decode(Port(0), &bytes);
@@ -248,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_long_or_out_of_order_is_refused() {
+    fn oversized_and_unsorted_lists_are_rejected() {
         let first = MessageId { source: Peer(1), incarnation: 1, seq: 5 };
         let refused = |message: Msg| {
             let mut bytes = Vec::new();

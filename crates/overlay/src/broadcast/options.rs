@@ -7,19 +7,20 @@ use super::super::PlumtreeOptions;
 /// The parameters of the broadcast protocol. They should be the same on every node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BroadcastOptions {
-    /// The parameters of the tree, among them the longest message and the limits of the cache.
+    /// The Plumtree parameters, including the maximum message size and the cache limits.
     pub tree: PlumtreeOptions,
-    /// The time for which a gap is left to the tree before neighbours are asked for the missing messages.
+    /// How long Plumtree gets to fill a gap before the missing messages are requested from neighbours.
     pub repair_delay: Duration,
-    /// The time to wait for an answer before the next neighbour is asked.
+    /// How long to wait for a reply before trying the next neighbour.
     pub ask_timeout: Duration,
-    /// The time after which a gap is skipped.
+    /// How long to wait before skipping a gap.
     pub gap_timeout: Duration,
-    /// The most messages of one source that may wait for earlier ones.
+    /// The maximum number of out-of-order messages buffered per source.
     pub early_count_max: usize,
-    /// The most bytes that may wait, of all sources together.
+    /// The maximum total size of buffered out-of-order messages, across all sources.
     pub early_bytes_max: usize,
-    /// The most sources. Messages of further ones are ignored, unless others have been silent for a long time.
+    /// The maximum number of sources tracked. Messages from additional sources are ignored unless a source
+    /// that has long been idle can be evicted.
     pub sources_max: usize,
 }
 

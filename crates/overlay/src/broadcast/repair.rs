@@ -1,4 +1,4 @@
-//! Requests missing messages from neighbours.
+//! Gap repair: fetches missing messages from the neighbours' caches.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use super::message::{ANSWERS_MAX, CachedMessage, WATERMARKS_MAX, Watermark};
 use super::{Broadcast, BroadcastMessage, Out};
 
 impl<I: Id> Broadcast<I> {
-    /// A neighbour has received a source's messages up to this one.
+    /// Handles a watermark: neighbour `from` has received the source's messages up to `watermark.id`.
     pub(super) fn on_watermark(&mut self, now: Time, from: I, watermark: &Watermark<I>) {
         if watermark.id.source != self.own.source {
             let context = self.context(now, from);
@@ -17,15 +17,15 @@ impl<I: Id> Broadcast<I> {
         } else if (1..INCARNATION_STEP_MAX)
             .contains(&watermark.id.incarnation.saturating_sub(self.own.incarnation))
         {
-            // Another node remembers a later incarnation of this node, so its clock was set back. Messages of an
-            // earlier incarnation would be ignored.
+            // Another node remembers a later incarnation of this node, so this node's clock must have been
+            // set back. Move past that incarnation, or the other nodes would ignore our messages.
             let incarnation = watermark.id.incarnation + 1;
             self.own = MessageId { incarnation, seq: 0, ..self.own };
             self.tree.begin_incarnation(incarnation);
         }
     }
 
-    /// The alarm of a source has gone off: requests the missing messages, or gives them up.
+    /// Handles the expiry of a source's repair timer: requests the missing messages, or skips the gap.
     pub(super) fn repair_gap(&mut self, now: Time, source: I, out: &mut Out<I>) {
         let context = self.context(now, self.own.source);
         let Some((first, last)) = self.streams.gap(source) else { return };
@@ -36,25 +36,26 @@ impl<I: Id> Broadcast<I> {
         let untried = |peer: &I| neighbours.contains(peer) && !repair.tried.contains(peer);
         let next = Some(repair.hint).filter(untried).or_else(|| neighbours.iter().copied().find(untried));
         if neighbours.is_empty() {
-            // A node without neighbours does not give up before it could ask one.
+            // A node without neighbours keeps the gap open until it has a neighbour to query.
             repair.give_up = now + self.options.gap_timeout;
-            return self.streams.set_alarm(source, Some(now + self.options.ask_timeout));
+            return self.streams.set_timer(source, Some(now + self.options.ask_timeout));
         }
         if now >= repair.give_up {
             return self.streams.skip(context, source, &self.options);
         }
         let Some(peer) = next else {
             let give_up = repair.give_up;
-            return self.streams.set_alarm(source, Some(give_up));
+            return self.streams.set_timer(source, Some(give_up));
         };
         repair.tried.push(peer);
         let again = (now + self.options.ask_timeout).min(repair.give_up);
-        self.streams.set_alarm(source, Some(again));
+        self.streams.set_timer(source, Some(again));
         self.counts.asked += 1;
         out.send(peer, BroadcastMessage::Ask { first, last, age_max: now.since(context.since) });
     }
 
-    /// Answers with messages from the cache, up to a limit. The receiver asks again for the rest.
+    /// Replies with cached messages, up to a count and size limit. The requester sends another `Ask` for the
+    /// rest.
     pub(super) fn on_ask(
         &self,
         now: Time,
@@ -81,12 +82,12 @@ impl<I: Id> Broadcast<I> {
             .collect();
         let own = first.source == self.own.source && first.incarnation == self.own.incarnation;
         let delivered = self.streams.has_delivered(&first, last);
-        let was_there = now.since(self.context(now, from).since) >= age_max;
-        let whole = own || (delivered && was_there);
+        let predates_requester = now.since(self.context(now, from).since) >= age_max;
+        let whole = own || (delivered && predates_requester);
         out.send(from, BroadcastMessage::Answer { first, whole, messages: messages.into() });
     }
 
-    /// Handles an answer, and asks again if messages are still missing.
+    /// Handles a repair reply, and sends another request if messages are still missing.
     pub(super) fn on_answer(
         &mut self,
         now: Time,
@@ -117,27 +118,28 @@ impl<I: Id> Broadcast<I> {
         let Some(stream) = self.streams.get_mut(source) else { return };
         let progress = stream.next > first.seq;
         let Some(repair) = &mut stream.repair else { return };
-        // Only an answer from a neighbour that was asked leads to another request. Otherwise a neighbour could keep
-        // this node busy with answers.
+        // Send another request only if this reply was solicited or made progress. Otherwise a neighbour could
+        // keep this node busy with unsolicited replies.
         let asked = repair.tried.contains(&from) || progress;
         if progress {
             repair.hint = from;
         }
         if asked && whole && fresh {
-            // The messages that the neighbour does not have are older than this node.
+            // The neighbour has seen the whole range, so the messages that it left out predate this node.
             self.streams.skip(context, source, &self.options);
         } else if asked {
             self.repair_gap(now, source, out);
         }
     }
 
-    /// More messages of a source were delivered than the neighbours know.
+    /// Records that this node has advanced in `source`'s stream without its neighbours knowing, and schedules
+    /// a watermark.
     pub(super) fn note_progress(&mut self, now: Time, source: I) {
         self.progressed.insert(source);
-        self.progress_at.get_or_insert(now + PROGRESS_DELAY);
+        self.progress_at.get_or_insert(now + WATERMARK_BATCH_DELAY);
     }
 
-    /// Sends watermarks to all neighbours, so that they can ask for the messages that they miss.
+    /// Sends the pending watermarks to all neighbours, so that they can request the messages that they lack.
     pub(super) fn send_progress(&mut self, now: Time, out: &mut Out<I>) {
         self.progress_at = None;
         let sources = std::mem::take(&mut self.progressed);
@@ -151,11 +153,11 @@ impl<I: Id> Broadcast<I> {
     }
 }
 
-/// The most bytes in an answer, unless its first message is longer.
+/// The maximum payload bytes in a reply. The first message is always included, even if it is larger.
 const ANSWER_BYTES_MAX: usize = 256 << 10;
 
-/// Incarnations that are later by this much are not believed: no clock was set back so far.
+/// An incarnation this far ahead of our own is ignored as implausible: no clock is set back that far.
 const INCARNATION_STEP_MAX: u64 = 1 << 40;
 
-/// The time for which watermarks are collected before they are sent.
-const PROGRESS_DELAY: Duration = Duration::from_millis(100);
+/// How long watermarks are batched before they are sent.
+const WATERMARK_BATCH_DELAY: Duration = Duration::from_millis(100);

@@ -1,4 +1,4 @@
-//! The messages of each source, brought into order.
+//! Reorders each source's messages for FIFO delivery.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,12 +14,12 @@ use super::message::Watermark;
 #[derive(Debug)]
 pub(super) struct Streams<I> {
     sources: BTreeMap<I, Stream<I>>,
-    /// The time of the next action for each stream that has one.
-    alarms: BTreeSet<(Time, I)>,
+    /// The pending repair timers, at most one per source.
+    timers: BTreeSet<(Time, I)>,
     /// Messages that can be delivered, in order.
     ready: Vec<(MessageId<I>, Bytes)>,
     early_bytes: usize,
-    /// No source can be forgotten before this time.
+    /// The earliest time of the next sweep for idle sources.
     next_sweep: Time,
     pub(super) skipped: u64,
     pub(super) refused: u64,
@@ -29,41 +29,41 @@ pub(super) struct Streams<I> {
 #[derive(Debug)]
 pub(super) struct Stream<I> {
     pub(super) incarnation: u64,
-    /// The number of the next message to deliver.
+    /// The next sequence number to deliver.
     pub(super) next: u64,
-    /// The highest number that is known to exist.
+    /// The highest sequence number known to exist.
     known: u64,
-    /// The last number that no neighbour is asked for any more.
+    /// Missing messages up to this sequence number are no longer requested.
     given_up: u64,
-    /// Messages that have come early, with the times at which they came.
+    /// Buffered out-of-order messages, with their arrival times.
     early: BTreeMap<u64, (Time, Bytes)>,
-    /// Whether no message was delivered yet, nor skipped as too old.
+    /// True until a message has been delivered, or skipped for predating this node.
     fresh: bool,
-    /// The time at which the last delivered message came.
+    /// The arrival time of the last delivered message.
     delivered_at: Time,
-    /// The time of the last message or watermark.
+    /// When the last message or watermark arrived.
     active_at: Time,
-    alarm: Option<Time>,
+    timer: Option<Time>,
     pub(super) repair: Option<Repair<I>>,
 }
 
-/// The repair of a gap.
+/// The state of a gap repair in progress.
 #[derive(Debug)]
 pub(super) struct Repair<I> {
-    /// The time at which the gap is skipped.
+    /// When to give up and skip the gap.
     pub(super) give_up: Time,
-    /// The neighbours that were asked.
+    /// The neighbours already queried.
     pub(super) tried: Vec<I>,
     /// The neighbour that is most likely to have the missing messages.
     pub(super) hint: I,
 }
 
-/// The circumstances under which a message or a watermark has come.
+/// When and from which neighbour a message or watermark arrived.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Context<I> {
     pub(super) now: Time,
     pub(super) from: I,
-    /// The time at which this node got its first link. Older messages are ignored.
+    /// When this node's first link came up. Older messages are ignored.
     pub(super) since: Time,
 }
 
@@ -71,7 +71,7 @@ impl<I: Id> Streams<I> {
     pub(super) fn new() -> Self {
         Self {
             sources: BTreeMap::new(),
-            alarms: BTreeSet::new(),
+            timers: BTreeSet::new(),
             ready: Vec::new(),
             early_bytes: 0,
             next_sweep: Time::ZERO,
@@ -80,8 +80,8 @@ impl<I: Id> Streams<I> {
         }
     }
 
-    /// Adds a message. `at` is the time at which it came, here or to the node that had it in its cache. Returns
-    /// whether it is new.
+    /// Adds a message and returns whether it is new. `at` is its arrival time at this node or, for a repaired
+    /// message, at the node that cached it.
     pub(super) fn offer(
         &mut self,
         context: Context<I>,
@@ -92,13 +92,13 @@ impl<I: Id> Streams<I> {
         if !self.open(context.now, id, options) {
             return false;
         }
-        let stream = self.sources.get_mut(&id.source).expect("it is open");
+        let stream = self.sources.get_mut(&id.source).expect("`open` created the stream");
         stream.active_at = context.now;
         if id.seq < stream.next || stream.early.contains_key(&id.seq) {
             return false;
         }
         stream.known = stream.known.max(id.seq);
-        let passed = stream.pass_over(id.seq.min(stream.given_up + 1));
+        let passed = stream.skip_to(id.seq.min(stream.given_up + 1));
         self.skipped = self.skipped.saturating_add(passed);
         let fits = stream.early.len() < options.early_count_max
             && self.early_bytes + cost(&contents) <= options.early_bytes_max;
@@ -112,14 +112,14 @@ impl<I: Id> Streams<I> {
             self.early_bytes += cost(&contents);
             stream.early.insert(id.seq, (at, contents));
         } else {
-            // The message can be requested when its turn comes.
+            // The buffer is full. The message can be requested again when it is next in order.
             self.refused += 1;
         }
         self.update_repair(context, id.source, options);
         true
     }
 
-    /// Another node has received a source's messages up to this one.
+    /// Handles a watermark: another node has received the source's messages up to this id.
     pub(super) fn on_watermark(
         &mut self,
         context: Context<I>,
@@ -129,10 +129,10 @@ impl<I: Id> Streams<I> {
         if !self.open(context.now, &watermark, options) {
             return;
         }
-        let stream = self.sources.get_mut(&watermark.source).expect("it is open");
+        let stream = self.sources.get_mut(&watermark.source).expect("`open` created the stream");
         let past = age > context.now.since(context.since);
         if stream.fresh && stream.early.is_empty() && past {
-            // A new node begins after the messages that are older than itself.
+            // A new node skips the messages that predate it.
             stream.next = stream.next.max(watermark.seq + 1);
             stream.delivered_at = context.now - age;
         }
@@ -143,34 +143,34 @@ impl<I: Id> Streams<I> {
             repair.hint = context.from;
             repair.tried.retain(|peer| *peer != context.from);
             let soon = context.now + options.repair_delay;
-            let sooner = stream.alarm.map_or(soon, |alarm| alarm.min(soon));
-            self.set_alarm(watermark.source, Some(sooner));
+            let sooner = stream.timer.map_or(soon, |timer| timer.min(soon));
+            self.set_timer(watermark.source, Some(sooner));
         }
         self.update_repair(context, watermark.source, options);
     }
 
-    /// A source whose alarm is due. The alarm is removed.
+    /// Returns a source whose repair timer has expired, and clears the timer.
     pub(super) fn overdue(&mut self, now: Time) -> Option<I> {
-        let (at, source) = self.alarms.first().copied()?;
+        let (at, source) = self.timers.first().copied()?;
         if at > now {
             return None;
         }
-        self.set_alarm(source, None);
+        self.set_timer(source, None);
         Some(source)
     }
 
-    /// The time of the next alarm.
+    /// When the next repair timer expires.
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.alarms.first().map(|alarm| alarm.0)
+        self.timers.first().map(|timer| timer.0)
     }
 
-    pub(super) fn set_alarm(&mut self, source: I, at: Option<Time>) {
+    pub(super) fn set_timer(&mut self, source: I, at: Option<Time>) {
         let Some(stream) = self.sources.get_mut(&source) else { return };
-        if let Some(old) = stream.alarm {
-            self.alarms.remove(&(old, source));
+        if let Some(old) = stream.timer {
+            self.timers.remove(&(old, source));
         }
-        self.alarms.extend(at.map(|at| (at, source)));
-        stream.alarm = at;
+        self.timers.extend(at.map(|at| (at, source)));
+        stream.timer = at;
     }
 
     pub(super) fn get_mut(&mut self, source: I) -> Option<&mut Stream<I>> {
@@ -182,9 +182,10 @@ impl<I: Id> Streams<I> {
         self.sources.keys().filter_map(move |source| self.watermark(now, *source))
     }
 
-    /// The watermark of a source; `None` if no message of it has come. Messages that have come early count as well.
-    /// The receiver of the watermark asks for those before them, too, and would not be notified when they are
-    /// delivered here.
+    /// The watermark of a source, or `None` if none of its messages has arrived.
+    ///
+    /// Buffered out-of-order messages count too. The recipient of the watermark then also requests the
+    /// messages before them, which matters because it is not notified when those are delivered here.
     pub(super) fn watermark(&self, now: Time, source: I) -> Option<Watermark<I>> {
         let stream = self.sources.get(&source)?;
         let delivered = (stream.next - 1, stream.delivered_at);
@@ -199,7 +200,7 @@ impl<I: Id> Streams<I> {
         stream.is_some_and(|stream| stream.incarnation == first.incarnation && stream.next > last)
     }
 
-    /// The first and the last number of the gap before the next early message.
+    /// The first id and the last sequence number of the first gap in the source's stream.
     pub(super) fn gap(&self, source: I) -> Option<(MessageId<I>, u64)> {
         let stream = self.sources.get(&source)?;
         let first = MessageId { source, incarnation: stream.incarnation, seq: stream.next };
@@ -207,18 +208,18 @@ impl<I: Id> Streams<I> {
         (stream.next <= last).then_some((first, last))
     }
 
-    /// Whether no message of a source was delivered yet.
+    /// Whether the source's stream has yet to deliver its first message.
     pub(super) fn is_fresh(&self, source: I) -> bool {
         self.sources.get(&source).is_some_and(|stream| stream.fresh)
     }
 
-    /// Skips a gap. If no later message has come, this node only knows that some exist. Then it forgets their
-    /// numbers instead, and does not wait for them again if a later message comes.
+    /// Skips a gap. If no later message is buffered, the missing messages are known only from watermarks.
+    /// They are then marked as given up, so that a later message is delivered without waiting for them again.
     pub(super) fn skip(&mut self, context: Context<I>, source: I, options: &BroadcastOptions) {
         let Some(stream) = self.sources.get_mut(&source) else { return };
         stream.repair = None;
         if let Some(early) = stream.early.keys().next().copied() {
-            self.skipped = self.skipped.saturating_add(stream.pass_over(early));
+            self.skipped = self.skipped.saturating_add(stream.skip_to(early));
             stream.deliver_early(source, &mut self.ready, &mut self.early_bytes);
         } else {
             stream.given_up = stream.given_up.max(stream.known);
@@ -232,8 +233,8 @@ impl<I: Id> Streams<I> {
         self.ready.drain(..)
     }
 
-    /// Ensures that there is a stream for this incarnation of a source. Returns false for an earlier incarnation, or
-    /// if there are too many sources.
+    /// Ensures that a stream exists for this incarnation of the source. Returns false if the incarnation is
+    /// stale or the limit on sources has been reached.
     fn open(&mut self, now: Time, id: &MessageId<I>, options: &BroadcastOptions) -> bool {
         let full = self.sources.len() >= options.sources_max && !self.sources.contains_key(&id.source);
         if full && !self.sweep(now, options) {
@@ -244,14 +245,14 @@ impl<I: Id> Streams<I> {
             Some(stream) if stream.incarnation == id.incarnation => return true,
             Some(stream) if stream.incarnation > id.incarnation => return false,
             Some(stream) => {
-                // The incarnation has ended, so the missing messages will not come any more. The early ones are
-                // delivered before the new incarnation begins.
+                // The old incarnation has ended, so its gaps will never be filled. Deliver its buffered
+                // messages before starting the new incarnation.
                 while let Some(&early) = stream.early.keys().next() {
                     self.skipped = self.skipped.saturating_add(early - stream.next);
                     stream.next = early;
                     stream.deliver_early(id.source, &mut self.ready, &mut self.early_bytes);
                 }
-                self.set_alarm(id.source, None);
+                self.set_timer(id.source, None);
             }
             None => {}
         }
@@ -264,46 +265,46 @@ impl<I: Id> Streams<I> {
             fresh: true,
             delivered_at: now,
             active_at: now,
-            alarm: None,
+            timer: None,
             repair: None,
         };
         self.sources.insert(id.source, stream);
         true
     }
 
-    /// Begins a repair if there is a gap now, and ends it if there is none any more.
+    /// Starts a repair if the stream has a gap, and stops the repair once the gap is closed.
     fn update_repair(&mut self, context: Context<I>, source: I, options: &BroadcastOptions) {
         let gap = self.gap(source).is_some();
         let Some(stream) = self.sources.get_mut(&source) else { return };
         if !gap {
             stream.repair = None;
-            if stream.alarm.is_some() {
-                self.set_alarm(source, None);
+            if stream.timer.is_some() {
+                self.set_timer(source, None);
             }
         } else if stream.repair.is_none() {
             let give_up = context.now + options.gap_timeout;
             stream.repair = Some(Repair { give_up, tried: Vec::new(), hint: context.from });
-            self.set_alarm(source, Some(context.now + options.repair_delay));
+            self.set_timer(source, Some(context.now + options.repair_delay));
         }
     }
 
-    /// Forgets sources that were silent for so long that no cache can hold messages of them. If they come back, no
-    /// message is delivered twice. Returns whether there is room for a new source.
+    /// Evicts sources that have been idle for so long that no cache can still hold their messages. If such a
+    /// source returns, no message is delivered twice. Returns whether there is room for a new source.
     fn sweep(&mut self, now: Time, options: &BroadcastOptions) -> bool {
         if now < self.next_sweep {
             return false;
         }
         self.next_sweep = now + Duration::from_secs(1);
         let silence_max = options.tree.cache_age * 2;
-        self.sources.retain(|_, stream| stream.alarm.is_some() || now.since(stream.active_at) <= silence_max);
+        self.sources.retain(|_, stream| stream.timer.is_some() || now.since(stream.active_at) <= silence_max);
         self.sources.len() < options.sources_max
     }
 }
 
 impl<I: Id> Stream<I> {
-    /// Continues with a later number, and returns how many messages were lost by this. Messages from before this
-    /// node's start do not count.
-    fn pass_over(&mut self, next: u64) -> u64 {
+    /// Skips ahead to sequence number `next` and returns the number of messages lost. Messages that predate
+    /// this node do not count as lost.
+    fn skip_to(&mut self, next: u64) -> u64 {
         if next <= self.next {
             return 0;
         }
@@ -338,7 +339,7 @@ impl<I: Id> Stream<I> {
     }
 }
 
-/// The memory that a waiting message takes, with an estimate for the overhead.
+/// The memory used by a buffered message, including an estimate of the overhead.
 fn cost(contents: &Bytes) -> usize {
     contents.len() + 128
 }

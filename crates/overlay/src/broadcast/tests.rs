@@ -1,6 +1,6 @@
-//! What the broadcast is tested with.
+//! Tests of the reliable broadcast.
 
 mod bounds;
-mod lone;
+mod harness;
 mod networks;
 mod rules;

@@ -4,29 +4,29 @@ use ovid_agent::Epoch;
 use ovid_agent::time::Time;
 use smallvec::SmallVec;
 
-/// The neighbours, in no particular order. Ids are stored apart from the other data, because the most frequent
-/// operation is to look for an id.
+/// The neighbours, in no particular order. Ids are stored separately from the per-neighbour state, because
+/// lookup by id is the most frequent operation.
 #[derive(Debug)]
 #[repr(C)]
 pub(super) struct Active<I> {
-    /// The ids are stored inline if there are as few as in the paper.
+    /// Stored inline for up to five neighbours, the active view size in the paper.
     peers: SmallVec<[I; 5]>,
     states: Vec<NeighbourState>,
 }
 
-/// The data about one neighbour.
+/// Per-neighbour state.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct NeighbourState {
     pub(super) epoch: Epoch,
-    /// The time of the last message to it. Recorded only if keep-alives are on.
+    /// When a message was last sent to the neighbour. Updated only if keep-alives are enabled.
     pub(super) last_sent: Time,
-    /// The time of the last message from it. Recorded only if keep-alives are on.
+    /// When a message was last received from the neighbour. Updated only if keep-alives are enabled.
     pub(super) last_received: Time,
-    /// The round trip; zero if it was not measured.
+    /// The round-trip time, or zero if it has not been measured.
     pub(super) rtt_us: u32,
-    /// Whether it has sent a `KEEPALIVE`.
+    /// Whether the neighbour has ever sent a `KEEPALIVE`.
     pub(super) sends_keep_alives: bool,
-    /// Whether it was sent the current name of the island.
+    /// Whether the neighbour has been sent the current island name.
     pub(super) knows_island: bool,
 }
 
@@ -60,7 +60,7 @@ impl<I: Copy + PartialEq> Active<I> {
         self.peers.iter().position(|other| *other == peer)
     }
 
-    /// Adds a neighbour. The view will have up to `size` of them.
+    /// Adds a neighbour. `size` is the view's maximum size, used to preallocate.
     pub(super) fn push(&mut self, size: usize, peer: I, now: Time, epoch: Epoch) {
         if self.states.capacity() == 0 {
             self.peers.reserve_exact(size);

@@ -1,4 +1,4 @@
-//! How a node ceases to be a neighbour.
+//! Removal of neighbours from the active view.
 
 use ovid_agent::time::Time;
 
@@ -7,7 +7,8 @@ use super::links::{Link, Stage};
 use crate::{Control, Effect, Id, Reason};
 
 impl<I: Id> HyParView<I> {
-    /// Makes room in the active view by removing a random neighbour (Algorithm 1, `dropRandomElementFromActiveView`).
+    /// Makes room in the active view by removing a random neighbour (Algorithm 1,
+    /// `dropRandomElementFromActiveView`).
     pub(super) fn make_room(&mut self, now: Time) {
         while self.active.len() >= self.options.active_size {
             let index = self.rng.index(self.active.len());
@@ -15,8 +16,8 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// Removes a neighbour from the active view. The other end closes the link, so that all messages that it has sent
-    /// before arrive.
+    /// Moves a neighbour to the passive view. The peer closes the link, so that its in-flight messages still
+    /// arrive.
     pub(super) fn demote(&mut self, now: Time, index: usize) {
         let (peer, epoch) = self.active.remove(index);
         self.counts.demoted = self.counts.demoted.wrapping_add(1);
@@ -26,7 +27,8 @@ impl<I: Id> HyParView<I> {
         self.add_passive(peer, false);
     }
 
-    /// A neighbour has removed this node. It is alive, and moves to the passive view (Algorithm 1, `Disconnect`).
+    /// Handles `DISCONNECT`: the neighbour has dropped this node. The neighbour is alive, so it moves to the
+    /// passive view (Algorithm 1, `Disconnect`).
     pub(super) fn on_disconnect(&mut self, now: Time, index: usize) {
         let (peer, epoch) = self.active.remove(index);
         self.counts.demoted = self.counts.demoted.wrapping_add(1);
@@ -39,8 +41,8 @@ impl<I: Id> HyParView<I> {
         self.neighbour_lost(now);
     }
 
-    /// The link to a neighbour is down, or the neighbour is silent. The node may be dead or only unreachable, so it
-    /// stays in the memory, but is not asked soon.
+    /// Removes a neighbour whose link failed or that went silent. It may be dead or merely unreachable, so it
+    /// goes into the memory and is not retried until the next round.
     pub(super) fn lose(&mut self, now: Time, index: usize, reason: Reason) {
         let (peer, epoch) = self.active.remove(index);
         self.counts.lost = self.counts.lost.wrapping_add(1);
@@ -60,21 +62,21 @@ impl<I: Id> HyParView<I> {
         self.neighbour_lost(now);
     }
 
-    /// Adds a node to the passive view (Algorithm 1, `addNodePassiveView`). If the view is full, a random entry moves
-    /// to the memory.
+    /// Adds a node to the passive view (Algorithm 1, `addNodePassiveView`). If the view is full, a random
+    /// entry moves to the memory.
     pub(super) fn add_passive(&mut self, id: I, fresh: bool) {
         if !self.is_known(id) {
             self.put_passive(id, fresh);
         }
     }
 
-    /// Whether the node is in one of the views or is this node itself.
+    /// Whether `id` is this node or is in either view.
     #[inline]
     pub(super) fn is_known(&self, id: I) -> bool {
         id == self.me || self.neighbour(id).is_some() || self.passive.contains(id)
     }
 
-    /// Adds a node that is in neither view to the passive view.
+    /// Adds a node to the passive view. The caller ensures that the node is in neither view.
     pub(super) fn put_passive(&mut self, id: I, fresh: bool) {
         if let Some(evicted) = self.passive.insert(id, fresh, &mut self.rng) {
             self.remember(evicted);
@@ -86,7 +88,7 @@ impl<I: Id> HyParView<I> {
         self.memory.insert(id, true, &mut self.rng);
     }
 
-    /// Adds a node that is dead or unreachable to the memory. It is not asked before the next round.
+    /// Adds a dead or unreachable node to the memory. It is not retried until the next round.
     pub(super) fn remember_lost(&mut self, id: I) {
         if !self.memory.peers().contains(id) {
             self.memory.insert(id, false, &mut self.rng);

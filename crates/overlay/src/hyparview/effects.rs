@@ -1,10 +1,10 @@
-//! The effects that wait to be carried out.
+//! The queue of pending effects.
 
 use smallvec::SmallVec;
 
 use super::Effect;
 
-/// Effects, in order. Mostly there is only one, which needs no allocation.
+/// Pending effects, in order. The common case of a single effect needs no allocation.
 #[derive(Debug)]
 pub(super) struct Effects<I>(SmallVec<[Effect<I>; 1]>);
 

@@ -1,17 +1,19 @@
-//! Reconnects an overlay that has split into islands. In the paper an overlay that is split stays so.
+//! Reconnects an overlay that has split into *islands* (disconnected components). In the paper, a split is
+//! permanent.
 //!
-//! Each island has a name, which all its nodes learn from `KEEPALIVE`s. The name consists of the smallest node id,
-//! the *root*, and a counter that the root increases, the *beat*. A node drops a name that is no longer renewed.
+//! Each island has a name, which spreads to all its nodes in `KEEPALIVE` messages. The name consists of the
+//! *root*, which is the smallest node id, and the *beat*, a heartbeat counter that the root increments. A
+//! name expires when its beat stops advancing.
 //!
-//! Now and then a node sends the name of its island to a node that it remembers (`PROBE`). If that node is in another
-//! island, it makes the sender its neighbour. This connects the two islands.
+//! Periodically a node sends its island name in a `PROBE` to a known node that is not a neighbour. If the
+//! receiver is in another island, it makes the sender its neighbour, which merges the two islands.
 //!
-//! Two islands can have the same root. An island that was cut off from its root, or in which the root has died, keeps
-//! the name for a while. A root that has restarted begins a new name. Such names are distinguished by their beats,
-//! which are almost equal within one island. For this reason a root begins to count at a random number.
+//! Two islands can have the same root. An island whose root has died or become unreachable keeps its name
+//! until the name expires, and a restarted root starts a new name. The beats tell such names apart, because
+//! beats within one island are almost equal. This is why a root starts its beat at a random value.
 //!
-//! A wrong name can do little harm: whatever other nodes probe for, a node makes at most one such request in a
-//! period.
+//! A wrong name does little harm: however many probes a node receives, it sends at most one merge request per
+//! keep-alive period.
 
 use std::time::Duration;
 
@@ -22,42 +24,42 @@ use super::HyParView;
 use super::links::RequestKind;
 use crate::{Control, Effect, Id, Island};
 
-/// What a node knows about islands.
+/// A node's state for island detection.
 #[derive(Debug)]
 pub(super) struct Islands<I> {
     name: Island<I>,
-    /// The time since which the name is the same, apart from the beat.
+    /// When the name last changed, not counting normal advances of the beat.
     since: Time,
-    /// The time at which the name was last renewed.
+    /// When the name was last renewed by a higher beat.
     renewed: Time,
-    /// The last beat of this node as a root.
+    /// The last beat that this node issued as a root.
     own_beat: u64,
-    /// Names that were dropped. Each is ignored until the given time, unless it is renewed.
+    /// Expired names. Each is ignored until the given time, unless its beat advances.
     stale: Vec<(Island<I>, Time)>,
     /// The time of the next probe.
     probe_at: Time,
-    /// The time from which a probe of another node may lead to a request again.
+    /// The earliest time at which an incoming probe may trigger another merge request.
     bridge_at: Time,
 }
 
 impl<I: Id> Islands<I> {
-    /// Whether a name belongs to another island. Within one island a new beat takes some periods to reach every node,
-    /// so small differences are allowed.
-    fn is_another(&self, island: Island<I>) -> bool {
-        island.root != self.name.root || island.beat.abs_diff(self.name.beat) > BEATS_APART
+    /// Whether the name belongs to another island. A new beat takes several periods to reach every node of an
+    /// island, so a small difference is tolerated.
+    fn is_other_island(&self, island: Island<I>) -> bool {
+        island.root != self.name.root || island.beat.abs_diff(self.name.beat) > BEAT_SKEW_MAX
     }
 
-    /// Whether this name would replace the current one if the two islands were connected.
+    /// Whether `island` would replace the current name if the two islands merged.
     fn prevails(&self, island: Island<I>) -> bool {
         island.root < self.name.root || (island.root == self.name.root && island.beat > self.name.beat)
     }
 
-    /// Whether a name is a late copy of one that was dropped. A beat far below the dropped one belongs to a root that
-    /// has restarted.
+    /// Whether the name is a delayed copy of an expired name. A beat far below the expired beat is not stale:
+    /// it comes from a restarted root.
     fn is_stale(&self, now: Time, island: Island<I>) -> bool {
         let is_echo = |stale: &Island<I>| {
             stale.root == island.root
-                && stale.beat.checked_sub(island.beat).is_some_and(|beats| beats <= BEATS_APART)
+                && stale.beat.checked_sub(island.beat).is_some_and(|beats| beats <= BEAT_SKEW_MAX)
         };
         self.stale.iter().any(|(stale, until)| is_echo(stale) && now < *until)
     }
@@ -69,7 +71,7 @@ impl<I: Id> HyParView<I> {
             return;
         }
         let probe_at = now + self.rng.duration(Duration::ZERO, self.options.probe_period);
-        let own_beat = self.rng.below(FIRST_BEATS);
+        let own_beat = self.rng.below(INITIAL_BEAT_MAX);
         self.islands = Some(Box::new(Islands {
             name: Island { root: self.me, beat: own_beat },
             since: now,
@@ -81,21 +83,21 @@ impl<I: Id> HyParView<I> {
         }));
     }
 
-    /// The name of the island in which this node believes itself to be, if it looks for islands.
+    /// The name of this node's island, or `None` if island detection is disabled.
     pub fn island(&self) -> Option<Island<I>> {
         self.islands.as_ref().map(|islands| islands.name)
     }
 
-    /// Once in a keep-alive period: the root renews the name, and other nodes drop a name that was not renewed.
-    /// Returns the name to send to neighbours.
+    /// Runs once per keep-alive period. The root increments its beat, and other nodes expire a name that has
+    /// not been renewed. Returns the name to send to the neighbours.
     pub(super) fn renew_island_name(&mut self, now: Time) -> Option<Island<I>> {
         let period = self.options.keep_alive;
         let islands = self.islands.as_mut()?;
-        if islands.name.root != self.me && now.since(islands.renewed) > period * NAME_PERIODS {
+        if islands.name.root != self.me && now.since(islands.renewed) > period * NAME_EXPIRY_PERIODS {
             if islands.stale.len() >= STALE_MAX {
                 islands.stale.remove(0);
             }
-            // Nodes that have not dropped the name yet still repeat it for a while.
+            // Nodes on which the name has not expired yet will keep repeating it for a while.
             islands.stale.push((islands.name, now + period * STALE_PERIODS));
             islands.name = Island { root: self.me, beat: islands.own_beat };
             islands.since = now;
@@ -114,12 +116,12 @@ impl<I: Id> HyParView<I> {
         Some(name)
     }
 
-    /// A neighbour has sent the name of its island, which is also the island of this node.
+    /// Handles the island name sent by a neighbour, which by definition is in the same island.
     pub(super) fn on_island_name(&mut self, now: Time, island: Island<I>) {
         let Some(islands) = &mut self.islands else { return };
         if island.root == self.me {
-            // This node has used the name before a restart. It continues from the higher beat, since lower beats are
-            // ignored.
+            // This node issued the name before it restarted. Continue from the higher beat, because other
+            // nodes ignore lower beats.
             if island.beat - islands.own_beat.min(island.beat) < BEATS_AHEAD_MAX {
                 islands.own_beat = islands.own_beat.max(island.beat);
             }
@@ -128,17 +130,17 @@ impl<I: Id> HyParView<I> {
         if !islands.prevails(island) || islands.is_stale(now, island) {
             return;
         }
-        let is_another = islands.is_another(island);
+        let is_other_island = islands.is_other_island(island);
         islands.name = island;
         islands.renewed = now;
         self.active.states_mut().iter_mut().for_each(|state| state.knows_island = false);
-        if is_another {
+        if is_other_island {
             islands.since = now;
             self.send_keep_alives_soon(now);
         }
     }
 
-    /// This node itself did not run for a while.
+    /// Shifts the island timestamps by `time`, the period for which this node was suspended.
     pub(super) fn extend_island_times(&mut self, time: Duration) {
         if let Some(islands) = &mut self.islands {
             islands.renewed = islands.renewed + time;
@@ -146,8 +148,8 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// Sends a `PROBE` to a random remembered node. Contacts are probed mostly by the root of the island, because
-    /// many nodes have the same contacts.
+    /// Sends a `PROBE` to a random node from the memory or the passive view. Many nodes share the same
+    /// contacts, so nodes other than the root probe a contact only rarely.
     fn probe(&mut self, now: Time) {
         let Some(island) = self.settled_island(now) else { return };
         if self.active.is_empty() {
@@ -160,7 +162,7 @@ impl<I: Id> HyParView<I> {
             let peer = memory.get(index).or_else(|| passive.get(index - memory.len())).copied();
             self.post_probe(peer, island);
         }
-        if island.root == self.me || self.rng.chance(CONTACT_PROBED) {
+        if island.root == self.me || self.rng.chance(CONTACT_PROBE_CHANCE) {
             let contact = self.rng.pick(&self.requests.contacts).copied();
             self.post_probe(contact, island);
         }
@@ -172,14 +174,14 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// `PROBE`: a node asks whether this node is in another island.
+    /// Handles `PROBE`: asks the sender to become a neighbour if it is in another island.
     pub(super) fn on_probe(&mut self, now: Time, origin: I, island: Island<I>) {
         if self.settled_island(now).is_none() {
             return self.ignore();
         }
         let is_neighbour = self.neighbour(origin).is_some();
         let Some(islands) = &mut self.islands else { return };
-        let same = !islands.is_another(island) || islands.is_stale(now, island);
+        let same = !islands.is_other_island(island) || islands.is_stale(now, island);
         if same || origin == self.me || now < islands.bridge_at || is_neighbour {
             return;
         }
@@ -189,36 +191,37 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// The name of the island, if it has been the same for some time. While a new name spreads, different names do
-    /// not mean different islands.
+    /// The island name, once it has been stable for a while. While a new name is spreading, different names
+    /// do not imply different islands.
     fn settled_island(&self, now: Time) -> Option<Island<I>> {
         let islands = self.islands.as_ref()?;
         (now.since(islands.since) > self.options.keep_alive * SETTLED_PERIODS).then_some(islands.name)
     }
 }
 
-/// The number of keep-alive periods after which a name that is not renewed is dropped. A renewal takes up to one
-/// period for each hop.
-const NAME_PERIODS: u32 = 20;
+/// A name expires after this many keep-alive periods without renewal. A renewal takes up to one period per
+/// hop.
+const NAME_EXPIRY_PERIODS: u32 = 20;
 
-/// A restarted root continues from its former beat if that is at most this far ahead. No root can have run for
-/// longer. A greater beat is forged, and would leave the root no room to count further.
+/// A restarted root resumes from its former beat only if that beat is less than this far ahead. No root can
+/// have run long enough to exceed this, so a higher beat is forged and could exhaust the counter.
 const BEATS_AHEAD_MAX: u64 = 1 << 32;
 
-/// The number of periods for which a dropped name is ignored.
+/// The number of periods for which an expired name is ignored.
 const STALE_PERIODS: u32 = 60;
 
-/// The most dropped names that are kept.
+/// The maximum number of expired names to remember.
 const STALE_MAX: usize = 4;
 
-/// The number of periods without change after which the whole island is assumed to have the same name.
+/// After this many periods without a change, the whole island is assumed to share the name.
 const SETTLED_PERIODS: u32 = 4;
 
-/// The greatest difference between beats within one island. A beat takes up to one period for each hop.
-const BEATS_APART: u64 = 10;
+/// The maximum difference between beats within one island. A beat takes up to one period per hop to spread.
+const BEAT_SKEW_MAX: u64 = 10;
 
-/// The first beat of a root is below this. It is random, because a restarted root does not know its last beat.
-const FIRST_BEATS: u64 = 1 << 31;
+/// The upper bound for a root's initial beat. The beat is random because a restarted root does not know its
+/// last beat.
+const INITIAL_BEAT_MAX: u64 = 1 << 31;
 
-/// The probability that a node which is not the root also probes a contact.
-const CONTACT_PROBED: Probability = Probability::millionths(15_625);
+/// The probability that a node other than the root also probes a contact.
+const CONTACT_PROBE_CHANCE: Probability = Probability::millionths(15_625);

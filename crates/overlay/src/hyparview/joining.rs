@@ -1,4 +1,4 @@
-//! How a new node joins the overlay (Section 4.2).
+//! The join procedure (Section 4.2).
 
 use ovid_agent::time::Time;
 
@@ -7,8 +7,8 @@ use super::links::RequestKind;
 use crate::{Control, Id};
 
 impl<I: Id> HyParView<I> {
-    /// Joins the overlay of `contact`. Further calls add further contacts, which are asked in turn until one answers.
-    /// All contacts are kept until the node leaves, in case it becomes isolated.
+    /// Joins the overlay through `contact`. Each call adds a contact, and the contacts are tried in turn
+    /// until one replies. They are kept until the node leaves, so that it can rejoin if it becomes isolated.
     pub fn join(&mut self, now: Time, contact: I) {
         self.start(now);
         if contact == self.me {
@@ -30,15 +30,15 @@ impl<I: Id> HyParView<I> {
         if !contacts.joining {
             contacts.joining = true;
             contacts.joining_rounds = 0;
-            // The new contact is asked now, even if a round of requests has just ended without success.
+            // Try the new contact immediately, even if a round of requests has just failed.
             contacts.contact = known.unwrap_or(contacts.contacts.len() - 1);
             contacts.contacts_asked = contacts.contacts_asked.min(contacts.contacts.len() - 1);
         }
         self.refill(now);
     }
 
-    /// Removes a node that is known to have stopped from the passive view and the memory. If `contact` is set, it is
-    /// removed from the contacts as well.
+    /// Removes a node that is known to have stopped from the passive view and the memory. If `contact` is
+    /// true, also removes it from the contacts.
     pub fn forget(&mut self, peer: I, contact: bool) {
         self.passive.remove(peer);
         self.memory.peers().remove(peer);
@@ -47,8 +47,8 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// `JOIN`, which is always accepted. The new node becomes a neighbour, in place of another one if the active view
-    /// is full, and is announced to all other neighbours.
+    /// Handles `JOIN`, which is always accepted. The new node becomes a neighbour, evicting another if the
+    /// active view is full, and is announced to all other neighbours with `FORWARDJOIN`.
     pub(super) fn on_join(&mut self, now: Time, index: usize) {
         let joiner = self.links[index].peer;
         self.admit(now, index);
@@ -63,7 +63,7 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// `FORWARDJOIN`: the random walk ends here, or continues to a random neighbour.
+    /// Handles `FORWARDJOIN`: ends the random walk here, or forwards it to a random neighbour.
     pub(super) fn on_forward_join(&mut self, now: Time, from: I, joiner: I, ttl: u8) {
         if joiner == self.me {
             return self.ignore();
@@ -79,14 +79,14 @@ impl<I: Id> HyParView<I> {
             Some(next) => {
                 self.send_to_neighbour(now, next, Control::ForwardJoin { joiner, ttl: ttl - 1 });
             }
-            // The paper leaves open what happens if the joining node is the only other neighbour. It is a neighbour
-            // already, so nothing is left to do.
+            // The paper does not cover the case where the joiner is the only other neighbour. It is already
+            // in the active view, so nothing is left to do.
             None => self.adopt(now, joiner),
         }
     }
 
-    /// The forward join ends here. The joining node is sent a `JOINREPLY`, and becomes a neighbour once it has
-    /// answered.
+    /// Ends a `FORWARDJOIN` walk by sending `JOINREPLY` to the joiner, which becomes a neighbour once it
+    /// replies.
     fn adopt(&mut self, now: Time, joiner: I) {
         if self.neighbour(joiner).is_some() {
             return;
@@ -98,7 +98,7 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// Answers a message that is always accepted, if the wire protocol has an answer for it.
+    /// Acknowledges a request that is always accepted. The `gen_hypar` dialect has no such acknowledgement.
     pub(super) fn acknowledge(&mut self, peer: I) {
         if self.own_dialect() {
             self.send(peer, Control::NeighbourReply { accept: true });
@@ -106,5 +106,5 @@ impl<I: Id> HyParView<I> {
     }
 }
 
-/// The most contacts that are kept.
+/// The maximum number of contacts to keep.
 const CONTACTS_MAX: usize = 10_000;

@@ -1,4 +1,4 @@
-//! Keep-alives: a node sends a `KEEPALIVE` on a link that is idle, and removes a neighbour that is silent.
+//! Failure detection: a node sends `KEEPALIVE` on idle links and removes neighbours that go silent.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// `KEEPALIVE`.
+    /// Handles `KEEPALIVE`.
     pub(super) fn on_keep_alive(&mut self, now: Time, index: usize, island: Option<Island<I>>) {
         self.active.states_mut()[index].sends_keep_alives = true;
         if let Some(island) = island {
@@ -24,19 +24,22 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// All neighbours will get a `KEEPALIVE` soon. The short delay allows further changes to be sent with it.
+    /// Brings the next round of keep-alives forward. The short delay lets further changes be batched into it.
     pub(super) fn send_keep_alives_soon(&mut self, now: Time) {
         self.keep_alive_at = self.keep_alive_at.min(now + self.options.keep_alive / 16);
     }
 
-    /// If this node did not run for a while, for example because its process was suspended, it extends all time-outs
-    /// by that time. Messages from its neighbours may still be waiting to be read.
+    /// If this node has not run for a while, for example because its process was suspended, extends all
+    /// timeouts by that time. Messages from its neighbours may still be waiting to be read.
     pub(super) fn extend_deadlines_after_pause(&mut self, now: Time) {
         let late = self.deadline().map_or(Duration::ZERO, |deadline| now.since(deadline));
-        let usual = self.options.timeout / 16;
-        let usual =
-            if self.options.keep_alive.is_zero() { usual } else { usual.min(self.options.keep_alive / 2) };
-        if late <= usual {
+        let tolerance = self.options.timeout / 16;
+        let tolerance = if self.options.keep_alive.is_zero() {
+            tolerance
+        } else {
+            tolerance.min(self.options.keep_alive / 2)
+        };
+        if late <= tolerance {
             return;
         }
         for state in self.active.states_mut() {
@@ -46,11 +49,11 @@ impl<I: Id> HyParView<I> {
         self.extend_island_times(late);
     }
 
-    /// Once in a period: removes silent neighbours and sends keep-alives.
+    /// Runs once per keep-alive period: removes silent neighbours and sends keep-alives.
     pub(super) fn send_keep_alives(&mut self, now: Time) {
         let period = self.options.keep_alive;
         self.keep_alive_at = now + period;
-        // Nodes of `gen_hypar` never send a keep-alive, so their silence means nothing.
+        // `gen_hypar` nodes never send keep-alives, so their silence does not indicate a failure.
         let all_send_keep_alives = self.own_dialect();
         let silent = |state: &NeighbourState| {
             now.since(state.last_received) > period * SILENT_PERIODS
@@ -60,9 +63,9 @@ impl<I: Id> HyParView<I> {
             self.lose(now, index, Reason::Silent);
         }
         let island = self.renew_island_name(now);
-        // Without islands, each neighbour gets one `KEEPALIVE` in any case. It tells that this node sends them, so
-        // that its silence will mean something. On a link that is never idle, the neighbour would not learn this
-        // otherwise.
+        // Even without an island name to announce, each neighbour gets one `KEEPALIVE`. It tells the
+        // neighbour that this node sends keep-alives, so that silence can be treated as a failure. On a link
+        // that is never idle, the neighbour would otherwise never learn this.
         let has_update = island.is_some() || !all_send_keep_alives;
         for index in 0..self.active.len() {
             let peer = self.active.peers()[index];

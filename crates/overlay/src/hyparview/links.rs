@@ -1,4 +1,4 @@
-//! The links to nodes that are not neighbours: each belongs to a future or a former neighbour.
+//! Links to nodes outside the active view: prospective and former neighbours.
 
 use std::ops::{Index, IndexMut};
 use std::time::Duration;
@@ -9,23 +9,23 @@ use ovid_agent::{Epoch, Why};
 use super::{HyParView, NEVER};
 use crate::{Effect, Id, Reason};
 
-/// The request that a node makes with its first message on a link.
+/// The request that a node sends as its first message on a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RequestKind {
     /// `JOIN`.
     Join,
     /// `JOINREPLY`.
     JoinReply,
-    /// `NEIGHBOUR`, to fill a free place. The priority is determined when the message is sent.
+    /// `NEIGHBOUR`, to fill a free slot. The priority is chosen when the message is sent.
     Neighbour,
-    /// `NEIGHBOUR` of high priority to a node in another island.
+    /// A high-priority `NEIGHBOUR` to a node in another island.
     Bridge,
-    /// A request to become a neighbour in place of another one (X-BOT).
+    /// An X-BOT request to replace an existing neighbour.
     Exchange,
 }
 
 impl RequestKind {
-    /// Whether the request only fills a free place, and is pointless if there is none any more.
+    /// Whether the request only serves to fill a free slot, and so is pointless once the active view is full.
     pub(super) fn fills(self) -> bool {
         self == Self::Neighbour
     }
@@ -34,31 +34,31 @@ impl RequestKind {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Link<I> {
     pub(super) peer: I,
-    /// The epoch of the link; meaningless while it is being opened.
+    /// The link's epoch. Not valid while the link is connecting.
     pub(super) epoch: Epoch,
     pub(super) stage: Stage,
-    /// The time at which the link is given up.
+    /// When the link times out.
     pub(super) deadline: Time,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// The link is being opened in order to make this request.
+    /// The link is being opened in order to send this request.
     Connecting(RequestKind),
-    /// The link is up, and the request was sent.
+    /// The link is up and the request has been sent.
     Requested(RequestKind),
-    /// The peer has opened the link, and has not made its request yet.
+    /// The peer opened the link and has not sent its request yet.
     Incoming,
-    /// The peer has opened the link, and this node has agreed to make it a neighbour in place of another one.
+    /// The peer opened the link, and this node has agreed to swap an existing neighbour for it (X-BOT).
     Promised,
-    /// The peer was a neighbour, and was sent `DISCONNECT`. Messages from it still reach the layer, which is notified
-    /// when the link is closed.
+    /// The peer is a former neighbour that has been sent `DISCONNECT`. Its messages still reach the upper
+    /// layer, which is notified when the link closes.
     Draining,
-    /// No more messages are expected. The peer closes the link, or this node has done so.
+    /// No more messages are expected. Either the peer is about to close the link, or this node has closed it.
     Closing,
 }
 
-/// All such links, the oldest first. There are few at a time, mostly none.
+/// All links to non-neighbours, oldest first. The list is short and usually empty.
 #[derive(Debug)]
 pub(super) struct Links<I>(Vec<Link<I>>);
 
@@ -99,7 +99,7 @@ impl<I: Id> Links<I> {
         self.0.iter()
     }
 
-    /// A link whose deadline has passed.
+    /// The index of a link that has timed out.
     pub(super) fn due(&self, now: Time) -> Option<usize> {
         self.0.iter().position(|link| link.deadline <= now)
     }
@@ -129,7 +129,7 @@ impl<I> IndexMut<usize> for Links<I> {
 }
 
 impl<I> Link<I> {
-    /// The open request on this link.
+    /// The request pending on this link.
     pub(super) fn request_kind(&self) -> Option<RequestKind> {
         match self.stage {
             Stage::Connecting(kind) | Stage::Requested(kind) => Some(kind),
@@ -137,15 +137,15 @@ impl<I> Link<I> {
         }
     }
 
-    /// Whether an answer is pending that makes the peer a neighbour if there is a free place.
-    pub(super) fn reserves_place(&self) -> bool {
+    /// Whether the link has a pending request that will take a slot in the active view if it is accepted.
+    pub(super) fn reserves_slot(&self) -> bool {
         matches!(self.stage, Stage::Requested(kind) if kind != RequestKind::Exchange)
     }
 }
 
 impl<I: Id> HyParView<I> {
-    /// Closes a link from this end. There is no request to the peer over a new link before the host has confirmed
-    /// that this one is closed.
+    /// Closes a link from this end. No new request is sent to the peer until the host confirms that the link
+    /// is closed.
     pub(super) fn close(&mut self, now: Time, index: usize) {
         let link = &mut self.links[index];
         link.stage = Stage::Closing;
@@ -153,13 +153,13 @@ impl<I: Id> HyParView<I> {
         self.effects.push_back(Effect::Unlink(link.peer));
     }
 
-    /// A link to a node that is not a neighbour is down.
-    pub(super) fn link_is_down(&mut self, now: Time, index: usize, why: Why) {
+    /// Handles the loss of a link to a non-neighbour.
+    pub(super) fn on_link_down(&mut self, now: Time, index: usize, why: Why) {
         let link = self.links.remove(index);
         match link.stage {
             Stage::Draining => self.effects.push_back(Effect::Down(link.peer, Reason::Demoted)),
-            // If two nodes open links to each other at the same time, one of the links is closed. It may be the one
-            // with the request, which is then repeated on the other.
+            // If two nodes connect to each other simultaneously, one of the two links is closed. If that link
+            // carried our request, resend the request on the other link.
             Stage::Requested(kind) if why == Why::Closed && kind != RequestKind::Exchange => {
                 let deadline = now + self.options.timeout / 16;
                 self.links.push(Link { stage: Stage::Connecting(kind), deadline, ..link });
@@ -170,20 +170,20 @@ impl<I: Id> HyParView<I> {
             Stage::Incoming | Stage::Promised | Stage::Closing => {}
         }
         self.cancel_exchange(now, link.peer);
-        // A node that was passed over because of this link can be asked again.
+        // The peer may have been skipped as a candidate because of this link. It can now be tried.
         if self.active.is_empty() {
             self.refill(now);
         }
     }
 
-    /// The deadline of a link has passed.
-    pub(super) fn link_is_late(&mut self, now: Time, index: usize) {
+    /// Handles a link that has timed out.
+    pub(super) fn on_link_timeout(&mut self, now: Time, index: usize) {
         self.effects.push_back(Effect::Unlink(self.links[index].peer));
-        self.link_is_down(now, index, Why::Broken);
+        self.on_link_down(now, index, Why::Broken);
     }
 
-    /// Closes the oldest link without a request of this node if there are too many of them. Otherwise other nodes
-    /// could open any number.
+    /// Closes the oldest idle link if there are too many. A link is idle if it is incoming, closing or
+    /// draining. Without this limit, peers could open any number of links.
     pub(super) fn make_room_for_a_link(&mut self) {
         let idle = |link: &Link<I>| matches!(link.stage, Stage::Incoming | Stage::Closing | Stage::Draining);
         if self.links.iter().filter(|link| idle(link)).count() < LINKS_IDLE_MAX {
@@ -199,8 +199,8 @@ impl<I: Id> HyParView<I> {
     }
 }
 
-/// The most open links without a request of this node.
+/// The maximum number of idle links.
 pub(super) const LINKS_IDLE_MAX: usize = 128;
 
-/// The capacity that is kept when there are no links.
+/// The largest capacity that an empty list keeps allocated.
 const LINKS_KEPT: usize = 4;

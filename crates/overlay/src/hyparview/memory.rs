@@ -1,17 +1,18 @@
-//! The ids of further nodes, for a node that becomes isolated.
+//! The memory: a reserve of node ids, beyond the passive view, for a node that becomes isolated.
 
 use ovid_agent::rng::Rng;
 
 use super::views::PeerSet;
 
-/// Ids that had no room in the passive view. There are many of them, and they are hardly ever read, but nearly every
-/// shuffle adds some. With thousands of nodes in one process, each insertion would have to wait for main memory. So
-/// new ids are collected in a small buffer first, and several are inserted at a time.
+/// Ids evicted from the passive view.
+///
+/// The set is large and rarely read, but nearly every shuffle adds to it. With thousands of nodes in one
+/// process, each insertion would be a cache miss, so new ids are buffered and inserted in batches.
 #[derive(Debug)]
 #[repr(C)]
 pub(super) struct Memory<I> {
-    /// New ids, each with the index of the one that it replaces. The index is drawn at once, so that the result does
-    /// not depend on when the buffer is emptied.
+    /// Buffered ids, each with the index of the entry that it will replace. The index is drawn immediately,
+    /// so that the result does not depend on when the buffer is flushed.
     buffer: Vec<(u32, I)>,
     peers: PeerSet<I>,
 }
@@ -21,32 +22,32 @@ impl<I: Copy + PartialEq> Memory<I> {
         Self { peers: PeerSet::new(size), buffer: Vec::new() }
     }
 
-    /// Adds an id. If the memory is full, it replaces a random one.
+    /// Adds an id. If the memory is full, the id replaces a random entry.
     pub(super) fn insert(&mut self, id: I, fresh: bool, rng: &mut Rng) {
         if !fresh {
             self.peers().insert(id, fresh, rng);
             return;
         }
-        let Some(place) = self.peers.draw_place(rng) else {
+        let Some(index) = self.peers.draw_index(rng) else {
             self.peers.insert(id, fresh, rng);
             return;
         };
         if self.buffer.capacity() == 0 {
             self.buffer.reserve_exact(BUFFER_MAX);
         }
-        self.buffer.push((place, id));
+        self.buffer.push((index, id));
         if self.buffer.len() >= BUFFER_MAX {
             self.flush();
         }
     }
 
-    /// All ids.
+    /// Flushes the buffer and returns the full set.
     pub(super) fn peers(&mut self) -> &mut PeerSet<I> {
         self.flush();
         &mut self.peers
     }
 
-    /// Reads the place where the next id will be stored, which brings it into the cache.
+    /// Prefetches the end of the buffer, where the next id will be stored, into the CPU cache.
     #[inline]
     pub(super) fn prefetch(&self) {
         std::hint::black_box(self.buffer.last().copied());
@@ -57,14 +58,14 @@ impl<I: Copy + PartialEq> Memory<I> {
     }
 
     fn flush(&mut self) {
-        for (place, id) in self.buffer.drain(..) {
-            self.peers.replace_fresh(place, id);
+        for (index, id) in self.buffer.drain(..) {
+            self.peers.replace_fresh(index, id);
         }
     }
 }
 
-/// The most ids in the buffer. With numbers as ids they fill four cache lines, and their insertion touches about
-/// sixteen.
+/// The buffer's capacity. With integer ids, a full buffer occupies four cache lines, and flushing it touches
+/// about sixteen.
 const BUFFER_MAX: usize = 32;
 
 #[cfg(test)]

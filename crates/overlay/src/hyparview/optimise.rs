@@ -1,10 +1,12 @@
-//! Replaces slow links by faster ones. Off by default.
+//! X-BOT: replaces slow links with faster ones. Disabled by default.
 //!
-//! After Leitão, Marques, Pereira and Rodrigues, "X-BOT: a protocol for resilient optimization of unstructured
-//! overlay networks", SRDS 2009. Two links are replaced by two others between the same four nodes, so that each node
-//! keeps its number of neighbours. The *initiator* `i` knows a *candidate* `c` that is nearer than its *old*
-//! neighbour `o`. The candidate has no free place, so it gives up a neighbour, the *displaced* node `d`. In exchange,
-//! `d` gets `o` as a neighbour:
+//! Source: Leitão, Marques, Pereira and Rodrigues, "X-BOT: a protocol for resilient optimization of
+//! unstructured overlay networks", SRDS 2009.
+//!
+//! An *exchange* replaces two links with two others among the same four nodes, so every node keeps its
+//! degree. The *initiator* `i` knows a *candidate* `c` that is closer than its *old* neighbour `o`. The
+//! candidate's active view is full, so it drops a neighbour, the *displaced* node `d`, which gets `o` as a
+//! neighbour instead:
 //!
 //! ```text
 //!   i ---- o           i      o
@@ -12,13 +14,13 @@
 //!   c ---- d           c      d
 //! ```
 //!
-//! First all four nodes agree: `i` asks `c` (`OPTIMISE`), `c` asks `d` (`REPLACE`), and `d` asks `o` (`SWITCH`). Then
-//! `i` replaces `o` by `c`, and `c` replaces `d` by `i`. The `DISCONNECT`s make `o` and `d` neighbours. A node takes
-//! part in one exchange at a time. Each agreement depends on a link of its own and ends with it, so nothing is lost
-//! if a node does not answer.
+//! First all four nodes agree: `i` sends `OPTIMISE` to `c`, `c` sends `REPLACE` to `d`, and `d` sends
+//! `SWITCH` to `o`. Then `i` replaces `o` with `c`, and `c` replaces `d` with `i`. On receiving the resulting
+//! `DISCONNECT`s, `o` and `d` become neighbours. A node takes part in one exchange at a time. Each node's
+//! agreement is tied to one link and lapses when that link closes, so an unresponsive node does no harm.
 //!
-//! The cost of a link is the measured round trip of a `PING`. The slowest neighbour of each node is never replaced.
-//! With links to near nodes only, the overlay would fall apart into regions (the paper's unbiased neighbours).
+//! The cost of a link is the round-trip time of a `PING`. Each node's slowest neighbour is never replaced
+//! (the paper's *unbiased neighbour*), because an overlay with only short links would split into regions.
 
 use std::time::Duration;
 
@@ -31,7 +33,7 @@ use crate::{Control, Effect, Id};
 #[derive(Debug)]
 pub(super) struct Optimising<I> {
     at: Time,
-    /// The number of the last round of `PING`s, and the time when it was sent.
+    /// The sequence number and send time of the last round of `PING`s.
     number: u32,
     pinged_at: Time,
     exchange: Option<Exchange<I>>,
@@ -71,8 +73,8 @@ impl<I: Id> HyParView<I> {
         self.optimising.as_ref().map_or(NEVER, |optimising| optimising.at)
     }
 
-    /// Once in a period: measures all neighbours, and checks whether a random node of the passive view is nearer than
-    /// one of them.
+    /// Runs once per optimisation period: pings all neighbours, and checks whether a random node from the
+    /// passive view is closer than one of them.
     pub(super) fn optimise(&mut self, now: Time) {
         let Some(optimising) = &mut self.optimising else { return };
         optimising.at = now + self.options.optimise_period;
@@ -94,7 +96,8 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// The second slowest neighbour, if no place is free and all neighbours are measured.
+    /// The second slowest neighbour and its round-trip time. Returns `None` unless the active view is full
+    /// and every neighbour has been measured.
     fn slow_neighbour(&self) -> Option<(I, u32)> {
         if self.active.len() < self.options.active_size {
             return None;
@@ -113,7 +116,7 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// The current exchange, if its role depends on the link to `peer`.
+    /// The current exchange, if it is tied to the link to `peer`.
     fn exchange_with(&self, peer: I) -> Option<Exchange<I>> {
         self.optimising.as_ref()?.exchange.filter(|exchange| exchange.link() == peer)
     }
@@ -122,7 +125,8 @@ impl<I: Id> HyParView<I> {
         self.optimising.as_ref().is_some_and(|optimising| optimising.exchange.is_none())
     }
 
-    /// The link for an exchange is up. Its round trip is measured before the request is made.
+    /// Returns the first message for an exchange's new link: a `PING`, because the round-trip time is
+    /// measured before the request is sent.
     pub(super) fn on_exchange_link_up(&mut self, now: Time) -> Control<I> {
         if let Some(Exchange::Initiator { pinged_at, .. } | Exchange::Displaced { pinged_at, .. }) =
             self.optimising.as_mut().and_then(|optimising| optimising.exchange.as_mut())
@@ -132,7 +136,7 @@ impl<I: Id> HyParView<I> {
         Control::Ping { number: 0 }
     }
 
-    /// A neighbour has answered a `PING`.
+    /// Handles a `PONG` from a neighbour.
     pub(super) fn on_neighbour_pong(&mut self, now: Time, index: usize, number: u32) {
         if let Some(optimising) = &self.optimising
             && optimising.number == number
@@ -141,13 +145,13 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// A node that may become a neighbour has answered a `PING`.
+    /// Handles a `PONG` from a prospective neighbour.
     pub(super) fn on_candidate_pong(&mut self, now: Time, index: usize) {
         let peer = self.links[index].peer;
         match self.exchange_with(peer) {
             Some(Exchange::Initiator { old, old_rtt_us, pinged_at, .. }) => {
                 let rtt_us = microseconds(now.since(pinged_at));
-                // A gain of less than an eighth is not worth an exchange, and may be a matter of chance.
+                // A gain of less than one eighth is not worth an exchange, and may be noise.
                 if rtt_us < old_rtt_us - old_rtt_us / 8 && self.is_active(old) {
                     self.send(peer, Control::Optimise { old, gain_us: old_rtt_us - rtt_us });
                 } else {
@@ -167,7 +171,7 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// `OPTIMISE`: the sender would gain by having this node as a neighbour in place of `old`.
+    /// Handles `OPTIMISE`: the sender would gain by replacing its neighbour `old` with this node.
     pub(super) fn on_optimise(&mut self, now: Time, index: usize, old: I, gain_us: u32) {
         let initiator = self.links[index].peer;
         let slow = self.slow_neighbour().filter(|(peer, _)| *peer != old && self.can_exchange());
@@ -177,8 +181,8 @@ impl<I: Id> HyParView<I> {
         self.send_to_neighbour(now, displaced, Control::Replace { initiator, old, limit_us });
     }
 
-    /// `REPLACE`: a neighbour would replace this node by `initiator`. This node can take `old` as a neighbour
-    /// instead, if it is near enough.
+    /// Handles `REPLACE`: neighbour `by` wants to replace this node with `initiator`. This node can take
+    /// `old` as a neighbour instead, if `old` is close enough.
     pub(super) fn on_replace(&mut self, now: Time, by: I, initiator: I, old: I, limit_us: u32) {
         let fits = self.can_exchange() && old != self.me && !self.is_active(old);
         if fits && self.links.find(old).is_none() {
@@ -190,7 +194,8 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// `SWITCH`: the sender would take the place of `initiator`, which is going to get another neighbour.
+    /// Handles `SWITCH`: the sender offers to replace our neighbour `initiator`, which is about to drop this
+    /// node.
     pub(super) fn on_switch(&mut self, now: Time, index: usize, initiator: I) {
         let instead = self.links[index].peer;
         if !self.can_exchange() || !self.is_active(initiator) {
@@ -212,7 +217,7 @@ impl<I: Id> HyParView<I> {
         self.exchange(Some(exchange));
     }
 
-    /// The answer to `REPLACE`.
+    /// Handles the reply to `REPLACE`.
     pub(super) fn on_replace_reply(&mut self, now: Time, from: I, initiator: I, accept: bool) {
         let (Some(Exchange::Candidate { displaced, .. }), Some(index)) =
             (self.exchange_with(initiator), self.links.find(initiator))
@@ -231,7 +236,8 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// The answer to `OPTIMISE` or `SWITCH`. A second one says that the other end has made the exchange.
+    /// Handles the reply to `OPTIMISE` or `SWITCH`. A second acceptance on the same link confirms that the
+    /// peer has completed its swap.
     pub(super) fn on_exchange_reply(&mut self, now: Time, index: usize, accept: bool) {
         let peer = self.links[index].peer;
         match self.exchange_with(peer) {
@@ -264,7 +270,7 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// Replaces the neighbour `old` by `new`, to which there is a link.
+    /// Replaces the neighbour `old` with `new`, which must already have a link.
     fn swap(&mut self, now: Time, old: I, new: I) {
         self.exchange(None);
         if let Some(index) = self.neighbour(old) {
@@ -272,7 +278,7 @@ impl<I: Id> HyParView<I> {
         }
         let Some(index) = self.links.find(new) else { return };
         if self.active.len() >= self.options.active_size {
-            // Another node has taken the place in the meantime.
+            // Another node has taken the slot in the meantime.
             self.send(new, Control::Disconnect);
             self.links[index].stage = Stage::Closing;
             self.links[index].deadline = now + self.options.timeout;
@@ -284,7 +290,7 @@ impl<I: Id> HyParView<I> {
         self.counts.exchanged = self.counts.exchanged.wrapping_add(1);
     }
 
-    /// A node is no longer a neighbour. If an exchange was waiting for this, the new neighbour takes its place.
+    /// Completes the swap if an exchange was waiting for `peer` to leave the active view.
     pub(super) fn on_exchange_neighbour_lost(&mut self, now: Time, peer: I) {
         let Some(exchange) = self.optimising.as_ref().and_then(|optimising| optimising.exchange) else {
             return;
@@ -296,7 +302,8 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// The link that an exchange depends on is down, or has another purpose now.
+    /// Cancels the exchange tied to the link to `peer`, because that link went down or is now used for
+    /// something else.
     pub(super) fn cancel_exchange(&mut self, now: Time, peer: I) {
         let Some(exchange) = self.exchange_with(peer) else { return };
         self.exchange(None);
@@ -305,13 +312,13 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// `PING`: answered at once, over the same link.
+    /// Handles `PING`: replies immediately on the same link.
     pub(super) fn on_ping(&mut self, from: I, number: u32) {
         self.effects.push_back(Effect::Send(from, Control::Pong { number }));
     }
 }
 
-/// At least 1, because 0 means that nothing was measured.
+/// Converts to microseconds. The result is at least 1, because 0 means "not measured".
 fn microseconds(time: Duration) -> u32 {
     u32::try_from(time.as_micros()).unwrap_or(u32::MAX).max(1)
 }

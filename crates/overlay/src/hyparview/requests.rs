@@ -1,4 +1,5 @@
-//! How a node gets neighbours (Section 4.3). Each request has a link of its own, and pauses separate the attempts.
+//! Fills the active view with neighbour requests (Section 4.3). Each request uses its own link, and retries
+//! back off.
 
 use std::time::Duration;
 
@@ -9,22 +10,23 @@ use super::links::{Link, RequestKind, Stage};
 use super::{HyParView, NEVER};
 use crate::{Control, Effect, Id};
 
-/// The schedule of the requests. A *round* ends when every known node has been asked.
+/// The retry state for neighbour requests. A *round* ends when every known node has been tried.
 #[derive(Debug)]
 pub(super) struct Requests<I> {
-    /// The contacts that were passed to `join`, in order. They are kept until the node leaves.
+    /// The contacts passed to `join`, in order. They are kept until the node leaves.
     pub(super) contacts: Vec<I>,
-    /// Whether a contact has to be asked even if the node has neighbours.
+    /// Whether to send `JOIN` to a contact even if the node already has neighbours.
     pub(super) joining: bool,
-    /// The number of rounds in which no contact answered a node that had neighbours.
+    /// The number of rounds in which no contact replied while the node had neighbours.
     pub(super) joining_rounds: u8,
-    /// The index of the next contact to ask.
+    /// The index of the next contact to try.
     pub(super) contact: usize,
-    /// The number of contacts asked in this round.
+    /// The number of contacts tried in this round.
     pub(super) contacts_asked: usize,
-    /// Every known node was asked without success. Until the pause is over, only new ids are asked.
+    /// Whether every known node has been tried without success. Until the backoff ends, only newly learned
+    /// ids are tried.
     round_over: bool,
-    /// The number of consecutive rounds without success.
+    /// The number of consecutive failed rounds.
     rounds: u8,
 }
 
@@ -37,11 +39,11 @@ impl<I> Default for Requests<I> {
 }
 
 impl<I: Id> HyParView<I> {
-    /// Opens a link for a request. Returns false if there is another link to the peer that has to be closed first.
+    /// Opens a link for a request. Returns false if an existing link to the peer has to close first.
     pub(super) fn request(&mut self, now: Time, peer: I, kind: RequestKind) -> bool {
         if let Some(index) = self.links.find(peer) {
             return match &mut self.links[index].stage {
-                // If two requests to the same node coincide, the stronger one is made.
+                // If two requests target the same node, a plain `NEIGHBOUR` gives way to the other kind.
                 Stage::Connecting(old) => {
                     if old.fills() {
                         *old = kind;
@@ -59,11 +61,13 @@ impl<I: Id> HyParView<I> {
         true
     }
 
-    /// The link is up: sends the request.
+    /// Sends the request once its link is up.
     pub(super) fn send_request(&mut self, now: Time, index: usize, epoch: Epoch, kind: RequestKind) {
-        // High priority only if the node has no neighbour (Section 4.3), and no open request that may give it one.
-        let high = self.active.is_empty() && !self.links.iter().any(Link::reserves_place);
-        // An isolated node asks several others at the same time. This one was slower than another.
+        // The priority is high only if the node has no neighbours (Section 4.3) and no other request is
+        // pending.
+        let high = self.active.is_empty() && !self.links.iter().any(Link::reserves_slot);
+        // An isolated node connects to several peers in parallel. If another connection won the race,
+        // downgrade this `JOIN` to a `NEIGHBOUR` request.
         let kind = if kind == RequestKind::Join && !high && !self.requests.joining {
             RequestKind::Neighbour
         } else {
@@ -81,20 +85,20 @@ impl<I: Id> HyParView<I> {
             RequestKind::Exchange => self.on_exchange_link_up(now),
         };
         self.send(peer, control);
-        // A request without an answer is always accepted.
+        // The `gen_hypar` dialect does not acknowledge these requests, so they count as accepted immediately.
         if !self.own_dialect() && matches!(kind, RequestKind::Join | RequestKind::JoinReply) {
             self.admit(now, index);
             self.notify_up(peer);
         }
     }
 
-    /// `NEIGHBOUR`: a node asks to become a neighbour (Section 4.3).
+    /// Handles `NEIGHBOUR`: the sender asks to become a neighbour (Section 4.3).
     pub(super) fn on_neighbour_request(&mut self, now: Time, index: usize, high: bool) {
         let link = self.links[index];
-        let also_requested = link.reserves_place();
-        // Places for which this node has open requests are reserved, so that they are still free when the answers
-        // come.
-        let promised = self.links.iter().filter(|link| link.reserves_place()).count();
+        let also_requested = link.reserves_slot();
+        // Each of this node's pending requests reserves a slot, so that the slot is still free when the reply
+        // arrives.
+        let promised = self.links.iter().filter(|link| link.reserves_slot()).count();
         let accept = high || also_requested || self.active.len() + promised < self.options.active_size;
         if accept {
             self.admit(now, index);
@@ -108,20 +112,20 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// The answer to a request has come.
+    /// Handles the reply to a neighbour request.
     pub(super) fn on_neighbour_reply(&mut self, now: Time, index: usize, kind: RequestKind, accept: bool) {
         let peer = self.links[index].peer;
         if !accept {
             self.counts.declined = self.counts.declined.wrapping_add(1);
             self.close(now, index);
-            // A node that declines stays in the passive view. The pause has a random length, so that nodes which look
+            // A node that declines stays in the passive view. The backoff is random, so that nodes looking
             // for neighbours at the same time do not decline each other for ever.
-            self.pause(now);
+            self.back_off_briefly(now);
             return self.refill(now);
         }
         self.counts.accepted = self.counts.accepted.wrapping_add(1);
         if kind.fills() && self.active.len() >= self.options.active_size {
-            // The free places were taken in the meantime by nodes that had to be accepted.
+            // Meanwhile, requests that could not be declined have filled the active view.
             self.send(peer, Control::Disconnect);
             self.links[index].stage = Stage::Closing;
             self.links[index].deadline = now + self.options.timeout;
@@ -131,15 +135,16 @@ impl<I: Id> HyParView<I> {
         self.notify_up(peer);
     }
 
-    /// A request has failed: the node cannot be reached, or does not answer.
+    /// Handles a request that failed because the peer was unreachable or did not reply.
     pub(super) fn request_failed(&mut self, now: Time, peer: I, kind: RequestKind, why: Why) {
         self.counts.failed = self.counts.failed.wrapping_add(1);
-        // Section 4.3: a node that cannot be reached is removed from the passive view.
+        // Section 4.3: an unreachable node is removed from the passive view.
         if why != Why::Closed
             && self.passive.remove(peer)
             && (why != Why::Unreachable || self.active.is_empty())
         {
-            // If an isolated node can reach no other, it may itself be the one that is cut off.
+            // If an isolated node cannot reach a peer, the fault may be on its own side, so keep the peer in
+            // the memory.
             self.remember_lost(peer);
         }
         if kind == RequestKind::Neighbour || kind == RequestKind::Join {
@@ -147,7 +152,7 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// Makes the node on this link a neighbour, in place of another one if the active view is full.
+    /// Adds the peer on this link to the active view, evicting a neighbour if the view is full.
     pub(super) fn admit(&mut self, now: Time, index: usize) {
         let Link { peer, epoch, .. } = self.links.remove(index);
         self.cancel_exchange(now, peer);
@@ -163,12 +168,12 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// Notifies the layer of a new neighbour. This comes after the answer on the link.
+    /// Notifies the upper layer of a new neighbour. Call this after queueing the handshake reply.
     pub(super) fn notify_up(&mut self, peer: I) {
         self.effects.push_back(Effect::Up(peer));
     }
 
-    /// Cancels requests whose links are not up yet, if there is no free place for them any more.
+    /// Cancels `NEIGHBOUR` requests that are still connecting, once the active view is full.
     fn drop_needless_requests(&mut self) {
         let needless = |link: &Link<I>| link.stage == Stage::Connecting(RequestKind::Neighbour);
         while let Some(index) = self.links.iter().position(needless) {
@@ -177,20 +182,20 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// A place in the active view has become free.
+    /// Reacts to a slot in the active view becoming free.
     pub(super) fn neighbour_lost(&mut self, now: Time) {
-        // A long pause may come from many failures before; it does not apply to the new situation.
+        // A long backoff caused by earlier failures should not delay replacing this neighbour.
         if self.requests.round_over {
             self.requests.rounds = 0;
-            self.requests_at = self.requests_at.min(now + self.round_pause());
+            self.requests_at = self.requests_at.min(now + self.round_backoff());
         } else if self.active.is_empty() {
             self.refresh();
         }
         self.refill(now);
     }
 
-    /// Requests neighbours for free places. At most half of the places, rounded up, have a request at a time, so that
-    /// other nodes that ask find free places, too.
+    /// Sends requests to fill free slots in the active view. At most half of the free slots, rounded up, have
+    /// a request pending, so that incoming requests can still be accepted.
     pub(super) fn refill(&mut self, now: Time) {
         if !self.running || (!self.requests.round_over && self.requests_at != NEVER && now < self.requests_at)
         {
@@ -205,13 +210,13 @@ impl<I: Id> HyParView<I> {
             };
             let promised = count(|kind| matches!(kind, RequestKind::JoinReply | RequestKind::Bridge))
                 + self.links.iter().filter(|link| link.stage == Stage::Promised).count();
-            let asking = count(|kind| matches!(kind, RequestKind::Neighbour | RequestKind::Join));
+            let pending = count(|kind| matches!(kind, RequestKind::Neighbour | RequestKind::Join));
             let free = self.options.active_size.saturating_sub(self.active.len() + promised);
-            if asking >= free.div_ceil(2) {
+            if pending >= free.div_ceil(2) {
                 return;
             }
             let Some((candidate, kind)) = self.candidate() else {
-                if asking == 0 && !self.requests.round_over {
+                if pending == 0 && !self.requests.round_over {
                     self.end_round(now);
                 }
                 return;
@@ -220,8 +225,9 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// The next node to ask. It comes from the passive view. If that is not full, for example because most nodes have
-    /// failed, a node from the memory is next. An isolated node also asks its contacts.
+    /// Picks the next node to try. The passive view comes first. The memory is used only if the node is
+    /// isolated or its passive view is not full, for example after a mass failure. An isolated node finally
+    /// falls back on its contacts.
     fn candidate(&mut self) -> Option<(I, RequestKind)> {
         while let Some(id) = self.passive.take_fresh(&mut self.rng) {
             if self.links.find(id).is_none() {
@@ -238,13 +244,13 @@ impl<I: Id> HyParView<I> {
                 return Some((id, if alone { RequestKind::Join } else { RequestKind::Neighbour }));
             }
         }
-        if !alone || self.is_joining_somebody() {
+        if !alone || self.is_join_pending() {
             return None;
         }
         self.next_contact().map(|contact| (contact, RequestKind::Join))
     }
 
-    /// The next contact that was not asked in this round.
+    /// The next contact that has not been tried in this round.
     fn next_contact(&mut self) -> Option<I> {
         let count = self.requests.contacts.len();
         while self.requests.contacts_asked < count {
@@ -258,15 +264,15 @@ impl<I: Id> HyParView<I> {
         None
     }
 
-    /// Whether a contact is being asked. Contacts are asked one at a time, because each one that accepts removes a
-    /// neighbour and announces the joining node to all others.
-    fn is_joining_somebody(&self) -> bool {
+    /// Whether a `JOIN` is pending. Contacts are tried one at a time, because each contact that accepts
+    /// evicts a neighbour and announces the joiner to all its other neighbours.
+    fn is_join_pending(&self) -> bool {
         self.links.iter().any(|link| link.request_kind() == Some(RequestKind::Join))
     }
 
-    /// Asks the next contact, unless there is an open request to one.
+    /// Sends `JOIN` to the next contact, unless a `JOIN` is already pending.
     fn request_contact(&mut self, now: Time) {
-        if self.is_joining_somebody() {
+        if self.is_join_pending() {
             return;
         }
         match self.next_contact() {
@@ -278,45 +284,45 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// A short pause of random length.
-    fn pause(&mut self, now: Time) {
+    /// Delays the next request by a short random time.
+    fn back_off_briefly(&mut self, now: Time) {
         if !self.requests.round_over {
             self.requests_at = now + self.rng.duration(Duration::ZERO, self.options.timeout / 128);
         }
     }
 
-    /// Every known node was asked. A pause of random length follows, which becomes longer with each round.
+    /// Ends a round in which every known node was tried, and starts a randomised exponential backoff.
     pub(super) fn end_round(&mut self, now: Time) {
         let contacts =
             !self.requests.contacts.is_empty() && (self.requests.joining || self.active.is_empty());
         if self.passive.is_empty() && self.memory.is_empty() && !contacts {
-            // No other node is known until a shuffle brings new ids.
+            // There is no node to retry until a shuffle brings new ids.
             return;
         }
         self.requests.round_over = true;
         self.requests.rounds = (self.requests.rounds + 1).min(ROUNDS_MAX);
         if self.requests.joining && !self.active.is_empty() {
-            // This node has neighbours, so it need not ask a contact for ever that never answers.
+            // The node has neighbours, so it can eventually give up on contacts that never reply.
             self.requests.joining_rounds += 1;
             self.requests.joining = self.requests.joining_rounds < ROUNDS_MAX;
         }
-        self.requests_at = now + self.round_pause();
+        self.requests_at = now + self.round_backoff();
     }
 
-    /// Begins a new round, in which every node may be asked again.
+    /// Starts a new round, in which every node may be tried again.
     fn refresh(&mut self) {
         self.passive.refresh();
         self.memory.peers().refresh();
         self.requests.contacts_asked = 0;
     }
 
-    fn round_pause(&mut self) -> Duration {
+    fn round_backoff(&mut self) -> Duration {
         let longest = (self.options.timeout / 16) * (1 << self.requests.rounds);
         self.rng.duration(longest / 2, longest)
     }
 
-    /// A pause is over.
-    pub(super) fn end_pause(&mut self, now: Time) {
+    /// Resumes requests after a backoff.
+    pub(super) fn end_backoff(&mut self, now: Time) {
         self.requests_at = NEVER;
         if std::mem::take(&mut self.requests.round_over) {
             self.refresh();
@@ -325,5 +331,5 @@ impl<I: Id> HyParView<I> {
     }
 }
 
-/// The pause between rounds doubles this many times, up to four times the time-out of a request.
+/// The backoff between rounds doubles this many times, up to four times the request timeout.
 const ROUNDS_MAX: u8 = 6;

@@ -9,13 +9,13 @@ use super::HyParView;
 use super::views::sample;
 use crate::{Control, Effect, Id};
 
-/// The shuffles that this node begins.
+/// The state of the shuffles that this node initiates.
 #[derive(Debug)]
 pub(super) struct Shuffling<I> {
     number: u32,
-    /// The number of shuffles so far. It stops counting, as only the first ones come early.
+    /// The number of shuffles so far. Saturates, because it only serves to schedule the early shuffles.
     times: u8,
-    /// Whether an answer is pending. Only the latest shuffle can be answered.
+    /// Whether a reply is pending. Only a reply to the latest shuffle is accepted.
     awaiting_reply: bool,
     /// The ids sent in the latest shuffle.
     sent: SmallVec<[I; 7]>,
@@ -28,15 +28,15 @@ impl<I> Default for Shuffling<I> {
 }
 
 impl<I: Id> HyParView<I> {
-    /// The first shuffle comes after a random part of the period, so that nodes that start together do not shuffle
-    /// together.
+    /// Schedules the first shuffle at a random offset, so that nodes that start together do not shuffle in
+    /// lockstep.
     pub(super) fn start_shuffling(&mut self, now: Time) {
-        self.shuffle_at = now + self.rng.duration(Duration::ZERO, self.shuffle_pause());
+        self.shuffle_at = now + self.rng.duration(Duration::ZERO, self.shuffle_interval());
     }
 
-    /// The time until the next shuffle. The first ones come early
+    /// The time until the next shuffle. The first few intervals are shorter
     /// ([`Options::early_shuffles`](crate::Options::early_shuffles)).
-    fn shuffle_pause(&self) -> Duration {
+    fn shuffle_interval(&self) -> Duration {
         let sooner = self.options.early_shuffles.saturating_sub(self.shuffling.times);
         self.options.shuffle_period / (1 << sooner)
     }
@@ -44,7 +44,7 @@ impl<I: Id> HyParView<I> {
     /// Sends a sample of both views to a random neighbour.
     pub(super) fn shuffle(&mut self, now: Time) {
         self.shuffling.times = self.shuffling.times.saturating_add(1);
-        self.shuffle_at = now + self.shuffle_pause();
+        self.shuffle_at = now + self.shuffle_interval();
         self.refill(now);
         let Some(index) = (!self.active.is_empty()).then(|| self.rng.index(self.active.len())) else {
             return;
@@ -68,7 +68,7 @@ impl<I: Id> HyParView<I> {
         self.send_to_neighbour(now, to, Control::Shuffle { origin, number, ttl, ids: ids.into() });
     }
 
-    /// `SHUFFLE`: continues to a random neighbour, or ends here and is answered.
+    /// Handles `SHUFFLE`: forwards it to a random neighbour, or ends the walk here and replies.
     pub(super) fn on_shuffle(&mut self, now: Time, from: I, origin: I, number: u32, ttl: u8, ids: Box<[I]>) {
         let ttl = ttl.min(self.options.arwl).saturating_sub(1);
         if ttl > 0
@@ -78,7 +78,7 @@ impl<I: Id> HyParView<I> {
             return self.send_to_neighbour(now, next, Control::Shuffle { origin, number, ttl, ids });
         }
         if origin == self.me {
-            // The shuffle has come back to its origin, so there is nothing to learn.
+            // The walk has returned to its origin, so there is nothing to learn.
             return;
         }
         self.prefetch_ids();
@@ -90,7 +90,7 @@ impl<I: Id> HyParView<I> {
         self.refill(now);
     }
 
-    /// `SHUFFLEREPLY`: accepted only once, and only as the answer to the latest shuffle.
+    /// Handles `SHUFFLEREPLY`. Only the first reply to the latest shuffle is accepted.
     pub(super) fn on_shuffle_reply(&mut self, now: Time, number: u32, ids: &[I]) {
         if !self.shuffling.awaiting_reply || number != self.shuffling.number {
             return self.ignore();
@@ -103,15 +103,14 @@ impl<I: Id> HyParView<I> {
         self.refill(now);
     }
 
-    /// Brings the data that [`Self::integrate`] needs into the cache.
+    /// Prefetches the data that [`Self::integrate`] needs into the CPU cache.
     #[inline]
     fn prefetch_ids(&self) {
         self.passive.prefetch();
         self.memory.prefetch();
     }
 
-    /// Adds ids to the passive view. If it is full, the ids that were sent to the other node are replaced first, then
-    /// random ones.
+    /// Adds ids to the passive view. If the view is full, evicts first the ids in `sent`, then random ids.
     fn integrate(&mut self, ids: impl Iterator<Item = I>, sent: &[I]) {
         let mut sent = sent.iter().copied();
         for id in ids {

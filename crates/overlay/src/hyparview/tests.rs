@@ -1,8 +1,8 @@
-//! What the rules are tested with.
+//! Tests of the membership protocol.
 
-mod anything;
-mod beyond;
-mod lone;
+mod extensions;
+mod harness;
 mod net;
+mod overlays;
+mod properties;
 mod rules;
-mod small;

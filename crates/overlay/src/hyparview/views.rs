@@ -2,8 +2,8 @@
 
 use ovid_agent::rng::Rng;
 
-/// A set of ids. The *fresh* ones, which were not asked in this round, are at the front; apart from that the order
-/// has no meaning.
+/// A bounded set of ids. *Fresh* ids, which have not been tried in this round, are kept at the front. The
+/// order is otherwise arbitrary.
 #[derive(Debug)]
 pub(super) struct PeerSet<I> {
     ids: Vec<I>,
@@ -26,20 +26,22 @@ impl<I: Copy + PartialEq> PeerSet<I> {
         self.find(id).is_some()
     }
 
-    /// The index of an id. Eight ids are compared at a time, for which the compiler uses vector instructions.
+    /// Returns the index of an id. Compares eight ids at a time so that the compiler can vectorise the
+    /// search.
     #[inline]
     fn find(&self, id: I) -> Option<usize> {
         let (eights, rest) = self.ids.as_chunks::<8>();
         #[expect(clippy::needless_bitwise_bool, reason = "no branch: all eight are compared at once")]
         let is_in = |ids: &[I; 8]| ids.iter().fold(false, |found, other| found | (*other == id));
-        if let Some(place) = eights.iter().position(is_in) {
-            let within = eights[place].iter().position(|other| *other == id)?;
-            return Some(8 * place + within);
+        if let Some(index) = eights.iter().position(is_in) {
+            let within = eights[index].iter().position(|other| *other == id)?;
+            return Some(8 * index + within);
         }
-        rest.iter().position(|other| *other == id).map(|place| 8 * eights.len() + place)
+        rest.iter().position(|other| *other == id).map(|index| 8 * eights.len() + index)
     }
 
-    /// Reads ids at three places, which brings the set into the cache with overlapping accesses to main memory.
+    /// Prefetches the set into the CPU cache. Reading the first, middle and last id lets the cache misses
+    /// overlap.
     #[inline]
     pub(super) fn prefetch(&self) {
         std::hint::black_box((
@@ -57,8 +59,10 @@ impl<I: Copy + PartialEq> PeerSet<I> {
         self.ids.len() >= self.size as usize
     }
 
-    /// Adds an id. If the set is full, a random id is removed and returned. The caller has to make sure that a
-    /// passive view does not get an id twice. For the memory, a search would cost more than a duplicate.
+    /// Adds an id. If the set is full, evicts and returns a random id.
+    ///
+    /// This does not check for duplicates. The caller must do so for the passive view. For the memory, an
+    /// occasional duplicate is cheaper than a search.
     pub(super) fn insert(&mut self, id: I, fresh: bool, rng: &mut Rng) -> Option<I> {
         if self.size == 0 {
             return Some(id);
@@ -73,18 +77,19 @@ impl<I: Copy + PartialEq> PeerSet<I> {
         evicted
     }
 
-    /// Draws the index of the id that a new fresh one will replace. `None` if the set is not full, or if not all ids
-    /// are fresh.
-    pub(super) fn draw_place(&self, rng: &mut Rng) -> Option<u32> {
+    /// Draws the index of the entry that a new fresh id will replace. Returns `None` unless the set is full
+    /// and all its ids are fresh.
+    pub(super) fn draw_index(&self, rng: &mut Rng) -> Option<u32> {
         let all_fresh = self.size > 0 && self.is_full() && self.fresh as usize == self.ids.len();
-        all_fresh.then(|| u32::try_from(rng.index(self.ids.len())).expect("options allow fewer names"))
+        all_fresh
+            .then(|| u32::try_from(rng.index(self.ids.len())).expect("the options limit the size of the set"))
     }
 
-    /// Replaces the id at `place`, which was drawn before, by a fresh one. The order is the same as after
-    /// [`PeerSet::insert`].
-    pub(super) fn replace_fresh(&mut self, place: u32, id: I) {
+    /// Replaces the id at `index`, as returned by `draw_index`, with a fresh id. The resulting order is the
+    /// same as after [`PeerSet::insert`].
+    pub(super) fn replace_fresh(&mut self, index: u32, id: I) {
         let last = self.ids.len() - 1;
-        self.ids[place as usize] = self.ids[last];
+        self.ids[index as usize] = self.ids[last];
         self.ids[last] = id;
     }
 
@@ -104,7 +109,8 @@ impl<I: Copy + PartialEq> PeerSet<I> {
         self.ids.swap_remove(index)
     }
 
-    /// Returns a random id that was not asked in this round, and marks it as asked. It stays in the set.
+    /// Returns a random id that has not been tried in this round, and marks it as tried. The id stays in the
+    /// set.
     pub(super) fn take_fresh(&mut self, rng: &mut Rng) -> Option<I> {
         if self.fresh == 0 {
             return None;
@@ -115,16 +121,17 @@ impl<I: Copy + PartialEq> PeerSet<I> {
         Some(self.ids[self.fresh as usize])
     }
 
-    /// Begins a new round: all ids are fresh.
+    /// Starts a new round by marking all ids as fresh.
     pub(super) fn refresh(&mut self) {
-        self.fresh = u32::try_from(self.ids.len()).expect("options allow fewer names");
+        self.fresh = u32::try_from(self.ids.len()).expect("the options limit the size of the set");
     }
 }
 
-/// Appends `count` random entries of `ids` to `chosen`, each at most once, or all entries if there are fewer.
-/// `chosen` must not contain any of them before.
+/// Appends `count` distinct random entries of `ids` to `chosen`, or all entries if there are fewer. `chosen`
+/// must not already contain any of them.
 ///
-/// Floyd's sampling (Bentley and Floyd, "A sample of brilliance", 1987): one draw for each entry that is chosen.
+/// Uses Floyd's sampling algorithm (Bentley and Floyd, "A sample of brilliance", 1987), which needs one
+/// random number per chosen entry.
 pub(super) fn sample<I: Copy + PartialEq>(rng: &mut Rng, ids: &[I], count: usize, chosen: &mut Vec<I>) {
     let count = count.min(ids.len());
     for last in ids.len() - count..ids.len() {
@@ -142,7 +149,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_sample_has_no_entry_twice(seed: u64, len in 0_u32..40, count in 0_usize..50) {
+        fn a_sample_has_no_duplicates(seed: u64, len in 0_u32..40, count in 0_usize..50) {
             let ids: Vec<u32> = (0..len).collect();
             let mut chosen = Vec::new();
             sample(&mut Rng::new(seed), &ids, count, &mut chosen);

@@ -1,4 +1,5 @@
-//! Programs on an overlay that are state machines: the same code runs on real sockets and in the simulated world.
+//! Overlay programs written as state machines, so that the same code runs on real sockets and in the
+//! simulator.
 
 use ovid_agent::time::{Calendar, Time};
 use ovid_agent::{Agent, Input, NoMessage, Outbox};
@@ -7,29 +8,29 @@ use super::{Member, MemberEvent, MemberSettings};
 
 /// A program on an overlay. It has no thread, clock or socket of its own.
 pub trait Application {
-    /// Handles an event. To send, it calls the methods of its member.
+    /// Handles an event. Use `member` to send messages.
     fn on_event(&mut self, now: Time, event: MemberEvent, member: &mut Member);
 
-    /// Handles a line of its user, and answers it.
+    /// Handles a line of user input and returns the reply.
     fn on_line(&mut self, _now: Time, line: &str, _member: &mut Member) -> String {
         format!("error {line:?} is not understood")
     }
 
-    /// Takes what it has to show to its user: the next line, without a newline.
+    /// Takes the next line of output for the user, without a trailing newline.
     fn next_line(&mut self) -> Option<String> {
         None
     }
 
-    /// When [`Application::on_timeout`] is to be called.
+    /// When to call [`Application::on_timeout`] next.
     fn deadline(&self) -> Option<Time> {
         None
     }
 
-    /// Does what is due. It may be called early.
+    /// Runs the timers that have expired. May be called early.
     fn on_timeout(&mut self, _now: Time, _member: &mut Member) {}
 }
 
-/// The agent that runs an [`Application`] on a member of an overlay.
+/// An agent that runs an [`Application`] on an overlay member.
 #[derive(Debug)]
 pub struct Participant<A> {
     application: A,
@@ -37,27 +38,29 @@ pub struct Participant<A> {
 }
 
 impl<A: Application> Participant<A> {
-    /// An agent that is not started. `seed` and `calendar` as in [`Member::new`].
+    /// Creates the agent without starting it. See [`Member::new`] for `seed` and `calendar`.
     pub fn new(application: A, settings: MemberSettings, seed: u64, calendar: Calendar) -> Self {
         Self { application, member: Member::new(settings, seed, calendar) }
     }
 
-    /// The program.
+    /// The application.
     pub fn application(&self) -> &A {
         &self.application
     }
 
-    /// The member of the overlay.
+    /// The overlay member.
     pub fn member(&self) -> &Member {
         &self.member
     }
 
-    /// The member of the overlay, to send or to join. The agent has to get an input afterwards, such as a timeout.
+    /// The overlay member, for sending or joining. Changes take effect with the agent's next input, so follow
+    /// this with an input such as a timeout.
     pub fn member_mut(&mut self) -> &mut Member {
         &mut self.member
     }
 
-    /// Gives the application a line of its user, and returns the answer. The agent has to get an input afterwards.
+    /// Passes a line of user input to the application and returns the reply. Follow this with an input to the
+    /// agent, so that any messages are sent.
     pub fn on_line(&mut self, now: Time, line: &str) -> String {
         self.application.on_line(now, line, &mut self.member)
     }

@@ -1,7 +1,7 @@
-//! The members of one agent on many overlays. They can share a port: hundreds of overlays need no more ports than one.
+//! Lets one agent join many overlays. The members can share a port, so hundreds of overlays need only one.
 //!
-//! **Invariant.** A member that was removed stays until its connections are closed, since what it has sent last is still on
-//! its way. It causes no more events.
+//! **Invariant.** A removed member is kept until its connections have closed, because its last messages may
+//! still be in flight. It reports no further events.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -13,7 +13,7 @@ use super::{Member, MemberEvent, MemberSettings};
 use crate::Place;
 use crate::linked_node::PLACES_MAX;
 
-/// One of the [`Members`] of an agent.
+/// Identifies a member within [`Members`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MemberId(Place);
 
@@ -23,19 +23,19 @@ impl fmt::Display for MemberId {
     }
 }
 
-/// Members of several overlays, as parts of one agent. The agent passes its inputs to [`Members::on_event`] and
-/// [`Members::timeout`]. After each one it takes all events and requests.
+/// One agent's members of several overlays. The agent passes its inputs to [`Members::on_event`] and
+/// [`Members::timeout`], and drains all events and requests after each call.
 #[derive(Debug, Default)]
 pub struct Members {
     members: BTreeMap<Place, Slot>,
     places_used: u32,
-    /// The member to which each connection belongs.
+    /// The member that owns each connection.
     connections: BTreeMap<Conn, Place>,
     deadlines: BTreeSet<(Time, Place)>,
-    /// The members that may have events, and those that may have requests.
+    /// The members that may have pending events, and the members that may have pending requests.
     with_events: BTreeSet<Place>,
     with_requests: BTreeSet<Place>,
-    /// Connections of members that are gone, to be closed.
+    /// Connections whose member no longer exists. They are about to be closed.
     orphans: VecDeque<Conn>,
 }
 
@@ -47,7 +47,8 @@ struct Slot {
 }
 
 impl Members {
-    /// Adds a member and starts it. `seed` and `calendar` as in [`Member::new`]. `None` if there are a million already.
+    /// Adds a member and starts it. See [`Member::new`] for `seed` and `calendar`. Returns `None` if the
+    /// limit of about a million members has been reached.
     pub fn add(&mut self, settings: MemberSettings, seed: u64, calendar: Calendar) -> Option<MemberId> {
         if self.members.len() >= PLACES_MAX as usize {
             return None;
@@ -66,7 +67,7 @@ impl Members {
         Some(MemberId(place))
     }
 
-    /// Lets a member leave its overlay, and removes it.
+    /// Makes a member leave its overlay, and removes it.
     pub fn remove(&mut self, now: Time, id: MemberId) {
         if let Some(slot) = self.members.get_mut(&id.0).filter(|slot| !slot.is_removed) {
             slot.member.close(now);
@@ -75,7 +76,7 @@ impl Members {
         }
     }
 
-    /// A member, unless it was removed.
+    /// Returns a member, or `None` if it has been removed.
     pub fn get(&self, id: MemberId) -> Option<&Member> {
         self.members.get(&id.0).filter(|slot| !slot.is_removed).map(|slot| &slot.member)
     }
@@ -86,7 +87,7 @@ impl Members {
         present.map(|(place, slot)| (MemberId(*place), &slot.member))
     }
 
-    /// Calls `act` with a member, to send or to join. `None` if it was removed.
+    /// Calls `act` on a member, for example to send or join. Returns `None` if the member has been removed.
     pub fn act<T>(&mut self, id: MemberId, act: impl FnOnce(&mut Member) -> T) -> Option<T> {
         let slot = self.members.get_mut(&id.0).filter(|slot| !slot.is_removed)?;
         let result = act(&mut slot.member);
@@ -94,7 +95,7 @@ impl Members {
         Some(result)
     }
 
-    /// Handles an event of the network. Returns it if it concerns no member.
+    /// Handles a network event. Returns the event unhandled if it does not belong to any member.
     pub fn on_event<'e>(&mut self, now: Time, event: NetworkEvent<'e>) -> Option<NetworkEvent<'e>> {
         let Some(place) = self.place_of(&event) else { return Some(event) };
         let conn = match event {
@@ -118,7 +119,7 @@ impl Members {
         None
     }
 
-    /// The place of the member that an event concerns, even if that is gone.
+    /// The place that an event belongs to, even if its member no longer exists.
     fn place_of(&self, event: &NetworkEvent<'_>) -> Option<Place> {
         match event {
             NetworkEvent::Listening { port, .. }
@@ -133,7 +134,7 @@ impl Members {
         }
     }
 
-    /// Does everything that is due. Early or repeated calls are harmless.
+    /// Runs all timers that have expired. Early or repeated calls are harmless.
     pub fn timeout(&mut self, now: Time) {
         let due: Vec<Place> =
             self.deadlines.iter().take_while(|(at, _)| *at <= now).map(|(_, place)| *place).collect();
@@ -145,7 +146,7 @@ impl Members {
         }
     }
 
-    /// When [`Members::timeout`] is to be called.
+    /// When to call [`Members::timeout`] next.
     pub fn deadline(&self) -> Option<Time> {
         self.deadlines.first().map(|(at, _)| *at)
     }
@@ -161,12 +162,12 @@ impl Members {
                 return Some(request);
             }
             self.with_requests.remove(&place);
-            self.drop_if_over(place);
+            self.drop_if_closed(place);
         }
         None
     }
 
-    /// The next event for the agent, and the member that reports it.
+    /// The next event for the agent, with the member that reported it.
     pub fn next_event(&mut self) -> Option<(MemberId, MemberEvent)> {
         while let Some(place) = self.with_events.first().copied() {
             if let Some(slot) = self.members.get_mut(&place)
@@ -182,7 +183,7 @@ impl Members {
         None
     }
 
-    /// A member has handled an input.
+    /// Updates the bookkeeping after a member has handled an input.
     fn note_changed(&mut self, place: Place) {
         self.with_events.insert(place);
         self.with_requests.insert(place);
@@ -197,8 +198,8 @@ impl Members {
         }
     }
 
-    /// Drops a removed member once nothing of it is left.
-    fn drop_if_over(&mut self, place: Place) {
+    /// Drops a removed member once all its connections have closed.
+    fn drop_if_closed(&mut self, place: Place) {
         if let Some(slot) = self.members.get(&place)
             && slot.is_removed
             && slot.member.is_idle()

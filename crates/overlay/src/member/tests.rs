@@ -1,4 +1,4 @@
-//! Members in the simulated world.
+//! Tests of members in the simulator.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -9,7 +9,7 @@ use ovid_sim::{Carrier, Settings, World};
 
 use super::*;
 
-/// An application that remembers what it gets, and sends what its user says.
+/// An application that records incoming messages and sends each line of user input.
 #[derive(Default)]
 struct Recorder {
     broadcasts: BTreeMap<SocketAddr, Vec<String>>,
@@ -42,7 +42,7 @@ impl Application for Recorder {
 
 const MESH_PORT: u16 = 7000;
 
-/// A world of members, each of which joins through the first.
+/// Builds a world in which every member joins through the first.
 fn world(count: u32, seed: u64) -> World<Participant<Recorder>> {
     let mut world = World::new(Settings::new(seed, Carrier::Stream));
     for number in 0..count {
@@ -82,13 +82,13 @@ fn a_broadcast_reaches_all_members_once_and_in_order() {
 }
 
 #[test]
-fn a_message_reaches_a_member_that_is_no_neighbour() {
+fn a_message_reaches_a_non_neighbour() {
     let mut world = world(30, 1);
     let neighbours = world.agent(Peer(3)).expect("alive").member().peers();
     let far = world.peers().find(|peer| {
         *peer != Peer(3) && !neighbours.contains(&SocketAddr::new(world.address(*peer), MESH_PORT))
     });
-    let far = far.expect("five neighbours of thirty");
+    let far = far.expect("only five of the thirty members are neighbours");
     world.command(Peer(3), Session(0), &format!("hello to {}:{MESH_PORT}", world.address(far)));
     run(&mut world, 2);
     assert_eq!(world.agent(far).expect("alive").application().messages, ["hello"]);
@@ -106,7 +106,7 @@ fn members_of_another_overlay_are_refused() {
     assert_eq!(world.agent(Peer(0)).expect("alive").member().peers().len(), 2);
 }
 
-/// An agent on several overlays that share a port. A command `<overlay> <text>` broadcasts.
+/// An agent that joins several overlays on one port. The command `<overlay> <text>` sends a broadcast.
 struct Many {
     members: Members,
     by_name: BTreeMap<String, MemberId>,
@@ -127,7 +127,9 @@ impl Agent for Many {
                 }
             }
             Input::Timeout => self.members.timeout(now),
-            Input::Outside(event) => assert!(self.members.on_event(now, event).is_none(), "a foreign event"),
+            Input::Outside(event) => {
+                assert!(self.members.on_event(now, event).is_none(), "the event belongs to no member")
+            }
             Input::Commands { commands } => commands.obey(out, |line, _| {
                 let (name, text) = line.split_once(' ').expect("an overlay and a text");
                 let id = self.by_name[name];
@@ -157,7 +159,7 @@ impl Agent for Many {
     }
 }
 
-/// Agent 0 is on all overlays, and each of the others on all but one of them.
+/// Agent 0 joins all three overlays, and every other agent joins two of them.
 #[test]
 fn three_overlays_share_one_port() {
     const NAMES: [&str; 3] = ["red", "green", "blue"];
@@ -188,7 +190,7 @@ fn three_overlays_share_one_port() {
         assert_eq!(received, expected, "agent {number}");
         assert_eq!(agent.by_name.len(), 2);
     }
-    // Who leaves one overlay stays on the others, through the same port.
+    // An agent that leaves one overlay stays on the others, on the same port.
     world.command(Peer(0), Session(0), "red leave");
     world.run_until(Time::ZERO + Duration::from_secs(45));
     let [first, other] = [0, 1].map(|peer| world.agent(Peer(peer)).expect("alive"));

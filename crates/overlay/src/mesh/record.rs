@@ -1,11 +1,11 @@
-//! What a trace shows of links.
+//! Trace records for links.
 
 use ovid_agent::grid::BoxAddress;
 use ovid_agent::{Conn, Why, Wire};
 
 use crate::Message;
 
-/// Something that a trace shows.
+/// A link event to record in a trace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MeshRecord {
     /// A link came up.
@@ -16,14 +16,14 @@ pub enum MeshRecord {
     Unreachable(BoxAddress),
     /// A message was sent to a neighbour.
     Sent { to: BoxAddress, kind: &'static str, text: String },
-    /// A message of a neighbour has arrived.
+    /// A message arrived from a neighbour.
     Received { from: BoxAddress, kind: &'static str, text: String },
-    /// Anything else.
+    /// A free-form note.
     Note(String),
 }
 
-/// The text of a message in traces, the same at both ends.
-pub(super) fn shown<M: Wire>(message: &Message<BoxAddress, M>) -> String {
+/// Formats a message for traces. Sender and receiver produce the same text.
+pub(super) fn trace_text<M: Wire>(message: &Message<BoxAddress, M>) -> String {
     const SHOWN_CHARS_MAX: usize = 400;
     let text = match message {
         Message::Payload(payload) => format!("{payload:?}"),

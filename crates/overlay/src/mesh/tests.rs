@@ -1,4 +1,4 @@
-//! Two meshes whose bytes are delivered in any order and in any pieces, in both wire formats.
+//! Property test with two meshes whose traffic is interleaved arbitrarily, in both wire formats.
 
 use std::collections::VecDeque;
 
@@ -14,15 +14,15 @@ type Msg = BroadcastMessage<BoxAddress>;
 /// Two meshes and the connections between them.
 struct Pair {
     meshes: [Mesh<Msg>; 2],
-    /// The link of each, as its events say.
+    /// Each side's current link, according to its events.
     up: [Option<Epoch>; 2],
-    /// Dials that have not arrived: who has dialled, and the token.
+    /// Pending dials, as (dialling side, token).
     dials: Vec<(usize, u64)>,
-    /// What travels to each end of each connection; `None` if that end is closed.
+    /// The items in flight to each end of each connection, or `None` if that end is closed.
     ends: Vec<[Option<VecDeque<Item>>; 2]>,
-    /// The side that does not know a connection yet, since no bytes have come in.
+    /// For each connection, the accepting side, until the first bytes make it aware of the connection.
     accepting: Vec<Option<usize>>,
-    /// The messages that have arrived at each.
+    /// The number of messages that each side has received.
     received: [u32; 2],
 }
 
@@ -39,7 +39,8 @@ fn address(side: usize) -> BoxAddress {
     BoxAddress::new(([10, 0, 0, 1], 1000 + u16::try_from(side).expect("0 or 1")).into())
 }
 
-/// How many bytes at the beginning of a connection the host takes: the name of a shared port.
+/// The number of bytes that the host consumes at the start of a connection: the service name on a shared
+/// port.
 fn name_bytes(dialect: Dialect) -> usize {
     if dialect == Dialect::Own { 8 } else { 0 }
 }
@@ -76,14 +77,14 @@ impl Pair {
         self.settle(side);
     }
 
-    /// Carries out the requests of one mesh, and checks the order of its events.
+    /// Applies one mesh's requests and checks the order of its events.
     fn settle(&mut self, side: usize) {
         while let Some(event) = self.meshes[side].next_event() {
             match event {
                 LinkEvent::Up(peer, epoch) => {
                     assert_eq!(self.up[side], None, "a second link");
                     self.up[side] = Some(epoch);
-                    // As a node does with a link that it has asked for.
+                    // A real node sends a request as soon as its link is up.
                     self.meshes[side].send(peer, Message::Control(Control::Join));
                 }
                 LinkEvent::Down(_, _, Why::Unreachable) => assert_eq!(self.up[side], None),
@@ -113,7 +114,7 @@ impl Pair {
         }
     }
 
-    /// Delivers one of the things that travel. `false` if there are none.
+    /// Delivers one pending item or dial. Returns `false` if there are none.
     fn deliver(&mut self, choice: usize, name_bytes: usize) -> bool {
         let has_items = |end: &Option<VecDeque<Item>>| end.as_ref().is_some_and(|items| !items.is_empty());
         let waiting: Vec<(usize, usize)> = (0..self.ends.len())
@@ -135,13 +136,13 @@ impl Pair {
         };
         let conn = Conn((connection * 2 + side) as u64);
         let item = self.ends[connection][side].as_mut().and_then(VecDeque::pop_front);
-        match item.expect("something waits there") {
+        match item.expect("the queue is not empty") {
             Item::Opened(token) => {
                 self.meshes[side].opened(NOW, conn, Opening::Dialled(token));
                 self.read(side, conn, &[]);
             }
             Item::Bytes(mut bytes) => {
-                // The host takes the name of the port before it reports a connection that came in.
+                // The host consumes the service name before it reports an incoming connection.
                 if self.accepting[connection].take_if(|accepting| *accepting == side).is_some() {
                     self.meshes[side].opened(NOW, conn, Opening::Accepted(PortId(0)));
                     bytes = bytes.slice(name_bytes..);
@@ -187,10 +188,10 @@ proptest! {
         }
         while pair.deliver(0, name_bytes) {}
         prop_assert_eq!(pair.up[0].is_some(), pair.up[1].is_some());
-        // A node that wants a link then gets one.
+        // Afterwards, either side can still establish a link.
         pair.link(last);
         while pair.deliver(0, name_bytes) {}
         prop_assert!(pair.up[0].is_some() && pair.up[1].is_some());
-        prop_assert!(pair.received.into_iter().any(|count| count > 0), "its first message has arrived");
+        prop_assert!(pair.received.into_iter().any(|count| count > 0), "no message arrived on the link");
     }
 }

@@ -1,4 +1,4 @@
-//! The latest messages, which neighbours can request.
+//! The cache of recent messages that neighbours can request.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -7,11 +7,11 @@ use ovid_agent::time::Time;
 
 use super::super::{Id, MessageId, Payload};
 
-/// The latest messages, limited by their number, their size and their age.
+/// Recent messages, bounded by count, total size and age.
 #[derive(Debug)]
 pub(super) struct Cache<I, P> {
     entries: BTreeMap<MessageId<I>, Cached<I, P>>,
-    /// From the oldest to the latest.
+    /// The ids in insertion order.
     order: VecDeque<MessageId<I>>,
     bytes: usize,
     limits: Limits,
@@ -27,11 +27,11 @@ pub(super) struct Limits {
 #[derive(Debug)]
 pub(super) struct Cached<I, P> {
     pub(super) payload: P,
-    /// The round number with which it is sent on.
+    /// The round number to use when forwarding the message.
     pub(super) round: u16,
-    /// The neighbour from which it came; `None` for this node's own messages.
+    /// The neighbour that delivered the message, or `None` for this node's own messages.
     pub(super) from: Option<I>,
-    /// The time at which it came: to this node, or to the node that had it in its cache.
+    /// The arrival time at this node or, for a repaired message, at the node that supplied it.
     pub(super) at: Time,
 }
 
@@ -40,7 +40,7 @@ impl<I: Id, P: Payload> Cache<I, P> {
         Self { entries: BTreeMap::new(), order: VecDeque::new(), bytes: 0, limits }
     }
 
-    /// Adds a message, and removes old ones if a limit is exceeded.
+    /// Adds a message, and evicts the oldest messages if a limit is exceeded.
     pub(super) fn insert(&mut self, now: Time, id: MessageId<I>, cached: Cached<I, P>) {
         self.bytes += cached.payload.size_bytes();
         if let Some(old) = self.entries.insert(id, cached) {
@@ -61,7 +61,7 @@ impl<I: Id, P: Payload> Cache<I, P> {
         }
     }
 
-    /// A message, if it is in the cache and not too old.
+    /// Returns a message if it is cached and has not expired.
     pub(super) fn get(&self, now: Time, id: &MessageId<I>) -> Option<&Cached<I, P>> {
         self.entries.get(id).filter(|entry| now.since(entry.at) <= self.limits.age)
     }
@@ -72,7 +72,7 @@ impl<I: Id, P: Payload> Cache<I, P> {
         self.entries.get_mut(id).filter(|entry| now.since(entry.at) <= age_max)
     }
 
-    /// The messages of one incarnation of a source, beginning with `first`.
+    /// The messages of one incarnation of a source, starting at `first`.
     pub(super) fn from(
         &self,
         now: Time,
@@ -99,12 +99,12 @@ mod tests {
         Time::since_start(Duration::from_secs(seconds))
     }
 
-    fn there(cache: &Cache<Peer, Blob>, now: Time) -> Vec<u64> {
+    fn cached_seqs(cache: &Cache<Peer, Blob>, now: Time) -> Vec<u64> {
         (1..=9).filter(|seq| cache.get(now, &id(*seq)).is_some()).collect()
     }
 
     #[test]
-    fn it_is_bounded_by_count_bytes_and_age() {
+    fn the_cache_is_bounded_by_count_bytes_and_age() {
         let limits = Limits { count: 3, bytes: 10, age: Duration::from_secs(5) };
         let mut cache = Cache::new(limits);
         let blob = |length: usize| Blob(Bytes::from(vec![0; length]));
@@ -115,13 +115,13 @@ mod tests {
         for seq in 1..=4 {
             insert(&mut cache, seq, seq, 1);
         }
-        assert_eq!(there(&cache, at(4)), [2, 3, 4]);
+        assert_eq!(cached_seqs(&cache, at(4)), [2, 3, 4]);
         insert(&mut cache, 5, 5, 9);
-        assert_eq!(there(&cache, at(5)), [4, 5]);
-        assert_eq!(there(&cache, at(10)), [5]);
-        assert_eq!(there(&cache, at(11)), [] as [u64; 0]);
+        assert_eq!(cached_seqs(&cache, at(5)), [4, 5]);
+        assert_eq!(cached_seqs(&cache, at(10)), [5]);
+        assert_eq!(cached_seqs(&cache, at(11)), [] as [u64; 0]);
         insert(&mut cache, 20, 6, 11);
-        assert_eq!(there(&cache, at(20)), [] as [u64; 0], "too long to be kept");
+        assert_eq!(cached_seqs(&cache, at(20)), [] as [u64; 0], "too long to be kept");
         assert_eq!((cache.bytes, cache.order.len(), cache.entries.len()), (0, 0, 0));
     }
 }

@@ -1,4 +1,4 @@
-//! Lazy push: announcements, and requests for messages that were announced and do not come.
+//! Lazy push: announcements, and requests for announced messages that do not arrive.
 
 use ovid_agent::time::Time;
 
@@ -6,8 +6,8 @@ use super::{Out, Plumtree, PlumtreeMessage, Run};
 use crate::{Id, MessageId, Payload};
 
 impl<I: Id, P: Payload> Plumtree<I, P> {
-    /// Sends the collected announcements to the lazy neighbours. A neighbour that was eager until now already has
-    /// some of the messages, which does no harm.
+    /// Sends the queued announcements to the lazy neighbours. A neighbour that has just become lazy may
+    /// already have some of the messages, which is harmless.
     pub(super) fn announce(&mut self, out: &mut Out<I, P>) {
         self.announce_at = None;
         if let [(from, run)] = self.queue[..] {
@@ -32,7 +32,7 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
 
     /// Algorithm 2, receipt of IHAVE.
     pub(super) fn on_ihave(&mut self, now: Time, from: I, run: Run<I>, out: &mut Out<I, P>) {
-        if self.place(from).is_none() {
+        if self.position_of(from).is_none() {
             return;
         }
         let due = now + self.first_timeout;
@@ -46,9 +46,10 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
         }
     }
 
-    /// Algorithm 2, the timer: requests each missing message from a neighbour that has it. One new eager link is
-    /// enough for messages that are missing for the same reason. Messages that only other neighbours have are fetched
-    /// without a `GRAFT`, unless the first neighbour does not answer.
+    /// Algorithm 2, timer expiry: requests each missing message from one of its announcers.
+    ///
+    /// Messages that go missing together need only one new eager link. Messages announced only by other
+    /// neighbours are therefore fetched without a `GRAFT`, unless the first neighbour fails to answer.
     pub(super) fn request_missing(&mut self, now: Time, out: &mut Out<I, P>) {
         let mut requests: Vec<((I, bool), Run<I>)> = Vec::new();
         while let Some((id, again)) = self.missing.expired(now) {
@@ -93,8 +94,8 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
     }
 }
 
-/// Appends a broadcast to the last run if it has the same key and is the next one of that run. Otherwise begins a new
-/// run.
+/// Extends the last run with a broadcast if the key matches and the broadcast is next in sequence. Otherwise
+/// starts a new run.
 pub(super) fn add_to_runs<K: PartialEq, I: Id>(
     runs: &mut Vec<(K, Run<I>)>,
     key: K,

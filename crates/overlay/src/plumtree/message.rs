@@ -5,35 +5,36 @@ use ovid_agent::{Port, Wire, WireError};
 use super::super::id::take;
 use super::super::{Id, MessageId, Payload};
 
-/// The messages of the paper. The link tells who has sent a message.
+/// The Plumtree messages, named as in the paper. The sender is implied by the link.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PlumtreeMessage<I, P> {
     /// `GOSSIP`: a broadcast.
     Gossip {
         id: MessageId<I>,
-        /// The number of nodes that it has passed since its source.
+        /// How many times the message has been forwarded since it left its source.
         round: u16,
         payload: P,
     },
     /// `IHAVE`: announces consecutive messages that the sender has.
     IHave(Run<I>),
-    /// `IHAVE`: several collected announcements.
+    /// `IHAVE` with a batch of announcements.
     IHaves(Box<[Run<I>]>),
-    /// `GRAFT`: makes the link eager, and requests missing messages, if there are any.
+    /// `GRAFT`: makes the link eager and optionally requests missing messages.
     Graft(Option<Run<I>>),
-    /// Requests missing messages without making the link eager, because it was pruned a moment ago. Not in the paper.
+    /// Requests missing messages without making the link eager, for example because it has just been pruned.
+    /// Not in the paper.
     Fetch(Run<I>),
     /// `PRUNE`: makes the link lazy.
     Prune,
 }
 
-/// Consecutive broadcasts of one source with the same round number.
+/// Consecutive broadcasts from one source that share a round number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Run<I> {
     pub first: MessageId<I>,
     /// The number of broadcasts, from 1 to 1,024.
     pub count: u16,
-    /// The round number with which the sender of the run would send them.
+    /// The round number that the announcer would put in their `GOSSIP` messages.
     pub round: u16,
 }
 
@@ -43,7 +44,7 @@ impl<I: Id> Run<I> {
         Self { first, count: 1, round }
     }
 
-    /// Appends a broadcast if it is the next one of the run. Returns whether it is.
+    /// Extends the run if the broadcast is next in sequence. Returns whether the run was extended.
     pub(super) fn extend(&mut self, id: &MessageId<I>, round: u16) -> bool {
         let follows =
             self.round == round && self.count < COUNT_MAX && self.first.later(self.count.into()) == *id;
@@ -53,7 +54,7 @@ impl<I: Id> Run<I> {
 
     /// The ids of the broadcasts.
     pub(super) fn ids(self) -> impl Iterator<Item = MessageId<I>> {
-        (0..self.count).map(move |place| self.first.later(place.into()))
+        (0..self.count).map(move |index| self.first.later(index.into()))
     }
 
     fn encode(self, bytes: &mut Vec<u8>) {
@@ -66,14 +67,14 @@ impl<I: Id> Run<I> {
         let first = MessageId::decode(bytes)?;
         let (count, round) = (u16::from_be_bytes(take(bytes)?), u16::from_be_bytes(take(bytes)?));
         if !(1..=COUNT_MAX).contains(&count) {
-            return Err(WireError::new(format!("a run has 1 to {COUNT_MAX} broadcasts")));
+            return Err(WireError::new(format!("a run must have 1 to {COUNT_MAX} broadcasts")));
         }
         Ok(Self { first, count, round })
     }
 }
 
 impl<I: Id, P> PlumtreeMessage<I, P> {
-    /// The announcement of `runs`, of which there has to be at least one and at most [`RUNS_MAX`].
+    /// Builds an `IHAVE` for `runs`, which must have between 1 and [`RUNS_MAX`] entries.
     pub(super) fn announcing(runs: &[Run<I>]) -> Self {
         match runs {
             [run] => Self::IHave(*run),
@@ -82,8 +83,8 @@ impl<I: Id, P> PlumtreeMessage<I, P> {
     }
 }
 
-/// The first byte of a message. The fields follow, with numbers in network order. Lists of runs and payloads extend
-/// to the end.
+/// The tag in the first byte of a message. The fields follow, with integers in network byte order. Payloads
+/// and lists of runs extend to the end of the message.
 mod tag {
     pub(super) const GOSSIP: u8 = 1;
     pub(super) const I_HAVE: u8 = 2;
@@ -136,7 +137,7 @@ impl<I: Id, P: Payload> Wire for PlumtreeMessage<I, P> {
             tag::GRAFT => Self::Graft(Some(Run::decode(&mut bytes)?)),
             tag::FETCH => Self::Fetch(Run::decode(&mut bytes)?),
             tag::PRUNE => Self::Prune,
-            tag => return Err(WireError::new(format!("a tree has no messages with the tag {tag}"))),
+            tag => return Err(WireError::new(format!("unknown Plumtree message tag {tag}"))),
         };
         if bytes.is_empty() { Ok(message) } else { Err(WireError::new("too long")) }
     }
@@ -163,10 +164,10 @@ fn runs<I: Id>(bytes: &mut &[u8]) -> Result<Vec<Run<I>>, WireError> {
     Ok(runs)
 }
 
-/// The longest run, so that a request for it takes a bounded time.
+/// The maximum length of a run, which bounds the work for one request.
 const COUNT_MAX: u16 = 1024;
 
-/// The most runs in an announcement.
+/// The maximum number of runs in an `IHAVE`.
 pub(super) const RUNS_MAX: usize = 256;
 
 #[cfg(test)]
@@ -206,20 +207,20 @@ mod tests {
 
     proptest! {
         #[test]
-        fn messages_survive_encoding(message in message()) {
+        fn messages_round_trip(message in message()) {
             let mut bytes = Vec::new();
             message.encode(&mut bytes);
             prop_assert_eq!(Msg::decode(Port(0), &bytes), Ok(message));
         }
 
         #[test]
-        fn any_bytes_are_decoded_without_a_panic(bytes: Vec<u8>) {
+        fn decoding_arbitrary_bytes_does_not_panic(bytes: Vec<u8>) {
             let _ = Msg::decode(Port(0), &bytes);
         }
     }
 
     #[test]
-    fn what_is_too_long_or_names_nothing_is_refused() {
+    fn oversized_empty_and_out_of_range_messages_are_rejected() {
         let run = Run::one(MessageId { source: Peer(1), incarnation: 1, seq: 1 }, 0);
         let bytes_of = |message: Msg| {
             let mut bytes = Vec::new();

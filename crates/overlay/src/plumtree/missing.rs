@@ -1,4 +1,4 @@
-//! The messages that were announced and have not come.
+//! Tracks messages that have been announced but not received.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -7,19 +7,19 @@ use ovid_agent::time::Time;
 
 use super::super::{Id, MessageId};
 
-/// A neighbour that has a message, and the round number with which it would send it.
+/// A neighbour that announced a message, and the round number that it announced.
 pub(super) type Announcer<I> = (I, u16);
 
-/// The paper's `missing` set with its timers. Each entry has exactly one timer, and the number of entries is limited.
+/// The paper's `missing` set and its timers. The set is bounded, and each entry has exactly one live timer.
 #[derive(Debug)]
 pub(super) struct Missing<I> {
-    /// In ascending order of their ids.
+    /// Sorted by id.
     entries: VecDeque<Entry<I>>,
     entries_max: usize,
-    /// Timers of messages that were not requested yet, in the order of their due times. A timer is void if its entry
-    /// is gone or has another due time.
+    /// Timers for messages that have not been requested yet, in order of expiry. A timer is *stale* if its
+    /// entry has been removed or rescheduled.
     first: VecDeque<(Time, MessageId<I>)>,
-    /// Timers of messages that were requested.
+    /// Timers for messages that have already been requested.
     second: VecDeque<(Time, MessageId<I>)>,
 }
 
@@ -27,11 +27,11 @@ pub(super) struct Missing<I> {
 struct Entry<I> {
     id: MessageId<I>,
     due: Time,
-    /// The neighbours that have the message and were not asked yet, in the order of their announcements.
+    /// The announcers that have not been tried yet, in the order of their announcements.
     announcers: Vec<Announcer<I>>,
 }
 
-/// The table is full, so an announcement was not recorded.
+/// The missing set is full, so the announcement was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Full;
 
@@ -41,23 +41,24 @@ impl<I: Id> Missing<I> {
         Self { entries: VecDeque::new(), entries_max, first, second }
     }
 
-    /// Records that a neighbour has a message. If the message is new, it is expected until `due`.
+    /// Records that a neighbour announced a message. The first announcement starts a timer that expires at
+    /// `due`.
     pub(super) fn announce(
         &mut self,
         id: MessageId<I>,
         announcer: Announcer<I>,
         due: Time,
     ) -> Result<(), Full> {
-        match self.place(&id) {
-            Ok(place) => {
-                let announcers = &mut self.entries[place].announcers;
+        match self.position_of(&id) {
+            Ok(index) => {
+                let announcers = &mut self.entries[index].announcers;
                 if !announcers.iter().any(|known| known.0 == announcer.0) {
                     announcers.push(announcer);
                 }
             }
             Err(_) if self.entries.len() >= self.entries_max => return Err(Full),
-            Err(place) => {
-                self.entries.insert(place, Entry { id, due, announcers: vec![announcer] });
+            Err(index) => {
+                self.entries.insert(index, Entry { id, due, announcers: vec![announcer] });
                 self.first.push_back((due, id));
                 self.sweep();
             }
@@ -65,25 +66,25 @@ impl<I: Id> Missing<I> {
         Ok(())
     }
 
-    /// Removes a message that has come. Returns the neighbours that have it as well and were not asked.
+    /// Removes a message that has arrived. Returns its announcers that were not tried.
     pub(super) fn take(&mut self, id: &MessageId<I>) -> Vec<Announcer<I>> {
         if self.entries.is_empty() {
             return Vec::new();
         }
-        let Ok(place) = self.place(id) else { return Vec::new() };
-        let entry = self.entries.remove(place).expect("a place within");
-        self.drop_void();
+        let Ok(index) = self.position_of(id) else { return Vec::new() };
+        let entry = self.entries.remove(index).expect("the search returned a valid index");
+        self.drop_stale();
         entry.announcers
     }
 
-    /// Removes a lost neighbour, which cannot be asked any more.
+    /// Removes a lost neighbour from all lists of announcers.
     pub(super) fn forget(&mut self, peer: I) {
         for entry in &mut self.entries {
             entry.announcers.retain(|announcer| announcer.0 != peer);
         }
     }
 
-    /// A message whose timer has expired, and whether it was requested before.
+    /// Returns a message whose timer has expired, and whether it has been requested before.
     pub(super) fn expired(&mut self, now: Time) -> Option<(MessageId<I>, bool)> {
         for (again, queue) in [(false, &mut self.first), (true, &mut self.second)] {
             while let Some((due, id)) = queue.front().copied().filter(|(due, _)| *due <= now) {
@@ -91,7 +92,7 @@ impl<I: Id> Missing<I> {
                 if self
                     .entries
                     .binary_search_by(|entry| entry.id.cmp(&id))
-                    .is_ok_and(|place| self.entries[place].due == due)
+                    .is_ok_and(|index| self.entries[index].due == due)
                 {
                     return Some((id, again));
                 }
@@ -100,8 +101,9 @@ impl<I: Id> Missing<I> {
         None
     }
 
-    /// The neighbour to ask for a message whose timer has expired: the first one that is `better`, or else the first
-    /// one. The new time-out is `timeout`. If no neighbour is left, the message is removed.
+    /// Picks the neighbour from which to request an overdue message, and restarts the timer with `timeout`.
+    /// Prefers the first announcer that satisfies `better`, then the first announcer. If no announcer is
+    /// left, removes the message.
     pub(super) fn next_announcer(
         &mut self,
         now: Time,
@@ -109,10 +111,10 @@ impl<I: Id> Missing<I> {
         timeout: Duration,
         better: impl Fn(I) -> bool,
     ) -> Option<Announcer<I>> {
-        let place = self.place(id).ok()?;
-        let entry = &mut self.entries[place];
+        let index = self.position_of(id).ok()?;
+        let entry = &mut self.entries[index];
         if entry.announcers.is_empty() {
-            self.entries.remove(place);
+            self.entries.remove(index);
             return None;
         }
         let chosen = entry.announcers.iter().position(|announcer| better(announcer.0)).unwrap_or(0);
@@ -122,7 +124,7 @@ impl<I: Id> Missing<I> {
         Some(announcer)
     }
 
-    /// The time at which the first timer is due.
+    /// When the next timer expires.
     pub(super) fn deadline(&self) -> Option<Time> {
         match (self.first.front(), self.second.front()) {
             (Some(one), Some(other)) => Some(one.0.min(other.0)),
@@ -130,31 +132,31 @@ impl<I: Id> Missing<I> {
         }
     }
 
-    fn place(&self, id: &MessageId<I>) -> Result<usize, usize> {
+    fn position_of(&self, id: &MessageId<I>) -> Result<usize, usize> {
         self.entries.binary_search_by(|entry| entry.id.cmp(id))
     }
 
-    fn is_void(&self, timer: &(Time, MessageId<I>)) -> bool {
-        !self.place(&timer.1).is_ok_and(|place| self.entries[place].due == timer.0)
+    fn is_stale(&self, timer: &(Time, MessageId<I>)) -> bool {
+        !self.position_of(&timer.1).is_ok_and(|index| self.entries[index].due == timer.0)
     }
 
-    /// Removes void timers at the front, so that they do not wake the host.
-    fn drop_void(&mut self) {
-        while self.first.front().is_some_and(|timer| self.is_void(timer)) {
+    /// Drops stale timers from the front of the queues, so that they do not wake the host.
+    fn drop_stale(&mut self) {
+        while self.first.front().is_some_and(|timer| self.is_stale(timer)) {
             self.first.pop_front();
         }
-        while self.second.front().is_some_and(|timer| self.is_void(timer)) {
+        while self.second.front().is_some_and(|timer| self.is_stale(timer)) {
             self.second.pop_front();
         }
     }
 
-    /// Removes all void timers if there are far more timers than entries.
+    /// Drops all stale timers if timers far outnumber entries.
     fn sweep(&mut self) {
         if self.first.len() + self.second.len() > 2 * self.entries_max + 16 {
             let first = std::mem::take(&mut self.first);
-            self.first = first.into_iter().filter(|timer| !self.is_void(timer)).collect();
+            self.first = first.into_iter().filter(|timer| !self.is_stale(timer)).collect();
             let second = std::mem::take(&mut self.second);
-            self.second = second.into_iter().filter(|timer| !self.is_void(timer)).collect();
+            self.second = second.into_iter().filter(|timer| !self.is_stale(timer)).collect();
         }
     }
 }
@@ -226,7 +228,7 @@ mod tests {
             assert_eq!(missing.announce(id(seq), (Peer(1), 0), at(seq)), Ok(()));
         }
         assert_eq!(missing.announce(id(5), (Peer(1), 0), at(5)), Err(Full));
-        // The first stays missing and keeps the void timers behind it from being dropped one by one.
+        // Message 1 stays missing, so the stale timers queued after its timer never reach the front.
         for seq in 5..1000 {
             missing.take(&id(seq - 1));
             assert_eq!(missing.announce(id(seq), (Peer(1), 0), at(seq)), Ok(()));

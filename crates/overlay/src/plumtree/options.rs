@@ -2,48 +2,50 @@
 
 use std::time::Duration;
 
-/// The parameters of a tree. They should be the same on every node.
+/// The parameters of Plumtree. They should be the same on every node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlumtreeOptions {
-    /// Never prune a link, so that each message travels over every link. This is for comparisons, or for few messages
-    /// on links that often break.
+    /// Never prune, so that every message crosses every link. Useful as a baseline, or for light traffic over
+    /// unreliable links.
     pub flood: bool,
-    /// The time for which announcements are collected. With zero, each is sent at once.
+    /// How long announcements are batched. Zero sends each one immediately.
     pub announce_period: Duration,
-    /// The time to wait for an announced message before it is requested. It has to be longer than the way through the
-    /// tree.
+    /// How long to wait for an announced message before requesting it. Must exceed the delivery latency
+    /// through the tree.
     pub first_timeout: Duration,
-    /// The most additional time that some nodes wait; the fraction depends on the id of the node. If a whole branch
-    /// is lost, one of its nodes then asks before the others, and passes the messages on. Not in the paper.
+    /// The maximum jitter added to `first_timeout`, derived from the node id. When a whole subtree is cut
+    /// off, one of its nodes then grafts first and forwards the messages to the rest. Not in the paper.
     pub first_timeout_spread: Duration,
-    /// The time to wait for the answer before the next neighbour is asked: a little more than a round trip.
+    /// How long to wait for a requested message before trying the next announcer. Should be slightly more
+    /// than a round trip.
     pub second_timeout: Duration,
-    /// The number of hops by which another path has to be shorter to replace the current one. The paper uses 3 with
-    /// one sender and 7 with many. `None` turns the optimisation off.
+    /// How many hops shorter another path must be to replace the current one. The paper uses 3 for a single
+    /// sender and 7 for multiple senders. `None` disables the optimisation.
     pub optimisation_threshold: Option<u16>,
-    /// The number of consecutive messages with too long a path over a link before it is replaced, from 1 to 255. In
-    /// the paper it is 1. With many senders, each of them then optimises the tree for itself, and makes the paths of
-    /// the others longer.
+    /// How many consecutive messages must take too long a path over a link before the link is replaced, from
+    /// 1 to 255. The paper uses 1, which lets each of many senders optimise the tree for itself and lengthen
+    /// the paths of the others.
     pub optimisation_patience: u8,
-    /// If many nodes send at the same time, only the messages of one source prune links and replace them by shorter
-    /// paths. This is the source with the smallest id among those that have sent a message within this time.
-    /// Otherwise two messages that travel around a cycle in opposite directions would each cut it at another place,
-    /// and a branch would be lost. With zero, every source shapes the tree, as in the paper. Not in the paper.
+    /// How long a source remains the *shaper* after its last message. Not in the paper.
+    ///
+    /// The shaper is the source with the smallest id among those that have sent a message within this time.
+    /// Only its messages prune links or trigger the optimisation. Otherwise two messages travelling around a
+    /// cycle in opposite directions would each cut it at a different link and disconnect a subtree. Zero lets
+    /// every source change the tree, as in the paper.
     pub shaper_hold: Duration,
-    /// The time for which a link is not changed again after a `GRAFT` or a `PRUNE`. It has to be longer than a round
-    /// trip.
+    /// How long a link is left unchanged after a `GRAFT` or `PRUNE`. Must exceed a round trip.
     pub backoff: Duration,
-    /// The most messages in the cache.
+    /// The maximum number of cached messages.
     pub cache_count: usize,
-    /// The most bytes of payloads in the cache.
+    /// The maximum total size of cached payloads, in bytes.
     pub cache_bytes: usize,
-    /// The greatest age of a message in the cache.
+    /// The maximum age of a cached message.
     pub cache_age: Duration,
-    /// The most missing messages. Announcements of further ones are ignored.
+    /// The maximum size of the missing set. Further announcements are ignored.
     pub missing_max: usize,
-    /// The most sources whose message ids are remembered.
+    /// The maximum number of sources tracked for duplicate detection.
     pub sources_max: usize,
-    /// The longest payload, in bytes.
+    /// The maximum payload size, in bytes.
     pub payload_bytes_max: usize,
 }
 

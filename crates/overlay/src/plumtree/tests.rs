@@ -1,4 +1,4 @@
-//! One test for each rule of the paper, on a single node, and tests of whole networks.
+//! Single-node tests, one for each rule of the paper. Tests on whole networks are in `networks`.
 
 mod networks;
 
@@ -13,7 +13,7 @@ use super::{Plumtree, PlumtreeMessage, PlumtreeOptions, Run};
 type Tree = Plumtree<Peer, Blob>;
 type Msg = PlumtreeMessage<Peer, Blob>;
 
-/// A node with the neighbours 1, 2, ...
+/// A node with neighbours 1, 2, and so on.
 struct Node {
     tree: Tree,
     now: Time,
@@ -30,7 +30,7 @@ impl Node {
         Self { tree, now: Time::ZERO }
     }
 
-    /// Passes a message from a neighbour to the node. Returns the messages that it sends, with their receivers.
+    /// Delivers a message from a neighbour. Returns the node's outgoing messages with their destinations.
     fn receive(&mut self, from: u32, message: Msg) -> Vec<(u32, Msg)> {
         let mut out = Sends::default();
         self.tree.receive(self.now, Peer(from), message, &mut out);
@@ -53,7 +53,7 @@ impl Node {
     }
 }
 
-/// Announcements are sent at once. The tests depend on these times.
+/// Options with announcement batching disabled. The tests depend on these timeouts.
 fn options() -> PlumtreeOptions {
     PlumtreeOptions {
         announce_period: Duration::ZERO,
@@ -97,7 +97,7 @@ fn a_broadcast_is_pushed_to_eager_neighbours_and_announced_to_lazy_ones() {
 }
 
 #[test]
-fn a_new_message_is_passed_on_with_the_next_round_but_not_back() {
+fn a_new_message_is_forwarded_with_the_next_round_but_not_to_its_sender() {
     let mut node = Node::new(4);
     node.receive(3, Msg::Prune);
     node.receive(4, Msg::Prune);
@@ -227,7 +227,7 @@ fn a_path_that_is_shorter_by_the_threshold_is_used() {
 }
 
 #[test]
-fn a_path_that_is_shorter_by_less_is_not_used() {
+fn a_path_that_is_shorter_by_less_than_the_threshold_is_not_used() {
     let mut node = Node::new(3);
     node.receive(2, i_have(1, 5));
     assert_eq!(node.receive(1, gossip(1, 7)).len(), 2);
@@ -235,7 +235,7 @@ fn a_path_that_is_shorter_by_less_is_not_used() {
 }
 
 #[test]
-fn of_several_paths_the_shortest_is_used() {
+fn the_shortest_of_several_paths_is_used() {
     let mut node = Node::new(4);
     for (peer, round) in [(2, 3), (3, 1), (4, 2)] {
         node.receive(peer, i_have(1, round));
@@ -253,13 +253,13 @@ fn an_announcement_that_comes_after_its_message_can_shorten_the_path_too() {
     node.wait(1000);
     node.receive(1, gossip(1, 7));
     assert_eq!(node.receive(2, i_have(1, 4)), [(2, Msg::Graft(None)), (1, Msg::Prune)]);
-    assert_eq!(node.receive(3, i_have(1, 1)), [], "once for each message: the replaced link is lazy now");
+    assert_eq!(node.receive(3, i_have(1, 1)), [], "the same message does not trigger a second optimisation");
 }
 
 #[test]
 fn a_prune_that_crosses_a_graft_is_ignored_at_both_ends() {
     let (mut one, mut other) = (Node::new(1), Node::new(1));
-    // `one` misses a message that `other` has, and `other` has just sent a prune.
+    // `one` is missing a message that `other` has, and `other` has just sent a `PRUNE`.
     for node in [&mut one, &mut other] {
         node.wait(1000);
     }
@@ -298,7 +298,7 @@ fn a_pruned_link_is_fetched_from_but_not_grafted_within_the_backoff() {
     assert_eq!(other.lazy(), [1]);
 }
 
-/// A node in whose tree only the messages of one source shape the tree.
+/// A node on which only one source's messages may change the tree.
 fn shaped(neighbours: u32) -> Node {
     Node::with(neighbours, PlumtreeOptions { shaper_hold: Duration::from_secs(5), ..options() })
 }
@@ -316,16 +316,16 @@ fn with_many_senders_only_the_smallest_source_shapes_the_tree() {
     assert_eq!(node.receive(2, gossip_of(7, 1)), [(2, Msg::Prune)]);
     node.wait(5000);
     node.receive(1, gossip_of(8, 2));
-    assert_eq!(node.receive(3, gossip_of(8, 2)), [(3, Msg::Prune)], "7 was silent for long");
+    assert_eq!(node.receive(3, gossip_of(8, 2)), [(3, Msg::Prune)], "source 7's role has expired");
 }
 
 #[test]
-fn the_link_for_which_another_was_pruned_is_kept_for_a_while() {
+fn the_link_that_won_a_prune_is_protected_for_a_while() {
     let mut node = Node::new(2);
     node.receive(1, gossip(1, 0));
     node.receive(2, gossip(2, 0));
     assert_eq!(node.receive(2, gossip(1, 0)), [(2, Msg::Prune)]);
-    assert_eq!(node.receive(1, gossip(2, 0)), [], "both would be lost");
+    assert_eq!(node.receive(1, gossip(2, 0)), [], "pruning both links would disconnect the node");
     assert_eq!(node.eager(), [1]);
 }
 
@@ -347,13 +347,13 @@ fn for_many_missing_messages_one_link_is_grafted() {
 }
 
 #[test]
-fn nodes_of_a_lost_branch_do_not_all_ask_at_once() {
+fn nodes_in_a_disconnected_subtree_do_not_all_graft_at_once() {
     let spread = PlumtreeOptions { first_timeout_spread: Duration::from_millis(160), ..options() };
     let due = |me: u32| {
         let mut tree = Tree::new(Peer(me), 1, spread.clone());
         tree.link_up(Peer(99));
         tree.receive(Time::ZERO, Peer(99), i_have(1, 0), &mut Sends::default());
-        tree.next_timeout().expect("it waits").as_nanos() / 1_000_000
+        tree.next_timeout().expect("a timer is set").as_nanos() / 1_000_000
     };
     let times: std::collections::BTreeSet<u64> = (0..64).map(due).collect();
     assert!(times.len() > 8, "{times:?}");
@@ -361,7 +361,7 @@ fn nodes_of_a_lost_branch_do_not_all_ask_at_once() {
 }
 
 #[test]
-fn with_patience_a_link_is_replaced_only_if_its_path_is_long_several_times_in_a_row() {
+fn a_link_is_replaced_only_if_its_path_is_long_several_times_in_a_row() {
     let mut node = Node::with(2, PlumtreeOptions { optimisation_patience: 2, ..options() });
     node.receive(2, Msg::Prune);
     node.wait(1000);
@@ -374,7 +374,7 @@ fn with_patience_a_link_is_replaced_only_if_its_path_is_long_several_times_in_a_
 }
 
 #[test]
-fn announcements_are_collected_and_consecutive_ones_form_a_run() {
+fn announcements_are_batched_and_consecutive_ones_form_a_run() {
     let period = Duration::from_millis(100);
     let mut node = Node::with(3, PlumtreeOptions { announce_period: period, ..options() });
     node.receive(2, Msg::Prune);
@@ -389,7 +389,7 @@ fn announcements_are_collected_and_consecutive_ones_form_a_run() {
 }
 
 #[test]
-fn collected_announcements_are_sent_before_a_neighbour_becomes_eager() {
+fn batched_announcements_are_sent_before_a_neighbour_becomes_eager() {
     let period = Duration::from_millis(100);
     let mut node = Node::with(2, PlumtreeOptions { announce_period: period, ..options() });
     node.receive(2, Msg::Prune);
@@ -424,7 +424,7 @@ fn announcements_beyond_the_limit_are_ignored() {
 }
 
 #[test]
-fn a_message_too_old_to_recognise_goes_to_the_owner_and_is_not_passed_on() {
+fn a_message_outside_the_duplicate_window_is_returned_but_not_forwarded() {
     let mut node = Node::new(2);
     node.receive(1, gossip(200, 0));
     let mut out = Sends::default();
@@ -446,7 +446,7 @@ fn an_adopted_message_can_be_requested_and_is_not_delivered_again() {
 }
 
 #[test]
-fn nodes_that_are_no_neighbours_get_no_answer() {
+fn non_neighbours_get_no_reply() {
     let mut node = Node::new(1);
     for message in [i_have(1, 1), Msg::Prune, graft(1, 1), gossip(1, 0), gossip(1, 0)] {
         let sent = node.receive(8, message);

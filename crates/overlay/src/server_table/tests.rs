@@ -1,4 +1,4 @@
-//! The rules of the table, and networks of services that keep it.
+//! Tests of the table's rules, and of networks of services that maintain it.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,7 @@ fn old(entry: ServerEntry, seconds: u64) -> ServerEntry {
     ServerEntry { age: Duration::from_secs(seconds), ..entry }
 }
 
-/// The table of server 0 in incarnation 1, with the neighbours 1 and 2 in their first incarnations.
+/// The table of server 0 with neighbours 1 and 2. All three are in incarnation 1.
 fn table() -> ServerTable<Peer> {
     let mut table = ServerTable::new(0, 1, REFRESH);
     for number in [1, 2] {
@@ -39,13 +39,13 @@ fn alive(table: &ServerTable<Peer>) -> Vec<u16> {
     table.alive().collect()
 }
 
-/// Passes an entry from neighbour 1 to the table. Returns the entries to pass on.
+/// Delivers an entry from neighbour 1. Returns the entries to forward.
 fn receive(table: &mut ServerTable<Peer>, now: Time, received: ServerEntry) -> Vec<ServerEntry> {
     table.received(now, Peer(1), &[entry(1, 1, ServerState::Alive), received]).0
 }
 
 #[test]
-fn a_new_entry_is_passed_on_once() {
+fn a_new_entry_is_forwarded_once() {
     let mut table = table();
     let third = entry(3, 1, ServerState::Alive);
     assert_eq!(receive(&mut table, at(1), third), [third]);
@@ -98,7 +98,7 @@ fn a_restarted_server_does_not_die_with_its_earlier_incarnation() {
 }
 
 #[test]
-fn a_server_reported_dead_begins_a_later_incarnation() {
+fn a_server_refutes_its_own_death_with_a_later_incarnation() {
     let mut table = table();
     for (received, refuted) in [(1, true), (1, false), (7, true)] {
         let dead = [entry(1, 1, ServerState::Alive), entry(0, received, ServerState::Dead)];
@@ -121,7 +121,7 @@ fn a_server_silent_for_three_refreshes_counts_as_dead() {
     for seconds in 19..60 {
         table.timeout(at(seconds));
     }
-    assert_eq!(table.entry(at(60), 2), None, "it is forgotten in the end");
+    assert_eq!(table.entry(at(60), 2), None, "the entry eventually expires");
     assert_eq!(alive(&table), [0]);
 }
 
@@ -137,10 +137,13 @@ fn the_refresh_interval_grows_with_the_number_of_servers() {
             (1..=700).filter_map(|second| Some((second, table.timeout(at(second))?))).collect();
         let refresh = Duration::from_secs(seconds);
         assert!(sent.iter().all(|sent| sent.1 == ServerEntry { refresh, ..entry(0, 1, ServerState::Alive) }));
-        let pauses: Vec<u64> = sent.windows(2).map(|sent| sent[1].0 - sent[0].0).collect();
-        // After the interval has grown, the first pause is shorter, so that servers do not all wait for the same time.
-        assert!(pauses[0] <= seconds && pauses[1..].iter().all(|pause| *pause == seconds), "{pauses:?}");
-        assert!(pauses.len() >= 4, "{pauses:?}");
+        let intervals: Vec<u64> = sent.windows(2).map(|sent| sent[1].0 - sent[0].0).collect();
+        // The first interval after a jump is shorter, because the refreshes are staggered.
+        assert!(
+            intervals[0] <= seconds && intervals[1..].iter().all(|interval| *interval == seconds),
+            "{intervals:?}"
+        );
+        assert!(intervals.len() >= 4, "{intervals:?}");
     }
 }
 
@@ -158,11 +161,11 @@ fn a_server_with_a_longer_refresh_interval_is_waited_for_longer() {
     assert!(!alive(&table).contains(&3));
     table.refreshed(at(424), 3, 1, Duration::MAX);
     table.timeout(at(5_000));
-    assert!(!alive(&table).contains(&3), "but not for ever");
+    assert!(!alive(&table).contains(&3), "the announced interval is capped");
 }
 
 #[test]
-fn passing_an_entry_on_does_not_make_it_younger() {
+fn forwarding_an_entry_preserves_its_age() {
     let mut table = table();
     assert_eq!(receive(&mut table, at(20), old(entry(3, 1, ServerState::Alive), 14)).len(), 1);
     table.timeout(at(21));
@@ -176,7 +179,7 @@ fn passing_an_entry_on_does_not_make_it_younger() {
 }
 
 #[test]
-fn a_death_is_passed_on_until_it_is_forgotten() {
+fn a_death_is_forwarded_until_it_is_forgotten() {
     let mut table = table();
     receive(&mut table, at(0), entry(3, 1, ServerState::Dead));
     table.timeout(at(20));
@@ -186,7 +189,7 @@ fn a_death_is_passed_on_until_it_is_forgotten() {
 }
 
 #[test]
-fn a_server_marked_dead_that_sends_a_refresh_is_contradicted_at_most_once_an_interval() {
+fn a_server_marked_dead_that_sends_a_refresh_is_told_at_most_once_per_interval() {
     let mut table = table();
     receive(&mut table, at(10), entry(3, 1, ServerState::Dead));
     assert_eq!(table.refreshed(at(11), 3, 1, REFRESH), Some(old(entry(3, 1, ServerState::Dead), 1)));
@@ -262,7 +265,7 @@ proptest! {
     }
 
     #[test]
-    fn messages_survive_encoding(
+    fn messages_round_trip(
         entries in prop::collection::vec((any::<u16>(), any::<u64>(), 0..3_u8, any::<u32>(), any::<u32>()), 0..20)
     ) {
         let state = |state| [ServerState::Alive, ServerState::Dead, ServerState::Left][usize::from(state)];
@@ -280,7 +283,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_decoded_without_a_panic(mut bytes: Vec<u8>, tag in 0..4_u8) {
+    fn decoding_arbitrary_bytes_does_not_panic(mut bytes: Vec<u8>, tag in 0..4_u8) {
         let _ = ServiceMessage::<Peer>::decode(Port(0), &bytes);
         bytes.insert(0, tag);
         let _ = ServiceMessage::<Peer>::decode(Port(0), &bytes);
@@ -306,14 +309,14 @@ proptest! {
     }
 }
 
-// Whole networks.
+// Tests on whole networks.
 
 fn network(count: usize) -> Network<Service<Peer>> {
     let number = |peer: Peer| u16::try_from(peer.0).unwrap();
     Network::new(count, |peer| Service::new(peer, number(peer), 1, ServiceOptions::default()))
 }
 
-fn all_say(network: &Network<Service<Peer>>, among: impl Fn(usize) -> bool, expected: &BTreeSet<u16>) {
+fn assert_alive(network: &Network<Service<Peer>>, among: impl Fn(usize) -> bool, expected: &BTreeSet<u16>) {
     for (number, service) in network.sim.nodes().filter(|(number, _)| among(*number)) {
         let alive: BTreeSet<u16> = service.alive().collect();
         assert_eq!(alive, *expected, "at {number}");
@@ -325,9 +328,9 @@ fn all_servers_know_each_other_soon_after_their_links_are_up_and_while_they_live
     let mut network = network(40);
     network.link_at_random(2, &mut Rng::new(1));
     network.run(Duration::from_millis(50));
-    all_say(&network, |_| true, &(0..40).collect());
+    assert_alive(&network, |_| true, &(0..40).collect());
     network.run(Duration::from_secs(60));
-    all_say(&network, |_| true, &(0..40).collect());
+    assert_alive(&network, |_| true, &(0..40).collect());
 }
 
 #[test]
@@ -338,7 +341,7 @@ fn a_crash_is_known_everywhere_as_soon_as_a_neighbour_has_noticed() {
     (10..20).for_each(|node| network.cut_off(node));
     network.run(Duration::from_millis(50));
     let expected = (0..40).filter(|number| !(10..20).contains(number)).collect();
-    all_say(&network, |number| !(10..20).contains(&number), &expected);
+    assert_alive(&network, |number| !(10..20).contains(&number), &expected);
 }
 
 #[test]
@@ -349,7 +352,7 @@ fn a_server_that_only_lost_a_link_is_alive_again_at_once() {
     let other = network.sim.neighbours(5)[0];
     network.unlink(5, other, Reason::Lost(Why::Broken));
     network.run(Duration::from_millis(50));
-    all_say(&network, |_| true, &(0..20).collect());
+    assert_alive(&network, |_| true, &(0..20).collect());
     assert!(network.sim.node(5).counters().contains(&("own_deaths_refuted", 1)));
 }
 
@@ -367,11 +370,11 @@ fn after_a_partition_all_servers_know_each_other_again() {
         network.unlink(4, 15, Reason::Demoted);
         network.run(Duration::from_secs(seconds));
         if seconds >= 20 {
-            all_say(&network, |number| number < 10, &(0..10).collect());
+            assert_alive(&network, |number| number < 10, &(0..10).collect());
         }
         network.link(7, 18);
         network.run(Duration::from_secs(6));
-        all_say(&network, |_| true, &(0..20).collect());
+        assert_alive(&network, |_| true, &(0..20).collect());
     }
 }
 
@@ -382,7 +385,7 @@ fn a_server_that_leaves_is_removed_at_once() {
     network.run(Duration::from_secs(3));
     network.act(4, Service::leave);
     network.run(Duration::from_millis(50));
-    all_say(&network, |_| true, &(0..10).filter(|number| *number != 4).collect());
+    assert_alive(&network, |_| true, &(0..10).filter(|number| *number != 4).collect());
 }
 
 #[test]
@@ -407,7 +410,7 @@ fn broadcasts_are_delivered_unchanged() {
 }
 
 #[test]
-fn a_payload_of_the_longest_length_gets_through() {
+fn a_payload_of_the_maximum_size_is_delivered() {
     let mut network = network(2);
     network.link(0, 1);
     let (longest, longer) = (vec![7; 1 << 20], vec![7; (1 << 20) + 1]);

@@ -1,4 +1,4 @@
-//! The rules for the overlay.
+//! Safety and liveness checkers for the overlay scenario.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,10 +8,10 @@ use ovid_agent::{Epoch, Peer};
 use ovid_sim::{Checker, LinkState, World};
 
 use super::member::{Member, number, options};
-use super::watched::Delivery;
+use super::monitor::Delivery;
 use crate::MessageId;
 
-/// The live servers that the last event touched.
+/// The live servers affected by the last event.
 fn touched(world: &World<Member>) -> impl Iterator<Item = (Peer, &Member)> {
     world.happened().touched.iter().filter_map(|&peer| Some((peer, world.agent(peer)?)))
 }
@@ -27,7 +27,7 @@ fn are_neighbours(world: &World<Member>, one: Peer, other: Peer) -> bool {
     sees(one, other) && sees(other, one)
 }
 
-/// The views are bounded. No server is in its own views, twice in one view, or in both.
+/// Safety: the views are bounded, disjoint and free of duplicates, and never contain the server itself.
 #[derive(Default)]
 pub(super) struct Views {
     /// Reused to avoid allocations, since this check runs after every event.
@@ -63,8 +63,8 @@ impl Checker<Member> for Views {
     }
 }
 
-/// The layer is notified of every neighbour before it receives messages from it, and receives none after the
-/// neighbour is lost.
+/// Safety: the upper layer is told about every neighbour, and receives messages from a peer only between its
+/// `LinkUp` and its `LinkDown`.
 pub(super) struct LayerContract;
 
 impl Checker<Member> for LayerContract {
@@ -74,8 +74,8 @@ impl Checker<Member> for LayerContract {
 
     fn check(&mut self, world: &World<Member>) -> Result<(), String> {
         for (peer, member) in touched(world) {
-            if let Some(complaint) = member.layer().complaint() {
-                return Err(format!("the layer of {peer}: {complaint}"));
+            if let Some(violation) = member.layer().violation() {
+                return Err(format!("the layer of {peer}: {violation}"));
             }
             if let Some(missing) = member.active().into_iter().find(|other| !member.layer().is_up(*other)) {
                 return Err(format!("the layer of {peer} was not notified of its neighbour {missing}"));
@@ -85,23 +85,23 @@ impl Checker<Member> for LayerContract {
     }
 }
 
-/// A broadcast is delivered at most once, not to its source, and after earlier ones of the same source. No
-/// periodic broadcast is left out.
+/// Safety: each broadcast is delivered at most once, in FIFO order, and never to its source. No periodic
+/// broadcast is skipped.
 #[derive(Default)]
 pub(super) struct Order {
     logs: BTreeMap<Peer, DeliveryLog>,
 }
 
-/// The deliveries of one server.
+/// One server's deliveries since its last restart.
 #[derive(Default)]
 struct DeliveryLog {
-    /// The number of crashes before them.
+    /// The server's crash count when this log was started.
     crashes: u32,
-    /// The number of deliveries that were checked.
+    /// The number of deliveries checked so far.
     seen: usize,
-    /// By source: the incarnation and the number of its last delivered broadcast.
+    /// For each source, the incarnation and sequence number of the last delivered broadcast.
     last: BTreeMap<Peer, (u64, u64)>,
-    /// By source: the number of its last periodic broadcast.
+    /// For each source, the number of the last delivered periodic broadcast.
     spoken: BTreeMap<Peer, u64>,
 }
 
@@ -141,18 +141,22 @@ impl Checker<Member> for Order {
     }
 }
 
-/// Every neighbour has a link that is up. In the end neighbours are mutual, and there are no other links,
-/// except those on which a server is asking for a neighbour. A server with room keeps asking.
+/// Safety: every neighbour has a link that is up.
+///
+/// Liveness: eventually every link connects mutual neighbours, except for short-lived links that carry a
+/// neighbour request. Those never stop, because a server with a free slot keeps retrying.
 #[derive(Default)]
 pub(super) struct Links {
-    /// The time of the first check after all faults have ended.
-    asked_at: Option<Time>,
-    /// Links whose ends are not mutual neighbours, as one end sees them, and since when.
-    odd: BTreeMap<(Peer, Peer, Epoch), Time>,
+    /// The time of the first check after all faults have healed.
+    first_check_at: Option<Time>,
+    /// Links whose ends are not mutual neighbours, as seen from one end, with the time at which each was
+    /// first seen.
+    stray: BTreeMap<(Peer, Peer, Epoch), Time>,
 }
 
-/// How long a link may remain without its ends being neighbours. This is longer than a request takes.
-const ASKING_LIMIT: Duration = Duration::from_secs(3);
+/// How long a link may exist without its ends being neighbours. This exceeds the duration of a neighbour
+/// request.
+const STRAY_LINK_AGE_MAX: Duration = Duration::from_secs(3);
 
 impl Checker<Member> for Links {
     fn name(&self) -> &'static str {
@@ -171,22 +175,22 @@ impl Checker<Member> for Links {
 
     fn settled(&mut self, world: &World<Member>) -> Result<(), String> {
         let now = world.now();
-        let mut odd = BTreeMap::new();
+        let mut stray = BTreeMap::new();
         for peer in world.peers() {
             for LinkState { peer: other, epoch, .. } in world.links_of(peer) {
                 if !are_neighbours(world, peer, other) {
-                    let since = self.odd.get(&(peer, other, epoch)).copied();
-                    odd.insert((peer, other, epoch), since.unwrap_or(now));
+                    let since = self.stray.get(&(peer, other, epoch)).copied();
+                    stray.insert((peer, other, epoch), since.unwrap_or(now));
                 }
             }
         }
-        self.odd = odd;
-        let asked_at = *self.asked_at.get_or_insert(now);
-        if now.since(asked_at) < ASKING_LIMIT {
+        self.stray = stray;
+        let first_check_at = *self.first_check_at.get_or_insert(now);
+        if now.since(first_check_at) < STRAY_LINK_AGE_MAX {
             return Err("it is too early to tell which links remain".to_owned());
         }
-        let stays = |since: &Time| now.since(*since) >= ASKING_LIMIT;
-        match self.odd.iter().find(|(_, since)| stays(since)) {
+        let is_too_old = |since: &Time| now.since(*since) >= STRAY_LINK_AGE_MAX;
+        match self.stray.iter().find(|(_, since)| is_too_old(since)) {
             Some(((peer, other, epoch), since)) => Err(format!(
                 "{peer} and {other} are not neighbours and have had a link, epoch {epoch}, since {since:?}"
             )),
@@ -195,7 +199,7 @@ impl Checker<Member> for Links {
     }
 }
 
-/// In the end the graph of the active views is connected.
+/// Liveness: eventually the graph of the active views is connected.
 pub(super) struct Connected;
 
 impl Checker<Member> for Connected {
@@ -219,8 +223,8 @@ impl Checker<Member> for Connected {
     }
 }
 
-/// In the end every server has a neighbour, and all servers with room for one are mutual neighbours. More
-/// cannot be required: if all other servers are full, a server has to wait.
+/// Liveness: eventually every server has a neighbour, and all servers with a free slot are neighbours of each
+/// other. Full views cannot be required, because a server has to wait if all other servers are full.
 pub(super) struct Degrees;
 
 impl Checker<Member> for Degrees {
@@ -250,7 +254,7 @@ impl Checker<Member> for Degrees {
     }
 }
 
-/// In the end the periodic broadcasts reach all servers.
+/// Liveness: eventually the periodic broadcasts reach all servers.
 pub(super) struct Reach {
     speakers: Vec<Peer>,
 }
@@ -268,7 +272,7 @@ impl Checker<Member> for Reach {
 
     fn settled(&mut self, world: &World<Member>) -> Result<(), String> {
         for &speaker in &self.speakers {
-            // Its last broadcast may still be in flight.
+            // Check the second-to-last broadcast, because the last one may still be in flight.
             let spoke = world.agent(speaker).and_then(Member::previous_broadcast_at);
             let Some(spoke) = spoke else {
                 return Err(format!("{speaker} has not sent two periodic broadcasts"));
@@ -283,7 +287,7 @@ impl Checker<Member> for Reach {
     }
 }
 
-/// In the end all servers consider exactly the live servers alive.
+/// Liveness: eventually every server's list of live servers is exactly right.
 pub(super) struct Alive;
 
 impl Checker<Member> for Alive {

@@ -1,9 +1,9 @@
-//! The experiments of the two papers, repeated with the agents that real servers run. Reports show the figures of
-//! the authors, of others, and ours side by side.
+//! Reproduces the experiments of the `HyParView` and Plumtree papers with the same code that real servers
+//! run. The reports show the published results next to ours.
 //!
-//! An [`Experiment`] consists of independent [`Unit`]s, which can run in any order and in parallel. Each
-//! produces [`Sample`]s, and the samples of all units make one [`Report`]. Nothing here reads a clock or
-//! starts a thread; the command line does that, and also measures the costs.
+//! An [`Experiment`] consists of independent [`Unit`]s, which can run in any order and in parallel. Each unit
+//! produces [`Sample`]s, and the samples of all units are combined into a [`Report`]. This module reads no
+//! clock and starts no threads. The command-line tool does both, and also measures the resource usage.
 
 mod bespoke;
 mod churn;
@@ -43,7 +43,7 @@ pub struct Setup {
     /// The number of seeds.
     #[doc(hidden)]
     pub seeds: u64,
-    /// How the death of a neighbour is detected.
+    /// How a neighbour's failure is detected.
     #[doc(hidden)]
     pub failure_model: FailureModel,
     /// The overlay's options.
@@ -52,36 +52,37 @@ pub struct Setup {
     /// The number of broadcasts after a failure.
     #[doc(hidden)]
     pub broadcasts: u32,
-    /// How long each message and each connection attempt takes: the unit of time in the papers' simulator.
+    /// The latency of every message and connection attempt. It corresponds to one time unit in the papers'
+    /// simulator.
     #[doc(hidden)]
     pub latency: Duration,
 }
 
-/// An independent part of an experiment.
+/// One independent run of an experiment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Unit {
-    /// The seed of all its random choices.
+    /// The seed for all random choices in the run.
     pub seed: u64,
-    /// The setting that is compared: a percentage of failures, or a variant.
+    /// The value of the parameter under study: a failure percentage or the index of a variant.
     pub level: u64,
 }
 
 /// One of the papers' experiments.
 pub trait Experiment: Sync {
-    /// The name by which the command line calls it.
+    /// The experiment's name on the command line.
     fn name(&self) -> &'static str;
 
-    /// Whether it needs keep-alives.
+    /// Whether the experiment needs keep-alives.
     fn needs_keep_alive(&self) -> bool {
         false
     }
 
-    /// The settings that it compares; by default only one.
+    /// The parameter values to compare. By default there is only one.
     fn levels(&self) -> Vec<u64> {
         vec![0]
     }
 
-    /// Its units: one for each level and seed, grouped by level.
+    /// One unit per level and seed, grouped by level.
     fn units(&self, setup: &Setup) -> Vec<Unit> {
         let seeds = |level: u64| {
             (0..setup.seeds).map(move |number| Unit { seed: setup.seed.wrapping_add(number), level })
@@ -109,8 +110,8 @@ pub fn all() -> [&'static dyn Experiment; 7] {
     ]
 }
 
-/// Builds an overlay without broadcasts and lets it shuffle, to measure the costs. Returns the number of
-/// messages for joining, and in total.
+/// Builds an overlay without a broadcast layer and runs `cycles` shuffle cycles, as a benchmark. Returns the
+/// number of messages sent while joining, and the total.
 pub fn built(setup: &Setup, seed: u64, cycles: u32) -> (u64, u64) {
     let mut network = Network::joined(setup, seed, |_, _| NoLayer);
     let joining = network.world.figures().messages;
@@ -143,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn no_two_experiments_have_one_name() {
+    fn experiment_names_are_unique() {
         let mut names: Vec<&str> = all().iter().map(|experiment| experiment.name()).collect();
         names.sort_unstable();
         names.dedup();

@@ -1,38 +1,38 @@
-//! What can be wrong with a server on purpose.
+//! Bugs that can be injected into a server.
 
-/// A deliberate bug in a server, for the tests of the checkers.
+/// An injected bug, used to test the checkers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Flaw {
-    /// Its active view is too large.
+    /// The active view is too large.
     Greedy,
-    /// Its passive view is too large.
+    /// The passive view is too large.
     Boasts,
-    /// Its active view contains itself.
+    /// The active view contains the server itself.
     Vain,
-    /// Its active view contains a neighbour twice.
+    /// The active view contains a neighbour twice.
     SeesDouble,
-    /// Its passive view contains a neighbour.
+    /// The passive view contains a neighbour.
     Muddled,
-    /// Its active view contains a server to which it has no link.
+    /// The active view contains a server to which there is no link.
     Imagines,
-    /// Its layer is not notified of neighbours.
+    /// The upper layer is not notified of new neighbours.
     Deaf,
-    /// Its layer is notified of each neighbour twice.
+    /// The upper layer is notified of each neighbour twice.
     Stutters,
-    /// It neither sends `Disconnect` nor closes links.
+    /// The server neither sends `Disconnect` nor closes links.
     Clings,
-    /// Its active view is too small.
+    /// The active view is too small.
     Modest,
-    /// It links only with servers whose number has the same parity as its own.
+    /// The server links only to servers whose number has the same parity as its own.
     Picky,
-    /// It sends no broadcasts.
+    /// The server sends no broadcasts.
     Mute,
-    /// It skips a broadcast of each repeated series.
+    /// The server skips each source's second periodic broadcast.
     Skips,
-    /// It announces a wrong server number.
+    /// The server announces a wrong server number.
     Pretends,
-    /// It delivers every broadcast twice.
+    /// The server delivers every broadcast twice.
     Repeats,
-    /// It delivers some broadcasts in the wrong order.
+    /// The server delivers some broadcasts out of order.
     Muddles,
 }

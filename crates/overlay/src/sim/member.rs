@@ -1,4 +1,4 @@
-//! The agent: a node of the overlay with a broadcast service, optionally with a deliberate bug.
+//! The scenario's agent: an overlay node with a broadcast service and an optional injected bug.
 
 use std::time::Duration;
 
@@ -6,25 +6,25 @@ use ovid_agent::time::Time;
 use ovid_agent::{Agent, Input, Outbox, Output, Peer};
 
 use super::flaw::Flaw;
-use super::watched::Watched;
+use super::monitor::Monitor;
 use crate::{Control, HyParView, Message, Node, Options, Service, ServiceMessage, ServiceOptions};
 
 type OverlayMessage = Message<Peer, ServiceMessage<Peer>>;
 
 #[derive(Debug)]
 pub(super) struct Member {
-    node: Node<Peer, Watched>,
-    /// The contacts through which it joins when it starts.
+    node: Node<Peer, Monitor>,
+    /// The contacts to join through at startup.
     contacts: Vec<Peer>,
-    /// When it started. Its own clock begins at that time, as for real servers.
+    /// The start time in the world's clock. The node's own clock starts at zero then, as on a real server.
     started_at: Option<Time>,
     flaw: Option<Flaw>,
-    /// The outputs of a broken server before they are filtered.
+    /// Buffers the outputs of a server with an injected bug, so that they can be filtered.
     outbox: Outbox<OverlayMessage>,
 }
 
 impl Member {
-    /// Makes the server `me`. `incarnation` must be larger than those before.
+    /// Creates server `me`. `incarnation` must increase with each restart.
     pub(super) fn new(
         me: Peer,
         incarnation: u64,
@@ -39,7 +39,7 @@ impl Member {
         options.passive_size += usize::from(has(Flaw::Boasts));
         let number = number(me) + u16::from(has(Flaw::Pretends));
         let service_options = ServiceOptions { refresh: REFRESH, ..ServiceOptions::default() };
-        let layer = Watched::new(Service::new(me, number, incarnation, service_options), flaw);
+        let layer = Monitor::new(Service::new(me, number, incarnation, service_options), flaw);
         Self {
             node: Node::new(me, options, seed, layer),
             contacts,
@@ -49,7 +49,7 @@ impl Member {
         }
     }
 
-    /// Its active view.
+    /// The active view, as distorted by any injected bug.
     pub(super) fn active(&self) -> Vec<Peer> {
         let mut active: Vec<Peer> = self.membership().active().collect();
         if self.has(Flaw::Vain) {
@@ -65,7 +65,7 @@ impl Member {
         active
     }
 
-    /// Its passive view.
+    /// The passive view, as distorted by any injected bug.
     pub(super) fn passive(&self) -> Vec<Peer> {
         let mut passive: Vec<Peer> = self.membership().passive().collect();
         if self.has(Flaw::Muddled) {
@@ -77,18 +77,18 @@ impl Member {
         passive
     }
 
-    /// The world's time of the last delivery from `source`.
+    /// When a broadcast from `source` was last delivered, in the world's clock.
     pub(super) fn last_delivery_at(&self, source: Peer) -> Option<Time> {
         self.layer().last_delivery_at(source).map(|at| self.world_time(at))
     }
 
-    /// The world's time of its last but one repeated broadcast.
+    /// When this server sent its second-to-last periodic broadcast, in the world's clock.
     pub(super) fn previous_broadcast_at(&self) -> Option<Time> {
         self.layer().previous_broadcast_at().map(|at| self.world_time(at))
     }
 
-    /// The layer on top of its membership.
-    pub(super) fn layer(&self) -> &Watched {
+    /// The layer on top of the membership protocol.
+    pub(super) fn layer(&self) -> &Monitor {
         self.node.layer()
     }
 
@@ -107,7 +107,7 @@ impl Member {
         if let Input::Commands { commands } = &input
             && commands.peek() == Some(b"leave")
         {
-            self.node.act(now, out, |watched, out| watched.leave(now, out));
+            self.node.act(now, out, |monitor, out| monitor.leave(now, out));
         }
         self.node.handle(now, input, out);
         for contact in self.contacts.iter().filter(|_| starts) {
@@ -123,7 +123,7 @@ impl Member {
         self.flaw == Some(flaw)
     }
 
-    /// Whether a broken server carries out this output.
+    /// Whether the injected bug lets this output through.
     fn carries_out(&self, output: &Output<OverlayMessage>) -> bool {
         match output {
             Output::Unlink { .. } | Output::Send { message: Message::Control(Control::Disconnect), .. } => {
@@ -163,8 +163,8 @@ impl Agent for Member {
     }
 }
 
-/// The common options of all servers. They follow the paper, but with shorter periods to keep runs short. The
-/// passive view is so small that the usual thirty servers do not all know each other.
+/// The options shared by all servers. They follow the paper, but with shorter periods to keep runs short. The
+/// passive view is small enough that the default 30 servers do not all know each other.
 pub(super) fn options() -> Options {
     Options {
         passive_size: 12,
@@ -177,10 +177,10 @@ pub(super) fn options() -> Options {
     }
 }
 
-/// The interval at which a server announces that it is alive.
+/// The refresh (heartbeat) interval for the table of live servers.
 const REFRESH: Duration = Duration::from_secs(2);
 
 /// The number of a server in the table of live servers.
 pub(super) fn number(peer: Peer) -> u16 {
-    u16::try_from(peer.0).expect("there are not so many servers")
+    u16::try_from(peer.0).expect("the scenario has at most u16::MAX servers")
 }

@@ -1,4 +1,4 @@
-//! The service: how servers join, and what their users do.
+//! The scenario's workload: how servers join, leave and broadcast.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,9 +21,9 @@ pub(super) struct Overlay {
     incarnations: BTreeMap<Peer, u64>,
     /// The servers that have left and not joined again.
     left: BTreeSet<Peer>,
-    /// The servers that broadcast repeatedly in the end.
+    /// The servers that send periodic broadcasts during the liveness phase.
     speakers: Vec<Peer>,
-    /// Draws the initial contacts and the speakers.
+    /// Chooses the join pace, the periodic senders and the contacts for the final rejoin.
     rng: Rng,
 }
 
@@ -39,15 +39,15 @@ impl Overlay {
 
     fn make_member(&mut self, me: Peer, seed: u64, contacts: Vec<Peer>) -> Member {
         let incarnation = self.incarnations.entry(me).or_default();
-        // A server that others consider dead also increases its incarnation; these numbers stay below that of
-        // the next restart.
+        // A server also increments its incarnation when it refutes its death. The large step keeps those
+        // values below the incarnation of the next restart.
         *incarnation += 1_000_000;
         let options = Options { optimise_period: self.optimise_period, ..options() };
         Member::new(me, *incarnation, seed, options, contacts, self.flaw)
     }
 
-    /// A random other server, and one that all servers use. Without a common contact, two groups could form
-    /// that do not know each other and could never be joined.
+    /// Returns a random other server, plus one contact that all servers share. Without a shared contact, two
+    /// groups could form that never learn of each other.
     fn contacts(&self, me: Peer, rng: &mut Rng) -> Vec<Peer> {
         let picky = self.flaw == Some(Flaw::Picky);
         let fits = |peer: &Peer| *peer != me && (!picky || peer.0 % 2 == me.0 % 2);
@@ -55,7 +55,7 @@ impl Overlay {
         rng.pick(&others).into_iter().chain(others.first()).copied().collect()
     }
 
-    /// Lets a server that has left join again.
+    /// Makes a server that has left rejoin.
     fn join(&self, world: &mut World<Member>, peer: Peer, rng: &mut Rng) {
         for contact in self.contacts(peer, rng) {
             world.command(peer, USER, &format!("join {contact}"));
@@ -69,12 +69,12 @@ impl Service for Overlay {
     fn make(&mut self, peer: Peer, seed: u64) -> Member {
         self.left.remove(&peer);
         let contacts = self.contacts(peer, &mut Rng::new(seed));
-        // The seed must differ from the one that selected the contact.
+        // Use a different seed from the one that chose the contacts.
         self.make_member(peer, !seed, contacts)
     }
 
-    /// All servers join through the first one. In some runs they join one after the other, in others all at
-    /// once, which leaves islands.
+    /// All servers join through the first. Depending on the seed, they join one at a time or all at once,
+    /// which creates islands.
     fn build(&mut self, world: &mut World<Member>, plan: &Plan) {
         let pause = Duration::from_millis([0, 5, 40][self.rng.index(3)]);
         for peer in (0..plan.servers).map(Peer) {
@@ -115,7 +115,7 @@ impl Service for Overlay {
         ]
     }
 
-    /// The servers that have left join again, and some servers begin to broadcast repeatedly.
+    /// Rejoins the servers that have left, and starts the periodic broadcasts.
     fn last_act(&mut self, world: &mut World<Member>) {
         for peer in std::mem::take(&mut self.left) {
             let mut rng = self.rng.fork();
@@ -130,15 +130,15 @@ impl Service for Overlay {
         Delay::uniform_ms(0, 60)
     }
 
-    /// Some faults last longer than the silence that a neighbour is allowed, and longer than it takes to
-    /// consider a server unreachable.
+    /// Lengthens the faults, so that some outlast the keep-alive timeout and the time that it takes to
+    /// declare a server unreachable.
     fn severity(&self, plan: &Plan) -> Severity {
         let usual = Severity::of(plan);
         Severity { longest: usual.longest * 5, ..usual }
     }
 
-    /// Long tails of delays are cut below the keep-alive interval. A neighbour whose keep-alive takes longer
-    /// is dropped, and with a longer tail that would keep happening after all faults have ended.
+    /// Shortens the delay distribution's tail so that it stays below the keep-alive interval. Otherwise late
+    /// keep-alives would keep dropping neighbours even after all faults have healed.
     fn settings(&self, plan: &Plan) -> Settings {
         let mut settings = Settings::of(plan);
         if let Delay::LongTailed { usual_excess, .. } = &mut settings.delay {
@@ -149,17 +149,17 @@ impl Service for Overlay {
     }
 
     fn patience(&self) -> Duration {
-        // Deliberately broken servers are not expected to succeed, so the run ends earlier.
+        // A run with an injected bug is not expected to converge, so give up sooner.
         Duration::from_secs(if self.flaw.is_none() { 60 } else { 12 })
     }
 }
 
 /// The probability that a server leaves instead of broadcasting.
 const LEAVES: Probability = Probability::percent(3);
-/// The additional travel time between servers if links are optimised.
+/// The extra latency between servers when link optimisation is enabled.
 pub(super) const DISTANCE: Delay = Delay::uniform_ms(0, 40);
-/// The number of servers that broadcast repeatedly in the end.
+/// The number of servers that send periodic broadcasts.
 const SPEAKERS: usize = 5;
 const USER: Session = Session(0);
-/// An arbitrary number that seeds are unlikely to be close to.
+/// An arbitrary constant that separates this generator's seed from the world's.
 const OVERLAY: u64 = 0x6F76_6572_6C61_7973;

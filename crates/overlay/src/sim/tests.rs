@@ -43,7 +43,7 @@ fn each_checker_finds_a_server_that_breaks_its_rule() {
     assert_eq!(wrong.collect::<Vec<_>>(), []);
 }
 
-/// The mean additional travel time over the links of the active views after a minute, in microseconds.
+/// The mean extra latency of the links in the active views after one minute, in microseconds.
 fn link_cost_us(optimise_period: Duration) -> u128 {
     let plan = Plan { servers: 40, faults: [].into(), ..OverlayScenario::default().default_plan() };
     let mut overlay = Overlay::new(&plan, optimise_period, None);
@@ -54,15 +54,18 @@ fn link_cost_us(optimise_period: Duration) -> u128 {
     let links = world.peers().flat_map(|peer| active(peer).into_iter().map(move |other| (peer, other)));
     let costs: Vec<u128> =
         links.map(|(one, other)| world.settings().distance(one, other).as_micros()).collect();
-    assert!(costs.len() >= 195, "{} of 200 places in active views are taken", costs.len());
+    assert!(costs.len() >= 195, "{} of 200 active view slots are filled", costs.len());
     costs.iter().sum::<u128>() / costs.len() as u128
 }
 
 // X-BOT, Section 5: the effect of optimisation.
 #[test]
-fn links_that_are_optimised_become_faster_and_no_fewer() {
+fn optimisation_lowers_latency_without_losing_links() {
     let (left_alone, optimised) = (link_cost_us(Duration::ZERO), link_cost_us(Duration::from_secs(1)));
-    assert!((17_000..23_000).contains(&left_alone), "{left_alone}: that of any two servers is 20 ms");
+    assert!(
+        (17_000..23_000).contains(&left_alone),
+        "{left_alone}: the mean for a random pair of servers is 20 ms"
+    );
     assert!(optimised * 2 < left_alone, "{optimised} instead of {left_alone}");
 }
 

@@ -1,11 +1,13 @@
-//! The wire format of `gen_hypar`, so that its nodes and ours form one overlay.
+//! The wire format of `gen_hypar`, an Erlang implementation of `HyParView`, so that its nodes and ours can
+//! form one overlay.
 //!
-//! Both follow the rules of the papers. The following have no field in those frames and are left out: answers to
-//! `JOIN` and `JOINREPLY`, numbers of shuffles, names of islands, and probes. The id of a node is an IPv4 address. A
-//! shuffle there lists its origin as the first id as well; here the origin has a field of its own.
+//! Both implementations follow the paper. The frames cannot express replies to `JOIN` and `JOINREPLY`,
+//! shuffle numbers, island names or probes, so those are omitted. Node ids are IPv4 addresses. A `gen_hypar`
+//! shuffle also lists its origin as the first id, whereas our `Shuffle` has the origin only in a separate
+//! field.
 //!
-//! The side that dials sends all that is needed for the link, and the other side does not introduce itself. So a dialled
-//! link is up as soon as it is connected. A link that came in is up with its first frame, which names the peer.
+//! Only the dialling side introduces itself. An outgoing link is therefore up as soon as it is connected, and
+//! an incoming link is up with its first frame, which identifies the peer.
 
 use std::net::{IpAddr, SocketAddr, SocketAddrV4};
 use std::time::Duration;
@@ -18,42 +20,43 @@ use ovid_agent::wire::{HYPAR_OPENER, HyparCutter, HyparFrame};
 use super::{Arrival, Channel, Greeting, Identity, OneShot, WireFormat};
 use crate::{BroadcastMessage, Control, Message, ServiceMessage};
 
-/// The format of one node.
+/// The `gen_hypar` wire format for one node.
 #[derive(Debug)]
 pub(super) struct GenHypar {
     me: BoxAddress,
     frame_bytes_max: usize,
 }
 
-/// One connection.
+/// The codec state of one connection.
 #[derive(Debug)]
 struct Connection {
     me: BoxAddress,
     cutter: HyparCutter,
     turn: Turn,
-    /// Whether the frame that gives the purpose of the connection is still to come.
+    /// Whether the first frame, which states the connection's purpose, has yet to arrive.
     is_new: bool,
-    /// What is to be reported next.
+    /// Decoded items that `read` has yet to return: the greeting, then the first message.
     greeting: Option<Greeting>,
     first: Option<Control<BoxAddress>>,
 }
 
-/// Which side may send what next. The first frame says what the connection is for. If it is a request, the next frame of
-/// the other side is the answer.
+/// Whose turn it is to send. The first frame states the connection's purpose. If that frame is a request, the
+/// other side's next frame must be the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Turn {
-    /// Both sides may send any message that belongs on a link.
+    /// Either side may send any regular link message.
     Free,
-    /// This node has dialled, and has not sent its first frame.
+    /// This node has dialled but has not sent its first frame.
     Open,
-    /// This node waits for the answer to its request.
+    /// This node is waiting for the reply to its request.
     Asked,
-    /// The peer waits for an answer.
+    /// The peer is waiting for this node's reply.
     Answer,
 }
 
-/// Some nodes send no keep-alives. So a frozen one can only be detected by what it does not read.
-const STUCK_AFTER: Duration = Duration::from_secs(10);
+/// The stall timeout. Some nodes send no keep-alives, so a frozen node can be detected only by its failure to
+/// read.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl GenHypar {
     pub(super) fn new(identity: &Identity) -> Self {
@@ -80,8 +83,8 @@ impl<M: Plain> WireFormat<M> for GenHypar {
         None
     }
 
-    /// Only answers to shuffles are sent in this way.
-    fn alone(&self, message: &OneShot<'_>) -> Option<Bytes> {
+    /// Only shuffle replies are sent as one-shot messages.
+    fn one_shot_connection(&self, message: &OneShot<'_>) -> Option<Bytes> {
         let OneShot::Control(control) = message else { return None };
         let mut bytes = HYPAR_OPENER.to_vec();
         frame_of(self.me, control)?.encode(&mut bytes);
@@ -97,7 +100,7 @@ impl<M: Plain> WireFormat<M> for GenHypar {
     }
 
     fn stuck_after(&self) -> Option<Duration> {
-        Some(STUCK_AFTER)
+        Some(STALL_TIMEOUT)
     }
 }
 
@@ -120,7 +123,7 @@ impl<M: Plain> Channel<M> for Connection {
             _ => {}
         }
         if !std::mem::take(&mut self.is_new) {
-            return Ok(Some(decode::<M>(frame).map_or_else(Arrival::Garbled, Arrival::Message)));
+            return Ok(Some(decode::<M>(frame).map_or_else(Arrival::Malformed, Arrival::Message)));
         }
         let greeting = match sender_of(&frame)? {
             Some(from) => Greeting::Link { from, life: NO_LIFE },
@@ -140,14 +143,14 @@ impl<M: Plain> Channel<M> for Connection {
         None
     }
 
-    /// The node in Erlang would read this node's own request after the answer. If the answer were yes, it would have this node
-    /// as a neighbour twice, and crash when it loses one of them.
+    /// Explicitly declines a pending request. Otherwise the Erlang node could end up with this node as its
+    /// neighbour twice, once for each side's request, and would crash when it lost one of the two.
     fn refusal(&mut self) -> Option<Bytes> {
         (self.turn == Turn::Answer).then(|| bytes_of(&HyparFrame::Answer { accept: false }))
     }
 
-    /// A request may have no place on the link: when two nodes send each other a request at the same time, one link
-    /// remains, and the request on it settles both.
+    /// A request may be dropped here. When two nodes send each other requests simultaneously, only one link
+    /// survives, and the request on that link settles both.
     fn message(&mut self, message: &Message<BoxAddress, M>) -> Option<Bytes> {
         let frame = match message {
             Message::Payload(message) => message.plain().map(HyparFrame::Message),
@@ -179,7 +182,7 @@ impl<M: Plain> Channel<M> for Connection {
     }
 }
 
-/// Whether a frame can be sent at any time, rather than to open a connection or to answer.
+/// Whether a frame may be sent at any time on a link, as opposed to opening a connection or replying.
 fn belongs_on_a_link(frame: &HyparFrame<'_>) -> bool {
     match frame {
         HyparFrame::Message(_)
@@ -201,16 +204,17 @@ fn bytes_of(frame: &HyparFrame<'_>) -> Bytes {
     bytes.into()
 }
 
-/// A message of a layer that can be reduced to bytes for one neighbour. Nodes of `gen_hypar` exchange nothing else.
+/// A layer message that may be representable as raw bytes for one neighbour, which is the only kind of
+/// payload that `gen_hypar` supports.
 pub trait Plain: Sized {
-    /// The bytes, if the message consists of nothing else.
+    /// The raw bytes, or `None` if the message is not a plain payload.
     fn plain(&self) -> Option<&[u8]>;
 
-    /// The message for bytes that a neighbour has sent.
+    /// Wraps raw bytes received from a neighbour.
     fn from_plain(bytes: &[u8]) -> Self;
 }
 
-/// Nodes of `gen_hypar` understand messages to one neighbour, and no other message of a broadcast.
+/// Of the broadcast protocol's messages, `gen_hypar` nodes understand only `Direct`.
 impl<I> Plain for BroadcastMessage<I> {
     fn plain(&self) -> Option<&[u8]> {
         if let Self::Direct(bytes) = self { Some(bytes) } else { None }
@@ -231,7 +235,7 @@ impl<I> Plain for ServiceMessage<I> {
     }
 }
 
-/// Decodes a frame. After an error, the peer is at fault.
+/// Decodes a frame. An error means that the peer sent invalid data.
 pub(crate) fn decode<M: Plain>(frame: HyparFrame<'_>) -> Result<Message<BoxAddress, M>, WireError> {
     Ok(Message::Control(match frame {
         HyparFrame::Message(payload) => return Ok(Message::Payload(M::from_plain(payload))),
@@ -253,8 +257,8 @@ pub(crate) fn decode<M: Plain>(frame: HyparFrame<'_>) -> Result<Message<BoxAddre
     }))
 }
 
-/// The sender of a frame, if the frame names it. It does so in the first frame on a connection that becomes a link.
-/// After an error, the peer is at fault.
+/// The sender of a frame, if the frame names one, as the first frame of a link does. An error means that the
+/// peer sent invalid data.
 pub(crate) fn sender_of(frame: &HyparFrame<'_>) -> Result<Option<BoxAddress>, WireError> {
     match frame {
         HyparFrame::Join(sender)
@@ -264,9 +268,9 @@ pub(crate) fn sender_of(frame: &HyparFrame<'_>) -> Result<Option<BoxAddress>, Wi
     }
 }
 
-/// The number of every shuffle, since the frames have no field for it.
+/// The placeholder shuffle number, because the frames have no field for it.
 const NO_NUMBER: u32 = 0;
-/// The life of every node: the frames have no field for it.
+/// The placeholder for `life`, because the frames have no field for it.
 const NO_LIFE: u64 = 0;
 
 pub(crate) fn frame_of(me: BoxAddress, control: &Control<BoxAddress>) -> Option<HyparFrame<'static>> {
@@ -278,8 +282,8 @@ pub(crate) fn frame_of(me: BoxAddress, control: &Control<BoxAddress>) -> Option<
         Control::NeighbourReply { accept } => HyparFrame::Answer { accept: *accept },
         Control::Shuffle { origin, number: _, ttl, ids } => {
             let origin = v4(*origin)?;
-            // The Erlang node treats its origin like any other id in the list, and answers with the same number of
-            // ids.
+            // The Erlang node treats the origin like any other id in the list, and replies with the same
+            // number of ids.
             let ids = std::iter::once(origin).chain(ids.iter().copied().filter_map(v4)).collect();
             HyparFrame::Shuffle { origin, ttl: *ttl, ids }
         }
@@ -306,13 +310,13 @@ fn v4(id: BoxAddress) -> Option<SocketAddrV4> {
 }
 
 fn reachable(id: SocketAddrV4) -> Result<BoxAddress, WireError> {
-    let names_somebody = id.port() != 0 && !id.ip().is_unspecified();
-    names_somebody
+    let is_valid = id.port() != 0 && !id.ip().is_unspecified();
+    is_valid
         .then(|| BoxAddress::new(id.into()))
         .ok_or_else(|| WireError::new(format!("{id} is not the address of a node")))
 }
 
-/// The ids that can be addresses of nodes.
+/// The ids that are valid node addresses.
 fn all_reachable(ids: &[SocketAddrV4]) -> impl Iterator<Item = BoxAddress> {
     ids.iter().filter_map(|id| reachable(*id).ok())
 }
@@ -324,7 +328,7 @@ mod tests {
 
     type Msg = Message<BoxAddress, Letters>;
 
-    /// A message that can be reduced to bytes if it consists of letters.
+    /// A test message that is plain only if it consists of letters.
     #[derive(Debug, PartialEq, Eq)]
     struct Letters(Vec<u8>);
 
@@ -342,9 +346,9 @@ mod tests {
         BoxAddress::new(SocketAddr::from(([10, 0, 0, 1], port)))
     }
 
-    /// Encodes and decodes `message` as node 7 would send it. Returns the sender, if the frame names it, and the
-    /// received message.
-    fn travel(message: &Msg) -> Option<(Option<BoxAddress>, Msg)> {
+    /// Round-trips `message` as sent by node 7. Returns the sender, if the frame names one, and the decoded
+    /// message.
+    fn round_trip(message: &Msg) -> Option<(Option<BoxAddress>, Msg)> {
         let frame = match message {
             Message::Payload(letters) => letters.plain().map(HyparFrame::Message),
             Message::Control(control) => frame_of(address(7), control),
@@ -361,7 +365,7 @@ mod tests {
             Message::Control(Control::NeighbourReply { .. }) => cutter.expect_answer(),
             _ => {}
         }
-        let frame = cutter.cut(&mut &bytes[..]).expect("a frame").expect("a whole one");
+        let frame = cutter.cut(&mut &bytes[..]).expect("a frame").expect("the frame is complete");
         let sender = sender_of(&frame).expect("reachable");
         Some((sender, decode(frame).expect("understood")))
     }
@@ -371,7 +375,7 @@ mod tests {
         let opens = [Control::Join, Control::JoinReply, Control::Neighbour { high: true }];
         for control in opens.into_iter().chain([Control::Neighbour { high: false }]) {
             let message = Msg::Control(control);
-            assert_eq!(travel(&message), Some((Some(address(7)), message)));
+            assert_eq!(round_trip(&message), Some((Some(address(7)), message)));
         }
         let ids: Box<[BoxAddress]> = [address(1), address(2)].into();
         for control in [
@@ -384,23 +388,23 @@ mod tests {
             Control::KeepAlive(None),
         ] {
             let message = Msg::Control(control);
-            assert_eq!(travel(&message), Some((None, message)));
+            assert_eq!(round_trip(&message), Some((None, message)));
         }
         let message = Msg::Payload(Letters(b"hello".to_vec()));
-        assert_eq!(travel(&message), Some((None, message)));
+        assert_eq!(round_trip(&message), Some((None, message)));
     }
 
     #[test]
     fn data_without_a_field_in_gen_hypar_is_left_out() {
-        assert_eq!(travel(&Msg::Payload(Letters(b"1".to_vec()))), None);
+        assert_eq!(round_trip(&Msg::Payload(Letters(b"1".to_vec()))), None);
         let island = Island { root: address(1), beat: 2 };
-        assert_eq!(travel(&Msg::Control(Control::Probe { origin: address(1), island })), None);
-        let alive = travel(&Msg::Control(Control::KeepAlive(Some(island))));
+        assert_eq!(round_trip(&Msg::Control(Control::Probe { origin: address(1), island })), None);
+        let alive = round_trip(&Msg::Control(Control::KeepAlive(Some(island))));
         assert_eq!(alive, Some((None, Msg::Control(Control::KeepAlive(None)))));
         let v6: BoxAddress = "[2001:db8::1]:1".parse().expect("valid");
-        assert_eq!(travel(&Msg::Control(Control::ForwardJoin { joiner: v6, ttl: 1 })), None);
+        assert_eq!(round_trip(&Msg::Control(Control::ForwardJoin { joiner: v6, ttl: 1 })), None);
         let ids = [v6, address(1)].into();
-        let reply = travel(&Msg::Control(Control::ShuffleReply { number: 9, ids }));
+        let reply = round_trip(&Msg::Control(Control::ShuffleReply { number: 9, ids }));
         let ids = [address(1)].into();
         assert_eq!(reply, Some((None, Msg::Control(Control::ShuffleReply { number: 0, ids }))));
     }
@@ -411,7 +415,7 @@ mod tests {
         let other = SocketAddrV4::new([10, 0, 0, 1].into(), 8);
         let nobody = SocketAddrV4::new([10, 0, 0, 1].into(), 0);
         let shuffle = Control::Shuffle { origin: address(7), number: 4, ttl: 5, ids: [address(8)].into() };
-        let frame = frame_of(address(7), &shuffle).expect("there is one");
+        let frame = frame_of(address(7), &shuffle).expect("gen_hypar has a frame for shuffles");
         assert_eq!(frame, HyparFrame::Shuffle { origin: me, ttl: 5, ids: vec![me, other] });
         let frame = HyparFrame::Shuffle { origin: me, ttl: 5, ids: vec![me, nobody, other] };
         let received: Msg = decode(frame).expect("understood");

@@ -1,4 +1,4 @@
-//! The first frame on each connection between two members.
+//! The handshake frame that starts every connection in our own wire format.
 
 use ovid_agent::WireError;
 use ovid_agent::grid::BoxAddress;
@@ -6,15 +6,16 @@ use ovid_agent::grid::BoxAddress;
 use crate::Id;
 use crate::id::take;
 
-/// Who has opened a connection, and what for. For a link, the other side answers with its own.
+/// Identifies the sender and the purpose of the connection. For a link, the other side replies with its own
+/// `Hello`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Hello {
     pub(super) purpose: Purpose,
     /// The address at which the sender accepts connections.
     pub(super) from: BoxAddress,
-    /// Differs between the starts of one member.
+    /// A random id that changes when the sender restarts.
     pub(super) life: u64,
-    /// The name of the overlay. Members of other overlays are refused.
+    /// The name of the overlay. Connections from other overlays are rejected.
     pub(super) overlay: String,
 }
 
@@ -22,15 +23,15 @@ pub(super) struct Hello {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
     Link,
-    /// One message follows, then the connection ends.
+    /// One message follows, and then the connection closes.
     OneShot,
-    /// The sender wants to know the address of the member behind a host name.
+    /// The sender dialled a host name and wants to learn the receiver's advertised address.
     Find,
 }
 
-/// The version of this protocol, which is the first byte.
+/// The protocol version, sent as the first byte.
 const VERSION: u8 = 1;
-/// The longest name of an overlay, in bytes.
+/// The maximum length of an overlay's name, in bytes.
 pub(crate) const NAME_BYTES_MAX: usize = 255;
 
 impl Hello {
@@ -44,11 +45,11 @@ impl Hello {
     pub(super) fn decode(mut bytes: &[u8]) -> Result<Self, WireError> {
         let [version, purpose] = take(&mut bytes)?;
         if version != VERSION {
-            return Err(WireError::new(format!("version {version} of the overlay's protocol is unknown")));
+            return Err(WireError::new(format!("unknown overlay protocol version {version}")));
         }
         let purposes = [Purpose::Link, Purpose::OneShot, Purpose::Find];
         let purpose = purposes.into_iter().find(|known| *known as u8 == purpose);
-        let purpose = purpose.ok_or_else(|| WireError::new("the connection has no known purpose"))?;
+        let purpose = purpose.ok_or_else(|| WireError::new("unknown connection purpose in the handshake"))?;
         let from = BoxAddress::decode(&mut bytes)?;
         let life = u64::from_be_bytes(take(&mut bytes)?);
         if bytes.len() > NAME_BYTES_MAX {
@@ -67,7 +68,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_hello_survives_encoding(port in 1u16.., life: u64, overlay in "[a-zé]{0,20}") {
+        fn a_hello_round_trips(port in 1u16.., life: u64, overlay in "[a-zé]{0,20}") {
             let from = BoxAddress::new(([10, 0, 0, 1], port).into());
             for purpose in [Purpose::Link, Purpose::OneShot, Purpose::Find] {
                 let hello = Hello { purpose, from, life, overlay: overlay.clone() };
@@ -79,7 +80,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_decoded_without_a_panic(bytes: Vec<u8>) {
+        fn decoding_arbitrary_bytes_does_not_panic(bytes: Vec<u8>) {
             let _ = Hello::decode(&bytes);
         }
     }

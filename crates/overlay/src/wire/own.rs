@@ -1,8 +1,8 @@
-//! The wire format of this program: frames with a length field.
+//! Ovid's own wire format: length-prefixed frames.
 //!
-//! A connection begins with the number of the overlay, by which overlays share a port
-//! ([`Carries::Shared`](ovid_agent::Carries::Shared)). The first
-//! frame of each side is a [`Hello`]. In the others the first byte says what they are.
+//! A connection starts with a hash of the overlay's name, which lets several overlays share a port
+//! ([`Carries::Shared`](ovid_agent::Carries::Shared)). Each side's first frame is a [`Hello`]. Every later
+//! frame starts with a byte that gives its kind.
 
 use bytes::Bytes;
 use ovid_agent::grid::BoxAddress;
@@ -14,15 +14,15 @@ use super::hello::{Hello, Purpose};
 use super::{Arrival, Channel, Greeting, Identity, OneShot, WireFormat};
 use crate::Message;
 
-/// The format of one node.
+/// Ovid's own wire format for one node.
 #[derive(Debug)]
 pub(super) struct Own {
     identity: Identity,
-    /// The number of the overlay.
+    /// The hash of the overlay's name.
     number: u64,
 }
 
-/// One connection.
+/// The codec state of one connection.
 #[derive(Debug)]
 struct Frames {
     cutter: LengthCutter,
@@ -35,13 +35,13 @@ struct Frames {
 enum Kind {
     /// A message between neighbours.
     Node = 1,
-    /// A one-shot message of the membership.
+    /// A one-shot membership message.
     Control = 2,
-    /// A one-shot message of the program on the overlay.
+    /// A one-shot application message.
     Application = 3,
 }
 
-/// The longest first frame. A connection gets little memory before the other side is known.
+/// The maximum size of the first frame. It limits the memory that an unidentified peer can use.
 const HELLO_BYTES_MAX: usize = 512;
 
 impl Own {
@@ -60,14 +60,14 @@ impl Own {
     }
 }
 
-/// The number by which the overlay of this name shares a port with others.
+/// Hashes an overlay's name to the number that identifies it on a shared port.
 pub(super) fn number_of(overlay: &str) -> u64 {
     let digest = Sha256::digest(overlay.as_bytes());
     u64::from_be_bytes(*digest.first_chunk().expect("32 bytes"))
 }
 
 impl Identity {
-    /// The first frame of this node on a connection.
+    /// This node's handshake frame.
     fn hello(&self, purpose: Purpose) -> Bytes {
         let Self { me, life, overlay, .. } = self;
         length_frame(|bytes| {
@@ -89,7 +89,7 @@ impl<M: Wire> WireFormat<M> for Own {
         Some((Box::new(self.channel()), self.opening(Purpose::Find).into()))
     }
 
-    fn alone(&self, message: &OneShot<'_>) -> Option<Bytes> {
+    fn one_shot_connection(&self, message: &OneShot<'_>) -> Option<Bytes> {
         let mut bytes = self.opening(Purpose::OneShot);
         bytes.extend_from_slice(&one_shot_frame(message));
         Some(bytes.into())
@@ -134,21 +134,21 @@ impl<M: Wire> Channel<M> for Frames {
     }
 }
 
-/// What a frame says, once the other side is known.
+/// Decodes a frame that follows the handshake.
 fn arrival_of<M: Wire>(frame: &[u8]) -> Arrival<M> {
     let kinds = [Kind::Node, Kind::Control, Kind::Application];
     let kind = frame.first().and_then(|first| kinds.into_iter().find(|kind| *kind as u8 == *first));
     let decoded = |body| Message::<BoxAddress, M>::decode(Port::ANSWERS, body);
     match (kind, frame.get(KIND_BYTES..).unwrap_or_default()) {
-        (None, _) => Arrival::Garbled(WireError::new("a frame of no known kind")),
+        (None, _) => Arrival::Malformed(WireError::new("unknown frame kind")),
         (Some(Kind::Application), body) => Arrival::Application(Bytes::copy_from_slice(body)),
-        (Some(Kind::Node), body) => decoded(body).map_or_else(Arrival::Garbled, Arrival::Message),
+        (Some(Kind::Node), body) => decoded(body).map_or_else(Arrival::Malformed, Arrival::Message),
         (Some(Kind::Control), body) => match decoded(body) {
             Ok(Message::Control(control)) => Arrival::Control(control),
             Ok(Message::Payload(_)) => {
-                Arrival::Garbled(WireError::new("only neighbours send messages of the layer"))
+                Arrival::Malformed(WireError::new("a one-shot message cannot carry a layer payload"))
             }
-            Err(error) => Arrival::Garbled(error),
+            Err(error) => Arrival::Malformed(error),
         },
     }
 }
@@ -162,7 +162,7 @@ fn one_shot_frame(message: &OneShot<'_>) -> Bytes {
     }
 }
 
-/// One-shot messages have no payload of a layer.
+/// One-shot membership messages never carry a layer payload.
 type NoPayload = ovid_agent::NoMessage;
 
 fn frame(kind: Kind, write: impl FnOnce(&mut Vec<u8>)) -> Bytes {

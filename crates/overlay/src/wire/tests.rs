@@ -1,4 +1,4 @@
-//! What both wire formats have in common.
+//! Tests that apply to both wire formats.
 
 use proptest::prelude::*;
 
@@ -18,18 +18,18 @@ fn format(dialect: Dialect, port: u16, overlay: &str) -> Box<dyn WireFormat<Msg>
     dialect.format(Identity { me, life: 7, overlay, message_bytes_max: 1000, one_shot_bytes_max: 100 })
 }
 
-/// The bytes of a connection that arrive at a node, without the name of its port.
+/// Strips the overlay hash that the host consumes before the node sees a connection.
 fn after_name(dialect: Dialect, opening: &Bytes) -> Bytes {
     opening.slice(if dialect == Dialect::Own { 8 } else { 0 }..)
 }
 
-/// All that has arrived on a connection whose bytes come in pieces of these lengths.
+/// Feeds `stream` to the channel in chunks of the given lengths, and returns the decoded items.
 fn read(channel: &mut dyn Channel<Msg>, mut stream: &[u8], pieces: &[usize]) -> Vec<Arrival<Msg>> {
     let mut arrivals = Vec::new();
     for length in pieces.iter().cycle() {
         let (mut piece, rest) = stream.split_at((*length).min(stream.len()));
         stream = rest;
-        while let Some(arrival) = channel.read(&mut piece).expect("a sound stream") {
+        while let Some(arrival) = channel.read(&mut piece).expect("the stream is valid") {
             arrivals.push(arrival);
         }
         if stream.is_empty() {
@@ -41,7 +41,7 @@ fn read(channel: &mut dyn Channel<Msg>, mut stream: &[u8], pieces: &[usize]) -> 
 
 proptest! {
     #[test]
-    fn a_link_brings_the_greeting_and_all_messages_however_it_is_split(
+    fn a_link_delivers_the_greeting_and_all_messages_however_it_is_split(
         texts in proptest::collection::vec("[a-z]{0,30}", 0..10),
         pieces in proptest::collection::vec(1..40_usize, 1..20),
     ) {
@@ -50,7 +50,7 @@ proptest! {
             let mut sent = vec![Message::Control(Control::Join)];
             let direct = |text: String| Message::Payload(BroadcastMessage::Direct(text.into()));
             sent.extend(texts.iter().cloned().map(direct));
-            let messages = sent.iter().map(|message| dialler.message(message).expect("it has its place"));
+            let messages = sent.iter().map(|message| dialler.message(message).expect("the message is allowed on the link"));
             let stream = std::iter::once(after_name(dialect, &opening)).chain(messages).collect::<Vec<_>>();
             let arrivals = read(&mut *format(dialect, 2, "test").accept(), &stream.concat(), &pieces);
             let Some(Arrival::Greeting(Greeting::Link { from, .. })) = arrivals.first() else {
@@ -77,10 +77,12 @@ proptest! {
 }
 
 #[test]
-fn a_one_shot_message_says_so_first() {
+fn a_one_shot_connection_starts_with_its_greeting() {
     let control = Control::ShuffleReply { number: 0, ids: [address(3)].into() };
     for dialect in DIALECTS {
-        let bytes = format(dialect, 1, "test").alone(&OneShot::Control(&control)).expect("there is one");
+        let bytes = format(dialect, 1, "test")
+            .one_shot_connection(&OneShot::Control(&control))
+            .expect("the format can encode a shuffle reply");
         let arrivals = read(&mut *format(dialect, 2, "test").accept(), &after_name(dialect, &bytes), &[5]);
         assert!(matches!(arrivals[0], Arrival::Greeting(Greeting::OneShot { .. })), "{arrivals:?}");
         assert_eq!(arrivals[1..], [Arrival::Control(control.clone())]);
@@ -96,7 +98,7 @@ fn a_node_of_another_overlay_is_refused() {
 }
 
 #[test]
-fn a_stranger_cannot_begin_a_long_message() {
+fn oversized_frames_are_rejected_before_and_after_the_handshake() {
     let (_, opening) = format(Dialect::Own, 1, "test").dial(address(2));
     for (first, length) in [(Bytes::new(), 600_u32), (after_name(Dialect::Own, &opening), 2000)] {
         let mut channel = format(Dialect::Own, 2, "test").accept();

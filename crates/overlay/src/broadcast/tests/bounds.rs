@@ -1,4 +1,4 @@
-//! Messages from neighbours never exceed the limits on memory, and never break the order of a stream.
+//! No input from neighbours can exceed the memory limits or break FIFO order.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use ovid_agent::Peer;
 use proptest::prelude::*;
 
 use super::super::EVENTS_MAX;
-use super::lone::{Msg, Node, answer, ask, ask_all, contents, gossip, gossip_of, id, watermark};
+use super::harness::{Msg, Node, answer, ask, ask_all, contents, gossip, gossip_of, id, watermark};
 use crate::payload::SEQ_MAX;
 use crate::{
     Blob, BroadcastOptions, CachedMessage, Delivered, LayerInput, MessageId, OverlayEvent, PlumtreeMessage,
@@ -28,7 +28,7 @@ fn an_answer_is_bounded_and_has_at_least_one_message() {
 }
 
 #[test]
-fn the_greatest_numbers_are_handled() {
+fn the_maximum_sequence_number_does_not_overflow() {
     let mut node = Node::new(1);
     for incarnation in 1..5 {
         node.receive(1, gossip_of(MessageId { source: Peer(9), incarnation, seq: SEQ_MAX }));
@@ -38,7 +38,7 @@ fn the_greatest_numbers_are_handled() {
 }
 
 #[test]
-fn short_messages_that_wait_are_bounded_too() {
+fn empty_messages_count_towards_the_buffer_limit() {
     let options = BroadcastOptions { early_bytes_max: 1000, ..BroadcastOptions::default() };
     let mut node = Node::newcomer(1, options);
     for seq in 2..100 {
@@ -49,7 +49,7 @@ fn short_messages_that_wait_are_bounded_too() {
 }
 
 #[test]
-fn what_is_too_long_is_refused() {
+fn oversized_payloads_are_rejected() {
     let mut node = Node::new(1);
     let mut out = Sends::default();
     let long = Bytes::from(vec![0; (1 << 20) + 1]);
@@ -60,7 +60,7 @@ fn what_is_too_long_is_refused() {
 }
 
 #[test]
-fn waiting_messages_are_bounded_and_can_be_requested_later() {
+fn buffered_messages_are_bounded_and_can_be_requested_later() {
     let options =
         BroadcastOptions { early_count_max: 2, early_bytes_max: 300, ..BroadcastOptions::default() };
     let mut node = Node::newcomer(1, options);
@@ -74,7 +74,7 @@ fn waiting_messages_are_bounded_and_can_be_requested_later() {
 }
 
 #[test]
-fn sources_are_bounded_and_those_that_were_silent_for_long_make_room() {
+fn sources_are_bounded_and_idle_ones_are_evicted() {
     let options = BroadcastOptions { sources_max: 2, ..BroadcastOptions::default() };
     let mut node = Node::newcomer(1, options);
     for source in 7..=9 {
@@ -83,11 +83,11 @@ fn sources_are_bounded_and_those_that_were_silent_for_long_make_room() {
     assert_eq!(node.delivered().len(), 2);
     node.wait(121_000);
     node.receive(1, gossip(2));
-    assert_eq!(node.wait(210), [(1, ask(1, 1))], "there is room for it now");
+    assert_eq!(node.wait(210), [(1, ask(1, 1))], "an idle source was evicted");
 }
 
 #[test]
-fn an_owner_that_takes_no_events_loses_the_oldest() {
+fn a_full_event_queue_drops_the_oldest_event() {
     let mut node = Node::new(1);
     for _ in 0..EVENTS_MAX + 3 {
         node.receive(1, Msg::Direct(Bytes::new()));
@@ -97,7 +97,7 @@ fn an_owner_that_takes_no_events_loses_the_oldest() {
 }
 
 #[test]
-fn announcements_for_which_there_is_no_room_show_a_gap() {
+fn announcements_that_overflow_the_missing_set_trigger_repair() {
     let tree = PlumtreeOptions { missing_max: 0, ..PlumtreeOptions::default() };
     let mut node = Node::newcomer(1, BroadcastOptions { tree, ..BroadcastOptions::default() });
     let run = Run { first: id(1), count: 3, round: 0 };
@@ -108,9 +108,10 @@ fn announcements_for_which_there_is_no_room_show_a_gap() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// After any messages, the delivered numbers of each incarnation ascend, and nothing panics.
+    /// For any sequence of inputs, each incarnation's messages are delivered in ascending order and nothing
+    /// panics.
     #[test]
-    fn no_message_from_a_neighbour_brings_a_stream_out_of_order(
+    fn no_message_from_a_neighbour_breaks_fifo_order(
         steps in prop::collection::vec((0..7_u8, 1..4_u32, 1..3_u32, 0..3_u64, 1..40_u64, 0..40_u64), 1..200)
     ) {
         let mut node = Node::newcomer(3, BroadcastOptions::default());

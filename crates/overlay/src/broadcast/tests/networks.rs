@@ -1,4 +1,4 @@
-//! Whole networks that lose links.
+//! Tests on whole networks with link failures.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,7 +21,8 @@ fn broadcast(network: &mut Network<Broadcast<Peer>>, node: usize) {
     network.act(node, |layer, now, out| layer.broadcast(now, text, out)).expect("short");
 }
 
-/// The number of messages that each node has delivered, by source. Checks that they came in order, without gaps and once.
+/// Counts the messages that each node has delivered, by source. Asserts that they were delivered in order,
+/// with no gaps or duplicates.
 fn all_delivered(network: &mut Network<Broadcast<Peer>>) -> Vec<BTreeMap<usize, u64>> {
     let mut all = Vec::new();
     for node in 0..network.sim.nodes().count() {

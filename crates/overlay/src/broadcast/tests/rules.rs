@@ -1,10 +1,10 @@
-//! The rules on order, repair, new nodes and incarnations, one by one, on a single node.
+//! Single-node tests of the rules for ordering, repair, new nodes and incarnations.
 
 use std::time::Duration;
 
 use ovid_agent::Peer;
 
-use super::lone::{
+use super::harness::{
     Msg, Node, answer, ask, ask_all, ask_of, contents, gossip, gossip_of, highest, id, watermark,
     whole_answer,
 };
@@ -15,7 +15,7 @@ use crate::{
 };
 
 #[test]
-fn messages_are_delivered_in_order_each_once() {
+fn messages_are_delivered_in_order_and_only_once() {
     let mut node = Node::new(2);
     for seq in [1, 3, 4, 2, 3, 5, 1] {
         node.receive(1, gossip(seq));
@@ -34,10 +34,10 @@ fn missing_messages_are_requested_first_from_the_neighbour_that_revealed_the_gap
     assert_eq!(
         node.receive(2, answer(2, [])),
         [(1, ask(2, 3))],
-        "the next one is asked as soon as a neighbour has nothing"
+        "an empty reply moves on to the next neighbour immediately"
     );
     assert_eq!(node.wait(990), []);
-    assert_eq!(node.wait(10), [(3, ask(2, 3))], "or does not answer in time");
+    assert_eq!(node.wait(10), [(3, ask(2, 3))], "a timeout moves on to the next neighbour");
     node.receive(3, answer(2, [2, 3]));
     assert_eq!(node.delivered(), [1, 2, 3, 4]);
     assert_eq!((node.counter("gaps_repaired"), node.counter("gaps_skipped")), (2, 0));
@@ -56,7 +56,7 @@ fn messages_that_no_neighbour_has_are_skipped_after_the_timeout_and_counted() {
     assert_eq!(node.delivered(), [3, 4]);
     assert_eq!(node.counter("gaps_skipped"), 1);
     node.receive(1, gossip(2));
-    assert_eq!(node.delivered(), [] as [u64; 0], "never backwards");
+    assert_eq!(node.delivered(), [] as [u64; 0], "a skipped message is not delivered later");
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn repaired_messages_can_be_requested_and_are_announced_to_neighbours() {
 }
 
 #[test]
-fn a_long_history_is_fetched_piece_by_piece() {
+fn a_long_history_is_fetched_in_batches() {
     let mut node = Node::new(1);
     node.receive(1, gossip(1));
     node.receive(1, highest(1000));
@@ -112,9 +112,9 @@ fn a_new_link_begins_with_watermarks() {
 }
 
 #[test]
-fn a_node_gets_the_messages_from_the_time_when_it_was_cut_off() {
+fn a_node_fetches_the_messages_that_it_missed_while_partitioned() {
     let mut node = Node::new(1);
-    // The node knows one of the sources, and the other is new to it.
+    // The node already knows source 9, but not source 8.
     node.receive(1, gossip(1));
     let other = |seq| MessageId { source: Peer(8), incarnation: 1, seq };
     node.receive(1, Msg::Highest([watermark(id(2), 0), watermark(other(1), 0)].into()));
@@ -134,7 +134,7 @@ fn all_cached_messages_of_an_unknown_source_are_fetched_if_this_node_is_older() 
 }
 
 #[test]
-fn a_new_node_begins_after_the_messages_that_are_older_than_itself() {
+fn a_new_node_skips_messages_that_predate_it() {
     let mut node = Node::newcomer(2, BroadcastOptions::default());
     node.now = node.now + Duration::from_millis(100);
     node.receive(1, Msg::Highest([watermark(id(7), 101)].into()));
@@ -146,7 +146,7 @@ fn a_new_node_begins_after_the_messages_that_are_older_than_itself() {
 }
 
 #[test]
-fn a_new_node_gets_all_messages_that_are_younger_than_itself() {
+fn a_new_node_gets_all_messages_sent_after_it_joined() {
     let mut node = Node::newcomer(2, BroadcastOptions::default());
     node.now = node.now + Duration::from_millis(100);
     node.receive(1, Msg::Highest([watermark(id(7), 99)].into()));
@@ -157,17 +157,21 @@ fn a_new_node_gets_all_messages_that_are_younger_than_itself() {
     assert_eq!(
         node.receive(1, answer(1, [7])),
         [(2, ask(1, 6))],
-        "the neighbour is too young to have all messages"
+        "the neighbour joined too recently to have every message"
     );
     node.receive(2, whole_answer(1, [6]));
     assert_eq!(node.delivered(), [6, 7], "earlier messages are older than this node");
     assert_eq!(node.wait(200), [(1, highest(9)), (2, highest(9)), (2, ask(8, 8))]);
     assert_eq!(node.receive(2, whole_answer(8, [])), [(1, ask(8, 8))]);
-    assert_eq!(node.delivered(), [] as [u64; 0], "the missing message in between is not older");
+    assert_eq!(
+        node.delivered(),
+        [] as [u64; 0],
+        "message 8 does not predate this node, so it is not skipped"
+    );
 }
 
 #[test]
-fn an_answer_has_only_messages_up_to_the_greatest_age_and_tells_if_they_are_all() {
+fn an_answer_respects_the_maximum_age_and_reports_whether_it_is_complete() {
     let mut node = Node::newcomer(2, BroadcastOptions::default());
     node.receive(1, gossip(1));
     node.wait(1000);
@@ -179,7 +183,7 @@ fn an_answer_has_only_messages_up_to_the_greatest_age_and_tells_if_they_are_all(
     };
     assert_eq!(answer_to(1500, 2), [(2, whole_answer(1, [2]))]);
     assert_eq!(answer_to(2000, 2), [(2, whole_answer(1, [1, 2]))]);
-    assert_eq!(answer_to(2001, 2), [(2, answer(1, [1, 2]))], "the node is younger");
+    assert_eq!(answer_to(2001, 2), [(2, answer(1, [1, 2]))], "the responder joined after the requester");
     assert_eq!(answer_to(1500, 3), [(2, answer(1, [2]))], "it does not have message 3");
     let mut out = Sends::default();
     node.broadcast.broadcast(node.now, "mine".into(), &mut out).expect("short");

@@ -1,4 +1,5 @@
-//! A few dozen nodes with links of constant latency, to test the rules without the simulator.
+//! A network of a few dozen nodes with constant link latency, for testing the protocol without the full
+//! simulator.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -14,13 +15,13 @@ use crate::{Control, Options};
 
 pub(super) type Overlay = HyParView<Peer>;
 
-/// The latency between two towns, as a multiple of that within a town.
-pub(super) const TOWNS_APART: u32 = 20;
+/// The latency between two regions, as a multiple of the latency within a region.
+pub(super) const CROSS_REGION_FACTOR: u32 = 20;
 
-/// The time until a link is up or a message arrives.
+/// The time to open a link or deliver a message.
 pub(super) const LATENCY: Duration = Duration::from_millis(1);
 
-/// `Connect` and `Down` are events of a node's own host. The node sends them to itself, so no partition drops them.
+/// `Connect` and `Down` are local events. A node sends them to itself, so that partitions do not drop them.
 pub(super) enum Packet {
     Connect(usize),
     Down(usize, Epoch, Why),
@@ -30,15 +31,15 @@ pub(super) enum Packet {
 
 pub(super) struct Net {
     pub(super) sim: Network<Overlay, Packet>,
-    /// The town of each node. The latency between towns is [`TOWNS_APART`] times longer.
-    pub(super) town: Vec<u8>,
-    /// The neighbours of which the layer on each node was notified.
+    /// The region of each node. Latency between regions is [`CROSS_REGION_FACTOR`] times higher.
+    pub(super) region: Vec<u8>,
+    /// For each node, the neighbours that its upper layer has been told about.
     pub(super) notified: Vec<BTreeSet<Peer>>,
     pub(super) sent: u64,
     options: Options,
-    /// The ends that have closed a link and are not notified yet, each with the other end.
+    /// Pending close confirmations, as (closing node, peer, epoch).
     closing: VecDeque<(usize, usize, Epoch)>,
-    /// The closed links, with the node that has closed each.
+    /// Closed links, each with the node that closed it.
     closed: BTreeSet<(Epoch, usize)>,
 }
 
@@ -48,14 +49,14 @@ impl Net {
         for id in 0..count {
             sim.start(id, HyParView::new(peer(id), options.clone(), seed * 1_000_003 + id as u64));
         }
-        let (town, notified) = (vec![0; count], vec![BTreeSet::new(); count]);
+        let (region, notified) = (vec![0; count], vec![BTreeSet::new(); count]);
         let (closing, closed) = Default::default();
-        let mut net = Self { sim, town, notified, sent: 0, options, closing, closed };
+        let mut net = Self { sim, region, notified, sent: 0, options, closing, closed };
         (0..count).for_each(|id| net.act(id, Overlay::start));
         net
     }
 
-    /// An overlay that all nodes have joined through node 0, one after the other, after some more time.
+    /// Builds an overlay in which all nodes join through node 0 in sequence, then runs it for `run`.
     pub(super) fn joined(count: usize, options: Options, seed: u64, run: Duration) -> Self {
         let mut net = Self::new(count, options, seed);
         for id in 1..count {
@@ -66,7 +67,7 @@ impl Net {
         net
     }
 
-    /// Calls `act` with a node, checks its views and carries out its effects.
+    /// Calls `act` on a node, checks the node's views and applies its effects.
     pub(super) fn act(&mut self, id: usize, act: impl FnOnce(&mut Overlay, Time)) {
         let Some(now) = self.sim.get(id).map(|_| self.sim.now) else { return };
         let node = self.sim.node_mut(id);
@@ -79,7 +80,7 @@ impl Net {
     }
 
     fn latency(&self, one: usize, other: usize) -> Duration {
-        if self.town[one] == self.town[other] { LATENCY } else { LATENCY * TOWNS_APART }
+        if self.region[one] == self.region[other] { LATENCY } else { LATENCY * CROSS_REGION_FACTOR }
     }
 
     fn send(&mut self, from: usize, to: usize, packet: Packet) {
@@ -87,7 +88,7 @@ impl Net {
         self.sim.send_after(self.latency(from, to), from, to, packet);
     }
 
-    /// Removes a link. The other end notices after the latency.
+    /// Removes a link. The peer notices one link latency later.
     fn unlink(&mut self, id: usize, other: usize, why: Why) -> Option<Epoch> {
         let epoch = self.sim.unlink(id, other)?;
         self.sim.send_after(self.latency(id, other), other, other, Packet::Down(id, epoch, why));
@@ -130,14 +131,14 @@ impl Net {
             Packet::Down(other, epoch, why) => {
                 self.act(id, |node, now| node.link_down(now, peer(other), epoch, why));
             }
-            // Messages to the end that closes the link are lost. Those to the other end arrive.
+            // Messages to the end that closed the link are lost. Messages to the other end still arrive.
             Packet::Message(epoch, _) if self.closed.contains(&(epoch, id)) => {}
             Packet::Message(_, control) => self.act(id, |node, now| node.received(now, peer(from), control)),
             Packet::Post(control) => self.act(id, |node, now| node.received_one_shot(now, control)),
         }
     }
 
-    /// Advances the time and handles all events.
+    /// Advances the clock and handles all events.
     pub(super) fn run(&mut self, time: Duration) {
         let end = self.sim.now + time;
         loop {
@@ -148,14 +149,14 @@ impl Net {
                 Some(Event::Packet { from, to, packet }) => self.deliver(from, to, packet),
                 Some(Event::Timeout(id)) => self.act(id, |node, now| {
                     node.timeout(now);
-                    assert!(node.deadline() > Some(now), "node {id} is due again at once");
+                    assert!(node.deadline() > Some(now), "node {id} did not advance its deadline");
                 }),
                 None => return,
             }
         }
     }
 
-    /// Stops a node. The others learn of it from their links.
+    /// Crashes a node. Its neighbours see their links break.
     pub(super) fn kill(&mut self, id: usize) {
         self.sim.kill(id);
         self.notified[id].clear();
@@ -164,8 +165,8 @@ impl Net {
         }
     }
 
-    /// Restarts a node that was stopped. It has no state from before.
-    pub(super) fn revive(&mut self, id: usize, contact: Peer) {
+    /// Restarts a crashed node with empty state.
+    pub(super) fn restart(&mut self, id: usize, contact: Peer) {
         if self.sim.get(id).is_none() {
             let node = HyParView::new(peer(id), self.options.clone(), self.sim.rng.number());
             self.sim.start(id, node);
@@ -173,7 +174,7 @@ impl Net {
         }
     }
 
-    /// Stops `count` random nodes.
+    /// Crashes `count` random nodes.
     pub(super) fn kill_some(&mut self, count: usize) {
         let mut ids = self.alive();
         self.sim.rng.shuffle(&mut ids);
@@ -184,31 +185,34 @@ impl Net {
         self.sim.nodes().map(|(id, _)| id).collect()
     }
 
-    /// The sizes of the connected components, the largest first. A link counts if it is in the active views of both ends.
-    pub(super) fn parts(&self) -> Vec<usize> {
+    /// The sizes of the connected components, largest first. Only symmetric links count.
+    pub(super) fn components(&self) -> Vec<usize> {
         let mutual =
             |id| self.sim.node(id).active().map(Peer::index).filter(move |other| self.has(*other, id));
-        let (mut left, mut parts) = (self.alive(), Vec::new());
+        let (mut left, mut components) = (self.alive(), Vec::new());
         while let Some(&first) = left.first() {
             let part = component(first, mutual);
             left.retain(|id| !part.contains(id));
-            parts.push(part.len());
+            components.push(part.len());
         }
-        parts.sort_unstable_by_key(|part| std::cmp::Reverse(*part));
-        parts
+        components.sort_unstable_by_key(|part| std::cmp::Reverse(*part));
+        components
     }
 
-    /// The number of links between towns and the number of all links, both counted at each end.
+    /// The number of cross-region links and the total number of links. Each link is counted at both ends.
     pub(super) fn measure(&self) -> (usize, usize) {
-        (self.edges().filter(|&(id, other)| self.town[id] != self.town[other]).count(), self.edges().count())
+        (
+            self.edges().filter(|&(id, other)| self.region[id] != self.region[other]).count(),
+            self.edges().count(),
+        )
     }
 
-    /// The number of neighbours that do not have the node in their active view.
-    pub(super) fn one_sided(&self) -> usize {
+    /// The number of asymmetric links: entries in an active view whose peer does not list the node in return.
+    pub(super) fn asymmetric_links(&self) -> usize {
         self.edges().filter(|&(id, other)| !self.has(other, id)).count()
     }
 
-    /// Each node with each entry of its active view.
+    /// Every (node, neighbour) pair in the active views.
     fn edges(&self) -> impl Iterator<Item = (usize, usize)> {
         self.sim.nodes().flat_map(|(id, node)| node.active().map(move |other| (id, other.index())))
     }
@@ -228,5 +232,5 @@ pub(super) fn check_views(node: &Overlay, options: &Options) {
     all.sort_unstable();
     all.dedup();
     assert_eq!(all.len(), count, "active {active:?}, passive {passive:?}");
-    assert!(!all.contains(&node.me()), "itself");
+    assert!(!all.contains(&node.me()), "the node is in its own view");
 }

@@ -1,4 +1,4 @@
-//! All rules together, on hundreds of nodes.
+//! Tests of the whole protocol on networks of hundreds of nodes.
 
 use std::time::Duration;
 
@@ -17,7 +17,8 @@ fn network(count: usize, seed: u64, options: &PlumtreeOptions) -> Network<Plumtr
     network
 }
 
-/// Sends one broadcast and waits. Returns how many nodes have it, the most hops, and the number of payloads sent.
+/// Sends one broadcast and waits for it to spread. Returns the number of nodes reached, the last delivery
+/// hop, and the number of payloads sent.
 fn broadcast(network: &mut Network<Plumtree<Peer, Nothing>>, node: usize) -> (usize, u16, u64) {
     let sent = |network: &Network<Plumtree<Peer, Nothing>>| network.sent.get("gossip").copied().unwrap_or(0);
     let before = sent(network);
@@ -28,7 +29,7 @@ fn broadcast(network: &mut Network<Plumtree<Peer, Nothing>>, node: usize) -> (us
     (hops.len() + 1, hops.iter().copied().max().unwrap_or(0), sent(network) - before)
 }
 
-fn ends_agree(network: &Network<Plumtree<Peer, Nothing>>) {
+fn assert_eager_links_are_symmetric(network: &Network<Plumtree<Peer, Nothing>>) {
     for (number, tree) in network.sim.nodes() {
         for other in tree.eager() {
             assert!(
@@ -50,7 +51,7 @@ fn with_one_sender_every_node_gets_one_payload_about_as_early_as_by_a_flood() {
     let (reached, hops, payloads) = broadcast(&mut tree, 7);
     assert_eq!((reached, payloads), (300, 299));
     assert!(hops <= flood_hops + 1, "{hops} instead of {flood_hops}");
-    ends_agree(&tree);
+    assert_eager_links_are_symmetric(&tree);
 }
 
 #[test]
@@ -65,7 +66,7 @@ fn with_many_senders_every_node_gets_one_payload() {
         payloads += if number < 30 { 0 } else { sent };
     }
     assert!(payloads * 100 <= 30 * 299 * 101, "{payloads} payloads instead of {}", 30 * 299);
-    ends_agree(&tree);
+    assert_eager_links_are_symmetric(&tree);
 }
 
 #[test]
@@ -82,11 +83,11 @@ fn announcements_repair_a_tree_that_has_lost_nodes() {
     broadcast(&mut tree, 0);
     let (reached, _, payloads) = broadcast(&mut tree, 0);
     assert_eq!(payloads, reached as u64 - 1);
-    ends_agree(&tree);
+    assert_eager_links_are_symmetric(&tree);
 }
 
 #[test]
-fn when_all_send_at_once_the_tree_settles_and_stays() {
+fn the_tree_stabilises_with_concurrent_senders() {
     let shaped = PlumtreeOptions { shaper_hold: Duration::from_secs(5), ..PlumtreeOptions::default() };
     let mut tree = network(64, 7, &shaped);
     let mut rng = Rng::new(8);
@@ -110,7 +111,7 @@ fn when_all_send_at_once_the_tree_settles_and_stays() {
 }
 
 #[test]
-fn a_burst_on_unstable_links_reaches_all_nodes_in_the_end() {
+fn a_burst_on_unstable_links_does_not_prevent_later_broadcasts() {
     let gathered = PlumtreeOptions { announce_period: Duration::from_millis(50), ..options() };
     let mut tree = network(60, 4, &gathered);
     let mut rng = Rng::new(6);
@@ -126,12 +127,12 @@ fn a_burst_on_unstable_links_reaches_all_nodes_in_the_end() {
         tree.link(node, rng.index(60));
         tree.run(Duration::from_millis(20));
     }
-    // Messages that were lost with a link may be missing for good. Later ones reach all nodes.
+    // Messages lost with a link may never arrive, but later messages reach all nodes.
     tree.run(Duration::from_secs(5));
     for node in 0..60 {
         let (reached, _, _) = broadcast(&mut tree, node);
         assert_eq!(reached, 60);
     }
     assert!(tree.sim.nodes().all(|(_, layer)| layer.deadline().is_none()), "no timer is left over");
-    ends_agree(&tree);
+    assert_eager_links_are_symmetric(&tree);
 }

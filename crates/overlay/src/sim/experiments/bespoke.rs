@@ -1,10 +1,9 @@
-//! The same rules without a simulated world: arrays of nodes and one queue of messages. It is the baseline
-//! for the cost of a run in the simulated world, and its figures show what the paper's rules produce by
-//! themselves.
+//! A minimal reference model of `HyParView` that bypasses the simulator: an array of nodes and one message
+//! queue. It is the baseline for the simulator's overhead, and shows what the paper's rules alone produce.
 //!
-//! There are no links, times or lost messages. Messages are handled in order, and a node detects immediately
-//! that the receiver of its message is dead. Rules: `HyParView` (DSN 2007), Algorithm 1 and Sections 4.3 to
-//! 4.5.
+//! The model has no links, time or message loss. Messages are handled in order, and a node detects
+//! immediately that the receiver of a message is dead. Source: `HyParView` (DSN 2007), Algorithm 1 and
+//! Sections 4.3 to 4.5.
 
 use std::collections::VecDeque;
 
@@ -13,7 +12,7 @@ use ovid_agent::rng::Rng;
 use super::graph::Graph;
 use crate::Options;
 
-/// An overlay of such nodes.
+/// An overlay in the reference model.
 #[derive(Debug)]
 pub struct Bespoke {
     options: Options,
@@ -29,11 +28,11 @@ struct Member {
     alive: bool,
     active: Vec<u32>,
     passive: Vec<u32>,
-    /// The ids in its latest shuffle. They are replaced first when the reply arrives.
+    /// The ids sent in the node's latest shuffle. They are evicted first when the reply arrives.
     sent: Box<[u32]>,
-    /// The nodes that it has asked to be neighbours in this cycle.
+    /// The nodes that were sent a neighbour request in this cycle.
     requested: Vec<u32>,
-    /// The number of those that have not answered.
+    /// How many of those requests are unanswered.
     waiting: usize,
 }
 
@@ -57,7 +56,7 @@ enum Message {
 }
 
 impl Bespoke {
-    /// Makes `nodes` nodes that join one after the other through the first.
+    /// Creates `nodes` nodes, which join one at a time through the first.
     pub fn build(nodes: u32, options: &Options, seed: u64) -> Self {
         let rng = Rng::new(seed);
         let mut overlay =
@@ -79,7 +78,7 @@ impl Bespoke {
         overlay
     }
 
-    /// Lets every live node shuffle once, and request neighbours if it lacks some.
+    /// Runs one cycle: every live node tries to fill its active view and shuffles once.
     pub fn cycle(&mut self) {
         for node in self.live() {
             self.at(node).requested.clear();
@@ -89,8 +88,8 @@ impl Bespoke {
         }
     }
 
-    /// Crashes a part of the nodes at once. The others detect which of their neighbours are dead, and repair
-    /// their views.
+    /// Crashes a percentage of the nodes simultaneously. The survivors detect their dead neighbours and
+    /// repair their views.
     pub(crate) fn crash(&mut self, percent: u32) {
         let mut victims: Vec<u32> = self.live();
         self.rng.shuffle(&mut victims);
@@ -107,7 +106,7 @@ impl Bespoke {
         self.settle();
     }
 
-    /// The graph of the active views of the live nodes, which are renumbered.
+    /// The graph of the live nodes' active views. The nodes are renumbered.
     pub(crate) fn graph(&self) -> Graph {
         let live = self.live();
         let mut numbers = vec![u32::MAX; self.nodes.len()];
@@ -229,7 +228,7 @@ impl Bespoke {
         self.send(me, peer, Message::Reply { accept: true });
     }
 
-    /// Adds a node to the active view. If that is full, a random other one is removed.
+    /// Adds a node to the active view, evicting a random neighbour if the view is full.
     fn activate(&mut self, me: u32, peer: u32) {
         if peer == me || self.at(me).active.contains(&peer) {
             return;
@@ -244,7 +243,8 @@ impl Bespoke {
         self.at(me).active.push(peer);
     }
 
-    /// Adds ids to the passive view. If that is full, one of `first` is removed, or a random one.
+    /// Adds ids to the passive view. If the view is full, evicts an id listed in `first`, or else a random
+    /// id.
     fn learn(&mut self, me: u32, ids: &[u32], first: &[u32]) {
         let Member { active, passive, .. } = &mut self.nodes[me as usize];
         for &id in ids {
@@ -259,7 +259,7 @@ impl Bespoke {
         }
     }
 
-    /// Requests a neighbour for each free place. Dead nodes are removed from the view.
+    /// Sends a neighbour request for each free slot. Dead candidates are removed from the passive view.
     fn refill(&mut self, me: u32) {
         loop {
             let Member { active, passive, requested, waiting, .. } = &mut self.nodes[me as usize];
@@ -279,7 +279,7 @@ impl Bespoke {
         }
     }
 
-    /// A random neighbour except those in `but`.
+    /// A random neighbour that is not in `but`.
     fn other_neighbour(&mut self, me: u32, but: &[u32]) -> Option<u32> {
         let active = &self.nodes[me as usize].active;
         let fitting = active.iter().filter(|&other| !but.contains(other)).count();
@@ -288,7 +288,7 @@ impl Bespoke {
     }
 }
 
-/// Draws some of `ids`, which are reordered.
+/// Draws up to `count` random ids. Reorders `ids`.
 fn sample(rng: &mut Rng, ids: &mut [u32], count: usize) -> Vec<u32> {
     let count = count.min(ids.len());
     for place in 0..count {
@@ -313,7 +313,7 @@ mod tests {
         let overlay = shuffled(500, 20, 1);
         let graph = overlay.graph();
         assert_eq!(graph.component_sizes(), [500]);
-        assert_eq!(graph.one_way(), 0, "views are symmetric once nothing is on its way");
+        assert_eq!(graph.one_way(), 0, "views are symmetric once no message is in flight");
         let full = graph.in_degrees().into_iter().filter(|&degree| degree == 5).count();
         assert!(full >= 490, "{full}");
         for (me, member) in (0u32..).zip(&overlay.nodes) {
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn most_survivors_stay_together_when_most_nodes_die() {
+    fn most_survivors_stay_connected_when_most_nodes_die() {
         let mut overlay = shuffled(500, 20, 2);
         overlay.crash(80);
         let graph = overlay.graph();
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_gives_the_same_overlay_again() {
+    fn the_same_seed_gives_the_same_overlay() {
         let figures = |seed| {
             let overlay = shuffled(100, 5, seed);
             (overlay.messages, overlay.graph().clustering())

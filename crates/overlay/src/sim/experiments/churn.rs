@@ -1,4 +1,4 @@
-//! The reliability of broadcasts while nodes are replaced continuously.
+//! Broadcast reliability under continuous churn.
 
 use std::time::Duration;
 
@@ -13,12 +13,12 @@ use crate::{Flood, Nothing};
 
 pub(super) struct Churn;
 
-/// The percentage of the nodes that are replaced each second.
+/// The percentage of nodes replaced per second.
 const PERCENT: u64 = 1;
 const SECONDS: u64 = 100;
-/// The number of times a second that nodes are replaced.
+/// The number of churn steps per second.
 const STEPS: u64 = 10;
-/// The age from which on a node counts.
+/// A node counts towards reliability once it has been running for this long.
 const AGE_MIN: Duration = Duration::from_secs(1);
 
 impl Experiment for Churn {
@@ -31,25 +31,25 @@ impl Experiment for Churn {
         let mut started_at = vec![Time::ZERO; setup.nodes as usize];
         let begin = network.now();
         let mut samples = Vec::new();
-        let (mut nodes_in_all, mut grown_in_all, mut exchanged) = (0, 0, 0);
+        let (mut reached_total, mut eligible_total, mut replaced) = (0, 0, 0);
         for step in 0..SECONDS * STEPS {
-            // Rounded so that the rate is right however few nodes there are.
+            // Round the running total rather than each step, so that the rate is correct even with few nodes.
             let wanted = u64::from(setup.nodes) * PERCENT * (step + 1) / (100 * STEPS);
-            let count = usize::try_from(wanted - exchanged).expect("no more than there are");
-            exchanged = wanted;
+            let count = usize::try_from(wanted - replaced).expect("the count is at most the number of nodes");
+            replaced = wanted;
             let gone = network.crash(count);
             network.restart(&gone);
             for peer in gone {
                 started_at[peer.index()] = network.now();
             }
-            let (got, grown) = one_broadcast(&mut network, &started_at);
-            nodes_in_all += got;
-            grown_in_all += grown;
+            let (got, eligible) = one_broadcast(&mut network, &started_at);
+            reached_total += got;
+            eligible_total += eligible;
             if step % STEPS == STEPS - 1 {
-                samples.push(Sample::new("second", step / STEPS + 1, percent(nodes_in_all, grown_in_all)));
-                samples.push(Sample::new("reached", 0, float(nodes_in_all)));
-                samples.push(Sample::new("grown", 0, float(grown_in_all)));
-                (nodes_in_all, grown_in_all) = (0, 0);
+                samples.push(Sample::new("second", step / STEPS + 1, percent(reached_total, eligible_total)));
+                samples.push(Sample::new("reached", 0, float(reached_total)));
+                samples.push(Sample::new("grown", 0, float(eligible_total)));
+                (reached_total, eligible_total) = (0, 0);
             }
             let due = begin + Duration::from_millis((step + 1) * 1_000 / STEPS);
             network.advance(due.since(network.now()));
@@ -68,37 +68,38 @@ impl Experiment for Churn {
         let least = seconds.iter().filter_map(|&second| samples.min("second", second)).reduce(f64::min);
         let sum = |what: &str| samples.all(what, 0).iter().sum::<f64>();
         let mean = (sum("grown") > 0.0).then(|| 100.0 * sum("reached") / sum("grown"));
-        let mut table = Table::new(["while 1 % of the nodes are exchanged a second", "wanted", "ours"]);
+        let mut table = Table::new(["1 % churn per second", "wanted", "ours"]);
         table.row(["mean reliability, %".to_owned(), "99.9".to_owned(), shown(mean, 4)]);
         table.row(["worst second of any seed, %".to_owned(), "-".to_owned(), shown(least, 3)]);
         table.row([
-            "largest component in the end, % of live nodes".to_owned(),
+            "largest component at the end, % of live nodes".to_owned(),
             "-".to_owned(),
             shown(samples.mean("largest", 0), 3),
         ]);
         let plot = Plot {
             name: "overlay-churn",
-            title: "Reliability while 1 % of the nodes are exchanged each second".to_owned(),
+            title: "Reliability under 1 % churn per second".to_owned(),
             x: Axis::linear("seconds"),
             y: Axis { holds: vec![99.5, 100.0], ..Axis::linear("reliability, %") },
             series: vec![Series::ours("ovid", samples.series("second"))],
         };
         let method = format!(
-            "For {SECONDS} s, {STEPS} times a second, random nodes crash and as many begin anew, each with the address of a random live node: {PERCENT} % of all \
-             nodes a second. After each exchange a random node floods a broadcast. It should reach all nodes that have lived for {} s.",
+            "For {SECONDS} s, {STEPS} times per second, random nodes crash and restart with a random live node as their contact. This replaces {PERCENT} % of all \
+             nodes per second. After each step, a random node floods a broadcast, which should reach all nodes that have been running for {} s.",
             AGE_MIN.as_secs()
         );
-        let goal = Goal::at_least("mean reliability under 1 % churn a second", 99.9, " %", mean);
+        let goal = Goal::at_least("mean reliability under 1 % churn per second", 99.9, " %", mean);
         Report { method: vec![method], tables: vec![table], goals: vec![goal], plots: vec![plot] }
     }
 }
 
-/// One broadcast from a node that counts. Returns how many such nodes have it, and how many there are.
+/// Sends one broadcast from a node older than `AGE_MIN`. Returns how many such nodes received it, and how
+/// many exist.
 fn one_broadcast(network: &mut Network<'_, Flood<Peer, Nothing>>, started_at: &[Time]) -> (u64, u64) {
     let now = network.now();
     let is_old_enough = |peer: &Peer| now.since(started_at[peer.index()]) >= AGE_MIN;
-    let grown: Vec<Peer> = network.live().iter().copied().filter(is_old_enough).collect();
-    let Some(source) = network.rng.pick(&grown).copied() else { return (0, 0) };
-    let reached = network.broadcast_among(source, &grown);
+    let eligible: Vec<Peer> = network.live().iter().copied().filter(is_old_enough).collect();
+    let Some(source) = network.rng.pick(&eligible).copied() else { return (0, 0) };
+    let reached = network.broadcast_among(source, &eligible);
     (reached.nodes, reached.live)
 }

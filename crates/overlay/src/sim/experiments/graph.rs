@@ -7,7 +7,7 @@ use super::samples::{float, percent};
 /// A directed graph whose nodes are numbered from 0.
 #[derive(Clone, Debug)]
 pub(crate) struct Graph {
-    /// The start of each node's neighbours in `targets`; one entry more than there are nodes.
+    /// The offset of each node's neighbours in `targets`, followed by the total number of edges.
     begins: Vec<u32>,
     targets: Vec<u32>,
 }
@@ -19,18 +19,18 @@ pub(crate) struct Distances {
     pub(crate) mean: f64,
     /// The largest distance.
     pub(crate) longest: u32,
-    /// The number of ordered pairs that are not connected.
+    /// The number of ordered pairs with no path.
     pub(crate) unreachable: u64,
-    /// The share of the connected pairs at each distance from 1 on, in percent.
+    /// The percentage of connected pairs at each distance, starting with distance 1.
     pub(crate) shares: Vec<f64>,
 }
 
-/// With more than `SOURCES_MAX` nodes, distances are measured from `SAMPLE` of them only, to save time.
+/// To save time, graphs with more than `SOURCES_MAX` nodes measure distances from only `SAMPLE` sources.
 const SOURCES_MAX: usize = 20_000;
 const SAMPLE: usize = 1_024;
 
 impl Graph {
-    /// The graph in which each node has these neighbours.
+    /// Builds a graph from each node's list of neighbours.
     pub(crate) fn new<N: IntoIterator<Item = u32>>(neighbours: impl IntoIterator<Item = N>) -> Self {
         let (mut begins, mut targets) = (vec![0], Vec::new());
         for neighbours in neighbours {
@@ -65,7 +65,7 @@ impl Graph {
         numbered.map(|node| self.of(node as usize).iter().filter(|&&other| !knows(other, node)).count()).sum()
     }
 
-    /// The component of each node, ignoring directions, identified by its smallest node.
+    /// Each node's weakly connected component, identified by its smallest node.
     fn components(&self) -> Vec<u32> {
         let mut parents: Vec<u32> = (0u32..).take(self.len()).collect();
         for node in 0..self.len() {
@@ -78,7 +78,7 @@ impl Graph {
         (0..self.len()).map(|node| u32::try_from(root(&mut parents, node)).expect("a node")).collect()
     }
 
-    /// The sizes of the components, the largest first.
+    /// The sizes of the components, largest first.
     pub(crate) fn component_sizes(&self) -> Vec<usize> {
         let mut sizes = vec![0; self.len()];
         for root in self.components() {
@@ -100,7 +100,7 @@ impl Graph {
     }
 
     /// The clustering coefficient (Watts and Strogatz, "Collective dynamics of small-world networks", 1998):
-    /// the mean over all nodes of the share of pairs of neighbours that have an edge in either direction.
+    /// the fraction of a node's neighbour pairs that are linked in either direction, averaged over all nodes.
     /// Nodes with fewer than two neighbours count as 0.
     pub(crate) fn clustering(&self) -> f64 {
         let knows = |from: u32, to: u32| self.of(from as usize).contains(&to);
@@ -118,7 +118,8 @@ impl Graph {
         (0..self.len()).map(of_one).sum::<f64>() / float(self.len().max(1) as u64)
     }
 
-    /// The distances between all nodes, or from a sample drawn from `seed` if there are very many.
+    /// The distances between all pairs of nodes. For a very large graph, uses a random sample of sources
+    /// drawn with `seed`.
     pub(crate) fn distances(&self, seed: u64) -> Distances {
         let mut sources: Vec<usize> = (0..self.len()).collect();
         if sources.len() > SOURCES_MAX {
@@ -137,14 +138,14 @@ impl Graph {
         let sum: u64 = (1u64..).zip(&pairs).map(|(distance, pairs)| distance * pairs).sum();
         Distances {
             mean: float(sum) / float(connected.max(1)),
-            longest: u32::try_from(pairs.len()).expect("shorter than there are nodes"),
+            longest: u32::try_from(pairs.len()).expect("a distance is less than the number of nodes"),
             unreachable: all - connected,
             shares: pairs.iter().map(|&pairs| percent(pairs, connected)).collect(),
         }
     }
 
-    /// Breadth-first search from up to 64 sources at once, with one bit for each, so that a step costs as
-    /// much as for one source. Calls `reached` with each distance and the number of pairs at that distance.
+    /// Bit-parallel breadth-first search from up to 64 sources, at the cost of a single search. Calls
+    /// `reached` with each distance and the number of pairs at that distance.
     fn walk(&self, sources: &[usize], mut reached: impl FnMut(usize, u64)) {
         let mut seen = vec![0u64; self.len()];
         let mut frontier = vec![0u64; self.len()];
@@ -175,7 +176,7 @@ impl Graph {
     }
 }
 
-/// The root of the tree that contains `node`. This halves the path to it.
+/// Union-find: returns the root of the tree that contains `node`, with path halving.
 fn root(parents: &mut [u32], mut node: usize) -> usize {
     while parents[node] as usize != node {
         let grandparent = parents[parents[node] as usize];
@@ -195,9 +196,9 @@ mod tests {
     }
 
     #[test]
-    fn a_ring_is_as_long_as_it_should_be() {
+    fn a_ring_has_the_expected_distances() {
         let distances = ring(101).distances(1);
-        // From each node there are two at every distance from 1 to 50.
+        // Each node has two nodes at every distance from 1 to 50.
         assert_eq!((distances.mean, distances.longest, distances.unreachable), (25.5, 50, 0));
         assert_eq!(distances.shares, vec![2.0; 50]);
         assert!(ring(101).clustering().abs() < f64::EPSILON);
@@ -216,7 +217,7 @@ mod tests {
 
     #[test]
     fn triangles_cluster() {
-        // Two triangles with a node in common: four nodes with a closed pair, one with two closed pairs of six.
+        // Two triangles that share a node. Four nodes have a coefficient of 1, and the shared node has 2/6.
         let bow = Graph::new([vec![1, 2], vec![0, 2], vec![0, 1, 3, 4], vec![2, 4], vec![2, 3]]);
         let expected = (4.0 + 2.0 / 6.0) / 5.0;
         assert!((bow.clustering() - expected).abs() < 1e-12);

@@ -1,4 +1,5 @@
-//! The number of cycles until broadcasts reach as many nodes as before a failure (`HyParView`, Section 5.3).
+//! Healing time: the number of cycles until broadcast reliability recovers after a failure (`HyParView`,
+//! Section 5.3).
 
 use ovid_agent::Peer;
 
@@ -12,7 +13,7 @@ pub(super) struct Healing;
 
 const LEVELS: [u64; 10] = [10, 20, 30, 40, 50, 60, 70, 80, 90, 95];
 const BROADCASTS: u32 = 10;
-/// The largest number of cycles in a measurement.
+/// The maximum number of cycles to wait for recovery.
 const CYCLES_MAX: u32 = 20;
 
 impl Experiment for Healing {
@@ -70,7 +71,7 @@ impl Experiment for Healing {
         }
         let plot = Plot {
             name: "overlay-healing",
-            title: "Cycles until broadcasts reach as many as before a failure".to_owned(),
+            title: "Cycles until reliability recovers after a failure".to_owned(),
             x: Axis::linear("failed nodes, %"),
             y: Axis::linear("cycles"),
             series: vec![
@@ -79,15 +80,15 @@ impl Experiment for Healing {
             ],
         };
         let method = format!(
-            "A share of the nodes fails at once; {BROADCASTS} broadcasts a cycle, spread over it, from random live nodes. Counted is the first cycle in \
-             which they reach as large a share of the live nodes as before ({} s a cycle; at most {CYCLES_MAX} cycles).",
+            "A fraction of the nodes fails simultaneously. Random live nodes then send {BROADCASTS} evenly spaced broadcasts per cycle. The result is the first cycle in \
+             which reliability is back at its level before the failure ({} s per cycle; at most {CYCLES_MAX} cycles).",
             setup.options.shuffle_period.as_secs_f64()
         );
         Report { method: vec![method], tables: vec![table], goals: Vec::new(), plots: vec![plot] }
     }
 }
 
-/// Runs one cycle with its broadcasts; returns their mean reliability.
+/// Runs one cycle of broadcasts and returns their mean reliability.
 fn cycle(network: &mut Network<'_, Flood<Peer, Nothing>>) -> f64 {
     let begin = network.now();
     let pace = network.setup.options.shuffle_period / BROADCASTS;

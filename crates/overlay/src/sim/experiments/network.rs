@@ -1,5 +1,5 @@
-//! An overlay in the simulated world with the setup of the papers: unit latency, nodes that join one after
-//! the other, and some cycles of shuffling.
+//! A simulated overlay set up as in the papers: constant latency, nodes that join one at a time, and then a
+//! number of shuffle cycles.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,18 +14,18 @@ use crate::{Flood, Layer, MessageId, NoLayer, Node, Nothing, Options, Plumtree};
 
 /// A layer whose deliveries and messages can be measured.
 pub(super) trait MeasuredLayer: Layer<Peer> {
-    /// The last delivery, and the number of links that it came over.
+    /// The id and hop count of the last delivered message.
     fn latest(&self) -> Option<(MessageId<Peer>, u16)> {
         None
     }
 
-    /// The numbers of payloads and of other messages that it has sent.
+    /// How many payloads and control messages the layer has sent.
     fn sent(&self) -> Sent {
         Sent::default()
     }
 }
 
-/// The numbers of messages sent. A message to several neighbours counts once for each.
+/// Counts of sent messages. A message sent to several neighbours counts once per neighbour.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Sent {
     pub(super) payloads: u64,
@@ -41,8 +41,7 @@ impl Sent {
 
 impl MeasuredLayer for NoLayer {}
 
-/// The largest number of senders that a node tracks. Broadcasts come one after the other here, so a few are
-/// enough.
+/// The maximum number of sources that a node tracks. Broadcasts do not overlap here, so a few are enough.
 pub(super) const SOURCES_MAX: usize = 16;
 
 impl MeasuredLayer for Flood<Peer, Nothing> {
@@ -72,11 +71,11 @@ impl MeasuredLayer for Plumtree<Peer, Nothing> {
 /// The overlay and its live nodes.
 pub(super) struct Network<'a, L: MeasuredLayer> {
     pub(super) setup: &'a Setup,
-    /// Makes the layer of a node from its address and its incarnation.
+    /// Creates a node's layer from its id and incarnation.
     make: Box<dyn Fn(Peer, u64) -> L + 'a>,
     pub(super) world: World<Node<Peer, L>>,
     options: Arc<Options>,
-    /// The random source of the experiment, for choosing nodes that fail or send.
+    /// The experiment's own random number generator, which chooses the nodes that fail or send.
     pub(super) rng: Rng,
     live: Vec<Peer>,
     /// The number of broadcasts that each node has sent since it started.
@@ -86,34 +85,34 @@ pub(super) struct Network<'a, L: MeasuredLayer> {
 /// The result of a broadcast.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Reached {
-    /// The number of nodes that have it, including its sender.
+    /// The number of nodes that received the broadcast, including its sender.
     pub(super) nodes: u64,
-    /// The number of nodes that should have it.
+    /// The number of nodes that should have received it.
     pub(super) live: u64,
-    /// The largest number of links over which it was delivered.
+    /// The last delivery hop: the longest path over which the broadcast was delivered.
     pub(super) hops: u16,
 }
 
 impl Reached {
-    /// The share of these nodes that have it, in percent.
+    /// The reliability: the percentage of the expected nodes that received the broadcast.
     pub(super) fn percent(self) -> f64 {
         super::samples::percent(self.nodes, self.live)
     }
 }
 
-/// The units of time between two joins. A join is finished by then, except for rare ones whose neighbours are
-/// busy.
+/// The time between two joins, in units of the link latency. This is enough for a join to finish, except in
+/// the rare case that the neighbours are busy.
 const JOIN_UNITS: u32 = 12;
-/// The time limit of a broadcast in units of time. A flood takes about ten.
+/// The timeout for a broadcast, in units of the link latency. A flood takes about ten.
 pub(super) const BROADCAST_UNITS: u32 = 60;
-/// The units of time between two checks of a broadcast's progress.
+/// The time between checks of a broadcast's progress, in units of the link latency.
 const CHECK_UNITS: u32 = 6;
-/// Time advances in steps of this length, so that the events that the world records for checkers do not
-/// accumulate.
+/// Time advances in steps of this length, so that the events recorded for checkers can be discarded
+/// regularly.
 const STEP: Duration = Duration::from_millis(5);
 
 impl<'a, L: MeasuredLayer> Network<'a, L> {
-    /// Makes nodes that join one after the other through node 0.
+    /// Creates the nodes and joins them one at a time through node 0.
     pub(super) fn joined(setup: &'a Setup, seed: u64, make: impl Fn(Peer, u64) -> L + 'a) -> Self {
         let latency = Delay::Fixed(setup.latency);
         let settings = Settings {
@@ -123,7 +122,7 @@ impl<'a, L: MeasuredLayer> Network<'a, L> {
             ..Settings::new(seed, Carrier::Stream)
         };
         let world = World::new(settings);
-        // The world draws from `seed`; this source must differ.
+        // The world is seeded with `seed`, so this generator needs a different seed.
         let rng = Rng::new(seed ^ EXPERIMENT);
         let (make, live, broadcasts) = (Box::new(make), Vec::new(), Vec::new());
         let options = Arc::new(setup.options.clone());
@@ -141,19 +140,19 @@ impl<'a, L: MeasuredLayer> Network<'a, L> {
         network
     }
 
-    /// The same after the papers' number of shuffling cycles.
+    /// Like `joined`, followed by the papers' number of shuffle cycles.
     pub(super) fn shuffled(setup: &'a Setup, seed: u64, make: impl Fn(Peer, u64) -> L + 'a) -> Self {
         let mut network = Self::joined(setup, seed, make);
         network.cycles(CYCLES);
         network
     }
 
-    /// Lets every node shuffle `count` times.
+    /// Runs `count` shuffle cycles.
     pub(super) fn cycles(&mut self, count: u32) {
         self.advance(self.setup.options.shuffle_period * count);
     }
 
-    /// Advances the time.
+    /// Advances simulated time.
     pub(super) fn advance(&mut self, duration: Duration) {
         let end = self.world.now() + duration;
         while self.world.now() < end {
@@ -177,7 +176,7 @@ impl<'a, L: MeasuredLayer> Network<'a, L> {
         self.rng.pick(&self.live).copied()
     }
 
-    /// Crashes `count` random nodes at once, and returns them.
+    /// Crashes `count` random nodes simultaneously and returns them.
     pub(super) fn crash(&mut self, count: usize) -> Vec<Peer> {
         let mut victims = self.live.clone();
         self.rng.shuffle(&mut victims);
@@ -189,13 +188,13 @@ impl<'a, L: MeasuredLayer> Network<'a, L> {
         victims
     }
 
-    /// Crashes a share of the nodes at once, and returns them.
+    /// Crashes a percentage of the nodes simultaneously and returns them.
     pub(super) fn crash_percent(&mut self, percent: u64) -> Vec<Peer> {
         let count = self.live.len() as u64 * percent / 100;
-        self.crash(usize::try_from(count).expect("no more than there are"))
+        self.crash(usize::try_from(count).expect("the count is at most the number of nodes"))
     }
 
-    /// Restarts crashed nodes, which know only the address of a random live node.
+    /// Restarts crashed nodes, each with a random live node as its only contact.
     pub(super) fn restart(&mut self, peers: &[Peer]) {
         for &peer in peers {
             let contact = self.any();
@@ -211,13 +210,13 @@ impl<'a, L: MeasuredLayer> Network<'a, L> {
 
     fn node(&self, peer: Peer) -> Node<Peer, L> {
         let seed = self.world.seed_for(peer);
-        // The world does not know a node that is being added, so it cannot count its crashes.
+        // A node that is still being added has no crash count in the world yet.
         let known = peer.index() < self.broadcasts.len();
         let incarnation = if known { u64::from(self.world.crashes_of(peer)) } else { 0 };
         Node::new(peer, Arc::clone(&self.options), seed, (self.make)(peer, incarnation))
     }
 
-    /// The graph of the active views of the live nodes, which are renumbered.
+    /// The graph of the live nodes' active views. The nodes are renumbered.
     pub(super) fn graph(&self) -> Graph {
         let mut numbers = vec![None; self.broadcasts.len()];
         for (number, &peer) in (0u32..).zip(&self.live) {
@@ -249,7 +248,7 @@ impl<'a, L: MeasuredLayer> Network<'a, L> {
         MessageId { source, incarnation: u64::from(self.world.crashes_of(source)), seq }
     }
 
-    /// How many nodes of `among` a broadcast has reached, if it is their latest one.
+    /// Counts the nodes in `among` whose latest delivery is the broadcast `id`.
     pub(super) fn reached(&self, id: MessageId<Peer>, among: &[Peer]) -> Reached {
         let mut reached = Reached { nodes: 0, live: among.len() as u64, hops: 0 };
         for &peer in among {
@@ -267,25 +266,24 @@ impl<'a, L: MeasuredLayer> Network<'a, L> {
         reached
     }
 
-    /// Sends a broadcast from one node, and advances the time until all live nodes have it or the limit for a
-    /// flood is over.
+    /// Sends a broadcast and runs until all live nodes have received it or `BROADCAST_UNITS` have passed.
     pub(super) fn broadcast(&mut self, source: Peer) -> Reached {
         let live = self.live.clone();
         self.broadcast_among(source, &live)
     }
 
-    /// The same, counting only the nodes `among`.
+    /// Like `broadcast`, but counts only the nodes in `among`.
     pub(super) fn broadcast_among(&mut self, source: Peer, among: &[Peer]) -> Reached {
         let limit = self.setup.latency * BROADCAST_UNITS;
         self.broadcast_for(source, among, limit)
     }
 
-    /// The same with this time limit.
+    /// Like `broadcast_among`, but with the given timeout.
     pub(super) fn broadcast_for(&mut self, source: Peer, among: &[Peer], limit: Duration) -> Reached {
         let begin = self.now();
         let id = self.send(source);
         loop {
-            // The longer a broadcast takes, the rarer are the checks.
+            // Check less often as the broadcast takes longer.
             self.advance((self.setup.latency * CHECK_UNITS).max(self.now().since(begin) / 4));
             let reached = self.reached(id, among);
             if reached.nodes == reached.live || self.now().since(begin) >= limit {
@@ -294,7 +292,7 @@ impl<'a, L: MeasuredLayer> Network<'a, L> {
         }
     }
 
-    /// The messages that the layers of all live nodes have sent.
+    /// The total number of messages sent by the layers of all live nodes.
     pub(super) fn sent(&self) -> Sent {
         let layers = self.live.iter().filter_map(|&peer| Some(self.world.agent(peer)?.layer().sent()));
         layers.fold(Sent::default(), |sum, sent| Sent {
@@ -304,12 +302,12 @@ impl<'a, L: MeasuredLayer> Network<'a, L> {
     }
 }
 
-/// An overlay that broadcasts by flooding, after shuffling.
+/// Builds a shuffled overlay that broadcasts by flooding.
 pub(super) fn flooding(setup: &Setup, seed: u64) -> Network<'_, Flood<Peer, Nothing>> {
     Network::shuffled(setup, seed, |me, incarnation| Flood::new(me, incarnation, SOURCES_MAX))
 }
 
-/// The number of shuffling cycles before measurements, as in the papers.
+/// The number of shuffle cycles before measuring, as in the papers.
 pub(super) const CYCLES: u32 = 50;
 /// The session for all commands.
 const OPERATOR: Session = Session(0);

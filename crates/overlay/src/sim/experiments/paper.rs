@@ -1,8 +1,7 @@
-//! Figures from the papers, by the places where we measure. Sources: `HyParView` (Leitão, Pereira and
-//! Rodrigues, DSN 2007) and Plumtree (the same authors, "Epidemic Broadcast Trees", SRDS 2007). All are for
-//! 10,000 nodes.
+//! Published results to compare with, all for 10,000 nodes. Sources: `HyParView` (Leitão, Pereira and
+//! Rodrigues, DSN 2007) and Plumtree (the same authors, "Epidemic Broadcast Trees", SRDS 2007).
 
-/// `HyParView`, Section 5.2: mean reliability in percent by the percentage of nodes that failed.
+/// `HyParView`, Section 5.2: (percentage of failed nodes, mean reliability in percent).
 pub(super) const RELIABILITY: [(u64, f64); 10] = [
     (10, 100.0),
     (20, 100.0),
@@ -16,16 +15,16 @@ pub(super) const RELIABILITY: [(u64, f64); 10] = [
     (95, 90.86),
 ];
 
-/// The same for `CyclonAcked`, the best of the protocols with which the paper compares `HyParView`.
+/// The same measurement for `CyclonAcked`, the best of the protocols that the paper compares with
+/// `HyParView`.
 pub(super) const CYCLON_ACKED: [(u64, f64); 7] =
     [(10, 98.4), (50, 98.1), (60, 98.1), (70, 96.9), (80, 46.4), (90, 0.2), (95, 0.3)];
 
-/// `HyParView`, Section 5.3: cycles until the reliability is back at its level before the failure, by the
-/// percentage of failed nodes.
+/// `HyParView`, Section 5.3: (percentage of failed nodes, cycles until reliability recovers).
 pub(super) const HEALING: [(u64, f64); 9] =
     [(10, 1.0), (20, 1.0), (30, 1.0), (40, 1.0), (50, 1.0), (60, 1.0), (70, 2.0), (80, 2.0), (90, 4.0)];
 
-/// `HyParView`, Section 5.4: the number of nodes with in-degree 5, of 10,000.
+/// `HyParView`, Section 5.4: how many of the 10,000 nodes have in-degree 5.
 pub(super) const FULL_OF_10_000: f64 = 9_980.0;
 /// `HyParView`, Table 1.
 pub(super) const CLUSTERING: f64 = 0.000_92;
@@ -34,7 +33,7 @@ pub(super) const SHORTEST_PATH: f64 = 6.385;
 /// `HyParView`, Table 1.
 pub(super) const LAST_HOP: f64 = 9.0;
 
-/// Plumtree, Table 1 and Section 5: last delivery hops and messages for each broadcast.
+/// Plumtree, Table 1 and Section 5: the last delivery hop and the number of messages per broadcast.
 pub(super) mod plumtree {
     pub(in crate::sim::experiments) const EAGER_HOPS: f64 = 9.0;
     pub(in crate::sim::experiments) const ONE_SENDER_HOPS: f64 = 10.0;
@@ -46,12 +45,12 @@ pub(super) mod plumtree {
     pub(in crate::sim::experiments) const TREE_CONTROLS: f64 = 29_987.0;
 }
 
-/// The value of a table at a place.
-pub(super) fn at(table: &[(u64, f64)], place: u64) -> Option<f64> {
-    table.iter().find(|entry| entry.0 == place).map(|entry| entry.1)
+/// Looks up the value for a level in one of these tables.
+pub(super) fn at(table: &[(u64, f64)], level: u64) -> Option<f64> {
+    table.iter().find(|entry| entry.0 == level).map(|entry| entry.1)
 }
 
-/// A table as points.
+/// Converts a table to points for a plot.
 pub(super) fn points(table: &[(u64, f64)]) -> Vec<(f64, f64)> {
-    table.iter().map(|&(place, value)| (super::samples::float(place), value)).collect()
+    table.iter().map(|&(level, value)| (super::samples::float(level), value)).collect()
 }

@@ -1,5 +1,5 @@
-//! A partition between two halves of the nodes for a minute: the time after healing until there is one
-//! overlay again.
+//! Partitions the overlay into two halves for a minute, and measures how long it takes to reconnect after the
+//! partition heals.
 
 use std::time::Duration;
 
@@ -54,7 +54,7 @@ impl Experiment for Partition {
             if count <= 1.0 {
                 together.get_or_insert(network.now());
             } else {
-                // A single component must last to count.
+                // The overlay counts as reconnected only if it stays connected.
                 together = None;
             }
             if check % CHECKS_PER_SECOND == 0 {
@@ -89,9 +89,9 @@ impl Experiment for Partition {
         row("islands at the end of the cut", "-", "islands", CUT_SECONDS, 1);
         row("seconds from healing until one component", "30", "together", 0, 1);
         row("islands 60 s after healing", "1", "islands", CUT_SECONDS + WATCHED_SECONDS, 1);
-        row("a flood then reaches, % of all nodes", "100", "reached", 0, 2);
-        row("links between the halves then, % of all", "-", "between", 0, 2);
-        // A seed that never reached one component has no time, but must still count as a failure.
+        row("flood reliability afterwards, %", "100", "reached", 0, 2);
+        row("links between the halves afterwards, %", "-", "between", 0, 2);
+        // A run that never reconnected has no sample, but must still count as a failure.
         let slowest =
             if together == runs { samples.max("together", 0) } else { (runs > 0).then_some(f64::INFINITY) };
         let plot = Plot {
@@ -111,23 +111,22 @@ impl Experiment for Partition {
             )
         };
         let method = format!(
-            "A random half of the nodes hears nothing of the other for {CUT_SECONDS} s; keep-alive {keep_alive}. Islands: components of the active \
-             views, looked at {CHECKS_PER_SECOND} times a second."
+            "The nodes are partitioned into two random halves for {CUT_SECONDS} s; keep-alive {keep_alive}. Islands are the connected components of the active \
+             views, sampled {CHECKS_PER_SECOND} times per second."
         );
         let goal = Goal::at_most("one component again after healing, slowest seed", 30.0, " s", slowest);
         Report { method: vec![method], tables: vec![table], goals: vec![goal], plots: vec![plot] }
     }
 }
 
-/// The number of islands, and the share of the nodes in the largest one in percent.
+/// The number of islands, and the percentage of nodes in the largest.
 fn islands(network: &Network<'_, Flood<Peer, Nothing>>) -> (f64, f64) {
     let sizes = network.graph().component_sizes();
     let largest = sizes.first().copied().unwrap_or(0) as u64;
     (float(sizes.len() as u64), percent(largest, network.live().len() as u64))
 }
 
-/// The share of all links that lead from one half into the other, in percent. In a well mixed graph it is 50
-/// %.
+/// The percentage of links that connect the two halves. A well-mixed graph has about 50%.
 fn between(network: &Network<'_, Flood<Peer, Nothing>>, one: &[Peer]) -> f64 {
     let mut first = vec![false; network.live().len()];
     for peer in one {

@@ -1,4 +1,4 @@
-//! Plots as SVG. They adapt to light and dark pages.
+//! Renders plots as SVG, with light and dark colour schemes.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};
@@ -6,7 +6,7 @@ use std::fmt::{self, Write as _};
 /// A plot.
 #[derive(Clone, Debug)]
 pub struct Plot {
-    /// The name of its file without an extension.
+    /// The file name, without an extension.
     pub name: &'static str,
     pub title: String,
     pub x: Axis,
@@ -20,11 +20,11 @@ pub struct Axis {
     pub(crate) label: &'static str,
     /// Whether the scale is logarithmic.
     pub(crate) logarithmic: bool,
-    /// Values that the axis must include, besides all points.
+    /// Values that the axis range must include in addition to the data points.
     pub(crate) holds: Vec<f64>,
 }
 
-/// What belongs together, in one colour.
+/// A data series, drawn in one colour.
 #[derive(Clone, Debug)]
 pub struct Series {
     pub(crate) name: String,
@@ -36,14 +36,14 @@ pub struct Series {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Form {
     Line,
-    /// For the values of others.
+    /// A dashed line, for results published by others.
     Dashed,
-    /// Each point for itself, however many there are.
+    /// A scatter plot, for any number of points.
     Dots,
 }
 
 impl Axis {
-    /// A linear axis that begins at zero or below.
+    /// A linear axis whose range includes zero.
     pub fn linear(label: &'static str) -> Self {
         Self { label, logarithmic: false, holds: vec![0.0] }
     }
@@ -53,7 +53,7 @@ impl Axis {
         Self { label, logarithmic: true, holds: Vec::new() }
     }
 
-    /// The same axis, extended to `value`.
+    /// Extends the axis range to include `value`.
     pub(crate) fn holding(mut self, value: f64) -> Self {
         self.holds.push(value);
         self
@@ -79,11 +79,11 @@ const LEFT: f64 = 76.0;
 const RIGHT: f64 = WIDTH - 40.0;
 const TOP: f64 = 52.0;
 const BOTTOM: f64 = 372.0;
-/// The approximate width of a character. The browser's fonts differ, so labels have room to spare.
+/// The approximate width of a character. Fonts vary between browsers, so this is generous.
 const CHARACTER: f64 = 7.4;
 const LEGEND_LINE: f64 = 22.0;
 
-/// The style: colours that colour-blind readers can distinguish (Okabe and Ito), for light and dark pages.
+/// The style sheet, for light and dark pages. It uses the colour-blind-safe palette of Okabe and Ito.
 const STYLE: &str = "
 .back{fill:#ffffff}.text{fill:#24292f;font:13px system-ui,sans-serif}.title{font-size:15px;font-weight:600}
 .grid{stroke:#d8dee4;stroke-width:1}.axis{stroke:#57606a;stroke-width:1}.line{fill:none;stroke-width:2}.dashed{stroke-dasharray:6 4}
@@ -97,18 +97,18 @@ const STYLE: &str = "
 ";
 const COLOURS: usize = 6;
 
-/// Whether the points of a line are marked. Marks show where values were measured, but very many would hide
-/// the line.
+/// Whether to draw a marker at each point of a line. Markers show where values were measured, but too many
+/// would hide the line.
 fn has_marks(places: &[(f64, f64)]) -> bool {
     places.len() <= 24
 }
 
-/// Whether one of `places` is so close that its mark hides the one at `place`.
+/// Whether a marker at one of `places` would cover the marker at `place`.
 fn hides(places: &[(f64, f64)], place: (f64, f64)) -> bool {
     places.iter().any(|other| (other.0 - place.0).hypot(other.1 - place.1) < 3.0)
 }
 
-/// An axis with its ends and their positions on the drawing.
+/// Maps an axis's value range to coordinates in the drawing.
 struct Scale {
     low: f64,
     high: f64,
@@ -140,7 +140,7 @@ impl Scale {
     }
 }
 
-/// About five round numbers, from one at or below `low` to one at or above `high`.
+/// About five round tick values that cover the range from `low` to `high`.
 fn steps(low: f64, high: f64) -> Vec<f64> {
     let span = if high > low { high - low } else { 1.0 };
     let power = 10f64.powf((span / 5.0).log10().floor());
@@ -158,7 +158,7 @@ fn steps(low: f64, high: f64) -> Vec<f64> {
     ticks
 }
 
-/// The powers of ten from one at or below `low` to one at or above `high`.
+/// The powers of ten that cover the range from `low` to `high`.
 fn decades(low: f64, high: f64) -> Vec<f64> {
     let (first, last) = (low.log10().floor(), (high.log10() - 1e-9).ceil());
     let mut ticks = Vec::new();
@@ -170,7 +170,7 @@ fn decades(low: f64, high: f64) -> Vec<f64> {
     ticks
 }
 
-/// The label of a number on an axis.
+/// Formats a tick label.
 fn tick(value: f64) -> String {
     if value.abs() >= 1_000.0 {
         let text = format!("{value:.0}");
@@ -191,15 +191,16 @@ fn escaped(text: &str) -> String {
 }
 
 impl Plot {
-    /// The plot as an SVG file.
+    /// Renders the plot as an SVG document.
     pub fn svg(&self) -> String {
         self.svg_with_bands("", &[])
     }
 
-    /// The same with bands behind the points, each from one value of x to another. `meaning` is shown at the pointer.
+    /// Renders the plot with shaded bands behind the points. Each band is a range of x values, and `meaning`
+    /// is their tooltip.
     pub fn svg_with_bands(&self, meaning: &str, bands: &[(f64, f64)]) -> String {
         let mut svg = String::new();
-        self.draw(&mut svg, meaning, bands).expect("a string takes everything");
+        self.draw(&mut svg, meaning, bands).expect("writing to a String cannot fail");
         svg
     }
 
@@ -269,7 +270,7 @@ impl Plot {
         writeln!(svg, "</svg>")
     }
 
-    /// The position of each label. A full row is followed by another one.
+    /// The position of each legend entry. Entries wrap to a new row when a row is full.
     fn legend(&self) -> Vec<(f64, f64)> {
         let (mut left, mut line) = (LEFT, 0.0);
         let place = |series: &Series| {
@@ -300,8 +301,8 @@ impl Series {
         self.points.iter().map(|&(at, value)| (x.place(at), y.place(value))).collect()
     }
 
-    /// Draws the series at `places`. `above` will be drawn on top; marks that it would hide are larger, so
-    /// that they show around it.
+    /// Draws the series at `places`. The series in `above` are drawn on top later, so markers that they would
+    /// cover are enlarged to stay visible.
     fn draw(
         &self,
         svg: &mut String,
@@ -310,7 +311,7 @@ impl Series {
         above: &[Vec<(f64, f64)>],
     ) -> fmt::Result {
         if self.form == Form::Dots {
-            // Points at nearly the same place are one.
+            // Merge points that round to the same pixel.
             let dots: BTreeSet<String> = places.iter().map(|(x, y)| format!("M{x:.0} {y:.0}h0")).collect();
             let dots: String = dots.into_iter().collect();
             return writeln!(svg, "<path class=\"{} line\" d=\"{dots}\"/>", self.class(number));
@@ -346,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn axes_have_round_numbers_that_hold_all_values() {
+    fn ticks_are_round_numbers_that_cover_all_values() {
         assert_eq!(steps(0.0, 95.0), [0.0, 20.0, 40.0, 60.0, 80.0, 100.0]);
         assert_eq!(steps(0.0, 1.0), [0.0, 0.2, 0.4, 0.600_000_000_000_000_1, 0.8, 1.0]);
         assert_eq!(steps(3.0, 3.0), [3.0, 3.2]);
@@ -357,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn points_lie_where_their_numbers_say() {
+    fn points_are_drawn_at_their_coordinates() {
         let svg = plot(vec![Series::ours("ours", vec![(0.0, 0.0), (50.0, 100.0), (100.0, 50.0)])]).svg();
         assert!(svg.contains("d=\"M76.0 372.0L406.0 52.0L736.0 212.0\""), "{svg}");
         assert!(svg.contains("a &lt; b") && !svg.contains("dashed\""), "{svg}");
@@ -388,14 +389,14 @@ mod tests {
     }
 
     #[test]
-    fn names_that_do_not_fit_into_a_line_go_into_the_next() {
+    fn the_legend_wraps() {
         let long = "a name that takes about a half of the whole line".to_owned();
         let places = plot(vec![Series::others(long, Vec::new()); 3]).legend();
         assert_eq!(places, [(LEFT, 0.0), (LEFT, LEGEND_LINE), (LEFT, 2.0 * LEGEND_LINE)]);
     }
 
     #[test]
-    fn a_plot_without_points_is_still_a_plot() {
+    fn a_plot_without_points_is_still_valid() {
         let svg = plot(vec![Series::ours("nothing", Vec::new())]).svg();
         assert!(svg.ends_with("</svg>\n") && !svg.contains("NaN") && !svg.contains("inf"), "{svg}");
     }

@@ -1,4 +1,4 @@
-//! Broadcasts along trees: the number of messages and of hops (Plumtree, SRDS 2007, Section 5).
+//! Plumtree's message counts and hop counts (SRDS 2007, Section 5).
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::{BroadcastOptions, Flood, Nothing, Plumtree, PlumtreeOptions};
 
 pub(super) struct Trees;
 
-/// The variants that are compared. The index of a variant is the level of its units.
+/// The variants under comparison. A unit's level is an index into `VARIANTS`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Variant {
     Eager,
@@ -37,14 +37,15 @@ const VARIANTS: [Variant; 8] = [
     Variant::Failures,
 ];
 
-/// The number of broadcasts, one a cycle, before the steady state, and the number that are measured in it.
+/// The number of warm-up broadcasts and of measured steady-state broadcasts. There is one broadcast per
+/// cycle.
 const WARM_UP: u64 = 50;
 const STEADY: u64 = 50;
-/// The number of cycles in which nodes fail, and how many of a thousand fail in each: 50 of 10,000.
+/// The number of cycles with failures, and the nodes per thousand that fail in each cycle (50 of 10,000).
 const FAILING_CYCLES: u64 = 40;
 const FAILING_PER_MILLE: usize = 5;
-/// The time limit of a broadcast. It is much longer than a request for missing messages takes.
-const WATCHED: Duration = Duration::from_secs(8);
+/// The timeout for a broadcast. It is much longer than it takes to request a missing message.
+const BROADCAST_TIMEOUT: Duration = Duration::from_secs(8);
 
 impl Variant {
     fn name(self) -> &'static str {
@@ -55,8 +56,8 @@ impl Variant {
             Self::ManySenders => "tree, many senders",
             Self::ManySendersOptimised => "tree, many senders, threshold 7",
             Self::Patient => "tree, many senders, threshold 7, patience 2",
-            Self::Shipped => "tree, many senders, as servers are set",
-            Self::Failures => "as servers are set, 0.5 % of the nodes fail each cycle",
+            Self::Shipped => "tree, many senders, server defaults",
+            Self::Failures => "server defaults, 0.5 % of the nodes fail each cycle",
         }
     }
 
@@ -72,7 +73,7 @@ impl Variant {
         }
     }
 
-    /// The paper's figures for the last hop, for payloads and for other messages.
+    /// The paper's results for the last delivery hop, payload messages and control messages.
     fn paper(self) -> [Option<f64>; 3] {
         let of_a_tree = |hops| [Some(hops), Some(paper::TREE_PAYLOADS), Some(paper::TREE_CONTROLS)];
         match self {
@@ -94,7 +95,7 @@ impl Variant {
         };
         PlumtreeOptions {
             optimisation_threshold: self.threshold(),
-            // Broadcasts come one after the other, so small caches are enough.
+            // Broadcasts do not overlap, so small caches are enough.
             cache_count: 16,
             missing_max: 64,
             sources_max: SOURCES_MAX,
@@ -113,7 +114,7 @@ impl Experiment for Trees {
     }
 
     fn run(&self, setup: &Setup, unit: Unit) -> Vec<Sample> {
-        let variant = VARIANTS[usize::try_from(unit.level).expect("one of those")];
+        let variant = VARIANTS[usize::try_from(unit.level).expect("the level is the index of a variant")];
         if variant == Variant::Eager {
             let flood = |me, incarnation| Flood::<Peer, Nothing>::new(me, incarnation, SOURCES_MAX);
             return run(&mut Network::shuffled(setup, unit.seed, flood), variant, unit.level);
@@ -161,7 +162,7 @@ impl Experiment for Trees {
     }
 }
 
-/// Sends one broadcast a cycle. The last ones are the steady state.
+/// Sends one broadcast per cycle. The broadcasts after the warm-up count as the steady state.
 fn run<L: MeasuredLayer>(network: &mut Network<'_, L>, variant: Variant, level: u64) -> Vec<Sample> {
     let mut samples = Vec::new();
     let sender = network.any();
@@ -172,7 +173,7 @@ fn run<L: MeasuredLayer>(network: &mut Network<'_, L>, variant: Variant, level: 
         let source = if variant.one_sender() { sender } else { network.any() };
         let Some(source) = source else { break };
         let live = network.live().to_vec();
-        let reached = network.broadcast_for(source, &live, WATCHED);
+        let reached = network.broadcast_for(source, &live, BROADCAST_TIMEOUT);
         network.advance((begin + network.setup.options.shuffle_period).since(network.now()));
         let sent = network.sent().since(sent);
         samples.push(Sample::new(format!("rmr {level}"), number, redundancy(sent.payloads, reached.nodes)));
@@ -193,7 +194,7 @@ fn run<L: MeasuredLayer>(network: &mut Network<'_, L>, variant: Variant, level: 
     samples
 }
 
-/// In each cycle some nodes fail, and another one broadcasts immediately.
+/// In each cycle, crashes some nodes and immediately broadcasts from a survivor.
 fn fail(network: &mut Network<'_, Plumtree<Peer, Nothing>>, level: u64) -> Vec<Sample> {
     let (mut reached_in_all, mut live_in_all, mut hops) = (0, 0, 0);
     let victims = network.live().len() * FAILING_PER_MILLE / 1_000;
@@ -205,7 +206,7 @@ fn fail(network: &mut Network<'_, Plumtree<Peer, Nothing>>, level: u64) -> Vec<S
         }
         let Some(source) = network.any() else { break };
         let live = network.live().to_vec();
-        let reached = network.broadcast_for(source, &live, WATCHED);
+        let reached = network.broadcast_for(source, &live, BROADCAST_TIMEOUT);
         if number > WARM_UP {
             reached_in_all += reached.nodes;
             live_in_all += reached.live;
@@ -219,8 +220,7 @@ fn fail(network: &mut Network<'_, Plumtree<Peer, Nothing>>, level: u64) -> Vec<S
     ]
 }
 
-/// Relative message redundancy (Section 5.1): the number of payloads beyond one for each node except the
-/// sender.
+/// Relative message redundancy (RMR, Section 5.1): the number of redundant payloads per receiver.
 fn redundancy(payloads: u64, nodes: u64) -> f64 {
     if nodes < 2 { 0.0 } else { float(payloads) / float(nodes - 1) - 1.0 }
 }
@@ -228,11 +228,11 @@ fn redundancy(payloads: u64, nodes: u64) -> f64 {
 fn method(setup: &Setup) -> Vec<String> {
     let options = PlumtreeOptions::default();
     vec![format!(
-        "One broadcast a cycle ({}), after {WARM_UP} to warm up; means of the {STEADY} that follow. RMR: payloads sent / (nodes reached - 1) - 1. Other messages: IHAVE \
-         (gathered for {}), GRAFT, PRUNE. Patience: after how many messages in a row a link is exchanged for a shorter way; one where nothing else is said, as in the paper. With failures: in each of {FAILING_CYCLES} cycles, right before its broadcast; counted is who has it within {}.",
+        "One broadcast per cycle ({}). Results are means over {STEADY} broadcasts, after {WARM_UP} to warm up. RMR: payloads sent / (nodes reached - 1) - 1. Other messages: IHAVE \
+         (batched for {}), GRAFT, PRUNE. Patience is the number of consecutive messages with a long path after which a link is replaced; it is 1, as in the paper, unless stated. In the variant with failures, nodes crash just before the broadcast in each of {FAILING_CYCLES} cycles, and a node counts as reached if it receives the broadcast within {}.",
         duration(setup.options.shuffle_period),
         duration(options.announce_period),
-        duration(WATCHED),
+        duration(BROADCAST_TIMEOUT),
     )]
 }
 
@@ -246,10 +246,10 @@ fn goals(samples: &Samples) -> Vec<Goal> {
     vec![
         Goal::at_most("RMR, one sender", 0.01, "", of("rmr", Variant::OneSenderOptimised)),
         Goal::at_most("RMR, many senders, patience 2", 0.01, "", of("rmr", Variant::Patient)),
-        Goal::at_most("RMR, many senders, as servers are set", 0.01, "", of("rmr", Variant::Shipped)),
+        Goal::at_most("RMR, many senders, server defaults", 0.01, "", of("rmr", Variant::Shipped)),
         Goal::at_most("last hop beyond that of a flood, one sender", 1.0, "", above),
         Goal::at_most("last hop, many senders, patience 2", 18.0, "", of("hops", Variant::Patient)),
-        Goal::at_most("last hop, many senders, as servers are set", 18.0, "", of("hops", Variant::Shipped)),
+        Goal::at_most("last hop, many senders, server defaults", 18.0, "", of("hops", Variant::Shipped)),
         Goal::at_least(
             "reliability while 0.5 % of the nodes fail each cycle",
             100.0,
@@ -268,15 +268,15 @@ fn plots(samples: &Samples) -> Vec<Plot> {
     vec![
         Plot {
             name: "overlay-plumtree-redundancy",
-            title: "Payloads beyond what is needed, from the first broadcast on".to_owned(),
-            x: Axis::linear("broadcasts, one a cycle"),
+            title: "Redundant payloads per broadcast".to_owned(),
+            x: Axis::linear("broadcasts, one per cycle"),
             y: Axis::linear("relative message redundancy"),
             series: series("rmr", &[0, 2, 6]),
         },
         Plot {
             name: "overlay-plumtree-hops",
-            title: "Links to the last delivery, from the first broadcast on".to_owned(),
-            x: Axis::linear("broadcasts, one a cycle"),
+            title: "Last delivery hop per broadcast".to_owned(),
+            x: Axis::linear("broadcasts, one per cycle"),
             y: Axis::linear("links"),
             series: series("hops", &[0, 2, 3, 4, 5, 6]),
         },
@@ -291,6 +291,6 @@ mod tests {
     fn redundancy_counts_payloads_beyond_one_for_each_node() {
         assert!(redundancy(9_999, 10_000).abs() < 1e-12, "a tree sends one for each node but the sender");
         assert!((redundancy(39_984, 10_000) - 2.998_8).abs() < 1e-4);
-        assert!(redundancy(0, 1).abs() < f64::EPSILON, "alone");
+        assert!(redundancy(0, 1).abs() < f64::EPSILON, "a single node has no redundancy");
     }
 }

@@ -1,5 +1,5 @@
-//! The share of the surviving nodes that a broadcast reaches right after a failure of many nodes
-//! (`HyParView`, Section 5.2).
+//! Reliability after a mass failure: the fraction of surviving nodes that a broadcast reaches (`HyParView`,
+//! Section 5.2).
 
 use std::time::Duration;
 
@@ -15,15 +15,15 @@ pub(super) struct Reliability;
 
 /// The percentages of nodes that fail.
 const LEVELS: [u64; 10] = [10, 20, 30, 40, 50, 60, 70, 80, 90, 95];
-/// The times of single broadcasts after the failure, in milliseconds, to show the progress of the repair.
+/// When to send single broadcasts that show the progress of the repair, in milliseconds after the failure.
 const RAMP_MS: [u64; 7] = [0, 10, 20, 30, 50, 70, 90];
-/// How long the repair runs before the broadcasts that are averaged. In a hundredth of a cycle, one node of a
-/// hundred shuffles.
+/// How long the repair runs before the main measurement. This is a hundredth of a cycle, so only 1% of the
+/// nodes have shuffled by then.
 const SETTLE: Duration = Duration::from_millis(100);
-/// The number of cycles for rejoining, and the number of broadcasts after them.
+/// The number of cycles allowed for rejoining, and the number of broadcasts measured afterwards.
 const REJOIN_CYCLES: u32 = 3;
 const REJOINED_BROADCASTS: u32 = 100;
-/// The number of seconds for which messages are counted.
+/// The length of the window in which membership messages are counted, in seconds.
 const QUIET_SECONDS: u64 = 20;
 
 impl Experiment for Reliability {
@@ -113,8 +113,8 @@ impl Experiment for Reliability {
     }
 }
 
-/// Sends `count` broadcasts from random nodes. Returns the mean reliability, the lowest one, and the
-/// percentage that reached all nodes.
+/// Sends `count` broadcasts from random nodes. Returns the mean reliability, the minimum reliability, and the
+/// percentage of broadcasts that reached all nodes.
 fn mean(network: &mut Network<'_, Flood<Peer, Nothing>>, count: u32) -> (f64, f64, f64) {
     let (mut sum, mut least, mut whole) = (0.0, 100.0f64, 0);
     for _ in 0..count {
@@ -132,8 +132,8 @@ fn islands(network: &Network<'_, Flood<Peer, Nothing>>) -> f64 {
     float(network.graph().component_sizes().len() as u64)
 }
 
-/// The mean reliability that the paper's rules produce without a simulated network: of a flood from each live
-/// node, after all repairs that need no further cycle.
+/// The mean reliability of a flood in the reference model, over all live senders, after the immediate repairs
+/// and before the next cycle.
 fn by_rules(setup: &Setup, unit: Unit) -> f64 {
     let mut rules = Bespoke::build(setup.nodes, &setup.options, unit.seed);
     (0..CYCLES).for_each(|_| rules.cycle());
@@ -148,7 +148,7 @@ fn by_component(graph: &Graph) -> f64 {
     percent(reached as u64, (reach.len() * reach.len()) as u64)
 }
 
-/// The number of membership messages that each live node sends in a second without broadcasts.
+/// The membership messages per live node per second, measured without broadcasts.
 fn rate(network: &mut Network<'_, Flood<Peer, Nothing>>) -> f64 {
     let before = network.world.figures().messages;
     network.advance(Duration::from_secs(QUIET_SECONDS));
@@ -159,22 +159,22 @@ fn rate(network: &mut Network<'_, Flood<Peer, Nothing>>) -> f64 {
 fn method(setup: &Setup) -> Vec<String> {
     vec![
         format!(
-            "A share of the nodes fails at once, and repair reacts. At that moment, {} later, when one node of a hundred has shuffled: what a flood reaches, the \
-             mean over all live nodes as senders, by the components of the active views. Then {} broadcasts follow one another, each from a random live node and \
-             flooded; each counts with the share of live nodes that got it. One that reaches everybody takes about a millisecond, any other {}: so where there are \
-             islands, nodes shuffle meanwhile. Goals are judged by the moment.",
+            "A fraction of the nodes fails simultaneously. 'At that moment' is measured {} later, after reactive repair, when 1 % of the nodes have shuffled. It is the reach of a flood, \
+             computed from the components of the active views and averaged over all live senders. Then random live nodes flood {} broadcasts in sequence, \
+             each scored by the fraction of live nodes that receive it. A broadcast that reaches every node takes about a millisecond, and any other takes {}, so if there are \
+             islands, nodes shuffle in the meantime. The goals use the 'at that moment' column.",
             duration(SETTLE),
             setup.broadcasts,
             duration(setup.latency * BROADCAST_UNITS),
         ),
         format!(
-            "After rejoining: the mean of {REJOINED_BROADCASTS} broadcasts {REJOIN_CYCLES} cycles later. Second table: single broadcasts while the \
-             repair is at work, by their time after the failure. The rules alone: those of the paper in a loop of their own, without links, times or time-outs."
+            "'After rejoining' is the mean of {REJOINED_BROADCASTS} broadcasts {REJOIN_CYCLES} cycles later. The second table shows single broadcasts during the \
+             repair, by time since the failure. 'The rules alone' is a reference model of the paper's rules, without links, latency or timeouts."
         ),
     ]
 }
 
-/// The paper's figures are rounded to two decimal places, so its 100 % means at least this.
+/// The paper rounds to two decimal places, so its 100% means at least this.
 const ROUNDED: f64 = 99.995;
 
 fn goals(samples: &Samples) -> Vec<Goal> {
@@ -198,13 +198,13 @@ fn goals(samples: &Samples) -> Vec<Goal> {
         Goal::at_least("mean reliability at 90 % failed", 99.5, " %", samples.mean("moment", 90)),
         Goal::at_least("mean reliability at 95 % failed", 91.0, " %", samples.mean("moment", 95)),
         Goal::at_least(
-            "reliability once rejoining has run, at every level",
+            "reliability after rejoining, at every level",
             100.0,
             " %",
             least("rejoined", &LEVELS),
         ),
         Goal::at_most(
-            "membership messages of a node and second once rejoining has run, against before the failure",
+            "membership message rate per node after rejoining, relative to before the failure",
             1.5,
             " times",
             growth,

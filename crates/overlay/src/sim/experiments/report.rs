@@ -9,7 +9,7 @@ use super::plot::Plot;
 /// The results of an experiment.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Report {
-    /// Sentences that explain what exactly was measured.
+    /// Paragraphs that describe what was measured.
     pub method: Vec<String>,
     pub tables: Vec<Table>,
     pub goals: Vec<Goal>,
@@ -24,7 +24,7 @@ pub struct Table {
     pub(crate) rows: Vec<Vec<String>>,
 }
 
-/// A goal, and whether it was reached.
+/// A target value, and whether the measurement met it.
 #[derive(Clone, Debug, Serialize)]
 pub struct Goal {
     pub(crate) what: String,
@@ -69,8 +69,7 @@ impl Goal {
     }
 }
 
-/// Formats a number with up to four decimal places, so that a value that misses a limit by little does not
-/// appear to reach it.
+/// Formats a number with up to four decimal places, so that a near miss is not rounded to the limit.
 fn short(value: f64) -> String {
     let text = format!("{value:.4}");
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
@@ -126,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_stand_under_each_other() {
+    fn columns_are_aligned() {
         let mut table = Table::new(["failed %", "ours"]);
         table.row(["10".to_owned(), "100.00".to_owned()]);
         assert_eq!(
@@ -136,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_goal_that_is_missed_by_little_is_missed_to_see() {
+    fn a_near_miss_is_not_hidden_by_rounding() {
         let goal = Goal::at_least("reliability", 99.9, " %", Some(99.8951));
         assert_eq!((goal.holds, goal.measured.as_str()), (Some(false), "99.8951 %"));
         let goal = Goal::at_most("time", 2.0, " s", Some(2.0));

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// One measured value: the quantity, the place (a percentage of failures, a second, a number of nodes), and
-/// the value.
+/// One measured value.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Sample {
-    /// The quantity.
+    /// The name of the measured quantity.
     pub what: String,
-    /// The place.
+    /// The x value at which it was measured, such as a failure percentage, a time in seconds or a number of
+    /// nodes.
     pub at: u64,
     pub value: f64,
 }
@@ -22,7 +22,7 @@ impl Sample {
     }
 }
 
-/// The values of all runs.
+/// The samples of all runs, grouped by quantity and x value.
 #[derive(Clone, Debug, Default)]
 pub struct Samples {
     values: BTreeMap<String, BTreeMap<u64, Vec<f64>>>,
@@ -35,12 +35,12 @@ impl Samples {
         }
     }
 
-    /// All values of a quantity at one place, in the order in which they were added.
+    /// All values of a quantity at one x value, in insertion order.
     pub fn all(&self, what: &str, at: u64) -> &[f64] {
         self.values.get(what).and_then(|places| places.get(&at)).map_or(&[], Vec::as_slice)
     }
 
-    /// The places where a quantity was measured, in ascending order.
+    /// The x values at which a quantity was measured, in ascending order.
     pub fn places(&self, what: &str) -> Vec<u64> {
         self.values.get(what).into_iter().flat_map(|places| places.keys().copied()).collect()
     }
@@ -51,24 +51,24 @@ impl Samples {
         (!values.is_empty()).then(|| values.iter().sum::<f64>() / float(values.len() as u64))
     }
 
-    /// The smallest of all runs.
+    /// The minimum over all runs.
     pub(crate) fn min(&self, what: &str, at: u64) -> Option<f64> {
         self.all(what, at).iter().copied().reduce(f64::min)
     }
 
-    /// The largest of all runs.
+    /// The maximum over all runs.
     pub fn max(&self, what: &str, at: u64) -> Option<f64> {
         self.all(what, at).iter().copied().reduce(f64::max)
     }
 
-    /// The median of all runs; of an even number, the lower of the two in the middle.
+    /// The median over all runs. For an even number of runs, this is the lower middle value.
     pub fn median(&self, what: &str, at: u64) -> Option<f64> {
         let mut values = self.all(what, at).to_vec();
         values.sort_unstable_by(f64::total_cmp);
         values.get(values.len().saturating_sub(1) / 2).copied()
     }
 
-    /// The means at all places.
+    /// The mean at each x value.
     pub(crate) fn series(&self, what: &str) -> Vec<(f64, f64)> {
         let places = self.places(what);
         places.into_iter().filter_map(|at| Some((float(at), self.mean(what, at)?))).collect()
@@ -86,17 +86,17 @@ pub fn float(count: u64) -> f64 {
     count as f64
 }
 
-/// `part` of `whole` in percent; 100 % if `whole` is 0.
+/// `part` as a percentage of `whole`, or 100 if `whole` is 0.
 pub(crate) fn percent(part: u64, whole: u64) -> f64 {
     if whole == 0 { 100.0 } else { 100.0 * float(part) / float(whole) }
 }
 
-/// Formats a value with `digits` decimal places; `-` if there is none.
+/// Formats a value with `digits` decimal places, or `-` for `None`.
 pub fn shown(value: Option<f64>, digits: usize) -> String {
     value.map_or_else(|| "-".to_owned(), |value| format!("{value:.digits$}"))
 }
 
-/// Formats a count with commas between thousands.
+/// Formats a count with thousands separators.
 pub fn thousands(count: u64) -> String {
     let digits = count.to_string();
     let mut text = String::new();
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn runs_are_summed_up_place_by_place() {
+    fn runs_are_aggregated_per_x_value() {
         let mut samples = Samples::default();
         for value in [1.0, 4.0, 2.5, 3.0] {
             samples.add(vec![Sample::new("hops", 10, value), Sample::new("hops", 20, 2.0 * value)]);
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_written_for_people() {
+    fn numbers_are_formatted_readably() {
         let written = [0, 999, 1_000, 31_623, 1_234_567].map(thousands);
         assert_eq!(written, ["0", "999", "1,000", "31,623", "1,234,567"]);
         assert_eq!((shown(Some(99.876), 2), shown(None, 2)), ("99.88".to_owned(), "-".to_owned()));

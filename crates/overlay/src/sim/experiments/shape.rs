@@ -1,4 +1,5 @@
-//! The graph of the active views: degrees, clustering, paths (`HyParView`, Section 5.4, Figure 5, Table 1).
+//! Graph properties of the active views: degree, clustering and path length (`HyParView`, Section 5.4, Figure
+//! 5, Table 1).
 
 use super::network::{CYCLES, flooding};
 use super::plot::{Axis, Plot, Series};
@@ -63,7 +64,7 @@ impl Experiment for Degree {
             spread("clustering", 5),
         ]);
         for (what, name) in [
-            ("one way", "edges without one back"),
+            ("one way", "asymmetric edges"),
             ("islands", "islands (1: connected)"),
             ("passive least", "in-degree in passive views: least"),
             ("passive mean", "in-degree in passive views: mean"),
@@ -73,13 +74,13 @@ impl Experiment for Degree {
         }
         let mut histogram = Table::new(["in-degree", "nodes: mean"]);
         for degree in samples.places("nodes") {
-            // Seeds without a node of this degree have no value and count as 0.
+            // A run with no node of this degree may have no sample, which counts as 0.
             let sum: f64 = samples.all("nodes", degree).iter().sum();
             histogram.row([degree.to_string(), shown(Some(sum / float(setup.seeds.max(1))), 1)]);
         }
         let goal = Goal::at_least("nodes with full in-degree", 99.8, " %", samples.mean("full", 0));
         let method = format!(
-            "Active views after {CYCLES} cycles of shuffling, each edge from who knows to who is known."
+            "Active views after {CYCLES} cycles of shuffling. Each edge points from a node to an entry in its view."
         );
         Report { method: vec![method], tables: vec![table, histogram], goals: vec![goal], plots: Vec::new() }
     }
@@ -138,7 +139,7 @@ impl Experiment for Paths {
     }
 }
 
-/// A table for properties of the active views, next to the paper's figures.
+/// An empty table that compares properties of the active views with the paper's results.
 fn table() -> Table {
     Table::new([
         "of the active views",
@@ -149,7 +150,7 @@ fn table() -> Table {
     ])
 }
 
-/// The graph that the paper's rules produce without a simulated network.
+/// The graph that the reference model produces.
 fn by_rules(setup: &Setup, seed: u64) -> Graph {
     let mut rules = Bespoke::build(setup.nodes, &setup.options, seed);
     (0..CYCLES).for_each(|_| rules.cycle());

@@ -1,4 +1,4 @@
-//! After any events, the views of a node are valid and its effects are bounded.
+//! Property tests: for any sequence of events, a node's views stay valid and its effects are bounded.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,13 +16,13 @@ use crate::{Control, Dialect, Effect, Island, Options};
 enum Event {
     Up(Peer),
     Down(Peer, Why),
-    DownOfOld(Peer),
+    StaleDown(Peer),
     Received(Peer, Control<Peer>),
     Posted(Control<Peer>),
     Payload(Peer),
     Join(Peer),
     Leave,
-    /// The time advances by this many units of 20 ms. The flag tells whether due timers are handled.
+    /// Advances the clock by this many ticks of 20 ms. The flag says whether expired timers run.
     Time(u8, bool),
 }
 
@@ -59,7 +59,7 @@ fn event() -> impl Strategy<Value = Event> {
     prop_oneof![
         6 => peer().prop_map(Event::Up),
         3 => (peer(), why).prop_map(|(peer, why)| Event::Down(peer, why)),
-        1 => peer().prop_map(Event::DownOfOld),
+        1 => peer().prop_map(Event::StaleDown),
         12 => (peer(), control()).prop_map(|(peer, control)| Event::Received(peer, control)),
         2 => control().prop_map(Event::Posted),
         1 => peer().prop_map(Event::Payload),
@@ -85,7 +85,8 @@ fn options() -> impl Strategy<Value = Options> {
     )
 }
 
-/// The most effects of one input: a message to each neighbour, a new request for each place, and one for each open link.
+/// The maximum number of effects per input: a message per neighbour, a new request per slot, and an effect
+/// per open link.
 const EFFECTS_MAX: usize = 60;
 
 proptest! {
@@ -107,7 +108,7 @@ proptest! {
                     let known = known.or_else(|| node.links.find(peer).map(|index| node.links[index].epoch));
                     node.link_down(now, peer, known.unwrap_or_default(), why);
                 }
-                Event::DownOfOld(peer) => {
+                Event::StaleDown(peer) => {
                     let before: Vec<Peer> = node.active().collect();
                     node.link_down(now, peer, Epoch(epoch + 1), Why::Broken);
                     prop_assert_eq!(before, node.active().collect::<Vec<_>>());
@@ -119,8 +120,8 @@ proptest! {
                 }
                 Event::Join(peer) => node.join(now, peer),
                 Event::Leave => node.leave(now),
-                Event::Time(parts, due) => {
-                    now = now + Duration::from_millis(20) * u32::from(parts);
+                Event::Time(ticks, due) => {
+                    now = now + Duration::from_millis(20) * u32::from(ticks);
                     if due {
                         node.timeout(now);
                         prop_assert!(node.deadline().is_none_or(|deadline| deadline > now));
@@ -149,7 +150,7 @@ proptest! {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 12, max_shrink_iters: 20, ..ProptestConfig::default() })]
     #[test]
-    fn a_network_in_which_nodes_crash_join_and_leave_becomes_one_again(
+    fn the_overlay_reconnects_after_crashes_joins_and_leaves(
         seed: u64, events in proptest::collection::vec((0_u8..4, 0_usize..30, 0_u64..4_000), 1..40),
     ) {
         let options = Options { shuffle_period: Duration::from_secs(2), ..Options::default() };
@@ -159,17 +160,17 @@ proptest! {
                 0 if net.alive().len() > 8 => net.kill(id),
                 1 => net.act(id, Overlay::leave),
                 2 => net.act(id, |node, now| node.join(now, testing::peer((id + 7) % 30))),
-                _ => net.revive(id, testing::peer((id + 1) % 30)),
+                _ => net.restart(id, testing::peer((id + 1) % 30)),
             }
             net.run(Duration::from_millis(time));
         }
-        // The nodes that have left join again, through one that is alive.
+        // Nodes that have left rejoin through a live node.
         let contact = net.alive()[0];
         for id in net.alive() {
             net.act(id, |node, now| node.join(now, testing::peer(contact)));
         }
         net.run(Duration::from_secs(60));
-        prop_assert_eq!(net.parts(), [net.alive().len()]);
-        prop_assert_eq!(net.one_sided(), 0);
+        prop_assert_eq!(net.components(), [net.alive().len()]);
+        prop_assert_eq!(net.asymmetric_links(), 0);
     }
 }

@@ -1,4 +1,5 @@
-//! How connections become links, and what happens if there are two for one node.
+//! The handshake that turns a connection into a link, including the tie-break between two connections to the
+//! same peer.
 
 use ovid_agent::grid::BoxAddress;
 use ovid_agent::{Conn, NetworkRequest, Why, Wire, seldom};
@@ -7,14 +8,14 @@ use super::{Link, LinkEvent, Mesh, MeshRecord, Role};
 use crate::wire::Greeting;
 
 impl<M: Wire> Mesh<M> {
-    /// The other side has said why the connection exists.
+    /// Handles the peer's greeting, which states the purpose of the connection.
     pub(super) fn greeted(&mut self, conn: Conn, role: Role, greeting: Greeting) {
         match (role, greeting) {
             (_, Greeting::Link { from, .. }) if from == self.me => {
-                self.refuse(conn, "it says that it is this node");
+                self.refuse(conn, "the peer claims this node's own address");
             }
             (Role::Unknown, Greeting::Link { from, life }) => {
-                if self.makes_way(conn, from, life) {
+                if self.wins_tie_break(conn, from, life) {
                     self.answer(conn, true);
                     self.come_up(conn, from, life, false);
                 } else {
@@ -34,7 +35,7 @@ impl<M: Wire> Mesh<M> {
             (Role::Greeting(peer, _), Greeting::Link { from, life }) if peer == from => {
                 self.come_up(conn, from, life, true);
             }
-            // The contact is known by another address than the one that was dialled.
+            // The contact advertises a different address from the one that was dialled.
             (Role::Greeting(..), Greeting::Link { from, .. }) => {
                 self.events.push_back(LinkEvent::Found(from));
                 self.refuse(conn, &format!("{from} answers in place of the node that was dialled"));
@@ -47,7 +48,7 @@ impl<M: Wire> Mesh<M> {
         }
     }
 
-    /// Sends the answer to a greeting, if the format has one.
+    /// Sends the reply to a greeting, if the wire format has one.
     fn answer(&mut self, conn: Conn, welcome: bool) {
         let Some(connection) = self.connections.get_mut(&conn) else { return };
         let channel = &mut connection.channel;
@@ -56,15 +57,16 @@ impl<M: Wire> Mesh<M> {
         }
     }
 
-    /// Whether a connection that `peer` has opened becomes the link to it. If so, there is no other one any more.
-    fn makes_way(&mut self, new: Conn, peer: BoxAddress, new_life: u64) -> bool {
-        let own_stays = self.me > peer;
+    /// Decides whether an incoming connection from `peer` becomes the link. If so, closes any other
+    /// connection to that peer.
+    fn wins_tie_break(&mut self, new: Conn, peer: BoxAddress, new_life: u64) -> bool {
+        let ours_wins = self.me > peer;
         match self.links.get(&peer).copied() {
             None => {}
-            Some(Link::Dialling(_) | Link::Greeting(_)) if own_stays => return false,
-            // It has crossed with the link, which came up first.
-            Some(Link::Up { dialled: true, life, .. }) if own_stays && life == new_life => return false,
-            // Two requests have crossed. The one of this node is answered on its link.
+            Some(Link::Dialling(_) | Link::Greeting(_)) if ours_wins => return false,
+            // Simultaneous dials: ours won the tie-break and is already up.
+            Some(Link::Up { dialled: true, life, .. }) if ours_wins && life == new_life => return false,
+            // Simultaneous neighbour requests: ours will be answered on the existing link.
             Some(Link::Up { conn, .. }) if self.awaits_answer(conn) && self.owes_answer(new) => return false,
             Some(Link::Dialling(token)) => {
                 self.dials.remove(&token);
@@ -72,7 +74,7 @@ impl<M: Wire> Mesh<M> {
             Some(Link::Greeting(conn)) => self.hang_up(conn),
             Some(Link::Up { conn, life, .. }) => {
                 self.hang_up(conn);
-                // A node that was started anew knows nothing of the old link.
+                // A peer that has restarted knows nothing about the old link, so report that link as broken.
                 self.link_is_down(peer, if life == new_life { Why::Closed } else { Why::Broken });
             }
         }
@@ -90,7 +92,7 @@ impl<M: Wire> Mesh<M> {
     fn come_up(&mut self, conn: Conn, peer: BoxAddress, life: u64, dialled: bool) {
         let epoch = self.next_epoch();
         if let Some(connection) = self.connections.get_mut(&conn) {
-            (connection.role, connection.limit) = (Role::Up(peer), None);
+            (connection.role, connection.deadline) = (Role::Up(peer), None);
         }
         self.links.insert(peer, Link::Up { conn, epoch, life, dialled });
         self.events.push_back(LinkEvent::Up(peer, epoch));
@@ -98,7 +100,7 @@ impl<M: Wire> Mesh<M> {
         self.record(|| MeshRecord::Up(peer, conn));
     }
 
-    /// The link to a node is gone.
+    /// Removes the link to `peer` and reports it as down.
     pub(super) fn link_is_down(&mut self, peer: BoxAddress, why: Why) {
         if let Some(Link::Up { epoch, .. }) = self.links.remove(&peer) {
             self.events.push_back(LinkEvent::Down(peer, epoch, why));
@@ -107,7 +109,7 @@ impl<M: Wire> Mesh<M> {
         }
     }
 
-    /// A link did not come up.
+    /// Reports that a link failed to come up.
     pub(super) fn fail(&mut self, peer: BoxAddress) {
         self.links.remove(&peer);
         let epoch = self.next_epoch();
@@ -115,7 +117,7 @@ impl<M: Wire> Mesh<M> {
         self.record(|| MeshRecord::Unreachable(peer));
     }
 
-    /// Closes a connection that is of no use, or cannot be read any further.
+    /// Closes a connection that is unwanted or whose data cannot be decoded.
     pub(super) fn refuse(&mut self, conn: Conn, why: &str) {
         if seldom::should_log(&mut self.counts.refused) {
             let so_far = self.counts.refused;
@@ -129,10 +131,10 @@ impl<M: Wire> Mesh<M> {
         self.hang_up(conn);
     }
 
-    /// Closes a connection once everything is sent. Its later events have no effect.
+    /// Closes a connection after its queued data has been sent. Later events for it are ignored.
     pub(super) fn hang_up(&mut self, conn: Conn) {
         self.connections.remove(&conn);
-        self.ending.insert(conn);
+        self.closing.insert(conn);
         self.requests.push_back(NetworkRequest::HangUp { conn });
     }
 }

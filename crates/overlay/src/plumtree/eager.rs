@@ -1,4 +1,4 @@
-//! The choice of the eager links, which are the branches of the tree.
+//! Chooses the eager links, which form the spanning tree.
 
 use ovid_agent::time::Time;
 
@@ -7,12 +7,14 @@ use super::{Neighbour, Out, Plumtree, PlumtreeMessage, Run};
 use crate::{Id, MessageId, Payload};
 
 impl<I: Id, P: Payload> Plumtree<I, P> {
-    /// Algorithm 1: the neighbour that sends a duplicate is pruned. This is not done if the link over which the
-    /// message came first is lazy by now. Otherwise that link is kept for a while: of two messages that are sent at
-    /// the same time, each may come first over another link.
+    /// Algorithm 1: prunes the neighbour that sent a duplicate.
+    ///
+    /// Nothing is pruned if the link that delivered the first copy has since become lazy. Otherwise that link
+    /// is protected for a while, because two concurrent messages may each arrive first on a different link,
+    /// and both links would be pruned.
     pub(super) fn on_duplicate(&mut self, now: Time, id: &MessageId<I>, from: I, out: &mut Out<I, P>) {
         let first = self.cache.get(now, id).and_then(|cached| cached.from);
-        let first = first.filter(|first| *first != from).and_then(|first| self.place(first));
+        let first = first.filter(|first| *first != from).and_then(|first| self.position_of(first));
         if first.is_some_and(|first| !self.neighbours[first].eager) {
             return;
         }
@@ -23,7 +25,7 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
         }
     }
 
-    /// A message of this source has come. Returns whether its messages shape the tree.
+    /// Records a message from `source`, and returns whether that source's messages may change the tree.
     pub(super) fn shapes_tree(&mut self, now: Time, source: I) -> bool {
         let hold = self.options.shaper_hold;
         let other = self.shaper.is_some_and(|(shaper, until)| shaper < source && until > now);
@@ -33,8 +35,8 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
         !other
     }
 
-    /// Collected announcements come after their messages. If the path over the announcing neighbour is much shorter,
-    /// it is used from now on.
+    /// Runs the optimisation for an announcement that arrives after its message, as batched announcements do.
+    /// Switches to the announcer if its path is much shorter.
     pub(super) fn optimise_late(
         &mut self,
         now: Time,
@@ -53,7 +55,7 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
         }
     }
 
-    /// Replaces the link over which a message has come by one whose path is shorter by at least `threshold` hops
+    /// Replaces the link that delivered a message with a link whose path is at least `threshold` hops shorter
     /// (Algorithm 3, Section 3.8).
     pub(super) fn optimise(
         &mut self,
@@ -79,20 +81,20 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
         }
     }
 
-    /// A new message has come over this link.
+    /// Updates the link's streak of long paths when it delivers a new message.
     pub(super) fn on_first_copy(&mut self, from: I) {
-        if let Some(place) = self.place(from) {
-            let neighbour = &mut self.neighbours[place];
+        if let Some(index) = self.position_of(from) {
+            let neighbour = &mut self.neighbours[index];
             let was_long = std::mem::take(&mut neighbour.long_now);
             neighbour.long_before = if was_long { neighbour.long_before.saturating_add(1) } else { 0 };
         }
     }
 
-    /// The path of the message that came over this link was much longer than another one. Returns whether this was
-    /// also so for the last few messages.
+    /// Records that the latest message on this link took a much longer path than an alternative. Returns
+    /// whether that has happened often enough in a row to replace the link.
     fn is_long_again(&mut self, from: I) -> bool {
-        let Some(place) = self.place(from) else { return false };
-        let neighbour = &mut self.neighbours[place];
+        let Some(index) = self.position_of(from) else { return false };
+        let neighbour = &mut self.neighbours[index];
         neighbour.long_now = true;
         neighbour.long_before + 1 >= self.options.optimisation_patience
     }
@@ -104,16 +106,16 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
         out.send(peer, PlumtreeMessage::Graft(run));
     }
 
-    /// Makes a link lazy, unless it has to be kept for a while. Returns whether it did.
+    /// Makes a link lazy unless it is protected from pruning. Returns whether the link was pruned.
     pub(super) fn prune(&mut self, now: Time, peer: I, out: &mut Out<I, P>) -> bool {
-        let Some(place) = self.place(peer).filter(|_| !self.options.flood) else { return false };
-        let neighbour = &mut self.neighbours[place];
+        let Some(index) = self.position_of(peer).filter(|_| !self.options.flood) else { return false };
+        let neighbour = &mut self.neighbours[index];
         if !neighbour.may_be_pruned(now) {
             return false;
         }
         neighbour.eager = false;
         neighbour.no_graft_before = now + self.options.backoff;
-        // Further payloads that are already on their way need no `PRUNE` of their own.
+        // Payloads that are already in flight should not each trigger another `PRUNE`.
         neighbour.no_prune_before = now + self.options.second_timeout;
         self.counts.prunes_sent += 1;
         out.send(peer, PlumtreeMessage::Prune);
@@ -122,9 +124,9 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
 
     /// Algorithm 1, receipt of PRUNE.
     pub(super) fn on_prune(&mut self, now: Time, peer: I) {
-        let Some(place) = self.place(peer).filter(|_| !self.options.flood) else { return };
-        let neighbour = &mut self.neighbours[place];
-        // The `PRUNE` has crossed our `GRAFT`, which makes the link eager at the other end.
+        let Some(index) = self.position_of(peer).filter(|_| !self.options.flood) else { return };
+        let neighbour = &mut self.neighbours[index];
+        // If the `PRUNE` crossed our `GRAFT`, the other end will make the link eager again, so ignore it.
         let crossed = neighbour.eager && neighbour.no_prune_before > now;
         if !crossed {
             neighbour.eager = false;
@@ -132,20 +134,22 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
         }
     }
 
-    /// Makes a neighbour eager. The collected announcements are sent first, since this neighbour would not get them
-    /// later.
+    /// Makes a neighbour eager. Flushes the queued announcements first, because an eager neighbour would no
+    /// longer get them.
     pub(super) fn make_eager(&mut self, now: Time, peer: I, out: &mut Out<I, P>) {
-        let Some(place) = self.place(peer).filter(|place| !self.neighbours[*place].eager) else { return };
+        let Some(index) = self.position_of(peer).filter(|index| !self.neighbours[*index].eager) else {
+            return;
+        };
         if !self.queue.is_empty() {
             self.announce(out);
         }
-        self.neighbours[place].eager = true;
-        self.neighbours[place].no_graft_before = now;
+        self.neighbours[index].eager = true;
+        self.neighbours[index].no_graft_before = now;
     }
 
     pub(super) fn set_no_prune(&mut self, now: Time, peer: I) {
-        if let Some(place) = self.place(peer) {
-            self.neighbours[place].no_prune_before = now + self.options.backoff;
+        if let Some(index) = self.position_of(peer) {
+            self.neighbours[index].no_prune_before = now + self.options.backoff;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A single node. The tests play all others.
+//! A harness for a single node. The test plays the role of all other nodes.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use ovid_agent::{Epoch, Peer, Why};
 use super::net::{Overlay, check_views};
 use crate::{Control, Effect, Options};
 
-/// Node 0, with its time and the epochs of its links.
-pub(super) struct Lone {
+/// Node 0, with its clock and a counter for link epochs.
+pub(super) struct Harness {
     pub(super) node: Overlay,
     pub(super) now: Time,
     pub(super) epoch: u32,
@@ -21,20 +21,20 @@ pub(super) fn options() -> Options {
     Options { keep_alive: Duration::ZERO, ..Options::default() }
 }
 
-impl Lone {
+impl Harness {
     /// A node with the given active and passive views.
     pub(super) fn new(options: Options, active: &[u32], passive: &[u32]) -> Self {
-        let mut lone = Self { node: Overlay::new(Peer(0), options, 7), now: Time::ZERO, epoch: 0 };
-        lone.node.start(lone.now);
+        let mut harness = Self { node: Overlay::new(Peer(0), options, 7), now: Time::ZERO, epoch: 0 };
+        harness.node.start(harness.now);
         for peer in active {
-            lone.opened(*peer, Control::Neighbour { high: true });
-            assert!(lone.node.is_active(Peer(*peer)));
+            harness.opened(*peer, Control::Neighbour { high: true });
+            assert!(harness.node.is_active(Peer(*peer)));
         }
         for peer in passive {
-            lone.node.add_passive(Peer(*peer), true);
+            harness.node.add_passive(Peer(*peer), true);
         }
-        lone.effects();
-        lone
+        harness.effects();
+        harness
     }
 
     pub(super) fn effects(&mut self) -> Effects {
@@ -62,16 +62,16 @@ impl Lone {
         self.effects()
     }
 
-    /// A peer opens a link and sends its first message.
+    /// Simulates `peer` opening a link and sending its first message.
     pub(super) fn opened(&mut self, peer: u32, control: Control<Peer>) -> Effects {
         let mut effects = self.up(peer);
         effects.extend(self.receive(peer, control));
         effects
     }
 
-    /// Advances the time to the next deadline and handles it.
+    /// Advances the clock to the next deadline and fires it.
     pub(super) fn wait(&mut self) -> Effects {
-        self.now = self.node.deadline().expect("something is due");
+        self.now = self.node.deadline().expect("a timer is set");
         self.node.timeout(self.now);
         self.effects()
     }

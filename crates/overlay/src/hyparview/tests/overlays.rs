@@ -1,4 +1,4 @@
-//! Small overlays of whole nodes.
+//! Tests on small overlays.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-/// Only the rules of the paper. Nodes learn of a death from their links.
+/// Options that enable only the paper's rules. Nodes detect failures only through broken links.
 fn paper() -> Options {
     Options { keep_alive: Duration::ZERO, ..Options::default() }
 }
@@ -20,8 +20,8 @@ fn paper() -> Options {
 fn nodes_that_join_one_after_the_other_become_one_regular_graph() {
     for seed in 0..10 {
         let net = Net::joined(60, paper(), seed, seconds(500));
-        assert_eq!(net.parts(), [60], "seed {seed}");
-        assert_eq!(net.one_sided(), 0, "seed {seed}");
+        assert_eq!(net.components(), [60], "seed {seed}");
+        assert_eq!(net.asymmetric_links(), 0, "seed {seed}");
         let full = net.sim.nodes().filter(|(_, node)| node.active().count() == 5).count();
         assert!(full >= 57, "seed {seed}: {full}");
     }
@@ -33,8 +33,8 @@ fn survivors_reconnect_and_become_quiet() {
         let mut net = Net::joined(100, paper(), seed, seconds(200));
         net.kill_some(80);
         net.run(seconds(100));
-        assert_eq!(net.parts(), [20], "seed {seed}");
-        assert_eq!(net.one_sided(), 0, "seed {seed}");
+        assert_eq!(net.components(), [20], "seed {seed}");
+        assert_eq!(net.asymmetric_links(), 0, "seed {seed}");
         for (id, node) in net.sim.nodes() {
             let notified = &net.notified[id];
             assert!(node.active().all(|peer| notified.contains(&peer)), "seed {seed}, node {id}");
@@ -43,7 +43,8 @@ fn survivors_reconnect_and_become_quiet() {
         let before = net.sent;
         net.run(seconds(100));
         let sent = net.sent - before;
-        // In ten periods each node shuffles ten times, with at most arwl hops and an answer. A node with a free place rarely makes requests.
+        // In ten periods each node shuffles ten times, and each shuffle takes at most ARWL hops and one
+        // reply. Nodes with a free slot add a few requests.
         assert!(sent <= 10 * 20 * 7 + 400, "seed {seed}: {sent}");
     }
 }
@@ -55,12 +56,12 @@ fn two_halves_reconnect_after_a_partition() {
         assert_eq!(roots(&net), [Peer(0)], "seed {seed}");
         net.sim.partition(|id| id < 20);
         net.run(seconds(60));
-        assert_eq!(net.parts(), [20, 20], "seed {seed}");
+        assert_eq!(net.components(), [20, 20], "seed {seed}");
         assert_eq!(roots(&net), [Peer(0), Peer(20)], "seed {seed}");
         net.sim.heal();
         net.run(seconds(30));
-        assert_eq!(net.parts(), [40], "seed {seed}");
-        assert_eq!(net.one_sided(), 0, "seed {seed}");
+        assert_eq!(net.components(), [40], "seed {seed}");
+        assert_eq!(net.asymmetric_links(), 0, "seed {seed}");
         assert_eq!(roots(&net), [Peer(0)], "seed {seed}");
     }
 }
@@ -78,7 +79,7 @@ fn roots(net: &Net) -> Vec<Peer> {
 fn nodes_restarted_together_with_their_contact_rejoin_the_survivors() {
     let dead = [0, 2, 3, 5, 6, 8, 9, 11];
     let mut islands = 0;
-    // The island name of the survivors is young, old, about to be dropped, or was dropped long ago.
+    // The survivors' island name is new, established, about to expire, or long expired.
     for (age, away) in [(5, 1), (30, 1), (30, 8), (30, 15), (30, 40)] {
         for seed in 0..12 {
             let mut net = Net::joined(16, Options::default(), seed, seconds(age));
@@ -87,29 +88,29 @@ fn nodes_restarted_together_with_their_contact_rejoin_the_survivors() {
             }
             net.run(seconds(away));
             for id in dead {
-                net.revive(id, Peer(0));
+                net.restart(id, Peer(0));
                 net.run(LATENCY * 2);
             }
             net.run(seconds(2));
-            islands += usize::from(net.parts() != [16]);
+            islands += usize::from(net.components() != [16]);
             net.run(seconds(18));
-            let story = format!("killed after {age} s, started {away} s later, seed {seed}");
-            assert_eq!(net.parts(), [16], "{story}");
-            assert_eq!(roots(&net), [Peer(0)], "{story}");
+            let case = format!("killed after {age} s, started {away} s later, seed {seed}");
+            assert_eq!(net.components(), [16], "{case}");
+            assert_eq!(roots(&net), [Peer(0)], "{case}");
         }
     }
-    assert!(islands >= 15, "only {islands} of 60 were islands at all");
+    assert!(islands >= 15, "only {islands} of 60 runs split into islands");
 }
 
 #[test]
-fn a_young_overlay_that_loses_its_contact_and_half_of_its_nodes_does_not_fall_apart() {
+fn a_young_overlay_that_loses_its_contact_and_half_of_its_nodes_stays_connected() {
     for seed in 0..100 {
         let mut net = Net::joined(6, Options::default(), seed, Duration::from_millis(2500));
         for id in [0, 3, 5] {
             net.kill(id);
         }
         net.run(seconds(20));
-        assert_eq!(net.parts(), [3], "seed {seed}");
+        assert_eq!(net.components(), [3], "seed {seed}");
     }
 }
 
@@ -118,13 +119,13 @@ fn slow_links_are_replaced_by_faster_ones_and_no_node_loses_a_neighbour() {
     for seed in 0..2 {
         let options = Options { optimise_period: seconds(2), ..paper() };
         let mut net = Net::new(60, options, seed);
-        (0..60_u8).for_each(|id| net.town[usize::from(id)] = id % 3);
+        (0..60_u8).for_each(|id| net.region[usize::from(id)] = id % 3);
         for id in 1..60 {
             net.act(id, |node, now| node.join(now, Peer(0)));
             net.run(Duration::from_millis(200));
         }
         let (far, degrees) = net.measure();
-        // Six links of ten would be between towns by chance alone.
+        // With random neighbours, about six links in ten would cross regions.
         assert!(far * 10 > degrees * 5, "seed {seed}: {far} of {degrees}");
         let mut least = degrees;
         for _ in 0..600 {
@@ -132,12 +133,12 @@ fn slow_links_are_replaced_by_faster_ones_and_no_node_loses_a_neighbour() {
             least = least.min(net.measure().1);
         }
         let (far_after, degrees_after) = net.measure();
-        assert!(far_after * 2 < far, "seed {seed}: {far} links between towns, then {far_after}");
+        assert!(far_after * 2 < far, "seed {seed}: {far} links between regions, then {far_after}");
         assert!(
             degrees_after >= degrees && least + 8 >= degrees,
             "seed {seed}: {degrees}, {least}, {degrees_after}"
         );
-        assert_eq!(net.parts(), [60], "seed {seed}");
-        assert_eq!(net.one_sided(), 0, "seed {seed}");
+        assert_eq!(net.components(), [60], "seed {seed}");
+        assert_eq!(net.asymmetric_links(), 0, "seed {seed}");
     }
 }

@@ -1,5 +1,4 @@
-//! The layer on top of a server's membership: the broadcast service. This wrapper records its inputs and
-//! deliveries.
+//! Wraps a server's broadcast service to validate its inputs and record its deliveries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,21 +11,21 @@ use crate::{Delivered, Layer, LayerInput, MessageId, OverlayEvent, Sends, Servic
 
 type Out = Sends<Peer, ServiceMessage<Peer>>;
 
-/// The layer. After the command `speak` it broadcasts periodically.
+/// The instrumented layer. The command `speak` starts periodic broadcasts.
 #[derive(Debug)]
-pub(super) struct Watched {
+pub(super) struct Monitor {
     inner: Service<Peer>,
-    /// The neighbours of which it was notified.
+    /// The neighbours that the layer has been told about.
     up: BTreeSet<Peer>,
     /// The deliveries, in order.
     delivered: Vec<Delivery>,
     /// The time of the last delivery from each source.
     last_delivery_at: BTreeMap<Peer, Time>,
-    complaint: Option<String>,
+    violation: Option<String>,
     speaks_at: Option<Time>,
-    /// The number of its periodic broadcasts.
+    /// The number of periodic broadcasts sent.
     spoken: u64,
-    /// The times of its last two periodic broadcasts, the last one first.
+    /// The send times of the last two periodic broadcasts, most recent first.
     spoke: [Option<Time>; 2],
     flaw: Option<Flaw>,
 }
@@ -35,18 +34,18 @@ pub(super) struct Watched {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Delivery {
     pub(super) id: MessageId<Peer>,
-    /// The number of a periodic broadcast in the series of its source.
+    /// For a periodic broadcast, its number in the source's series.
     pub(super) spoken: Option<u64>,
 }
 
-impl Watched {
+impl Monitor {
     pub(super) fn new(inner: Service<Peer>, flaw: Option<Flaw>) -> Self {
         Self {
             inner,
             up: BTreeSet::new(),
             delivered: Vec::new(),
             last_delivery_at: BTreeMap::new(),
-            complaint: None,
+            violation: None,
             speaks_at: None,
             spoken: 0,
             spoke: [None, None],
@@ -54,12 +53,12 @@ impl Watched {
         }
     }
 
-    /// Announces that this server leaves.
+    /// Announces that this server is leaving.
     pub(super) fn leave(&mut self, now: Time, out: &mut Out) {
         self.inner.leave(now, out);
     }
 
-    /// Whether it was notified that `peer` is a neighbour.
+    /// Whether the layer has been told that `peer` is a neighbour.
     pub(super) fn is_up(&self, peer: Peer) -> bool {
         self.up.contains(&peer)
     }
@@ -69,7 +68,7 @@ impl Watched {
         &self.delivered
     }
 
-    /// The servers that it considers alive.
+    /// The servers that this server considers alive.
     pub(super) fn alive(&self) -> impl Iterator<Item = u16> {
         self.inner.alive()
     }
@@ -79,19 +78,19 @@ impl Watched {
         self.last_delivery_at.get(&source).copied()
     }
 
-    /// The time of its last but one periodic broadcast.
+    /// The send time of the second-to-last periodic broadcast.
     pub(super) fn previous_broadcast_at(&self) -> Option<Time> {
         self.spoke[1]
     }
 
-    /// The first invalid input that it received, if any.
-    pub(super) fn complaint(&self) -> Option<&str> {
-        self.complaint.as_deref()
+    /// A description of the first input that violated the layer contract, if any.
+    pub(super) fn violation(&self) -> Option<&str> {
+        self.violation.as_deref()
     }
 
-    /// Checks whether an input is valid.
-    fn watch<M>(&mut self, happening: &LayerInput<Peer, M>) {
-        let complaint = match happening {
+    /// Checks an input against the layer contract.
+    fn watch<M>(&mut self, input: &LayerInput<Peer, M>) {
+        let violation = match input {
             LayerInput::LinkUp(peer) if !self.up.insert(*peer) => format!("{peer} came up twice"),
             LayerInput::LinkDown(peer, why) if !self.up.remove(peer) => {
                 format!("{peer} went down ({why}) and was not up")
@@ -101,7 +100,7 @@ impl Watched {
             }
             _ => return,
         };
-        self.complaint.get_or_insert(complaint);
+        self.violation.get_or_insert(violation);
     }
 
     fn record_delivery(&mut self, now: Time, delivery: Delivery) {
@@ -120,7 +119,7 @@ impl Watched {
     }
 
     fn speak(&mut self, now: Time, out: &mut Out) {
-        self.speaks_at = Some(now + SPEAKS_EVERY);
+        self.speaks_at = Some(now + BROADCAST_INTERVAL);
         self.spoke = [Some(now), self.spoke[0]];
         self.spoken += 1;
         let line = format!("broadcast spoken {}", self.spoken);
@@ -128,24 +127,24 @@ impl Watched {
     }
 }
 
-impl Layer<Peer> for Watched {
+impl Layer<Peer> for Monitor {
     type Msg = ServiceMessage<Peer>;
 
-    fn handle(&mut self, now: Time, happening: LayerInput<Peer, Self::Msg>, out: &mut Out) {
-        let comes_up = matches!(happening, LayerInput::LinkUp(_));
+    fn handle(&mut self, now: Time, input: LayerInput<Peer, Self::Msg>, out: &mut Out) {
+        let comes_up = matches!(input, LayerInput::LinkUp(_));
         if comes_up && self.flaw == Some(Flaw::Deaf) {
             return;
         }
         if comes_up && self.flaw == Some(Flaw::Stutters) {
-            self.watch(&happening);
+            self.watch(&input);
         }
-        self.watch(&happening);
-        if matches!(happening, LayerInput::Timeout) && self.speaks_at.is_some_and(|at| at <= now) {
+        self.watch(&input);
+        if matches!(input, LayerInput::Timeout) && self.speaks_at.is_some_and(|at| at <= now) {
             self.speak(now, out);
         }
-        self.inner.handle(now, happening, out);
-        while let Some(news) = self.inner.next_event() {
-            if let OverlayEvent::Delivered(Delivered { source, incarnation, seq, payload }) = news {
+        self.inner.handle(now, input, out);
+        while let Some(event) = self.inner.next_event() {
+            if let OverlayEvent::Delivered(Delivered { source, incarnation, seq, payload }) = event {
                 let spoken = std::str::from_utf8(&payload).ok().and_then(|text| text.strip_prefix("spoken "));
                 let spoken = spoken.and_then(|number| number.parse().ok());
                 self.record_delivery(now, Delivery { id: MessageId { source, incarnation, seq }, spoken });
@@ -173,5 +172,5 @@ impl Layer<Peer> for Watched {
     }
 }
 
-/// The interval of periodic broadcasts.
-const SPEAKS_EVERY: Duration = Duration::from_secs(1);
+/// The interval between periodic broadcasts.
+const BROADCAST_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,4 +1,4 @@
-//! A single node. The tests play its neighbours.
+//! A harness for a single node. The test plays the role of its neighbours.
 
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ use crate::{
 
 pub(super) type Msg = BroadcastMessage<Peer>;
 
-/// A node with the neighbours 1, 2, ... It is older than all messages in the tests, unless it is a newcomer.
+/// A node with neighbours 1, 2, and so on. It predates every message in the tests, unless it is created with
+/// `newcomer`.
 pub(super) struct Node {
     pub(super) broadcast: Broadcast<Peer>,
     pub(super) now: Time,
@@ -67,7 +68,7 @@ impl Node {
         self.handle(LayerInput::Message { from: Peer(from), message })
     }
 
-    /// Advances the time. Returns the messages sent in the meantime, without those of the tree.
+    /// Advances the clock. Returns the messages sent in the meantime, except Plumtree's.
     pub(super) fn wait(&mut self, milliseconds: u64) -> Vec<(u32, Msg)> {
         let mut sent = Vec::new();
         for _ in 0..milliseconds / 10 {
@@ -82,7 +83,7 @@ impl Node {
         std::iter::from_fn(|| self.broadcast.next_event()).collect()
     }
 
-    /// The numbers of the delivered messages.
+    /// The sequence numbers of the delivered messages.
     pub(super) fn delivered(&mut self) -> Vec<u64> {
         let numbers = |event| match event {
             OverlayEvent::Delivered(delivered) => Some(delivered.seq),

@@ -53,9 +53,12 @@ fn a_trace_is_written_for_a_single_run() {
 #[test]
 fn mistakes_are_explained() {
     let mistakes: [(&[&str], &str); 6] = [
-        (&["fload"], "there is no scenario \"fload\"; known are"),
-        (&["flood", "--faults", "fire"], "there is no fault \"fire\"; known are loss,"),
-        (&["flood", "--faults", "loss"], "flood on stream takes no fault \"loss\"; it takes break,"),
+        (&["fload"], "unknown scenario \"fload\"; expected one of"),
+        (&["flood", "--faults", "fire"], "unknown fault \"fire\"; expected one of loss,"),
+        (
+            &["flood", "--faults", "loss"],
+            "flood on stream does not support the fault \"loss\"; it supports break,",
+        ),
         (&["flood", "--servers", "0"], "needs at least one server"),
         (&["flood", "--runs", "0"], "--runs 0"),
         (&["flood", "--trace", "/no/such/folder/trace"], "cannot write the trace to /no/such/folder/trace"),

@@ -162,7 +162,7 @@ fn invalid_plans_are_refused_with_an_explanation() {
     assert_eq!(validate(scenario.as_ref(), &usual), Ok(()));
     assert_eq!(
         refused(&with(&[Fault::Loss])),
-        "flood on stream takes no fault \"loss\"; it takes break,stall,partition,one-way,pause,crash"
+        "flood on stream does not support the fault \"loss\"; it supports break,stall,partition,one-way,pause,crash"
     );
     assert_eq!(refused(&Plan { servers: 0, ..usual.clone() }), "flood needs at least one server");
 

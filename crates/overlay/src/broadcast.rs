@@ -103,14 +103,14 @@ pub struct Delivered<I> {
 /// Why a message was not sent. The state is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Refused {
-    #[error("a message has at most {bytes_max} bytes, this one {bytes}")]
+    #[error("the message has {bytes} bytes, but the limit is {bytes_max}")]
     TooLong {
         bytes: usize,
         /// The maximum payload size.
         bytes_max: usize,
     },
     /// The receiver is not a neighbour.
-    #[error("{peer} is no neighbour")]
+    #[error("{peer} is not a neighbour")]
     NoNeighbour {
         /// The intended receiver.
         peer: String,

@@ -85,13 +85,13 @@ impl MemberSettings {
     pub fn check(&self) -> Result<(), String> {
         self.options.check().map_err(|error: OptionsError| error.to_string())?;
         if self.overlay.len() > NAME_BYTES_MAX {
-            return Err(format!("the name of an overlay has at most {NAME_BYTES_MAX} bytes"));
+            return Err(format!("the overlay's name must have at most {NAME_BYTES_MAX} bytes"));
         }
         if self.options.dialect != Dialect::Own {
             return Err("members support only ovid's own wire protocol".to_owned());
         }
         if self.message_bytes_max > MESSAGE_BYTES_MAX {
-            return Err(format!("message_bytes_max is at most {MESSAGE_BYTES_MAX}"));
+            return Err(format!("message_bytes_max must be at most {MESSAGE_BYTES_MAX}"));
         }
         if self.at.ip().is_unspecified() && self.advertise.is_none() {
             return Err(format!(
@@ -143,7 +143,7 @@ pub enum SendError {
     #[error("the member has not started yet")]
     NotStarted,
     /// The message is too long.
-    #[error("a message has at most {bytes_max} bytes, this one {bytes}")]
+    #[error("the message has {bytes} bytes, but the limit is {bytes_max}")]
     TooLong {
         /// The length of the message.
         bytes: usize,

@@ -1,5 +1,6 @@
-//! The course of a run of bare agents. Steps issue commands and begin faults, and checkers run after every
-//! event. Then all faults end, and the service must make progress.
+//! Drives a simulation run of agents in a `World`. Each step may issue commands and inject a fault, and the
+//! safety checkers run after every event. After the last step all faults are healed, and the liveness
+//! checkers must pass.
 
 use std::time::Duration;
 
@@ -10,55 +11,55 @@ use ovid_trace::Event;
 
 use crate::{Delay, Faults, HttpReply, Outcome, Plan, Settings, Severity, UNDECIDED, Violation, World};
 
-/// A rule that a service must keep. [`Checker::check`] runs after every event, so it should inspect only what
-/// the event has touched, not the whole world.
+/// A safety or liveness property of a service. [`Checker::check`] runs after every event, so it should
+/// inspect only the agents that the event affected, not the whole world.
 pub trait Checker<A: Agent> {
-    /// The name that violations report.
+    /// The checker's name, as reported in violations.
     fn name(&self) -> &'static str;
 
-    /// Checks safety; an error describes the broken rule. [`World::happened`] holds what was touched since
-    /// the last call.
+    /// Checks safety. An error describes the violation. [`World::happened`] lists the changes since the last
+    /// call.
     fn check(&mut self, _world: &World<A>) -> Result<(), String> {
         Ok(())
     }
 
-    /// Checks liveness. Called repeatedly once all faults have ended, until it succeeds or
-    /// [`Service::patience`] runs out. An error describes what is still missing.
+    /// Checks liveness. Called repeatedly after all faults have healed, until it succeeds or the timeout
+    /// [`Service::patience`] expires. An error describes the condition that is not yet met.
     fn settled(&mut self, _world: &World<A>) -> Result<(), String> {
         Ok(())
     }
 
-    /// What this checker could not judge within reasonable work, if anything. Called once, after a run
+    /// Describes anything that the checker could not decide within its work limit. Called once, after a run
     /// without violations.
     fn undecided(&self) -> Option<String> {
         None
     }
 }
 
-/// A service in the simulated world: its agents, commands and checkers.
+/// A service under simulation: its agents, workload and checkers.
 pub trait Service {
-    /// The type of its agents.
+    /// The agent type.
     type Agent: Agent;
 
-    /// Makes an agent, at the start of the run and after each crash. `seed` is for the agent's random choices
-    /// until its next crash.
+    /// Creates an agent, at the start of the run and after each crash. `seed` seeds the agent's random
+    /// choices until its next crash.
     fn make(&mut self, peer: Peer, seed: u64) -> Self::Agent;
 
-    /// Sets the world up: adds the agents, their routes, links and logs.
+    /// Sets up the world: adds the agents and their routes, links and logs.
     fn build(&mut self, world: &mut World<Self::Agent>, plan: &Plan);
 
-    /// Acts as the users of the service for one step, usually by issuing a command. Random choices come from
-    /// `rng`, which is new for each step.
+    /// Runs one step of the workload, usually by issuing a command. Draw random choices from `rng`, which is
+    /// a separate generator for each step.
     fn act(&mut self, world: &mut World<Self::Agent>, step: u64, rng: &mut Rng);
 
-    /// The checkers of a run.
+    /// Creates the checkers for a run.
     fn checkers(&mut self) -> Vec<Box<dyn Checker<Self::Agent>>>;
 
-    /// Reacts to what the client of an HTTP request has received, for example by another request. Called after the
-    /// checkers have seen it.
+    /// Lets the workload react to an HTTP reply, for example by sending another request. Called after the
+    /// checkers have seen the reply.
     fn replied(&mut self, _world: &mut World<Self::Agent>, _reply: &HttpReply) {}
 
-    /// A last action of the users, after all faults have ended.
+    /// Runs the workload's final action, after all faults have healed.
     fn last_act(&mut self, _world: &mut World<Self::Agent>) {}
 
     /// The time between two steps.
@@ -66,22 +67,24 @@ pub trait Service {
         Delay::uniform_ms(0, 20)
     }
 
-    /// How frequent and how long faults are.
+    /// The frequency and duration of faults.
     fn severity(&self, plan: &Plan) -> Severity {
         Severity::of(plan)
     }
 
-    /// Whether the disk of this agent must stay intact now, because too few other disks are intact.
+    /// Whether this agent's disk must be exempt from disk faults for now, because too few other disks are
+    /// intact.
     fn spares(&self, _world: &World<Self::Agent>, _peer: Peer) -> bool {
         false
     }
 
-    /// How much simulated time the service has to make progress after all faults have ended.
+    /// The liveness timeout: how much simulated time the service gets to make progress after all faults have
+    /// healed.
     fn patience(&self) -> Duration {
         Duration::from_secs(30)
     }
 
-    /// The settings of the world. Override this if the defaults for a plan do not fit.
+    /// The settings of the world. Override this if the plan's defaults are unsuitable.
     fn settings(&self, plan: &Plan) -> Settings {
         Settings::of(plan)
     }
@@ -93,24 +96,24 @@ pub fn run_service<S: Service>(service: &mut S, plan: &Plan, trace: Option<&mut 
     if trace.is_some() {
         world.start_trace();
     }
-    // The world draws from `plan.seed`; this source must differ.
-    let mut rng = Rng::new(plan.seed ^ COURSE);
+    // The world is seeded with `plan.seed`, so this generator needs a different seed.
+    let mut rng = Rng::new(plan.seed ^ SEED_SALT);
     let (pace, acts, faults) = (rng.fork(), rng.fork(), rng.fork());
     let faults = Faults::new(plan, service.severity(plan), faults);
     service.build(&mut world, plan);
     let checkers = service.checkers();
-    let mut course = Course { world, service, checkers, faults, pace, acts };
-    let violation = course.run(plan).err().or_else(|| course.undecided(plan.steps));
+    let mut driver = Driver { world, service, checkers, faults, pace, acts };
+    let violation = driver.run(plan).err().or_else(|| driver.undecided(plan.steps));
     if let Some(trace) = trace {
-        *trace = course.world.take_trace();
+        *trace = driver.world.take_trace();
     }
-    Outcome { figures: course.world.figures(), violation }
+    Outcome { figures: driver.world.figures(), violation }
 }
 
-/// An arbitrary number that seeds are unlikely to be close to.
-const COURSE: u64 = 0x6F76_6964_2E73_696D;
+/// An arbitrary constant that separates this generator's seed from the world's.
+const SEED_SALT: u64 = 0x6F76_6964_2E73_696D;
 
-struct Course<'a, S: Service> {
+struct Driver<'a, S: Service> {
     world: World<S::Agent>,
     service: &'a mut S,
     checkers: Vec<Box<dyn Checker<S::Agent>>>,
@@ -119,7 +122,7 @@ struct Course<'a, S: Service> {
     acts: Rng,
 }
 
-impl<S: Service> Course<'_, S> {
+impl<S: Service> Driver<'_, S> {
     fn run(&mut self, plan: &Plan) -> Result<(), Violation> {
         let pace = self.service.pace();
         for step in 0..plan.steps {
@@ -140,7 +143,7 @@ impl<S: Service> Course<'_, S> {
         self.settle(plan.steps)
     }
 
-    /// Advances the simulated time, and ends the faults that are due on the way.
+    /// Advances simulated time, healing each fault when its duration ends.
     fn run_until(&mut self, until: Time, step: u64) -> Result<(), Violation> {
         loop {
             let mend = self.faults.next_mend().filter(|&at| at <= until);
@@ -158,7 +161,8 @@ impl<S: Service> Course<'_, S> {
         }
     }
 
-    /// Lets the checkers see what has happened, and then the users. What the users do is checked as well.
+    /// Runs the checkers, then lets the workload react to HTTP replies. Repeats until those reactions have
+    /// been checked too.
     fn check(&mut self, step: u64) -> Result<(), Violation> {
         loop {
             self.check_once(step)?;
@@ -176,8 +180,8 @@ impl<S: Service> Course<'_, S> {
         if let Some(wrong) = self.world.wrong() {
             return Err(self.violation(wrong.law, step, wrong.what.clone()));
         }
-        for place in 0..self.checkers.len() {
-            let checker = &mut self.checkers[place];
+        for position in 0..self.checkers.len() {
+            let checker = &mut self.checkers[position];
             if let Err(what) = checker.check(&self.world) {
                 let name = checker.name();
                 return Err(self.violation(name, step, what));
@@ -196,15 +200,14 @@ impl<S: Service> Course<'_, S> {
         Violation { checker, step, at_ns: self.world.now().as_nanos(), what }
     }
 
-    /// Waits until all checkers are satisfied. The intervals between two checks double, since a check may be
-    /// expensive.
+    /// Runs until all liveness checkers pass. Checks may be expensive, so the interval between them doubles.
     fn settle(&mut self, step: u64) -> Result<(), Violation> {
-        let (healed_at, patience) = (self.world.now(), self.service.patience());
+        let (healed_at, timeout) = (self.world.now(), self.service.patience());
         let mut wait = FIRST_SETTLED_CHECK;
         loop {
-            // People who step through the run may have caused faults of their own.
+            // Interactive edits count as faults, so the timeout starts only after the last one.
             let edited_until = self.world.edited_until();
-            let give_up = healed_at.max(edited_until) + patience;
+            let give_up = healed_at.max(edited_until) + timeout;
             let unsettled = self.unsettled();
             if unsettled.is_none() && self.world.now() >= edited_until {
                 return Ok(());
@@ -212,7 +215,7 @@ impl<S: Service> Course<'_, S> {
             if let Some((checker, what)) = unsettled
                 && self.world.now() >= give_up
             {
-                let what = format!("{patience:?} after healing: {what}");
+                let what = format!("{timeout:?} after healing: {what}");
                 return Err(self.violation(checker, step, what));
             }
             let until = give_up.min(self.world.now() + wait);

@@ -16,18 +16,18 @@ pub enum Delay {
         /// The upper bound.
         longest: Duration,
     },
-    /// Mostly short, rarely very long. Of the durations that reach twice the usual excess, about half reach
-    /// four times that excess, and so on, up to 1,024 times. This is a Pareto distribution with exponent 1
-    /// that is cut off.
+    /// Usually short, occasionally very long. The excess over `shortest` follows a truncated Pareto
+    /// distribution with exponent 1: of the draws that reach twice `usual_excess`, about half reach four
+    /// times, and so on up to 1,024 times.
     LongTailed {
         /// The lower bound.
         shortest: Duration,
-        /// By how much a common duration exceeds the lower bound.
+        /// The typical amount by which a duration exceeds the lower bound.
         usual_excess: Duration,
     },
 }
 
-/// The largest number of doublings in the long tail.
+/// The maximum number of doublings in the long tail.
 const DOUBLINGS_MAX: u32 = 10;
 
 impl Delay {
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn the_long_tail_is_seldom_and_long() {
+    fn long_delays_are_rare() {
         let usual_excess = Duration::from_millis(1);
         let drawn = drawn(Delay::LongTailed { shortest: Duration::ZERO, usual_excess });
         let beyond = |factor: u32| drawn.iter().filter(|&&one| one > usual_excess * factor).count();

@@ -1,12 +1,12 @@
-//! A digest of a run: equal for equal runs, on every machine and in every build.
+//! A digest that identifies a run. Identical runs have the same digest on every machine and in every build.
 
 use ovid_agent::hash::{GOLDEN_RATIO, scramble};
 
-/// A running hash over words and bytes, in order. The algorithm is part of the contract, since users write
-/// digests down.
+/// An order-sensitive running hash of words and bytes. The algorithm must not change, because users record
+/// digests and compare them across versions.
 ///
-/// Each word is mixed in by a rotation, an exclusive or and an odd factor. The result is scrambled.
-/// The hash tells runs apart; it is not cryptographic.
+/// Each word is mixed in with a rotation, an XOR and a multiplication by an odd constant, and the result is
+/// scrambled. The hash distinguishes runs but is not cryptographic.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Digest(u64);
 
@@ -17,7 +17,7 @@ impl Digest {
         self.0 = (self.0.rotate_left(23) ^ word).wrapping_mul(GOLDEN_RATIO);
     }
 
-    /// Adds bytes and their length.
+    /// Adds a byte string, including its length.
     pub fn bytes(&mut self, bytes: &[u8]) {
         self.word(bytes.len() as u64);
         for chunk in bytes.chunks(8) {
@@ -46,7 +46,7 @@ mod tests {
     }
 
     #[test]
-    fn order_length_and_contents_all_count() {
+    fn order_length_and_contents_all_affect_the_digest() {
         assert_ne!(of(&[b"ab", b"c"]), of(&[b"a", b"bc"]));
         assert_ne!(of(&[b"a", b"b"]), of(&[b"b", b"a"]));
         assert_ne!(of(&[b"\0"]), of(&[b""]));
@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn the_algorithm_does_not_change() {
-        // Recorded once; digests of runs are compared across versions.
+        // A golden value: digests are compared across versions.
         assert_eq!(of(&[b"ovid", b"a grid of servers"]), GOLDEN);
     }
 

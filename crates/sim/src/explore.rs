@@ -1,20 +1,20 @@
-//! Bounded model checking: instead of drawing events at random, this tries all of them, in every order, up to a number of
-//! events.
+//! Bounded model checking: explores every interleaving of events up to a given depth, instead of sampling
+//! them at random.
 //!
-//! A [`State`] offers choices: which message arrives next, which record reaches its disk, whose timeout fires, who crashes
-//! or restarts, and when the next command is given. The search is breadth first and leaves out states that
-//! it has seen before. So the first violation that it finds has the fewest events.
+//! Each [`State`] has a set of enabled transitions: delivering a message, persisting a record, firing a
+//! timeout, crashing or restarting an agent, and issuing the next command. The search is breadth-first and
+//! skips visited states, so the first counterexample that it finds is a shortest one.
 //!
-//! A lost message is one that never arrives. So losses need no choice of their own: a rule has to hold while the message
-//! is under way.
+//! Message loss needs no transition of its own. A lost message is one that stays in flight for ever, and the
+//! invariants must also hold while a message is in flight.
 //!
-//! **What it assumes.** Clocks say nothing about each other: a timeout may fire at any time. A crash loses what is not on
-//! the disk yet. On streams all others notice a crash before the server restarts, and messages that have not arrived by then
-//! are lost.
+//! **Assumptions.** Clocks are not synchronised, so a timeout may fire at any point. A crash loses everything
+//! that is not yet on disk. On the `stream` carrier, all other agents detect a crash before the agent
+//! restarts, and any of its messages still in flight at that point are lost.
 //!
-//! **When two states are the same.** Everything that agents show by `Debug` has to be equal, except that times count
-//! relative to the agent's own clock. States are compared by a hash of 64 bits. With ten million states the probability
-//! that two of them are mistaken for one another is about 1 in 400,000.
+//! **State equality.** Agents are compared by their `Debug` output, with times taken relative to the agent's
+//! own clock. States are stored as 64-bit fingerprints. With ten million states, the probability of a
+//! collision is about 1 in 400,000.
 
 mod fingerprint;
 mod seen;
@@ -33,75 +33,79 @@ use self::state::{Choice, State};
 use crate::run::panic_text;
 use crate::{Carrier, Fault, Plan};
 
-/// A service whose events can be tried in every order. Keep it small: few agents, few commands.
+/// A service that can be model-checked. Keep the numbers of agents and commands small, because the state
+/// space grows exponentially.
 pub trait Model {
-    /// The type of its agents. Each state has copies of those that differ from the state before.
+    /// The agent type. Each state holds a clone of the agents that differ from its predecessor.
     type Agent: Agent + Clone + Debug;
 
-    /// The number of agents, which all know each other.
+    /// The number of agents. Every agent can reach every other.
     fn agents(&self) -> u32;
 
-    /// Makes an agent, at the start and after each crash.
+    /// Creates an agent, at the start and after each crash.
     fn make(&self, peer: Peer) -> Self::Agent;
 
-    /// Where a route of an agent leads.
+    /// The targets of an agent's route.
     fn route(&self, from: Peer, name: &str) -> Vec<(Peer, Port)>;
 
-    /// The commands of the users, which are given in this order.
+    /// The commands to issue, in order.
     fn commands(&self) -> Vec<(Peer, String)>;
 
-    /// Whether the search begins when the agents have nothing left to do after their start. Only for agents that get there.
+    /// Whether to run the agents until they are idle before the search starts. Enable this only if they do
+    /// become idle after startup.
     fn begins_idle(&self) -> bool {
         false
     }
 
-    /// Whether timeouts fire. They may be left out where they only repeat messages: the fault `duplicate` does the same in
-    /// fewer states.
+    /// Whether to explore timeouts. If timeouts only trigger retransmissions, the `duplicate` fault covers
+    /// the same behaviour with fewer states.
     fn has_timeouts(&self) -> bool {
         true
     }
 
-    /// Whether other events come between the proposal of a record and its storage. They need not for agents that neither
-    /// change nor say anything until a record is stored. A crash then takes the request instead of the record.
+    /// Whether other events can occur between proposing a record and persisting it. This can be disabled for
+    /// agents that neither change state nor send anything until the record is stored. Losing the record in a
+    /// crash is then equivalent to losing the request.
     fn has_slow_disks(&self) -> bool {
         true
     }
 
-    /// Checks a state. The agents are in the order of their numbers; `None` stands for one that is down.
+    /// Checks the invariants in one state. The agents are indexed by number, and `None` means that an agent
+    /// is down.
     fn check(&self, agents: &[Option<&Self::Agent>]) -> Result<(), String>;
 }
 
-/// What an exploration has found.
+/// The result of model checking.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Exploration {
-    /// The number of different states.
+    /// The number of distinct states.
     pub states: u64,
-    /// The number of events that were tried.
+    /// The number of transitions explored.
     pub events: u64,
-    /// All orders of up to this many events were tried.
+    /// All interleavings of up to this many events were explored.
     pub depth: u32,
-    /// Whether there is nothing beyond this depth.
+    /// Whether the whole state space was explored.
     pub complete: bool,
-    /// The shortest way to a state that breaks a rule.
+    /// A shortest counterexample, if an invariant was violated.
     pub violation: Option<ShortestPath>,
 }
 
-/// The events that lead to a violation.
+/// A counterexample: the sequence of events that leads to a violation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShortestPath {
-    /// The broken rule.
+    /// A description of the violation.
     pub what: String,
-    /// One line for each event.
+    /// One line of text per event.
     pub steps: Vec<String>,
-    /// The same as a trace.
+    /// The same events as a trace.
     pub trace: Vec<Event>,
 }
 
-/// The search ends after so many states, which need some gigabytes of memory.
+/// The search stops after this many states, which take a few gigabytes of memory.
 const STATES_MAX: usize = 20_000_000;
 
-/// Tries all orders of up to `depth` events. Of the plan it uses the carrier, and the faults crash and
-/// duplicate.
+/// Explores all interleavings of up to `depth` events. From `plan`, it uses only the carrier and the faults
+/// `crash` and `duplicate`.
 pub fn explore<M: Model>(model: &M, plan: &Plan, depth: u32) -> Exploration {
     let search = Search {
         model,
@@ -113,18 +117,18 @@ pub fn explore<M: Model>(model: &M, plan: &Plan, depth: u32) -> Exploration {
     search.run(depth)
 }
 
-/// What does not change during a search.
+/// The fixed parameters of a search.
 struct Search<'a, M> {
     model: &'a M,
     commands: Vec<(Peer, String)>,
-    /// Whether messages between two agents stay in order.
+    /// Whether messages between two agents are delivered in FIFO order.
     in_order: bool,
     crashes: bool,
     /// Whether a message may arrive any number of times.
     duplicates: bool,
 }
 
-/// How a state was reached: the number of the state before, and what happened there.
+/// How a state was reached: the index of its predecessor and the transition taken.
 type Origin = (u32, Choice);
 
 impl<M: Model> Search<'_, M> {
@@ -141,7 +145,8 @@ impl<M: Model> Search<'_, M> {
         let mut layer = VecDeque::from([(0, first)]);
         while found.depth < depth && !layer.is_empty() && found.violation.is_none() {
             let mut next = VecDeque::new();
-            // States are dropped as soon as they are done with, so that about one layer is in memory.
+            // Each state is dropped once it has been expanded, so only about one level of the search is in
+            // memory.
             while let Some((number, state)) = layer.pop_front() {
                 for choice in state.choices(self) {
                     found.events += 1;
@@ -174,7 +179,8 @@ impl<M: Model> Search<'_, M> {
         found
     }
 
-    /// The state after a choice, if it is another one. An error is the message of a panic.
+    /// The successor state for `choice`, or `None` if the transition has no effect. An error carries a panic
+    /// message.
     fn after(
         &self,
         state: &State<M::Agent>,
@@ -189,7 +195,7 @@ impl<M: Model> Search<'_, M> {
         self.model.check(&state.agents())
     }
 
-    /// Repeats the events that led to a state, and writes them down.
+    /// Builds a counterexample by replaying the transitions that led to a state.
     fn path(&self, origins: &[Origin], last: u32, what: String) -> ShortestPath {
         let mut choices = Vec::new();
         let mut number = last;

@@ -1,4 +1,5 @@
-//! Fault injection: which fault occurs when, where and for how long, drawn from a seed of its own.
+//! Fault injection. The kind, time, target and duration of each fault are drawn from a dedicated random
+//! number generator.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,28 +10,28 @@ use ovid_agent::{Agent, Peer};
 
 use crate::{ConnectionId, Fault, PartitionId, Plan, World};
 
-/// How frequent and how long faults are.
+/// The frequency and duration of faults.
 #[derive(Clone, Debug)]
 pub struct Severity {
-    /// The probability that a step begins a fault, if the plan has all kinds. With fewer kinds it is
+    /// The probability that a step injects a fault if the plan enables every kind. With fewer kinds, it is
     /// proportionally lower.
     pub per_step: Probability,
-    /// The longest duration of a pause, a stall, a partition or a crash.
+    /// The maximum duration of a pause, stall, partition or crash.
     pub longest: Duration,
-    /// The largest number of agents that are crashed at the same time.
+    /// The maximum number of agents that are down at the same time.
     pub crashed_max: usize,
-    /// Whether faults of disks are drawn, too. Each of the other kinds is then drawn less often.
+    /// Whether to inject disk faults too. This makes each of the other kinds less frequent.
     pub disks: bool,
 }
 
 impl Severity {
-    /// The severity that a plan's seed selects. A fault begins in every fiftieth, twentieth or fifth step and
-    /// lasts at most 0.1 or 1 s. Up to a third of the agents, but at least one, may be down at a time.
+    /// Derives a severity from the plan's seed. A fault starts in 2%, 5% or 20% of the steps and lasts at
+    /// most 0.1 s or 1 s. Up to a third of the agents, but at least one, may be down at a time.
     ///
-    /// Some runs are therefore nearly calm, while others have hardly a calm moment. Each kind finds bugs that
-    /// the other hides.
+    /// Some runs therefore have almost no faults, while others are rarely free of them. Each type of run
+    /// finds bugs that the other hides.
     pub fn of(plan: &Plan) -> Self {
-        let mut rng = Rng::new(plan.seed ^ SEVERITY);
+        let mut rng = Rng::new(plan.seed ^ SEED_SALT);
         let percent = [2, 5, 20][rng.index(3)];
         let longest = Duration::from_millis([100, 1_000][rng.index(2)]);
         let agents = usize::try_from(plan.servers).expect("a number of agents");
@@ -43,23 +44,23 @@ impl Severity {
     }
 }
 
-/// An arbitrary number that seeds are unlikely to be close to.
-const SEVERITY: u64 = 0x7365_7665_7269_7479;
+/// An arbitrary constant that separates this generator's seed from the world's.
+const SEED_SALT: u64 = 0x7365_7665_7269_7479;
 
-/// Injects faults into a world, and ends them when they are due.
+/// Injects faults into a world, and heals each one when its duration ends.
 #[derive(Debug)]
 pub struct Faults {
     rng: Rng,
     /// The kinds of faults in the plan.
     kinds: BTreeSet<Fault>,
     severity: Severity,
-    /// When each current fault ends, in the order in which the faults began.
-    mends: Vec<(Time, Mend)>,
+    /// The end time of each active fault, in the order in which the faults started.
+    active: Vec<(Time, ActiveFault)>,
 }
 
-/// How to end a fault.
+/// An active fault that has to be healed.
 #[derive(Clone, Copy, Debug)]
-enum Mend {
+enum ActiveFault {
     Partition(PartitionId),
     Pause(Peer),
     Crash(Peer),
@@ -69,37 +70,38 @@ enum Mend {
 impl Faults {
     /// An injector for the faults of `plan`. All choices are drawn from `rng`.
     pub fn new(plan: &Plan, severity: Severity, rng: Rng) -> Self {
-        Self { rng, kinds: plan.faults.clone(), severity, mends: Vec::new() }
+        Self { rng, kinds: plan.faults.clone(), severity, active: Vec::new() }
     }
 
-    /// The time at which the next fault ends.
+    /// When the next fault is due to heal.
     pub fn next_mend(&self) -> Option<Time> {
-        self.mends.iter().map(|&(at, _)| at).min()
+        self.active.iter().map(|&(at, _)| at).min()
     }
 
-    /// Ends the faults that are due. `make` makes the agents that restart, from a seed.
+    /// Heals the faults that are due. `make` creates each restarting agent from its peer id and a seed.
     pub fn mend<A: Agent>(&mut self, world: &mut World<A>, mut make: impl FnMut(Peer, u64) -> A) {
         let now = world.now();
-        let due: Vec<Mend> = self.mends.iter().filter(|(at, _)| *at <= now).map(|&(_, mend)| mend).collect();
-        self.mends.retain(|&(at, _)| at > now);
+        let due: Vec<ActiveFault> =
+            self.active.iter().filter(|(at, _)| *at <= now).map(|&(_, mend)| mend).collect();
+        self.active.retain(|&(at, _)| at > now);
         for mend in due {
-            Self::mend_one(world, mend, &mut make);
+            Self::heal_one(world, mend, &mut make);
         }
     }
 
-    /// Ends all faults at once, and stops losing, duplicating and reordering messages.
+    /// Heals all faults immediately, and stops message loss, duplication and reordering.
     pub fn heal<A: Agent>(&mut self, world: &mut World<A>, mut make: impl FnMut(Peer, u64) -> A) {
         world.calm();
-        for (_, mend) in std::mem::take(&mut self.mends) {
-            Self::mend_one(world, mend, &mut make);
+        for (_, mend) in std::mem::take(&mut self.active) {
+            Self::heal_one(world, mend, &mut make);
         }
     }
 
-    fn mend_one<A: Agent>(world: &mut World<A>, mend: Mend, make: &mut impl FnMut(Peer, u64) -> A) {
+    fn heal_one<A: Agent>(world: &mut World<A>, mend: ActiveFault, make: &mut impl FnMut(Peer, u64) -> A) {
         match mend {
-            Mend::Partition(id) => world.heal(id),
-            Mend::Pause(peer) => world.resume(peer),
-            Mend::Disk(peer) | Mend::Crash(peer) => {
+            ActiveFault::Partition(id) => world.heal(id),
+            ActiveFault::Pause(peer) => world.resume(peer),
+            ActiveFault::Disk(peer) | ActiveFault::Crash(peer) => {
                 if world.is_alive(peer) {
                     if !world.has_failed(peer) {
                         return;
@@ -112,11 +114,11 @@ impl Faults {
         }
     }
 
-    /// Begins a fault with the probability of [`Severity::per_step`]. Disks of agents for which `spared`
-    /// holds stay intact.
+    /// Injects a fault with probability [`Severity::per_step`]. Agents for which `spared` returns true are
+    /// exempt from disk faults.
     pub fn step<A: Agent>(&mut self, world: &mut World<A>, spared: impl Fn(&World<A>, Peer) -> bool) {
-        // Each step has its own random stream, and the kind is drawn from all kinds. So a plan with fewer
-        // kinds has the same faults at the same steps, without those that it excludes.
+        // Each step has its own random stream, and the kind is drawn from all kinds, enabled or not.
+        // Disabling one kind therefore leaves the other faults at the same steps.
         let mut rng = self.rng.fork();
         let Some(&kind) = rng.pick(if self.severity.disks {
             &STEP_FAULTS
@@ -142,7 +144,7 @@ impl Faults {
             Fault::Pause => {
                 if world.is_alive(peer) && !world.is_paused(peer) {
                     world.pause(peer);
-                    self.mends.push((until, Mend::Pause(peer)));
+                    self.active.push((until, ActiveFault::Pause(peer)));
                 }
             }
             Fault::Crash => self.crash(world, peer, until),
@@ -158,17 +160,17 @@ impl Faults {
             }
             Fault::DiskError => {
                 if !spared(world, peer) && world.fail_store(peer) {
-                    self.mends.push((until, Mend::Disk(peer)));
+                    self.active.push((until, ActiveFault::Disk(peer)));
                 }
             }
             Fault::Loss | Fault::Duplicate | Fault::Reorder | Fault::Torn | Fault::Drift => {}
         }
     }
 
-    /// Partitions the agents into two groups, unless there is a partition already.
+    /// Partitions the agents into two groups, unless a partition is already active.
     fn partition<A: Agent>(&mut self, world: &mut World<A>, kind: Fault, rng: &mut Rng, until: Time) {
-        let cut = |mend: &(Time, Mend)| matches!(mend.1, Mend::Partition(_));
-        if self.mends.iter().any(cut) {
+        let cut = |mend: &(Time, ActiveFault)| matches!(mend.1, ActiveFault::Partition(_));
+        if self.active.iter().any(cut) {
             return;
         }
         let mut one: Vec<Peer> = world.peers().collect();
@@ -178,18 +180,18 @@ impl Faults {
             return;
         }
         if kind == Fault::OneWay {
-            self.mends.push((until, Mend::Partition(world.partition_one_way(&one, &other))));
+            self.active.push((until, ActiveFault::Partition(world.partition_one_way(&one, &other))));
         } else {
             let both = world.partition(&one, &other);
-            self.mends.extend(both.map(|id| (until, Mend::Partition(id))));
+            self.active.extend(both.map(|id| (until, ActiveFault::Partition(id))));
         }
     }
 
     fn crash<A: Agent>(&mut self, world: &mut World<A>, peer: Peer, until: Time) {
-        let crashed = self.mends.iter().filter(|mend| matches!(mend.1, Mend::Crash(_))).count();
+        let crashed = self.active.iter().filter(|mend| matches!(mend.1, ActiveFault::Crash(_))).count();
         if crashed < self.severity.crashed_max && world.is_alive(peer) {
             world.crash(peer);
-            self.mends.push((until, Mend::Crash(peer)));
+            self.active.push((until, ActiveFault::Crash(peer)));
         }
     }
 }
@@ -209,7 +211,7 @@ fn channels<A: Agent>(world: &World<A>, peer: Peer) -> Vec<Channel> {
 }
 
 impl Channel {
-    /// Breaks this channel of `peer`, or stalls it for the duration of `stalled`.
+    /// Stalls this channel of `peer` for the duration `stalled`, or breaks it if that is `None`.
     fn disturb<A: Agent>(self, world: &mut World<A>, peer: Peer, stalled: Option<Duration>) {
         match (self, stalled) {
             (Self::Link(other), None) => drop(world.break_link(peer, other)),
@@ -220,8 +222,8 @@ impl Channel {
     }
 }
 
-/// The faults that begin at a step; those of disks come last. Loss, duplication, reordering and clock drift
-/// are settings of the world, and torn writes are a consequence of crashes.
+/// The faults that a step can inject, with disk faults last. Loss, duplication, reordering and clock drift
+/// are settings of the world instead, and torn writes result from crashes.
 const STEP_FAULTS: [Fault; 8] = [
     Fault::Break,
     Fault::Stall,
@@ -252,7 +254,7 @@ impl Fault {
         Self::Drift,
     ];
 
-    /// The name by which the command line calls it.
+    /// The fault's name on the command line.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Loss => "loss",

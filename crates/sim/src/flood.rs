@@ -1,5 +1,5 @@
-//! Flooding: each agent passes new rumours on to its neighbours. This is the smallest service that uses a
-//! whole world, so the world is tested and measured with it.
+//! The `flood` scenario: each agent forwards new rumours to its neighbours. This is the smallest service that
+//! exercises a whole world, so it is used to test and benchmark the simulator.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use ovid_trace::Event;
 
 use crate::{Carrier, Checker, FailureModel, Fault, Outcome, Plan, Scenario, Service, World, run_service};
 
-/// A rumour, by its number.
+/// A rumour, identified by a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Rumour(u32);
 
@@ -30,23 +30,23 @@ impl Wire for Rumour {
     }
 }
 
-/// An agent that passes new rumours on to its route `neighbours`, and sends all its rumours over each new
+/// An agent that forwards new rumours on its route `neighbours`, and sends all known rumours over each new
 /// link.
 #[derive(Debug, Default)]
 pub(super) struct Flood {
-    /// The rumours that it knows, in ascending order.
+    /// The known rumours, in ascending order.
     known: Vec<u32>,
-    /// The rumour that it learned last.
+    /// The most recently learned rumour.
     latest: Option<u32>,
     flaw: Option<Flaw>,
 }
 
-/// A deliberate bug in an agent, for the tests of the checkers.
+/// An injected bug, used to test the checkers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Flaw {
-    /// It changes the number of every tenth rumour.
+    /// Corrupts the number of every tenth rumour.
     Garbles,
-    /// It passes nothing on.
+    /// Forwards nothing.
     Silent,
 }
 
@@ -55,8 +55,8 @@ const RUMOURS: Port = Port(1);
 
 impl Flood {
     fn learn(&mut self, rumour: Rumour, out: &mut Outbox<Rumour>) {
-        if let Err(place) = self.known.binary_search(&rumour.0) {
-            self.known.insert(place, rumour.0);
+        if let Err(position) = self.known.binary_search(&rumour.0) {
+            self.known.insert(position, rumour.0);
             self.latest = Some(rumour.0);
             out.note(|| format!("knows {} rumours, the latest is {}", self.known.len(), rumour.0));
             let garbled = self.flaw == Some(Flaw::Garbles) && rumour.0 % 10 == 9;
@@ -95,11 +95,11 @@ impl Agent for Flood {
     }
 }
 
-/// The scenario `flood`.
+/// The `flood` scenario.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FloodScenario;
 
-/// The number of neighbours of an agent, if there are that many others.
+/// The number of neighbours per agent, if there are enough agents.
 const NEIGHBOURS: u32 = 10;
 
 impl Scenario for FloodScenario {
@@ -108,7 +108,7 @@ impl Scenario for FloodScenario {
     }
 
     fn about(&self) -> &'static str {
-        "rumours that each agent passes on to 10 neighbours; the benchmark of the simulated world"
+        "each agent forwards rumours to 10 neighbours; the simulator's benchmark"
     }
 
     fn default_plan(&self) -> Plan {
@@ -169,22 +169,22 @@ impl Service for Rumours {
     }
 }
 
-/// Links each agent with its neighbours. The agents form a circle, and the neighbours of each are those at
-/// certain distances, which are drawn. So all agents have the same number of neighbours, and paths are short.
+/// Builds a random circulant graph: the agents form a ring, and each links to the agents at a shared set of
+/// random offsets. All agents therefore have the same degree, and paths are short.
 fn connect<A: Agent>(world: &mut World<A>, seed: u64) {
     let peers: Vec<Peer> = world.peers().collect();
     let len = peers.len();
     let mut distances: Vec<usize> = (2..len.div_ceil(2)).collect();
     Rng::new(seed).shuffle(&mut distances);
-    // The next agent on the circle is always a neighbour, so the graph is connected.
+    // Offset 1 is always included, so the graph is connected.
     distances.insert(0, 1);
     distances.truncate(NEIGHBOURS as usize / 2);
-    // The opposite agent fills up the number where the others do not.
+    // A small ring of even size also needs the opposite agent to reach the full degree.
     if len <= NEIGHBOURS as usize + 1 && len.is_multiple_of(2) {
         distances.push(len / 2);
     }
-    for (place, &peer) in peers.iter().enumerate() {
-        let others = distances.iter().flat_map(|distance| [place + distance, place + len - distance]);
+    for (position, &peer) in peers.iter().enumerate() {
+        let others = distances.iter().flat_map(|distance| [position + distance, position + len - distance]);
         let neighbours: BTreeSet<Peer> =
             others.map(|other| peers[other % len]).filter(|&other| other != peer).collect();
         for &other in &neighbours {
@@ -195,7 +195,7 @@ fn connect<A: Agent>(world: &mut World<A>, seed: u64) {
     }
 }
 
-/// An agent knows only rumours that were started by a command.
+/// Safety: an agent knows only rumours that a command started.
 #[derive(Default)]
 struct Invented {
     told: BTreeSet<u32>,
@@ -220,7 +220,7 @@ impl Checker<Flood> for Invented {
     }
 }
 
-/// In the end all agents know the same rumours.
+/// Liveness: eventually all agents know the same rumours.
 struct Agreement;
 
 impl Checker<Flood> for Agreement {
@@ -235,7 +235,7 @@ impl Checker<Flood> for Agreement {
             if best.known != agent.known {
                 let (most, fewer) = (best.known.len(), agent.known.len());
                 return Err(format!(
-                    "agent {first} knows {most} rumours, agent {peer} knows {fewer}, or others"
+                    "agents {first} and {peer} know different sets of rumours ({most} and {fewer})"
                 ));
             }
         }

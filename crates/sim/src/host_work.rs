@@ -1,5 +1,5 @@
-//! What simulated hosts do for their agents besides computing: commands and requests to HTTP servers. No process runs and nothing is sent. The user of
-//! the world decides each result.
+//! Stubs for the external work that agents ask their host to do: running commands and sending HTTP requests.
+//! No process runs and nothing is sent. The test supplies each result.
 
 #![expect(missing_docs, reason = "not in the supported interface")]
 
@@ -7,7 +7,7 @@ use std::fmt;
 
 use ovid_agent::{CommandResult, Done, Fetch, HostCommand, HttpResponse, Work};
 
-/// Gives each command and each request its result.
+/// Supplies the result of each command and HTTP request.
 pub struct HostWork<Host> {
     run: Option<Box<Run<Host>>>,
     answer: Option<Box<Answer<Host>>>,
@@ -17,7 +17,7 @@ type Run<Host> = dyn FnMut(Host, &HostCommand) -> CommandResult + Send + Sync;
 type Answer<Host> = dyn FnMut(Host, &Fetch) -> Result<HttpResponse, String> + Send + Sync;
 
 impl<Host> Default for HostWork<Host> {
-    /// Each command exits with status 0 and writes nothing, and no HTTP server runs.
+    /// By default, every command exits with status 0 and no output, and every HTTP connection is refused.
     fn default() -> Self {
         Self { run: None, answer: None }
     }
@@ -35,7 +35,7 @@ impl<Host> HostWork<Host> {
         self.answer = Some(Box::new(answer));
     }
 
-    /// The result of a work; `None` if it is a computation.
+    /// The result of external work, or `None` if `work` is a pure computation.
     pub fn result(&mut self, host: Host, work: &Work) -> Option<Done> {
         match work {
             Work::Run(command) => Some(Done::Ran(match &mut self.run {

@@ -1,8 +1,9 @@
-//! Deterministic simulation: virtual time, network, disks, faults, checkers, shrinking and exhaustive exploration.
-//! Everything is drawn from one seed; there is no thread, clock or socket.
+//! Deterministic simulation testing: virtual time, network and disks, fault injection, checkers, shrinking
+//! and bounded model checking. All randomness derives from one seed, and there are no threads, real clocks or
+//! sockets.
 //!
-//! A [`World`] runs bare agents, and a [`Scenario`] is a service in a world together with its invariants. This crate
-//! knows no service and no server.
+//! A [`World`] runs agents directly, without the server around them. A [`Scenario`] is a service in such a
+//! world together with its invariants. This crate does not depend on any particular service or on the server.
 
 #![warn(missing_docs)]
 pub mod course;
@@ -40,7 +41,7 @@ pub use self::world::{
     HttpReply, LinkState, OUTSIDE, OutsideEvent, PartitionId, ReceivedCommand, RequestId, SentRequest,
     Settings, World,
 };
-/// The former names of four types.
+/// The former names of four types, kept for compatibility.
 #[doc(no_inline)]
 pub use self::world::{
     Announcement as Said, BrokenRule as Wrong, CommandOutcome as Heard, ReceivedCommand as Told,

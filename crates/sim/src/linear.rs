@@ -1,16 +1,18 @@
-//! Checks whether a history of calls is linearizable: whether each call can have taken effect at one moment
-//! between its invocation and its response.
+//! A linearizability checker. A history is linearizable if each call can be assigned an instant between its
+//! invocation and its response at which it takes effect.
 //!
 //! Source: Herlihy and Wing, "Linearizability: A Correctness Condition for Concurrent Objects" (TOPLAS 1990).
-//! The search is that of Wing and Gong ("Testing and Verifying Concurrent Objects", 1993) with the
-//! memoization of Lowe ("Testing for Linearizability", 2017). Each step places one of the calls that were
-//! invoked before the first response whose call has no place yet. A set of placed calls is tried only once
-//! for each state that it leads to.
+//! The search algorithm is from Wing and Gong ("Testing and Verifying Concurrent Objects", 1993), with Lowe's
+//! memoization ("Testing for Linearizability", 2017).
 //!
-//! A call without a response may have taken effect at any time after its invocation, or never.
+//! Each step of the search *linearizes* one call, which appends it to the sequential order. The candidates
+//! are the calls invoked before the earliest response of any call that is not linearized yet. Each
+//! combination of linearized calls and resulting state is explored only once.
 //!
-//! By locality (Herlihy and Wing, section 3.2), a history is linearizable if the history of each object is.
-//! So a test of a store with many keys should use one history for each key.
+//! A *pending* call, which has no response, may have taken effect at any time after its invocation, or never.
+//!
+//! By locality (Herlihy and Wing, section 3.2), a history is linearizable if each object's history is. A test
+//! of a store with many keys should therefore keep one history per key.
 
 mod register;
 
@@ -31,8 +33,8 @@ pub trait Model {
     /// The initial state.
     fn start() -> Self::State;
 
-    /// The state after `input` if the response is `output`; `None` if that cannot be the response. If the
-    /// response is unknown, any will do.
+    /// The state after `input` returns `output`, or `None` if that response is illegal in `state`. An
+    /// `output` of `None` means that the response is unknown, and matches any response.
     fn step(state: &Self::State, input: &Self::Input, output: Option<&Self::Output>) -> Option<Self::State>;
 
     /// Whether a call with this input and response never changes the state. Returning `false` is always
@@ -41,8 +43,9 @@ pub trait Model {
         false
     }
 
-    /// Whether a call with this input and an unknown response either changes nothing or leads to the same
-    /// state from every state. Returning `false` is always correct, but makes the search slower.
+    /// Whether a call with this input and an unknown response is either a no-op or a blind write, whose
+    /// resulting state does not depend on the previous state. Returning `false` is always correct, but makes
+    /// the search slower.
     fn forgets_the_past(_input: &Self::Input) -> bool {
         false
     }
@@ -72,11 +75,11 @@ enum Event {
 /// The result of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// There is an order that explains every response.
+    /// A linearization exists.
     Linearizable,
-    /// There is no such order. This call's response is the first one in the history that no order explains.
+    /// No linearization exists. This call's response ends the shortest prefix that has none.
     NotLinearizable(CallId),
-    /// The search exceeded its limit.
+    /// The search exceeded its work limit.
     Undecided,
 }
 
@@ -103,9 +106,9 @@ impl<M: Model> History<M> {
 
     /// Records the response to a call. Further responses to the same call are ignored.
     pub fn answer(&mut self, call: CallId, output: M::Output) {
-        let place = &mut self.calls[call.0].output;
-        if place.is_none() {
-            *place = Some(output);
+        let slot = &mut self.calls[call.0].output;
+        if slot.is_none() {
+            *slot = Some(output);
             self.events.push(Event::Answered(call));
         }
     }
@@ -130,73 +133,73 @@ impl<M: Model> History<M> {
         self.events.is_empty()
     }
 
-    /// Searches for an order that explains the history. A search places calls at most `work_max` times. If
-    /// there is no order, further searches look for the first response that cannot be explained.
+    /// Searches for a linearization. Each search makes at most `work_max` attempts to linearize a call. If
+    /// there is no linearization, further searches locate the first offending response.
     pub fn check(&self, work_max: u64) -> Verdict {
-        match self.explained(self.events.len(), work_max) {
+        match self.is_linearizable(self.events.len(), work_max) {
             None => return Verdict::Undecided,
             Some(true) => return Verdict::Linearizable,
             Some(false) => {}
         }
-        // If a prefix cannot be explained, no longer one can, so bisection finds the end of the shortest such
-        // prefix. A search that exceeds its limit counts as explained. The result then names a later
-        // response, which is also correct.
-        let (mut explained, mut not) = (0, self.events.len());
-        while not - explained > 1 {
-            let middle = explained.midpoint(not);
-            if self.explained(middle, work_max) == Some(false) { not = middle } else { explained = middle }
+        // If a prefix is not linearizable, no longer prefix is, so bisection finds the shortest such prefix.
+        // A search that exceeds the work limit counts as linearizable. The verdict then names a later
+        // response, which is still a valid witness.
+        let (mut good, mut bad) = (0, self.events.len());
+        while bad - good > 1 {
+            let middle = good.midpoint(bad);
+            if self.is_linearizable(middle, work_max) == Some(false) { bad = middle } else { good = middle }
         }
-        match self.events[not - 1] {
+        match self.events[bad - 1] {
             Event::Answered(call) | Event::Invoked(call) => Verdict::NotLinearizable(call),
         }
     }
 
-    /// Whether the first `len` events can be explained; `None` if the search exceeded its limit.
-    fn explained(&self, len: usize, work_max: u64) -> Option<bool> {
+    /// Whether the first `len` events are linearizable, or `None` if the search exceeded its work limit.
+    fn is_linearizable(&self, len: usize, work_max: u64) -> Option<bool> {
         Search::new(self, len).run(work_max)
     }
 }
 
-/// A search for an order of the calls in the first events of a history.
+/// A backtracking search for a linearization of a prefix of a history.
 struct Search<'a, M: Model> {
     history: &'a History<M>,
-    /// The invocations and responses of the calls that have a response in these events.
+    /// The invocations and responses of the calls that complete within the prefix.
     events: Vec<Event>,
-    /// The other calls, each with the number of `events` before its invocation.
-    unanswered: Vec<(usize, CallId)>,
-    /// Whether [`Model::forgets_the_past`] holds for all of those.
+    /// The pending calls, each with the number of `events` before its invocation.
+    pending: Vec<(usize, CallId)>,
+    /// Whether [`Model::forgets_the_past`] holds for all pending calls.
     all_forget: bool,
-    /// For each call, whether it has a response in these events.
-    answered: Vec<bool>,
-    /// The number of calls with a response but without a place.
+    /// For each call, whether it completes within the prefix.
+    completed: Vec<bool>,
+    /// The number of completed calls that are not linearized yet.
     missing: usize,
-    /// For each call, whether it has a place.
-    placed: Vec<bool>,
-    /// The calls without a response that have a place, in ascending order.
-    taken: Vec<CallId>,
-    /// The first of `events` whose call has no place yet.
+    /// For each call, whether it is linearized.
+    linearized: Vec<bool>,
+    /// The pending calls that are linearized, in ascending order.
+    linearized_pending: Vec<CallId>,
+    /// The index of the first of `events` whose call is not linearized yet.
     first: usize,
     state: M::State,
-    /// The state before the last placed call, if that has no response.
+    /// The state before the last linearized call, if that call is pending.
     before: Option<M::State>,
     seen: BTreeSet<Seen<M::State>>,
 }
 
-/// Everything that determines how a search can continue: the placed calls, the state, and [`Search::before`].
-/// Placed calls with a response are stored as the first event whose call has no place, and the placed calls
-/// that were invoked after it. Those are few, however long the history is.
+/// The memoization key: the linearized calls, the state, and [`Search::before`]. The linearized completed
+/// calls are encoded as [`Search::first`] plus the linearized calls invoked after it, which are few however
+/// long the history is.
 type Seen<S> = (usize, Vec<CallId>, Vec<CallId>, S, Option<S>);
 
-/// A branching point of the search: the calls that can be placed next, and how the search got here.
-struct Fork<S> {
+/// A choice point in the search: the calls that can be linearized next, and how to backtrack.
+struct ChoicePoint<S> {
     next: std::vec::IntoIter<CallId>,
-    /// Whether calls without a response are included in `next`, or are not needed.
+    /// Whether the pending calls have been added to `next`, or are not needed.
     is_complete: bool,
-    reached: Option<Reached<S>>,
+    undo: Option<Undo<S>>,
 }
 
-/// The call whose placement led to a branching point, and the state of the search before it.
-struct Reached<S> {
+/// The undo record for a choice point: the call that led to it, and the search state before that call.
+struct Undo<S> {
     call: CallId,
     state: S,
     before: Option<S>,
@@ -205,29 +208,29 @@ struct Reached<S> {
 
 impl<'a, M: Model> Search<'a, M> {
     fn new(history: &'a History<M>, len: usize) -> Self {
-        let mut answered = vec![false; history.calls.len()];
+        let mut completed = vec![false; history.calls.len()];
         for event in &history.events[..len] {
             if let Event::Answered(call) = event {
-                answered[call.0] = true;
+                completed[call.0] = true;
             }
         }
-        let (mut events, mut unanswered) = (Vec::new(), Vec::new());
+        let (mut events, mut pending) = (Vec::new(), Vec::new());
         for event in &history.events[..len] {
-            if answered[event.call().0] {
+            if completed[event.call().0] {
                 events.push(*event);
             } else {
-                unanswered.push((events.len(), event.call()));
+                pending.push((events.len(), event.call()));
             }
         }
         Self {
             history,
-            all_forget: unanswered.iter().all(|(_, call)| M::forgets_the_past(history.input(*call))),
+            all_forget: pending.iter().all(|(_, call)| M::forgets_the_past(history.input(*call))),
             events,
-            unanswered,
-            missing: answered.iter().filter(|answered| **answered).count(),
-            placed: vec![false; history.calls.len()],
-            taken: Vec::new(),
-            answered,
+            pending,
+            missing: completed.iter().filter(|completed| **completed).count(),
+            linearized: vec![false; history.calls.len()],
+            linearized_pending: Vec::new(),
+            completed,
             first: 0,
             state: M::start(),
             before: None,
@@ -237,16 +240,16 @@ impl<'a, M: Model> Search<'a, M> {
 
     fn run(mut self, work_max: u64) -> Option<bool> {
         let mut work = 0;
-        let mut forks = vec![self.fork(None)];
+        let mut stack = vec![self.choice_point(None)];
         while self.missing > 0 {
-            let Some(fork) = forks.last_mut() else { return Some(false) };
-            let Some(call) = fork.next.next() else {
-                if !std::mem::replace(&mut fork.is_complete, true) {
-                    fork.next = self.next_unanswered().into_iter();
+            let Some(choice_point) = stack.last_mut() else { return Some(false) };
+            let Some(call) = choice_point.next.next() else {
+                if !std::mem::replace(&mut choice_point.is_complete, true) {
+                    choice_point.next = self.next_pending().into_iter();
                     continue;
                 }
-                if let Some(reached) = forks.pop().and_then(|fork| fork.reached) {
-                    self.undo(reached);
+                if let Some(undo) = stack.pop().and_then(|choice_point| choice_point.undo) {
+                    self.undo(undo);
                 }
                 continue;
             };
@@ -254,53 +257,54 @@ impl<'a, M: Model> Search<'a, M> {
             if work > work_max {
                 return None;
             }
-            if let Some(reached) = self.place(call) {
-                forks.push(self.fork(Some(reached)));
+            if let Some(undo) = self.linearize(call) {
+                stack.push(self.choice_point(Some(undo)));
             }
         }
         Some(true)
     }
 
-    /// The calls that can be placed next: those invoked before the first response whose call has no place.
-    /// Calls with a response come first. The others may never have taken effect, so they are tried only if
-    /// none of the first succeeds. If a read fits, it is the only candidate: any order that explains the rest
-    /// also explains it with this read in front.
-    fn fork(&self, reached: Option<Reached<M::State>>) -> Fork<M::State> {
-        let (mut next, _) = self.next_answered();
+    /// Creates the choice point for the current position. Completed calls are tried first. Pending calls may
+    /// never have taken effect, so they are tried only if all completed calls fail.
+    ///
+    /// If a read is legal in the current state, it is the only candidate, because any linearization of the
+    /// remaining calls stays valid with that read moved to the front.
+    fn choice_point(&self, undo: Option<Undo<M::State>>) -> ChoicePoint<M::State> {
+        let (mut next, _) = self.next_completed();
         let fits = |call: &&CallId| self.only_reads(**call) && self.step(&self.state, **call).is_some();
         let read = next.iter().find(fits).copied();
         if let Some(read) = read {
             next = vec![read];
         }
-        Fork { next: next.into_iter(), is_complete: read.is_some(), reached }
+        ChoicePoint { next: next.into_iter(), is_complete: read.is_some(), undo }
     }
 
-    /// The calls with a response that can be placed next, and the position of the first response whose call
-    /// has no place.
-    fn next_answered(&self) -> (Vec<CallId>, usize) {
+    /// The completed calls that can be linearized next, and the index of the earliest response whose call is
+    /// not linearized yet.
+    fn next_completed(&self) -> (Vec<CallId>, usize) {
         let mut next = Vec::new();
-        for (place, event) in self.events.iter().enumerate().skip(self.first) {
+        for (index, event) in self.events.iter().enumerate().skip(self.first) {
             match event {
-                Event::Invoked(call) if !self.placed[call.0] => next.push(*call),
-                Event::Answered(call) if !self.placed[call.0] => return (next, place),
+                Event::Invoked(call) if !self.linearized[call.0] => next.push(*call),
+                Event::Answered(call) if !self.linearized[call.0] => return (next, index),
                 _ => {}
             }
         }
         (next, self.events.len())
     }
 
-    /// The calls without a response that can be placed next and may help there.
-    fn next_unanswered(&self) -> Vec<CallId> {
-        let (next, limit) = self.next_answered();
-        let unanswered =
-            self.unanswered.iter().take_while(|(place, _)| *place <= limit).map(|(_, call)| *call);
-        unanswered.filter(|call| !self.placed[call.0] && self.may_help(*call, &next)).collect()
+    /// The pending calls that can be linearized next and could affect the outcome.
+    fn next_pending(&self) -> Vec<CallId> {
+        let (next, limit) = self.next_completed();
+        let pending = self.pending.iter().take_while(|(index, _)| *index <= limit).map(|(_, call)| *call);
+        pending.filter(|call| !self.linearized[call.0] && self.may_help(*call, &next)).collect()
     }
 
-    /// Whether a call without a response makes one of `next` fit, or fit differently. If not, it can be
-    /// placed later or never. If one such call can affect another one, this always returns `true`.
-    fn may_help(&self, unanswered: CallId, next: &[CallId]) -> bool {
-        let Some(state) = self.step(&self.state, unanswered).filter(|state| *state != self.state) else {
+    /// Whether a pending call makes one of the calls in `next` legal, or changes its resulting state. If not,
+    /// the pending call can be linearized later or never. If pending calls can affect each other, any call
+    /// that changes the state counts.
+    fn may_help(&self, pending: CallId, next: &[CallId]) -> bool {
+        let Some(state) = self.step(&self.state, pending).filter(|state| *state != self.state) else {
             return false;
         };
         let helps = |call: &CallId| {
@@ -310,50 +314,49 @@ impl<'a, M: Model> Search<'a, M> {
         !self.all_forget || next.iter().any(helps)
     }
 
-    /// Places a call, if its response fits and the resulting position was not tried before.
-    fn place(&mut self, call: CallId) -> Option<Reached<M::State>> {
+    /// Linearizes a call, unless its response is illegal or the resulting position has already been explored.
+    fn linearize(&mut self, call: CallId) -> Option<Undo<M::State>> {
         let state = self.step(&self.state, call)?;
-        let sure = self.answered[call.0];
-        // A call without a response can be left out if it changes nothing, or if the next call leads to the
-        // same state without it. This limits the number of places for such a call, although it may have taken
-        // effect at any time.
-        if !sure && state == self.state {
+        let is_completed = self.completed[call.0];
+        // Skip a pending call if it changes nothing, or if the next call leads to the same state without it.
+        // This bounds the number of positions to try for a call that could have taken effect at any time.
+        if !is_completed && state == self.state {
             return None;
         }
         if self.before.as_ref().is_some_and(|before| self.step(before, call).as_ref() == Some(&state)) {
             return None;
         }
-        let before = if sure { None } else { Some(self.state.clone()) };
+        let before = if is_completed { None } else { Some(self.state.clone()) };
         let first = self.first;
-        self.take(call);
+        self.mark(call);
         if !self.seen.insert((
             self.first,
-            self.placed_ahead(),
-            self.taken.clone(),
+            self.linearized_ahead(),
+            self.linearized_pending.clone(),
             state.clone(),
             before.clone(),
         )) {
-            self.unplace(call, first);
+            self.unmark(call, first);
             return None;
         }
         let state = std::mem::replace(&mut self.state, state);
         let before = std::mem::replace(&mut self.before, before);
-        Some(Reached { call, state, before, first })
+        Some(Undo { call, state, before, first })
     }
 
-    /// The placed calls with a response that were invoked after the first event whose call has no place. They
-    /// were also invoked before the first response whose call has no place.
-    fn placed_ahead(&self) -> Vec<CallId> {
-        let waits = |event: &&Event| matches!(event, Event::Invoked(_)) || self.placed[event.call().0];
+    /// The linearized completed calls that were invoked after event `first`. All of them were invoked before
+    /// the earliest response whose call is not linearized yet.
+    fn linearized_ahead(&self) -> Vec<CallId> {
+        let waits = |event: &&Event| matches!(event, Event::Invoked(_)) || self.linearized[event.call().0];
         let events = self.events[self.first..].iter().take_while(waits);
         let invoked = events.filter(|event| matches!(event, Event::Invoked(_))).map(|event| event.call());
-        invoked.filter(|call| self.placed[call.0]).collect()
+        invoked.filter(|call| self.linearized[call.0]).collect()
     }
 
-    /// The state after a call; `None` if its response does not fit.
+    /// The state after a call, or `None` if its response is illegal.
     fn step(&self, state: &M::State, call: CallId) -> Option<M::State> {
         let Call { input, output } = &self.history.calls[call.0];
-        M::step(state, input, output.as_ref().filter(|_| self.answered[call.0]))
+        M::step(state, input, output.as_ref().filter(|_| self.completed[call.0]))
     }
 
     fn only_reads(&self, call: CallId) -> bool {
@@ -361,33 +364,33 @@ impl<'a, M: Model> Search<'a, M> {
         output.as_ref().is_some_and(|output| M::only_reads(input, output))
     }
 
-    fn undo(&mut self, reached: Reached<M::State>) {
-        self.unplace(reached.call, reached.first);
-        self.state = reached.state;
-        self.before = reached.before;
+    fn undo(&mut self, undo: Undo<M::State>) {
+        self.unmark(undo.call, undo.first);
+        self.state = undo.state;
+        self.before = undo.before;
     }
 
-    /// Marks a call as placed.
-    fn take(&mut self, call: CallId) {
-        self.placed[call.0] = true;
-        if self.answered[call.0] {
+    /// Marks a call as linearized.
+    fn mark(&mut self, call: CallId) {
+        self.linearized[call.0] = true;
+        if self.completed[call.0] {
             self.missing -= 1;
-            while self.events.get(self.first).is_some_and(|event| self.placed[event.call().0]) {
+            while self.events.get(self.first).is_some_and(|event| self.linearized[event.call().0]) {
                 self.first += 1;
             }
-        } else if let Err(place) = self.taken.binary_search(&call) {
-            self.taken.insert(place, call);
+        } else if let Err(index) = self.linearized_pending.binary_search(&call) {
+            self.linearized_pending.insert(index, call);
         }
     }
 
-    /// Marks a call as not placed; `first` is the earlier value.
-    fn unplace(&mut self, call: CallId, first: usize) {
-        self.placed[call.0] = false;
+    /// Marks a call as not linearized, and restores the previous value of `first`.
+    fn unmark(&mut self, call: CallId, first: usize) {
+        self.linearized[call.0] = false;
         self.first = first;
-        if self.answered[call.0] {
+        if self.completed[call.0] {
             self.missing += 1;
-        } else if let Ok(place) = self.taken.binary_search(&call) {
-            self.taken.remove(place);
+        } else if let Ok(index) = self.linearized_pending.binary_search(&call) {
+            self.linearized_pending.remove(index);
         }
     }
 }

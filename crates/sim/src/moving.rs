@@ -1,8 +1,8 @@
-//! Servers that change their addresses. Each keeps its name and its disk, and restarts where another server
-//! ran before.
+//! A fault in which servers change address. A server keeps its name and its disk, but restarts at another
+//! server's former address.
 //!
-//! Two servers exchange their addresses at a time. The others keep their old routes and so reach the wrong
-//! server at first. The same happens in a cluster whose members learn new addresses one after the other.
+//! Servers swap addresses in pairs. The other servers keep their old routes, so at first they reach the wrong
+//! server. This models a cluster whose members learn of new addresses at different times.
 
 #![expect(missing_docs, reason = "not in the supported interface")]
 
@@ -14,7 +14,8 @@ use ovid_agent::rng::{Probability, Rng};
 
 use crate::{Fault, Plan, Service, World};
 
-/// Which server runs at which address. A server's name is its first address. Clones share the same table.
+/// Maps addresses to the servers that run at them. A server is identified by its original address. Clones
+/// share the same table.
 #[derive(Clone, Debug)]
 pub struct Addresses(Rc<RefCell<Vec<Peer>>>);
 
@@ -30,13 +31,13 @@ impl Addresses {
 
     /// The address at which a server runs; `None` if there is no such server.
     pub fn address_of(&self, server: Peer) -> Option<Peer> {
-        let place = self.0.borrow().iter().position(|other| *other == server)?;
-        Some(Peer(u32::try_from(place).expect("there are few servers")))
+        let position = self.0.borrow().iter().position(|other| *other == server)?;
+        Some(Peer(u32::try_from(position).expect("there are few servers")))
     }
 }
 
-/// Draws when servers exchange their addresses. It has its own seed, so the rest of a run is the same without
-/// it.
+/// Decides when servers swap addresses. It has its own random number generator, so it does not disturb the
+/// other random choices of a run.
 #[derive(Debug)]
 pub struct Moves {
     pub addresses: Addresses,
@@ -44,13 +45,14 @@ pub struct Moves {
     per_step: Probability,
 }
 
-/// An arbitrary number that seeds are unlikely to be close to.
-const MOVES: u64 = 0x6164_6472_6573_7365;
+/// An arbitrary constant that separates this generator's seed from the world's.
+const SEED_SALT: u64 = 0x6164_6472_6573_7365;
 
 impl Moves {
-    /// Moves of the first `servers` peers. They happen in two thirds of the runs whose plan has crashes.
+    /// Schedules swaps among the first `servers` peers. Swaps occur in two thirds of the runs whose plan
+    /// includes crashes.
     pub fn of(plan: &Plan, servers: u32) -> Self {
-        let mut rng = Rng::new(plan.seed ^ MOVES);
+        let mut rng = Rng::new(plan.seed ^ SEED_SALT);
         let percent = [0, 1, 5][rng.index(3)];
         Self {
             addresses: Addresses::of(servers),
@@ -59,7 +61,7 @@ impl Moves {
         }
     }
 
-    /// Two of these addresses whose servers exchange places in this step, if any do.
+    /// Picks two addresses from `among` to swap in this step, or returns `None` if there is no swap.
     pub fn draw(&mut self, among: &[Peer]) -> Option<[Peer; 2]> {
         let mut rng = self.rng.fork();
         let moves = rng.chance(self.per_step);
@@ -69,7 +71,8 @@ impl Moves {
     }
 }
 
-/// Restarts two servers at each other's address if both run. Returns whether they did.
+/// Restarts two servers at each other's address, provided that both are running. Returns whether they were
+/// swapped.
 pub fn exchange<S: Service>(
     service: &mut S,
     world: &mut World<S::Agent>,

@@ -1,7 +1,8 @@
-//! A packet network for unit tests of state machines that are not agents. Agents run in a [`World`](crate::World).
+//! A packet network for unit tests of state machines that are not agents. Agents run in a
+//! [`World`](crate::World).
 //!
-//! The network owns the nodes, the clock, the packets in flight and the faults. A test takes the events one by one
-//! from [`Network::next_event`], passes each to its node, and sends the node's output.
+//! The network owns the nodes, the clock, the packets in flight and the faults. A test takes the events one
+//! by one from [`Network::next_event`], passes each to its node, and sends the node's output.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,7 +17,7 @@ use crate::Delay;
 pub struct Network<N, P> {
     /// The simulated time.
     pub now: Time,
-    /// The source of delays and losses.
+    /// The random number generator for delays and losses.
     pub rng: Rng,
     /// The probability that a packet is lost.
     pub loss: Probability,
@@ -33,7 +34,7 @@ pub struct Network<N, P> {
 }
 
 /// The next input for a running node.
-#[expect(missing_docs, reason = "the names say it all")]
+#[expect(missing_docs, reason = "the variants are self-explanatory")]
 pub enum Event<P> {
     Packet { from: usize, to: usize, packet: P },
     Timeout(usize),
@@ -174,8 +175,8 @@ impl<N, P> Network<N, P> {
         self.packets.clear();
     }
 
-    /// Advances the clock to the next event, or to `end` if none is due by then. Packets come before timeouts of the
-    /// same time.
+    /// Advances the clock to the next event, or to `end` if none is due by then. Packets come before timeouts
+    /// of the same time.
     pub fn next_event(&mut self, end: Time) -> Option<Event<P>> {
         self.update_timers();
         loop {

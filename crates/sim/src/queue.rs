@@ -1,11 +1,10 @@
-//! The event queue. Events leave it by time; those with equal times leave in the order in which they were
-//! added.
+//! The event queue. Events are ordered by time, and events with equal times are ordered FIFO.
 //!
-//! Simulated time never runs backwards, so a radix heap fits (Ahuja, Mehlhorn, Orlin and Tarjan, "Faster
-//! Algorithms for the Shortest Path Problem", 1990). An entry's bucket is the highest bit in which its time
-//! differs from the time of the last entry taken. Entries move to lower buckets only, at most 64 times and
-//! usually a few times, through memory that is read in order. Unlike in a binary heap, entries with equal
-//! times keep their order.
+//! Simulated time never runs backwards, so the queue is a radix heap (Ahuja, Mehlhorn, Orlin and Tarjan,
+//! "Faster Algorithms for the Shortest Path Problem", 1990). An entry's bucket is the highest bit in which
+//! its time differs from the time of the last entry popped. Entries only move to lower buckets, at most 64
+//! times and usually just a few, and each move reads memory sequentially. Unlike a binary heap, this keeps
+//! entries with equal times in order.
 
 #![expect(missing_docs, reason = "not in the supported interface")]
 
@@ -15,13 +14,13 @@ use ovid_agent::time::Time;
 
 #[derive(Debug)]
 pub struct Queue<E> {
-    /// The time of the last entry taken.
+    /// The time of the last entry popped.
     last: u64,
-    /// The entries that are due at that time.
+    /// The entries that are due at time `last`.
     due: VecDeque<E>,
-    /// Later entries, by the highest bit that differs.
+    /// Later entries, bucketed by the highest bit in which their time differs from `last`.
     later: Vec<Bucket<E>>,
-    /// The buckets that are not empty: bit `i` stands for bucket `i`.
+    /// A bitmap of the non-empty buckets.
     filled: u64,
 }
 
@@ -40,7 +39,7 @@ impl<E> Default for Queue<E> {
 }
 
 impl<E> Queue<E> {
-    /// Adds an entry that is due at `at`. One that is overdue comes next.
+    /// Adds an entry that is due at `at`. A time in the past is treated as the current time.
     pub fn push(&mut self, at: Time, entry: E) {
         self.put(at.as_nanos().max(self.last), entry);
     }
@@ -54,15 +53,15 @@ impl<E> Queue<E> {
         Some(Time::from_nanos(bucket.earliest))
     }
 
-    /// Takes the next entry, if it is due by `limit`.
+    /// Pops the next entry if it is due by `limit`.
     pub fn pop(&mut self, limit: Time) -> Option<(Time, E)> {
         if self.next_at()? > limit {
             return None;
         }
         if self.due.is_empty() {
             let bucket = &mut self.later[self.filled.trailing_zeros() as usize];
-            // A single entry in the first bucket is the next one and need not be redistributed. This is the
-            // usual case when few entries are queued.
+            // Fast path for a short queue: the only entry in the first bucket is next, and needs no
+            // redistribution.
             if bucket.entries.len() == 1
                 && let Some((at, entry)) = bucket.entries.pop()
             {
@@ -83,24 +82,24 @@ impl<E> Queue<E> {
             self.due.push_back(entry);
             return;
         }
-        let place = differs.ilog2();
-        let bucket = &mut self.later[place as usize];
+        let position = differs.ilog2();
+        let bucket = &mut self.later[position as usize];
         bucket.entries.push((at, entry));
         bucket.earliest = bucket.earliest.min(at);
-        self.filled |= 1 << place;
+        self.filled |= 1 << position;
     }
 
-    /// Makes the earliest entries due, and distributes the others of their bucket over lower buckets.
+    /// Moves the earliest entries to `due`, and redistributes the rest of their bucket into lower buckets.
     fn refill(&mut self) {
-        let place = self.filled.trailing_zeros() as usize;
-        let bucket = &mut self.later[place];
+        let position = self.filled.trailing_zeros() as usize;
+        let bucket = &mut self.later[position];
         let mut entries = std::mem::take(&mut bucket.entries);
         self.last = std::mem::replace(&mut bucket.earliest, u64::MAX);
-        self.filled &= !(1 << place);
+        self.filled &= !(1 << position);
         for (at, entry) in entries.drain(..) {
             self.put(at, entry);
         }
-        self.later[place].entries = entries;
+        self.later[position].entries = entries;
     }
 }
 
@@ -116,7 +115,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn entries_leave_by_time_and_then_by_age(
+        fn entries_are_popped_by_time_and_then_in_insertion_order(
             batches in proptest::collection::vec((proptest::collection::vec(0u64..5_000, 0..20), 0usize..20, 0u64..3_000), 1..20)
         ) {
             let (mut queue, mut model) = (Queue::default(), BTreeSet::new());
@@ -133,8 +132,8 @@ mod tests {
                     let taken = queue.pop(Time::from_nanos(limit));
                     prop_assert_eq!(taken.map(|(at, number)| (at.as_nanos(), number)), expected);
                     let Some(key) = expected else {
-                        // Nothing is due before the limit, so the time advances to it. New entries may then
-                        // precede those in the queue.
+                        // Nothing is due before the limit, so time advances to the limit. New entries may
+                        // then precede the queued ones.
                         now = limit;
                         break;
                     };
@@ -150,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ends_of_time_have_their_place() {
+    fn the_minimum_and_maximum_times_are_handled() {
         let mut queue = Queue::default();
         queue.push(FOREVER, 'z');
         queue.push(Time::ZERO, 'a');

@@ -1,4 +1,4 @@
-//! Running scenarios: validating plans, catching panics, and the command that replays a run.
+//! Helpers for running scenarios: plan validation, panic handling, and the command line that replays a run.
 
 use std::any::Any;
 use std::collections::BTreeSet;
@@ -13,19 +13,19 @@ use crate::{Carrier, Fault, Figures, Outcome, Plan, Scenario, Violation};
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum PlanError {
     /// There is no scenario of this name.
-    #[error("there is no scenario {name:?}; known are {known}")]
+    #[error("unknown scenario {name:?}; expected one of {known}")]
     UnknownScenario {
         /// The name that was given.
         name: String,
-        /// The known names.
+        /// The valid scenario names.
         known: String,
     },
     /// There is no fault of this name.
-    #[error("there is no fault {name:?}; known are {known}, and none and all")]
+    #[error("unknown fault {name:?}; expected one of {known}, or none or all")]
     UnknownFault {
         /// The name that was given.
         name: String,
-        /// The known names.
+        /// The valid fault names.
         known: String,
     },
     /// The scenario does not run on this carrier.
@@ -35,11 +35,11 @@ pub enum PlanError {
         scenario: &'static str,
         /// The carrier that was given.
         carrier: Carrier,
-        /// The carriers that it supports.
+        /// The carriers that the scenario supports.
         known: String,
     },
     /// The scenario does not support this fault on this carrier.
-    #[error("{scenario} on {} takes no fault {:?}; it takes {known}", carrier.name(), fault.name())]
+    #[error("{scenario} on {} does not support the fault {:?}; it supports {known}", carrier.name(), fault.name())]
     UnfittingFault {
         /// The name of the scenario.
         scenario: &'static str,
@@ -47,7 +47,7 @@ pub enum PlanError {
         carrier: Carrier,
         /// The fault that was given.
         fault: Fault,
-        /// The faults that it supports there.
+        /// The faults that the scenario supports on this carrier.
         known: String,
     },
     /// Torn writes were requested without crashes, which cause them.
@@ -61,12 +61,13 @@ pub enum PlanError {
     TooManyServers {
         /// The name of the scenario.
         scenario: &'static str,
-        /// The largest number that it supports.
+        /// The maximum number of servers that the scenario supports.
         max: u32,
     },
 }
 
-/// Parses a comma-separated list of faults. `all` stands for all of `possible`, and `none` for no fault.
+/// Parses a comma-separated list of faults. `all` means every fault in `possible`, and `none` means no
+/// faults.
 pub fn parse_faults(list: &str, possible: &BTreeSet<Fault>) -> Result<BTreeSet<Fault>, PlanError> {
     let mut faults = BTreeSet::new();
     for name in list.split(',').map(str::trim) {
@@ -126,7 +127,7 @@ pub(super) fn panic_text(panic: &(dyn Any + Send)) -> String {
     text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("the panic has no message").to_owned()
 }
 
-/// The command line that replays exactly this plan. `program` is its first word, such as `ovid`.
+/// The command line that replays exactly this plan. `program` is the executable's name, such as `ovid`.
 pub fn replay_command(program: &str, scenario: &dyn Scenario, plan: &Plan) -> String {
     let Plan { servers, seed, faults, steps, carrier, failure_model, wire } = plan;
     format!(

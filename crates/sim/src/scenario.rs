@@ -9,23 +9,23 @@ use crate::Exploration;
 /// The kind of network that carries the messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Carrier {
-    /// Ordered links that lose nothing while they are up. They can break, stall and delay messages.
+    /// Ordered links that are reliable while they are up. They can break, stall and delay messages.
     Stream,
-    /// Single messages, which may be lost, duplicated and reordered.
+    /// Individual messages, which may be lost, duplicated and reordered.
     Datagram,
 }
 
 /// How live servers detect that a peer has died.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailureModel {
-    /// Every live neighbour detects it at once, as from a reset of its connection.
+    /// Every live neighbour detects the failure immediately, as with a TCP reset.
     Rst,
-    /// Each neighbour detects it only when it next sends to that peer.
+    /// A neighbour detects the failure only when it next sends to the dead peer.
     Send,
 }
 
 impl Carrier {
-    /// The name by which the command line calls it.
+    /// The carrier's name on the command line.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Stream => "stream",
@@ -45,7 +45,7 @@ impl Carrier {
 }
 
 impl FailureModel {
-    /// The name by which the command line calls it.
+    /// The failure model's name on the command line.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Rst => "rst",
@@ -63,7 +63,7 @@ pub enum Fault {
     Duplicate,
     /// Messages are reordered (datagram only).
     Reorder,
-    /// Links break and are connected again (stream only).
+    /// Links break and reconnect (stream only).
     Break,
     /// Links deliver nothing for a while (stream only).
     Stall,
@@ -73,23 +73,23 @@ pub enum Fault {
     OneWay,
     /// Servers are paused for a while.
     Pause,
-    /// Servers crash and restart with what their disk kept.
+    /// Servers crash and restart from the data on their disk.
     Crash,
-    /// Torn writes: a crash keeps a part of the data that was not synced.
+    /// Torn writes: a crash keeps part of the unsynced data.
     Torn,
-    /// Data on the disk changes while its server is down, or the disk is replaced by an empty one. Only for
-    /// services that implement a log themselves.
+    /// A disk is corrupted, or replaced with an empty one, while its server is down. Only for services that
+    /// implement their own log.
     Damage,
-    /// A disk fails until its server restarts. Only for services that implement a log themselves.
+    /// A disk fails until its server restarts. Only for services that implement their own log.
     DiskError,
     /// Each server's clock runs at its own rate.
     Drift,
 }
 
-/// The parameters of one run. The same plan always gives the same run.
+/// The parameters of one run. The same plan always produces the same run.
 ///
-/// What is drawn for a step does not depend on `steps`. A plan with fewer steps is therefore a prefix of one
-/// with more steps, followed by healing.
+/// The random choices in each step do not depend on `steps`. A plan with fewer steps therefore runs a prefix
+/// of the longer plan, followed by healing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
     /// The number of servers or agents.
@@ -98,37 +98,37 @@ pub struct Plan {
     pub seed: u64,
     /// The faults that may occur.
     pub faults: BTreeSet<Fault>,
-    /// The number of steps, each of which may issue a command and begin a fault. After the last step all
-    /// faults end, and the service must make progress.
+    /// The number of steps, each of which may issue a command and inject a fault. After the last step all
+    /// faults are healed, and the service must make progress.
     pub steps: u64,
     /// The kind of network that carries the messages.
     pub carrier: Carrier,
-    /// How the death of a peer is detected.
+    /// How a peer's failure is detected.
     pub failure_model: FailureModel,
-    /// Whether each message is encoded and decoded again on its way.
+    /// Whether each message is round-tripped through its wire encoding.
     pub wire: bool,
 }
 
-/// A broken rule, found by a checker.
+/// A property violation found by a checker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// The name of the checker that found it.
     pub checker: &'static str,
-    /// The step during which it was found. It equals the plan's number of steps if it was found after
-    /// healing.
+    /// The step in which the violation was found. A violation found after healing has the plan's number of
+    /// steps.
     pub step: u64,
     /// The simulated time, in nanoseconds.
     pub at_ns: u64,
-    /// A description for people.
+    /// A human-readable description.
     pub what: String,
 }
 
-/// The value of [`Violation::checker`] where no rule was broken but a checker could not judge the run within
-/// reasonable work.
+/// The value of [`Violation::checker`] when no violation was found but a checker could not decide the run
+/// within its work limit.
 pub const UNDECIDED: &str = "undecided";
 
 impl Violation {
-    /// Whether this only reports that a checker could not judge the run. No broken rule is known then.
+    /// Whether this only reports that a checker could not decide the run, rather than an actual violation.
     pub fn is_undecided(&self) -> bool {
         self.checker == UNDECIDED
     }
@@ -141,9 +141,9 @@ pub struct Figures {
     pub events: u64,
     /// The number of messages delivered.
     pub messages: u64,
-    /// The simulated time that passed, in nanoseconds.
+    /// The elapsed simulated time, in nanoseconds.
     pub simulated_ns: u64,
-    /// A digest of all events in order. Equal runs have equal digests on every machine.
+    /// A digest of all events, in order. Identical runs have the same digest on every machine.
     pub digest: u64,
 }
 
@@ -152,48 +152,50 @@ pub struct Figures {
 pub struct Outcome {
     /// The counters.
     pub figures: Figures,
-    /// The violation that ended the run; `None` if the run passed. If a checker could not judge the run, this
-    /// says so: see [`Violation::is_undecided`].
+    /// The violation that ended the run, or `None` if the run passed. An undecided check is also reported
+    /// here: see [`Violation::is_undecided`].
     pub violation: Option<Violation>,
 }
 
-/// A service in a simulated world, together with the rules that it must keep.
+/// A service in a simulated world, together with the properties that it must satisfy.
 pub trait Scenario: Sync {
-    /// The name by which the command line calls it.
+    /// The scenario's name on the command line.
     fn name(&self) -> &'static str;
 
-    /// A description in one line.
+    /// A one-line description.
     fn about(&self) -> &'static str;
 
-    /// The plan for a run without options: five servers on the first carrier, with all faults that the
-    /// service tolerates there.
+    /// The plan to use when no options are given: five servers on the first carrier, with all the faults that
+    /// the service tolerates on it.
     fn default_plan(&self) -> Plan {
         let carrier = self.carriers()[0];
         let (faults, failure_model) = (self.faults(carrier), FailureModel::Rst);
         Plan { servers: 5, seed: 1, faults, steps: 200, carrier, failure_model, wire: false }
     }
 
-    /// The carriers that it supports, the default first.
+    /// The supported carriers, with the default first.
     fn carriers(&self) -> &'static [Carrier] {
         &[Carrier::Stream, Carrier::Datagram]
     }
 
-    /// The faults that the service tolerates on this carrier; by default all that the carrier can simulate.
+    /// The faults that the service tolerates on this carrier. By default, these are all the faults that the
+    /// carrier can simulate.
     fn faults(&self, carrier: Carrier) -> BTreeSet<Fault> {
         carrier.faults()
     }
 
-    /// The largest number of servers.
+    /// The maximum number of servers.
     fn servers_max(&self) -> u32 {
         u32::MAX
     }
 
-    /// Command-line options that replay this variant of the scenario, each with a space before it.
+    /// The command-line options that select this variant of the scenario, each preceded by a space.
     fn options(&self) -> String {
         String::new()
     }
 
-    /// Tries all orders of up to `depth` events, instead of random ones. `None` if the scenario does not offer this.
+    /// Model-checks all interleavings of up to `depth` events. Returns `None` if the scenario does not
+    /// support this.
     fn explore(&self, _plan: &Plan, _depth: u32) -> Option<Exploration> {
         None
     }

@@ -1,5 +1,5 @@
-//! Shrinks a failing plan so that people can analyse it: fewer steps, then fewer kinds of faults, then fewer
-//! servers.
+//! Shrinks a failing plan to make it easier to debug: first fewer steps, then fewer kinds of faults, then
+//! fewer servers.
 
 use std::collections::BTreeSet;
 
@@ -10,17 +10,17 @@ use crate::{Plan, Violation};
 pub struct Shrunk {
     /// The smallest failing plan that was found.
     pub plan: Plan,
-    /// The violation that it ends in.
+    /// The violation that this plan produces.
     pub violation: Violation,
     /// The number of runs that the search took.
     pub runs: u32,
 }
 
-/// The largest number of runs in a search. The last ones are short, but the first ones need not be.
+/// The maximum number of runs per search. The last runs are short, but the first can be long.
 const RUNS_MAX: u32 = 300;
 
-/// Shrinks `plan`, which ended in `violation`. The search runs each smaller plan that is `valid` with `run`,
-/// and keeps it only if the same checker fails.
+/// Shrinks `plan`, which ended in `violation`. Each smaller plan that passes `valid` is executed with `run`,
+/// and is kept only if the same checker fails.
 pub fn shrink(
     plan: &Plan,
     violation: &Violation,
@@ -48,7 +48,7 @@ struct Search<V, R> {
 }
 
 impl<V: Fn(&Plan) -> bool, R: FnMut(&Plan) -> Option<Violation>> Search<V, R> {
-    /// Keeps `plan` if it fails in the same way; returns whether it does.
+    /// Runs `plan` and keeps it if the same checker fails. Returns whether it was kept.
     fn fails(&mut self, plan: Plan) -> bool {
         if self.best.runs >= RUNS_MAX || !(self.valid)(&plan) {
             return false;
@@ -64,9 +64,9 @@ impl<V: Fn(&Plan) -> bool, R: FnMut(&Plan) -> Option<Violation>> Search<V, R> {
         }
     }
 
-    /// A plan with fewer steps is a prefix, so a violation during a step remains without the later steps. The
-    /// search first cuts those off and then bisects. If failures are not monotonic in the number of steps,
-    /// the result is a number of steps such that the run with one step less passes.
+    /// Drops the steps after the violation, which cannot affect it because a shorter plan is a prefix, and
+    /// then bisects. If failure is not monotonic in the number of steps, the result is a local minimum: the
+    /// run with one step fewer passes.
     fn fewer_steps(&mut self) {
         let steps = |best: &Shrunk| best.plan.steps.min(best.violation.step.saturating_add(1));
         let first = steps(&self.best);
@@ -124,7 +124,7 @@ mod tests {
         Violation { checker, step, at_ns: step * 10, what: String::new() }
     }
 
-    /// Fails at step 37, wherever there are pauses and at least three servers.
+    /// Fails at step 37 if the plan has pauses and at least three servers.
     fn known(plan: &Plan) -> Option<Violation> {
         let fails = plan.steps > 37 && plan.servers >= 3 && plan.faults.contains(&Fault::Pause);
         fails.then(|| violation("known", 37))
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn a_failure_after_healing_shrinks_to_the_step_that_causes_it() {
-        // The violation shows only after all steps.
+        // The violation appears only after the last step.
         let run = |plan: &Plan| (plan.steps >= 12_345).then(|| violation("late", plan.steps));
         let plan = plan(1, 1_000_000, &[]);
         let shrunk = shrink(&plan, &run(&plan).expect("fails"), |_| true, run);
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn another_failure_on_the_way_is_not_taken_for_the_first() {
+    fn shrinking_does_not_switch_to_a_different_failure() {
         let run = |plan: &Plan| {
             Some(if plan.steps < 50 { violation("other", 1) } else { violation("first", plan.steps) })
         };
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn plans_that_make_no_sense_are_not_run() {
+    fn invalid_plans_are_not_run() {
         let plan = plan(64, 10, &[Fault::Crash, Fault::Torn]);
         let valid = |plan: &Plan| {
             plan.servers >= 5 && (plan.faults.contains(&Fault::Crash) || plan.faults.is_empty())
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn the_search_ends() {
+    fn the_search_terminates() {
         let plan = plan(u32::MAX, u64::MAX / 1_000, &Fault::ALL);
         // Failures are not monotonic here, so bisection does not help.
         let mut calls = 0u32;

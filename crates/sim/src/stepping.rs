@@ -1,11 +1,13 @@
-//! Runs through which people step. Besides its events, such a run has the state of each agent after each input, and people
-//! choose the fate of single messages.
+//! Interactive runs that a user can step through. Such a run also records each agent's state after each
+//! input, and the user can drop or delay individual messages.
 //!
-//! A run is a function of its plan, so a changed run is the same plan once more, with a list of [`Edit`]s. Edits draw nothing
-//! from the random sources. So both runs are equal up to the moment at which the first edited message would have arrived.
+//! A run is a deterministic function of its plan, so a modified run is the same plan replayed with a list of
+//! [`Edit`]s. Edits consume no random numbers, so both runs are identical until the first edited message
+//! would have arrived.
 //!
-//! Scenarios make their worlds themselves, and know nothing of this. The edits reach the world, and what it has recorded
-//! comes back, through variables of the thread. Only `World` reads them: in whole servers (`sim::servers`) nothing can be edited.
+//! Scenarios create their own worlds and are unaware of stepping. Thread-local variables therefore pass the
+//! edits to the world and return its recording. Only `World` reads them, so simulations of whole servers
+//! (`sim::servers`) cannot be edited.
 
 #![expect(missing_docs, reason = "not in the supported interface")]
 
@@ -17,51 +19,52 @@ use ovid_trace::Event;
 
 use crate::{Outcome, Plan, Scenario, run_safely};
 
-/// After so many events nothing more is recorded than the trace. Pages show no more.
+/// After this many events, only the ordinary trace is recorded. The viewer does not show more.
 pub const EVENTS_MAX: usize = 20_000;
 
-/// The fate that a person has chosen for a message.
+/// A user's change to the delivery of one message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Edit {
-    /// It does not arrive. A link loses nothing while it is up, so there the link breaks at the moment of the arrival. Whatever
-    /// else is on its way there is lost as well.
+    /// The message is lost. Links are reliable while they are up, so on a link this breaks the link when the
+    /// message would have arrived, which also loses everything else in flight on it.
     Drop,
-    /// It arrives later by this much. On a link, later messages wait behind it.
+    /// The message is delayed by this much. On a link, later messages queue behind it.
     Delay(Duration),
 }
 
-/// The edits of a run, by the ids of their messages.
+/// The edits of a run, keyed by message id.
 pub type Edits = BTreeMap<u64, Edit>;
 
-/// Names and values of an agent's state, as [`Agent::visible_state`](ovid_agent::Agent::visible_state) returns them.
+/// Names and values of an agent's state, as [`Agent::visible_state`](ovid_agent::Agent::visible_state)
+/// returns them.
 pub(crate) type VisibleState = Vec<(&'static str, String)>;
 
-/// A run with all that its page shows.
+/// A run with all the data that the viewer shows.
 #[derive(Debug)]
 pub struct SteppedRun {
     pub outcome: Outcome,
-    /// The trace. Inputs that other traces leave out, such as timeouts, are notes here if they had any effect.
+    /// The trace. Inputs that ordinary traces omit, such as timeouts, appear as notes if they had any effect.
     pub events: Vec<Event>,
     /// `None` if the scenario runs whole servers.
     pub steps: Option<Steps>,
 }
 
-/// What a world records for people who step through its run. Events are named by their index in the trace.
+/// The extra data that a world records for stepping. Events are identified by their index in the trace.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Steps {
-    /// The events that are inputs of agents. What follows up to the next one is the agent's reaction.
+    /// The events that are agent inputs. The events between one input and the next are the agent's reaction.
     pub inputs: Vec<usize>,
     pub states: Vec<StateChange>,
-    /// The messages that can be edited, in ascending order.
+    /// The ids of the messages that can be edited, in ascending order.
     pub messages: Vec<u64>,
-    /// The messages whose edit had an effect.
+    /// The ids of the messages whose edit took effect.
     pub edited: BTreeSet<u64>,
 }
 
-/// An input has changed the state of an agent, or a crash has ended it.
+/// A change in an agent's state, caused by an input or a crash.
 #[derive(Debug, PartialEq, Eq)]
 pub struct StateChange {
-    /// The input, or the crash.
+    /// The index of the input or crash event.
     pub event: usize,
     pub server: String,
     /// The new state; empty after a crash.
@@ -69,9 +72,9 @@ pub struct StateChange {
 }
 
 thread_local! {
-    /// The edits for the next world on this thread. `None` if nobody steps through its run.
+    /// The edits for the next world on this thread, or `None` if stepping was not requested.
     static REQUESTED: RefCell<Option<Edits>> = const { RefCell::new(None) };
-    /// What that world has recorded, with the events that nobody has taken.
+    /// That world's recording, with any trace events that were not taken from it.
     static RECORDED: RefCell<Option<(Steps, Vec<Event>)>> = const { RefCell::new(None) };
 }
 
@@ -84,24 +87,24 @@ pub fn step_through(scenario: &dyn Scenario, plan: &Plan, edits: &Edits) -> Step
     REQUESTED.take();
     let (steps, untaken) = RECORDED.take().unzip();
     if events.is_empty() {
-        // The run has ended by a panic.
+        // The run ended in a panic, so the scenario never took the trace.
         events = untaken.unwrap_or_default();
     }
     SteppedRun { outcome, events, steps }
 }
 
-/// Whether somebody steps through the run whose world is made next. Its messages may be lost or late although the plan has no
-/// such faults.
+/// Whether stepping is requested for the next world on this thread. If so, messages may be lost or delayed
+/// even if the plan has no such faults.
 pub fn is_requested() -> bool {
     REQUESTED.with_borrow(Option::is_some)
 }
 
-/// The edits for a world that begins its trace now, if somebody steps through its run.
+/// Takes the edits for a world that is starting its trace, if stepping was requested.
 pub(super) fn take_request() -> Option<Edits> {
     REQUESTED.take()
 }
 
-/// Returns what a world has recorded to [`step_through`].
+/// Hands a world's recording back to [`step_through`].
 pub(super) fn finish(steps: Steps, events: Vec<Event>) {
     RECORDED.set(Some((steps, events)));
 }

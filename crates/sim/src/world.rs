@@ -1,40 +1,41 @@
-//! The world of bare agents. It hosts thousands of agents of one type, each on its own server, delivers their
-//! messages without encoding them, and injects the faults that its user requests.
+//! The simulated world. It hosts thousands of agents of one type, each on its own virtual server, delivers
+//! their messages without encoding them, and injects the faults that the caller requests.
 //!
-//! **Guarantees.** On the carrier `stream` an agent reaches the peers to which it has a link that is up.
-//! Within one epoch of a link, messages arrive in order and exactly once, and none arrives after
-//! [`Input::LinkDown`](ovid_agent::Input::LinkDown). A partition and a stall delay messages; a break, and a
-//! crash of the receiver, drop those in flight.
+//! **The `stream` carrier.** An agent can reach the peers to which it has a link that is up. Within one epoch
+//! of a link, messages arrive in order and exactly once, and none arrives after
+//! [`Input::LinkDown`](ovid_agent::Input::LinkDown). Partitions and stalls delay messages. A broken link or a
+//! crash of the receiver drops the messages in flight.
 //!
-//! Links that the world's user adds ([`World::link`]) are persistent: they are connected again whenever they
-//! have gone down. Links that an agent opens ([`Output::Link`](ovid_agent::Output::Link)) are not.
+//! Links added by the caller ([`World::link`]) are persistent: they reconnect whenever they go down. Links
+//! opened by an agent ([`Output::Link`](ovid_agent::Output::Link)) do not.
 //!
-//! On `datagram` there are no links. Each message travels alone, and a partition drops it.
+//! **The `datagram` carrier.** There are no links. Each message travels independently, and a partition drops
+//! it.
 //!
-//! Connections, datagrams and HTTP requests, which agents exchange with programs outside of the grid, have the same
-//! faults; see the module `outside`. All random choices are drawn from [`Settings::seed`], so the same calls
-//! give the same run.
+//! The connections, datagrams and HTTP requests that agents exchange with programs outside the grid are
+//! subject to the same faults; see the `outside` module. All random choices derive from [`Settings::seed`],
+//! so the same sequence of calls produces the same run.
 
-mod carrying;
+mod agent_links;
 mod clock;
-mod computing;
 mod contents;
+mod crashes;
+mod delivery;
 mod disk;
 mod event;
-mod failing;
 mod flights;
 mod happened;
-mod hosting;
-mod linking;
+mod host;
+mod link_state;
 mod links;
 mod mark;
-mod opening;
 mod outside;
 mod partitions;
 mod recording;
 mod settings;
 mod store;
 mod tracing;
+mod workers;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -42,16 +43,15 @@ use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
 use ovid_agent::{Agent, Outbox, Peer, Port, Session};
 
-use self::computing::Workers;
+use self::agent_links::PendingLinkDown;
 pub use self::contents::{Contents, Damage, RowSnapshot};
 use self::disk::Disk;
 use self::event::{Event, Held};
 use self::flights::Flights;
 pub use self::happened::{Announcement, Answer, Happened, ReceivedCommand};
-pub use self::hosting::CommandOutcome;
-pub use self::linking::LinkState;
+pub use self::host::CommandOutcome;
+pub use self::link_state::LinkState;
 use self::links::Links;
-use self::opening::PendingLinkDown;
 pub use self::outside::{
     ConnectionId, HttpOutcome, HttpReply, OUTSIDE, OutsideEvent, RequestId, SentRequest, address_of,
 };
@@ -60,6 +60,7 @@ pub use self::partitions::PartitionId;
 use self::partitions::Partitions;
 use self::recording::Recording;
 pub use self::settings::Settings;
+use self::workers::Workers;
 use crate::queue::Queue;
 use crate::{Delay, Digest, Figures, scramble};
 
@@ -111,9 +112,9 @@ pub struct World<A: Agent> {
     workers: Workers,
     flights: Flights<A::Msg>,
     outbox: Outbox<A::Msg>,
-    /// The random source of the network.
+    /// The random number generator for the network.
     network: Rng,
-    /// The random source of the disks.
+    /// The random number generator for the disks.
     disks: Rng,
     requests: BTreeMap<(Peer, Session), u64>,
     next_message: u64,
@@ -125,30 +126,31 @@ pub struct World<A: Agent> {
     trace: Option<Recording>,
 }
 
-/// A rule of the world itself that an agent has broken.
+/// An agent's violation of its contract with the host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrokenRule {
     /// The name of the rule.
     pub law: &'static str,
-    /// A description for people.
+    /// A human-readable description.
     pub what: String,
 }
 
-/// The server of one agent. The fields that every event reads come first and share a cache line: with many
-/// agents they are not in the processor's cache.
+/// The virtual server of one agent. With many agents, each access is a cache miss, so the fields that every
+/// event reads come first and share a cache line.
 #[derive(Debug)]
 #[repr(C, align(64))]
 struct Node<A> {
     timer: Timer,
-    /// The number of its crashes.
+    /// The number of times that the agent has crashed.
     incarnation: u32,
-    /// By how many millionths its clock runs fast.
+    /// The clock drift in parts per million. A positive value means that the clock runs fast.
     drift_ppm: i32,
     started: bool,
     paused: bool,
     /// `None` while the agent is down.
     agent: Option<A>,
-    /// The number of timeouts at this time, to detect an agent that never stops requesting one.
+    /// The time of the latest timeout and how many fired at that instant. Used to detect an agent whose
+    /// deadline never advances.
     timeouts: (Time, u32),
     held: Vec<Held>,
     routes: Vec<Route>,
@@ -164,13 +166,13 @@ struct Route {
 
 #[derive(Debug, Default)]
 struct Timer {
-    /// The time of the timeout in the event queue.
+    /// The time of the timeout that is in the event queue.
     scheduled: Option<Time>,
     generation: u32,
 }
 
 impl<A: Agent> World<A> {
-    /// A world without agents.
+    /// Creates an empty world.
     pub fn new(settings: Settings) -> Self {
         let mut rng = Rng::new(settings.seed);
         Self {
@@ -225,15 +227,14 @@ impl<A: Agent> World<A> {
         self.node_mut(peer).name = name.into();
     }
 
-    /// A seed for an agent that is about to start. It differs between agents, and between the restarts of an
-    /// agent.
+    /// A seed for an agent that is about to start. It is different for each agent and each restart.
     pub fn seed_for(&self, peer: Peer) -> u64 {
         let life = self.nodes.get(peer.index()).map_or(0, |node| node.incarnation);
         scramble(scramble(self.settings.seed ^ u64::from(peer.0)) ^ u64::from(life))
     }
 
-    /// Handles the next event if it is due by `limit`, and advances the time to it. Returns whether there was
-    /// one.
+    /// Advances time to the next event and handles it, if it is due by `limit`. Returns whether an event was
+    /// handled.
     pub fn step(&mut self, limit: Time) -> bool {
         let Some((at, event)) = self.queue.pop(limit) else { return false };
         self.now = at;
@@ -241,7 +242,7 @@ impl<A: Agent> World<A> {
         true
     }
 
-    /// Handles all events that are due by `time`, and advances the time to it.
+    /// Handles all events that are due by `time`, and advances the clock to `time`.
     pub fn run_until(&mut self, time: Time) {
         while self.step(time) {}
         self.now = self.now.max(time);
@@ -267,7 +268,7 @@ impl<A: Agent> World<A> {
         (0..u32::try_from(self.nodes.len()).expect("fewer than 2^32 agents")).map(Peer)
     }
 
-    /// An agent; `None` while it is down.
+    /// An agent, or `None` while it is down.
     pub fn agent(&self, peer: Peer) -> Option<&A> {
         self.node(peer).agent.as_ref()
     }
@@ -282,28 +283,29 @@ impl<A: Agent> World<A> {
         self.node(peer).paused
     }
 
-    /// How often an agent has crashed.
+    /// The number of times that an agent has crashed.
     pub fn crashes_of(&self, peer: Peer) -> u32 {
         self.node(peer).incarnation
     }
 
-    /// What has happened since the last call of [`World::forget_happened`] or [`World::take_happened`].
+    /// The changes since the last call to [`World::forget_happened`] or [`World::take_happened`].
     pub fn happened(&self) -> &Happened {
         &self.happened
     }
 
-    /// Clears what [`World::happened`] returns.
+    /// Clears the changes reported by [`World::happened`].
     pub fn forget_happened(&mut self) {
         self.happened.clear();
     }
 
-    /// Takes what [`World::happened`] returns, and clears it.
+    /// Returns the changes reported by [`World::happened`] and clears them.
     pub fn take_happened(&mut self) -> Happened {
         std::mem::take(&mut self.happened)
     }
 
-    /// The first rule of the world that an agent has broken, if any. Examples: a message cannot be decoded
-    /// again, an agent never stops requesting timeouts, or it sends lines that only whole servers carry.
+    /// The first violation of the host contract by any agent. Examples are a message that does not survive
+    /// encoding and decoding, a deadline that never advances, and sending lab protocol lines, which only
+    /// whole servers can carry.
     pub fn wrong(&self) -> Option<&BrokenRule> {
         self.wrong.as_ref()
     }
@@ -313,16 +315,16 @@ impl<A: Agent> World<A> {
         Figures { simulated_ns: self.now.as_nanos(), digest: self.digest.value(), ..self.figures }
     }
 
-    /// From now on no message is lost, duplicated or reordered. Partitions, pauses and crashes remain until
-    /// the caller ends them.
+    /// Stops message loss, duplication and reordering. Partitions, pauses and crashes remain until the caller
+    /// ends them.
     pub fn calm(&mut self) {
-        let kind = Settings::new(self.settings.seed, self.settings.carrier);
-        self.settings.loss = kind.loss;
-        self.settings.duplicate = kind.duplicate;
-        self.settings.reorder = kind.reorder;
+        let fault_free = Settings::new(self.settings.seed, self.settings.carrier);
+        self.settings.loss = fault_free.loss;
+        self.settings.duplicate = fault_free.duplicate;
+        self.settings.reorder = fault_free.reorder;
     }
 
-    /// Changes how long messages travel and how long disks take to sync.
+    /// Changes the message latency and the disk sync latency.
     pub fn set_delays(&mut self, delay: Delay, syncing: Delay) {
         (self.settings.delay, self.settings.syncing) = (delay, syncing);
     }
@@ -335,9 +337,8 @@ impl<A: Agent> World<A> {
         &mut self.nodes[peer.index()]
     }
 
-    /// Loads the data that an agent's next input will read. With many agents none of it is in the processor's
-    /// cache. Loading all of it now, while other loads are pending, is faster than waiting for each part in
-    /// turn later.
+    /// Prefetches the data that an agent's next input will read. With many agents, none of it is in the CPU
+    /// cache, and overlapping the cache misses now is faster than taking them one at a time later.
     #[inline]
     fn prefetch(&self, peer: Peer) {
         let Some(node) = self.nodes.get(peer.index()) else { return };
@@ -380,15 +381,15 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// Schedules an event. One that is overdue, because something delayed it, happens now: time does not run
+    /// Schedules an event. An event whose time has already passed happens now, because time never runs
     /// backwards.
     fn push(&mut self, at: Time, event: Event) {
         self.queue.push(at.max(self.now), event);
     }
 
-    /// Holds an event back if the agent is paused; returns whether it did.
+    /// Defers an event if the agent is paused. Returns whether it was deferred.
     fn hold(&mut self, peer: Peer, event: Event) -> bool {
-        // The program outside of the grid has no node, and is never paused.
+        // The external program has no node and is never paused.
         let Some(node) = self.nodes.get_mut(peer.index()) else { return false };
         if node.paused {
             node.held.push(Held::Event(event));

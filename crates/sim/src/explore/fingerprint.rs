@@ -1,4 +1,4 @@
-//! Hashes of what a value shows by `Debug`.
+//! Fingerprints of values, computed from their `Debug` output.
 
 use std::fmt::{self, Debug, Write};
 
@@ -6,43 +6,45 @@ use ovid_agent::time::Time;
 
 use crate::Digest;
 
-/// The hash of a value. Times in it count relative to `now`, so that a state can occur again at a later time.
+/// Hashes a value's `Debug` output. Times are made relative to `now`, so that a state that recurs later has
+/// the same fingerprint.
 pub(super) fn fingerprint(value: &impl Debug, now: Time) -> u64 {
-    let mut shown = Shown { text: Vec::with_capacity(TEXT_BYTES_USUAL), now, after: After::Else };
-    write!(shown, "{value:?}").expect("this takes everything");
+    let mut buffer = DebugBuffer { text: Vec::with_capacity(TEXT_BYTES_USUAL), now, after: After::Other };
+    write!(buffer, "{value:?}").expect("writing to the buffer cannot fail");
     let mut digest = Digest::default();
-    digest.bytes(&shown.text);
+    digest.bytes(&buffer.text);
     digest.value()
 }
 
-/// Most agents show less.
+/// The initial buffer capacity, which is enough for most agents.
 const TEXT_BYTES_USUAL: usize = 2_000;
 
-/// What a value shows: `Debug` writes a [`Time`] as its name, a parenthesis and its number. It writes many short pieces, so
-/// they are hashed together.
-struct Shown {
+/// Collects `Debug` output and rewrites the times in it. `Debug` writes a [`Time`] as three pieces: `Time`,
+/// `(` and a number. The output is buffered because hashing it at once is cheaper than hashing many short
+/// pieces.
+struct DebugBuffer {
     text: Vec<u8>,
     now: Time,
     after: After,
 }
 
-/// What was written last.
+/// The piece that was written last.
 #[derive(Clone, Copy)]
 enum After {
-    TheNameOfTime,
-    ItsParenthesis,
-    Else,
+    TimeName,
+    TimeParenthesis,
+    Other,
 }
 
-impl Write for Shown {
+impl Write for DebugBuffer {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         let after = self.after;
         self.after = match (after, text) {
-            (_, "Time") => After::TheNameOfTime,
-            (After::TheNameOfTime, "(") => After::ItsParenthesis,
-            _ => After::Else,
+            (_, "Time") => After::TimeName,
+            (After::TimeName, "(") => After::TimeParenthesis,
+            _ => After::Other,
         };
-        if let After::ItsParenthesis = after
+        if let After::TimeParenthesis = after
             && let Ok(at) = text.parse::<u64>()
         {
             self.text.extend_from_slice(&at.wrapping_sub(self.now.as_nanos()).to_le_bytes());

@@ -1,22 +1,23 @@
-//! A set of fingerprints. They are hashes already, so their lowest bits tell where to look.
+//! The set of visited states. Fingerprints are already hashes, so their low bits index the table directly.
 
-/// An open hash table with linear probing. An ordered set of a million numbers takes several times as long.
+/// An open-addressing hash table with linear probing. With a million entries, a `BTreeSet` is several times
+/// slower.
 pub(super) struct Seen {
-    /// 0 stands for a free place. The length is a power of two.
-    places: Vec<u64>,
+    /// Zero marks an empty slot. The length is a power of two.
+    slots: Vec<u64>,
     len: usize,
 }
 
 impl Seen {
     pub(super) fn new() -> Self {
-        Self { places: vec![0; PLACES_MIN], len: 0 }
+        Self { slots: vec![0; SLOTS_MIN], len: 0 }
     }
 
-    /// Whether the fingerprint is new.
+    /// Inserts a fingerprint and returns whether it is new.
     pub(super) fn insert(&mut self, fingerprint: u64) -> bool {
-        if self.len * 2 >= self.places.len() {
-            let places = vec![0; self.places.len() * 2];
-            for known in std::mem::replace(&mut self.places, places).into_iter().filter(|known| *known != 0) {
+        if self.len * 2 >= self.slots.len() {
+            let slots = vec![0; self.slots.len() * 2];
+            for known in std::mem::replace(&mut self.slots, slots).into_iter().filter(|known| *known != 0) {
                 self.put(known);
             }
         }
@@ -26,21 +27,21 @@ impl Seen {
     }
 
     fn put(&mut self, fingerprint: u64) -> bool {
-        let last = self.places.len() - 1;
-        // The lowest bits are enough, so it does not matter what a shorter word cuts off.
-        let mut place = usize::try_from(fingerprint & last as u64).expect("a place in the table");
-        while self.places[place] != 0 {
-            if self.places[place] == fingerprint {
+        let last = self.slots.len() - 1;
+        // Mask before converting, so that the result fits even in a 32-bit `usize`.
+        let mut slot = usize::try_from(fingerprint & last as u64).expect("the masked value is a table index");
+        while self.slots[slot] != 0 {
+            if self.slots[slot] == fingerprint {
                 return false;
             }
-            place = (place + 1) & last;
+            slot = (slot + 1) & last;
         }
-        self.places[place] = fingerprint;
+        self.slots[slot] = fingerprint;
         true
     }
 }
 
-const PLACES_MIN: usize = 1 << 10;
+const SLOTS_MIN: usize = 1 << 10;
 
 #[cfg(test)]
 mod tests {
@@ -54,7 +55,7 @@ mod tests {
     fn it_is_a_set_while_it_grows() {
         let (mut seen, mut model, mut rng) = (Seen::new(), BTreeSet::new(), Rng::new(1));
         for _ in 0..20_000 {
-            // Small numbers repeat, and multiples of a power of two meet at the same place.
+            // Small numbers cause duplicates, and multiples of a power of two cause collisions.
             let number = 1 + (rng.below(5_000) << (8 * rng.below(4)));
             assert_eq!(seen.insert(number), model.insert(number), "{number}");
         }

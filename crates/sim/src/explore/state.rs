@@ -1,4 +1,4 @@
-//! A state of the explored service, and what can happen next.
+//! A global state in the model checker, and its transitions.
 
 use std::fmt::Debug;
 use std::rc::Rc;
@@ -14,43 +14,43 @@ use super::fingerprint::fingerprint;
 use super::{Model, Search};
 use crate::{Digest, scramble};
 
-/// Something that can happen. Positions are those in [`State::pending`].
+/// A transition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Choice {
-    /// A message, a record or the news about a link arrives.
+    /// Delivers the message, stored record or link-down notification at this index in [`State::pending`].
     Arrive(u32),
     Timeout(Peer),
     Crash(Peer),
     Restart(Peer),
-    /// The next command is given.
+    /// Issues the next command.
     Command,
 }
 
-/// All agents and what is under way between them. States share what is equal in both.
+/// All agents, and everything in flight between them. States share their unchanged parts.
 pub(super) struct State<A: Agent> {
     nodes: Vec<Rc<Node<A>>>,
-    /// In the order in which they were sent.
+    /// In the order of sending.
     pending: Vec<Rc<Pending<A::Msg>>>,
     commands_given: usize,
 }
 
 #[derive(Clone)]
 struct Node<A> {
-    /// `None` while it is down.
+    /// `None` while the agent is down.
     agent: Option<A>,
-    /// Whether it has stopped by itself, and does not restart.
+    /// Whether the agent stopped voluntarily, in which case it does not restart.
     stopped: bool,
-    /// Its own clock, which moves only when a timeout fires.
+    /// The agent's clock, which advances only when a timeout fires.
     now: Time,
-    /// The records on its disk.
+    /// The records on the agent's disk.
     log: Vec<Rc<Vec<u8>>>,
-    /// Of all these records.
+    /// A digest of all records in `log`.
     log_digest: Digest,
     crashes: u32,
     fingerprint: u64,
 }
 
-/// Something under way to an agent.
+/// An input in flight to an agent.
 struct Pending<M> {
     from: Peer,
     to: Peer,
@@ -69,10 +69,10 @@ enum Arrival<M> {
     Record(Vec<u8>),
 }
 
-/// Agents that do more after their start will never rest.
+/// Agents that are not idle after this many startup events are assumed never to become idle.
 const SETTLING_EVENTS_MAX: u32 = 10_000;
 
-/// The trace of a path, if one is written.
+/// The trace being recorded, if any.
 type Trace<'a> = Option<&'a mut Vec<Event>>;
 
 impl<A: Agent + Clone + Debug> State<A> {
@@ -92,34 +92,34 @@ impl<A: Agent + Clone + Debug> State<A> {
             })
         });
         let state = Self { nodes: nodes.collect(), pending: Vec::new(), commands_given: 0 };
-        let mut turn = Turn { state, search, trace };
-        peers.clone().for_each(|peer| turn.start(peer));
-        peers.for_each(|peer| turn.connect(peer, peer.0));
+        let mut transition = Transition { state, search, trace };
+        peers.clone().for_each(|peer| transition.start(peer));
+        peers.for_each(|peer| transition.connect(peer, peer.0));
         if search.model.begins_idle() {
-            turn.settle();
+            transition.settle();
         }
-        turn.state
+        transition.state
     }
 
-    /// Everything that can happen next.
+    /// The enabled transitions.
     pub(super) fn choices<M: Model<Agent = A>>(&self, search: &Search<'_, M>) -> Vec<Choice> {
         let mut choices = Vec::new();
-        for (place, pending) in self.pending.iter().enumerate() {
-            let place32 = u32::try_from(place).expect("few messages");
-            let earlier = &self.pending[..place];
+        for (position, pending) in self.pending.iter().enumerate() {
+            let position32 = u32::try_from(position).expect("few messages");
+            let earlier = &self.pending[..position];
             let is_message = matches!(pending.what, Arrival::Message { .. });
             let waits = if matches!(pending.what, Arrival::LinkDown) {
                 earlier
                     .iter()
                     .any(|other| other.is_before(pending) && matches!(other.what, Arrival::LinkDown))
             } else if is_message && !search.in_order {
-                // Of equal messages one is enough.
+                // Identical messages lead to the same state, so deliver only the first.
                 earlier.iter().any(|other| other.fingerprint == pending.fingerprint)
             } else {
                 earlier.iter().any(|other| other.is_before(pending))
             };
             if !waits {
-                choices.push(Choice::Arrive(place32));
+                choices.push(Choice::Arrive(position32));
             }
         }
         for (peer, node) in (0..).map(Peer).zip(&self.nodes) {
@@ -143,7 +143,8 @@ impl<A: Agent + Clone + Debug> State<A> {
         choices
     }
 
-    /// The state after `choice`. `None` if a message that may also arrive later has no effect now.
+    /// The successor state for `choice`. Returns `None` if an unordered message has no effect now, because it
+    /// can still be delivered later.
     pub(super) fn after<M: Model<Agent = A>>(
         &self,
         search: &Search<'_, M>,
@@ -155,69 +156,69 @@ impl<A: Agent + Clone + Debug> State<A> {
             pending: self.pending.clone(),
             commands_given: self.commands_given,
         };
-        let mut turn = Turn { state, search, trace };
+        let mut transition = Transition { state, search, trace };
         match choice {
-            Choice::Arrive(place) => {
-                let pending = turn.state.pending.remove(place as usize);
+            Choice::Arrive(position) => {
+                let pending = transition.state.pending.remove(position as usize);
                 if matches!(pending.what, Arrival::LinkDown) {
-                    turn.state.lose_before(place as usize, &pending);
+                    transition.state.lose_before(position as usize, &pending);
                 }
-                turn.arrive(&pending);
+                transition.arrive(&pending);
                 let is_message = matches!(pending.what, Arrival::Message { .. });
                 let to = pending.to.index();
                 if is_message
                     && !search.in_order
-                    && turn.state.pending.len() < self.pending.len()
-                    && turn.state.nodes[to].fingerprint == self.nodes[to].fingerprint
+                    && transition.state.pending.len() < self.pending.len()
+                    && transition.state.nodes[to].fingerprint == self.nodes[to].fingerprint
                 {
                     return None;
                 }
                 if is_message && search.duplicates {
-                    turn.state.pending.insert(place as usize, pending);
+                    transition.state.pending.insert(position as usize, pending);
                 }
             }
-            Choice::Timeout(peer) => turn.time_out(peer),
-            Choice::Crash(peer) => turn.go_down(peer, false),
+            Choice::Timeout(peer) => transition.time_out(peer),
+            Choice::Crash(peer) => transition.go_down(peer, false),
             Choice::Restart(peer) => {
-                let node = Rc::make_mut(&mut turn.state.nodes[peer.index()]);
+                let node = Rc::make_mut(&mut transition.state.nodes[peer.index()]);
                 node.agent = Some(search.model.make(peer));
-                turn.start(peer);
-                turn.connect(peer, search.model.agents());
+                transition.start(peer);
+                transition.connect(peer, search.model.agents());
             }
-            Choice::Command => turn.command(),
+            Choice::Command => transition.command(),
         }
-        Some(turn.state)
+        Some(transition.state)
     }
 
-    /// What was sent on a link before it went down does not arrive any more.
-    fn lose_before(&mut self, place: usize, link_down: &Pending<A::Msg>) {
-        let mut places = 0..;
-        self.pending.retain(|other| places.next() >= Some(place) || !other.is_before(link_down));
+    /// Drops the messages that were sent on a link before it went down.
+    fn lose_before(&mut self, position: usize, link_down: &Pending<A::Msg>) {
+        let mut positions = 0..;
+        self.pending.retain(|other| positions.next() >= Some(position) || !other.is_before(link_down));
     }
 
-    /// The agents that are not down.
+    /// All agents, with `None` for those that are down.
     pub(super) fn agents(&self) -> Vec<Option<&A>> {
         self.nodes.iter().map(|node| node.agent.as_ref()).collect()
     }
 
-    /// Equal for equal states.
+    /// A hash that is the same for equal states.
     pub(super) fn fingerprint(&self) -> u64 {
         let mut sum = scramble(self.commands_given as u64 + 1);
-        for (place, node) in (1..).zip(&self.nodes) {
-            sum = sum.wrapping_add(scramble(node.fingerprint ^ place));
+        for (position, node) in (1..).zip(&self.nodes) {
+            sum = sum.wrapping_add(scramble(node.fingerprint ^ position));
         }
-        for (place, pending) in self.pending.iter().enumerate() {
-            // Only the order between two agents matters.
-            let earlier = self.pending[..place].iter().filter(|other| other.is_before(pending)).count();
+        for (position, pending) in self.pending.iter().enumerate() {
+            // Only the order within each pair of agents matters.
+            let earlier = self.pending[..position].iter().filter(|other| other.is_before(pending)).count();
             sum = sum.wrapping_add(scramble(pending.fingerprint.wrapping_add(earlier as u64)));
         }
         sum
     }
 
-    /// What a choice means in this state, as a line for people.
+    /// Describes a transition from this state in one line.
     pub(super) fn describe<M: Model<Agent = A>>(&self, search: &Search<'_, M>, choice: Choice) -> String {
         match choice {
-            Choice::Arrive(place) => self.pending[place as usize].to_string(),
+            Choice::Arrive(position) => self.pending[position as usize].to_string(),
             Choice::Timeout(peer) => format!("the timeout of {peer} fires"),
             Choice::Crash(peer) => format!("{peer} crashes"),
             Choice::Restart(peer) => format!("{peer} restarts"),
@@ -230,14 +231,15 @@ impl<A: Agent + Clone + Debug> State<A> {
 }
 
 impl<A: Agent> Node<A> {
-    /// Whether its agent waits for a timeout.
+    /// Whether the agent has a timeout pending.
     fn waits(&self) -> bool {
         self.agent.as_ref().is_some_and(|agent| agent.deadline().is_some())
     }
 }
 
 impl<M> Pending<M> {
-    /// Whether `later` arrives after this. Disks have an order of their own.
+    /// Whether `later` is in the same FIFO queue, and so must arrive after this input. Disk writes have their
+    /// own queue.
     fn is_before(&self, later: &Self) -> bool {
         let is_record = |pending: &Self| matches!(pending.what, Arrival::Record(_));
         (self.from, self.to, is_record(self)) == (later.from, later.to, is_record(later))
@@ -260,14 +262,14 @@ impl<M: Debug> std::fmt::Display for Pending<M> {
     }
 }
 
-/// One event and its consequences.
-struct Turn<'a, M: Model> {
+/// Applies one transition and its consequences to a state.
+struct Transition<'a, M: Model> {
     state: State<M::Agent>,
     search: &'a Search<'a, M>,
     trace: Trace<'a>,
 }
 
-impl<M: Model> Turn<'_, M> {
+impl<M: Model> Transition<'_, M> {
     fn arrive(&mut self, pending: &Pending<<M::Agent as Agent>::Msg>) {
         let &Pending { from, to, .. } = pending;
         match pending.what.clone() {
@@ -304,22 +306,23 @@ impl<M: Model> Turn<'_, M> {
         self.apply(peer, Input::Timeout);
     }
 
-    /// Everything arrives in the order in which it was sent, and timeouts fire when nothing is under way.
+    /// Runs until the agents are idle. Inputs are delivered in the order of sending, and timeouts fire only
+    /// when nothing is in flight.
     fn settle(&mut self) {
         for _ in 0..SETTLING_EVENTS_MAX {
             if !self.state.pending.is_empty() {
                 let pending = self.state.pending.remove(0);
                 self.arrive(&pending);
-            } else if let Some(place) = self.state.nodes.iter().position(|node| node.waits()) {
-                self.time_out(Peer(u32::try_from(place).expect("few agents")));
+            } else if let Some(position) = self.state.nodes.iter().position(|node| node.waits()) {
+                self.time_out(Peer(u32::try_from(position).expect("few agents")));
             } else {
                 return;
             }
         }
-        panic!("the agents do not come to rest after their start");
+        panic!("the agents do not become idle after startup: `begins_idle` must return false for them");
     }
 
-    /// Gives a new agent its first inputs.
+    /// Replays a new agent's log and starts it.
     fn start(&mut self, peer: Peer) {
         self.record(peer, || What::Start);
         let log = self.state.nodes[peer.index()].log.clone();
@@ -329,7 +332,7 @@ impl<M: Model> Turn<'_, M> {
         self.apply(peer, Input::Start);
     }
 
-    /// Connects an agent with those of the first `count` that run.
+    /// Links an agent to each running agent among the first `count`.
     fn connect(&mut self, peer: Peer, count: u32) {
         for other in (0..count).map(Peer).filter(|&other| other != peer && self.search.in_order) {
             if self.state.nodes[other.index()].agent.is_some() {
@@ -371,7 +374,7 @@ impl<M: Model> Turn<'_, M> {
         );
     }
 
-    /// Gives an agent one input and carries out its outputs.
+    /// Passes one input to an agent and applies its outputs.
     fn apply(&mut self, peer: Peer, input: Input<'_, <M::Agent as Agent>::Msg>) {
         let node = Rc::make_mut(&mut self.state.nodes[peer.index()]);
         let Some(agent) = &mut node.agent else { return };
@@ -423,7 +426,7 @@ impl<M: Model> Turn<'_, M> {
                 id: Some(hash),
             });
         }
-        // What is sent to an agent that is down is lost.
+        // Messages to an agent that is down are lost.
         if self.state.nodes.get(to.index()).is_some_and(|node| node.agent.is_some()) {
             self.state.pending.push(Rc::new(Pending { from, to, what, fingerprint: hash }));
         }
@@ -435,12 +438,12 @@ impl<M: Model> Turn<'_, M> {
 
     fn update(&mut self, peer: Peer) {
         let node = Rc::make_mut(&mut self.state.nodes[peer.index()]);
-        // Without crashes nobody reads the log again.
+        // Without crashes the log is never replayed, so it does not distinguish states.
         let log = if self.search.crashes { node.log_digest.value() } else { 0 };
         node.fingerprint = fingerprint(&(&node.agent, node.stopped, log), node.now);
     }
 
-    /// Adds an event to the trace, if there is one. Each event takes a millisecond there.
+    /// Adds an event to the trace, if there is one. Events are spaced one millisecond apart.
     fn record(&mut self, peer: Peer, what: impl FnOnce() -> What) {
         if let Some(trace) = &mut self.trace {
             let at_ns = 1_000_000 * trace.len() as u64;

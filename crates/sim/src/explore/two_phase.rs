@@ -1,9 +1,10 @@
-//! The scenario `two-phase`: a two-phase commit, as an example for [`explore`]. It is small enough that all
-//! orders of its events can be tried.
+//! The `two-phase` scenario: two-phase commit, as an example for [`explore`]. It is small enough to explore
+//! exhaustively.
 //!
-//! Agent 0 is the coordinator. It asks the others, and commits if all vote yes. A participant that was not asked in time
-//! aborts on its own, and votes no later. One that has voted yes has to wait for the decision, however long it takes: this
-//! is the weakness of two phases.
+//! Agent 0 is the coordinator. It sends `Prepare` to the participants and commits if all of them vote yes. A
+//! participant that times out before it receives `Prepare` aborts unilaterally and later votes no. A
+//! participant that has voted yes must block until it learns the decision, which is the weakness of two-phase
+//! commit.
 //!
 //! Source: Gray, "Notes on Data Base Operating Systems" (1978), section 5.8.3.3.
 
@@ -34,7 +35,7 @@ impl JsonMessage for Message {}
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Working,
-    /// It has voted yes, and waits for the decision.
+    /// The participant has voted yes and is waiting for the decision.
     Prepared,
     Committed,
     Aborted,
@@ -44,14 +45,14 @@ enum Phase {
 #[derive(Clone, Debug)]
 pub(crate) struct Party {
     phase: Phase,
-    /// The participants that have not voted yes. Only the coordinator has some.
+    /// The participants that have not voted yes yet. Empty except on the coordinator.
     asked: BTreeSet<Peer>,
-    /// A deliberate mistake: it also aborts on its own after it has voted yes.
+    /// An injected bug: the participant aborts on a timeout even after voting yes.
     impatient: bool,
 }
 
-/// How long a party that has promised nothing waits.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// How long a party that has not voted yes waits before it aborts.
+const ABORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Party {
     fn new(me: Peer, parties: u32, impatient: bool) -> Self {
@@ -59,7 +60,7 @@ impl Party {
         Self { phase: Phase::Working, asked, impatient }
     }
 
-    /// The coordinator decides.
+    /// Records the coordinator's decision and sends it to the participants.
     fn decide(&mut self, phase: Phase, message: Message, out: &mut Outbox<Message>) {
         self.phase = phase;
         out.send("participants", message);
@@ -101,7 +102,7 @@ impl Agent for Party {
 
     fn deadline(&self) -> Option<Time> {
         let waits = self.phase == Phase::Working || (self.phase == Phase::Prepared && self.impatient);
-        waits.then_some(Time::since_start(PATIENCE))
+        waits.then_some(Time::since_start(ABORT_TIMEOUT))
     }
 
     fn visible_state(&self) -> Vec<(&'static str, String)> {
@@ -112,7 +113,7 @@ impl Agent for Party {
     }
 }
 
-/// The scenario `two-phase`.
+/// The `two-phase` scenario.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TwoPhaseScenario;
 
@@ -122,7 +123,7 @@ impl Scenario for TwoPhaseScenario {
     }
 
     fn about(&self) -> &'static str {
-        "a two-phase commit, small enough to try all orders of its events with --explore"
+        "two-phase commit, small enough to model-check exhaustively with --explore"
     }
 
     fn default_plan(&self) -> Plan {
@@ -135,7 +136,7 @@ impl Scenario for TwoPhaseScenario {
         &[Carrier::Datagram]
     }
 
-    /// Crashes would need a log.
+    /// Crashes are excluded, because the agents keep no log.
     fn faults(&self, _: Carrier) -> BTreeSet<Fault> {
         [Fault::Loss, Fault::Duplicate, Fault::Reorder, Fault::Partition, Fault::OneWay, Fault::Pause].into()
     }
@@ -155,7 +156,7 @@ struct Commit {
     impatient: bool,
 }
 
-/// No party commits while another one aborts.
+/// Atomicity: no party commits if another aborts.
 fn agree<'a>(parties: &(impl Iterator<Item = &'a Party> + Clone)) -> Result<(), String> {
     let find = |phase| parties.clone().position(|party| party.phase == phase);
     match (find(Phase::Committed), find(Phase::Aborted)) {
@@ -236,16 +237,16 @@ mod tests {
     }
 
     #[test]
-    fn all_orders_of_the_events_are_tried_and_none_breaks_the_rule() {
+    fn exhaustive_exploration_finds_no_violation() {
         let found = explored(3, false, 100);
         assert!(found.complete && found.violation.is_none(), "{found:?}");
-        // A bounded search sees a part of it.
+        // A shallow search covers only part of the state space.
         let part = explored(3, false, 3);
         assert!(!part.complete && part.depth == 3 && part.states < found.states, "{part:?}");
     }
 
     #[test]
-    fn random_runs_find_the_mistake_too() {
+    fn random_runs_find_the_injected_bug_too() {
         let found = |impatient| {
             (0..100).find_map(|seed| {
                 let plan = Plan { seed, ..TwoPhaseScenario.default_plan() };
@@ -257,15 +258,15 @@ mod tests {
     }
 
     #[test]
-    fn the_shortest_way_to_a_mistake_is_found() {
+    fn the_shortest_counterexample_is_found() {
         let path =
-            explored(3, true, 100).violation.expect("a participant that does not wait breaks the rule");
+            explored(3, true, 100).violation.expect("a participant that does not block violates atomicity");
         assert_eq!(path.what, "0 has committed, and 1 has aborted");
         let expected =
             ["0 -> 1: Prepare", "0 -> 2: Prepare", "1 -> 0: Yes", "2 -> 0: Yes", "the timeout of 1 fires"];
         assert_eq!(path.steps.len(), expected.len(), "{:?}", path.steps);
         let steps: BTreeSet<&str> = path.steps.iter().map(String::as_str).collect();
         assert_eq!(steps, expected.into());
-        assert!(path.trace.iter().any(|event| event.server == "1"), "the trace shows it, too");
+        assert!(path.trace.iter().any(|event| event.server == "1"), "the trace includes agent 1");
     }
 }

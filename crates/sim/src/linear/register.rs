@@ -29,8 +29,8 @@ pub enum RegisterOutput {
 }
 
 impl RegisterInput {
-    /// Parses a command to a client of the store (`put <key> <value>`, `get <key>`, `delete <key>`) into the
-    /// key and the operation.
+    /// Parses a client command (`put <key> <value>`, `get <key>` or `delete <key>`) into its key and
+    /// operation.
     pub fn of_command(line: &str) -> Option<(String, Self)> {
         let mut words = line.split(' ');
         let (verb, key, value) = (words.next()?, words.next()?, words.next());
@@ -45,8 +45,7 @@ impl RegisterInput {
 }
 
 impl RegisterOutput {
-    /// Parses a client's answer. Returns `None` if the client does not know the result, or if the store
-    /// refused the operation.
+    /// Parses a client's reply. Returns `None` if the outcome is unknown or the store rejected the operation.
     pub fn of_answer(line: &str) -> Option<Self> {
         match line.split_once(' ') {
             None if line == "ok" => Some(Self::Done),

@@ -1,4 +1,4 @@
-//! Histories that are linearizable or not, and a comparison of the search with an exhaustive one.
+//! Example histories, and a comparison of the search with a brute-force oracle.
 
 use RegisterInput::{Delete, Get, Put};
 use RegisterOutput::{Done, Nothing, Value};
@@ -46,17 +46,17 @@ fn history(calls: &[Planned]) -> History<Register> {
     history
 }
 
-/// The input of the call that cannot be explained.
+/// The input of the call that violates linearizability, if any.
 fn unexplained(history: &History<Register>) -> Option<RegisterInput> {
     match history.check(WORK_MAX) {
         Verdict::Linearizable => None,
         Verdict::NotLinearizable(call) => Some(history.input(call).clone()),
-        Verdict::Undecided => panic!("a short history"),
+        Verdict::Undecided => panic!("a short history must not exceed the work limit"),
     }
 }
 
 #[test]
-fn the_answers_of_a_single_copy_are_linearizable() {
+fn a_sequential_history_is_linearizable() {
     let one_after_the_other = history(&[
         done(Get, 1, Nothing, 2),
         done(put("a"), 3, Done, 4),
@@ -70,8 +70,8 @@ fn the_answers_of_a_single_copy_are_linearizable() {
 
 #[test]
 fn calls_that_overlap_may_take_effect_in_any_order() {
-    // Both reads overlap the write. One sees it; the other one, which was invoked earlier and returned later,
-    // does not.
+    // Both reads overlap the write. One read sees it. The other, which was invoked earlier and returned
+    // later, does not.
     let overlapping =
         history(&[done(put("a"), 1, Done, 10), done(Get, 2, Nothing, 9), done(Get, 3, value("a"), 4)]);
     assert_eq!(unexplained(&overlapping), None);
@@ -86,7 +86,8 @@ fn a_stale_read_is_found() {
 
 #[test]
 fn reads_that_go_back_in_time_are_found() {
-    // The write overlaps both reads. But once one read has returned its value, the next one must, too.
+    // The write overlaps both reads, but once one read has returned its value, later reads must return it
+    // too.
     let back = history(&[done(put("a"), 1, Done, 10), done(Get, 2, value("a"), 3), done(Get, 4, Nothing, 5)]);
     assert_eq!(unexplained(&back), Some(Get));
 }
@@ -95,7 +96,7 @@ fn reads_that_go_back_in_time_are_found() {
 fn a_lost_update_is_found() {
     let lost = history(&[done(put("a"), 1, Done, 2), done(Get, 3, Nothing, 4)]);
     assert_eq!(unexplained(&lost), Some(Get));
-    // Two deletes of the same value: only one of them can have found it.
+    // Two deletes of the same value cannot both succeed.
     let twice = history(&[done(put("a"), 1, Done, 2), done(Delete, 3, Done, 6), done(Delete, 4, Done, 5)]);
     assert_eq!(unexplained(&twice), Some(Delete));
 }
@@ -104,14 +105,14 @@ fn a_lost_update_is_found() {
 fn a_value_that_was_never_written_is_found() {
     let invented = history(&[done(put("a"), 1, Done, 2), done(Get, 3, value("b"), 4)]);
     assert_eq!(unexplained(&invented), Some(Get));
-    // Nor can a value be read before its write is invoked.
+    // A value also cannot be read before its write is invoked.
     let early = history(&[done(Get, 1, value("a"), 2), done(put("a"), 3, Done, 4)]);
     assert_eq!(unexplained(&early), Some(Get));
 }
 
 #[test]
-fn a_write_of_the_value_that_is_there_is_no_read() {
-    // The two deletes have found one write each.
+fn rewriting_the_current_value_is_not_treated_as_a_read() {
+    // Each delete removes the value of a different write.
     let twice = history(&[
         done(put("a"), 1, Done, 2),
         done(put("a"), 3, Done, 10),
@@ -134,7 +135,7 @@ fn a_write_that_takes_effect_twice_is_found() {
 }
 
 #[test]
-fn a_call_without_an_answer_may_take_effect_late_or_never() {
+fn a_pending_call_may_take_effect_late_or_never() {
     let pending = Planned { input: put("a"), invoked: 1, answer: None };
     let never = history(&[pending.clone(), done(Get, 2, Nothing, 3), done(Get, 4, Nothing, 5)]);
     assert_eq!(unexplained(&never), None);
@@ -150,7 +151,7 @@ fn a_call_without_an_answer_may_take_effect_late_or_never() {
 }
 
 #[test]
-fn the_first_answer_that_cannot_be_explained_is_named() {
+fn the_first_offending_response_is_reported() {
     let two =
         history(&[done(put("a"), 1, Done, 2), done(Delete, 3, Nothing, 4), done(Get, 5, value("z"), 6)]);
     assert_eq!(unexplained(&two), Some(Delete));
@@ -158,7 +159,7 @@ fn the_first_answer_that_cannot_be_explained_is_named() {
 
 #[test]
 fn a_search_that_exceeds_its_limit_is_undecided() {
-    // Any of these writes may have been the last one, in any order, and none of them explains what is read.
+    // These writes may take effect in any order, and none of them wrote the value that is read.
     let mut calls: Vec<Planned> =
         (0..40).map(|number| done(put(&number.to_string()), number, Done, 100 + number)).collect();
     calls.push(done(Get, 300, value("never"), 301));
@@ -166,7 +167,7 @@ fn a_search_that_exceeds_its_limit_is_undecided() {
 }
 
 #[test]
-fn many_calls_without_an_answer_take_little_work() {
+fn many_pending_calls_take_little_work() {
     let pending = |number: u32| Planned { input: put(&number.to_string()), invoked: number, answer: None };
     let mut calls: Vec<Planned> = (0..40).map(pending).collect();
     calls.extend(
@@ -178,7 +179,7 @@ fn many_calls_without_an_answer_take_little_work() {
 }
 
 #[test]
-fn long_histories_with_few_calls_at_a_time_take_little_work() {
+fn long_histories_with_little_concurrency_take_little_work() {
     let mut calls = Vec::new();
     for number in 0..1000 {
         calls.push(done(put(&number.to_string()), number * 10, Done, number * 10 + 7));
@@ -188,7 +189,7 @@ fn long_histories_with_few_calls_at_a_time_take_little_work() {
 }
 
 #[test]
-fn long_histories_with_many_calls_without_an_answer_take_little_work() {
+fn long_histories_with_many_pending_calls_take_little_work() {
     let mut calls = Vec::new();
     for number in 0..200 {
         let at = number * 10;
@@ -204,7 +205,7 @@ fn long_histories_with_many_calls_without_an_answer_take_little_work() {
     assert_eq!(unexplained(&history(&calls)), Some(Get));
 }
 
-/// Tries all orders of all subsets of calls that include every call with a response.
+/// Brute force: tries every order of every subset of calls that includes all completed calls.
 fn oracle(calls: &[Planned]) -> bool {
     extend(calls, &mut Vec::new(), &Register::start())
 }
@@ -227,7 +228,7 @@ fn extend(calls: &[Planned], order: &mut Vec<usize>, state: &<Register as Model>
     false
 }
 
-/// Whether no call precedes one that was completed before its invocation.
+/// Whether `order` respects real time: no call comes before a call that completed before it was invoked.
 fn in_real_time(calls: &[Planned], order: &[usize]) -> bool {
     order.iter().enumerate().all(|(place, &later)| {
         let answered = calls[later].answer.as_ref().map(|(_, at)| *at);

@@ -1,14 +1,16 @@
-//! Clock drift: converts between the time of the world and that of an agent's clock.
+//! Clock drift: conversion between the world's time and an agent's local time.
 
 use ovid_agent::time::Time;
 
 use super::{Agent, Peer, World};
 
 impl<A: Agent> World<A> {
-    /// Makes an agent's clock run fast by this many millionths, or slow if the number is negative, also after
-    /// restarts. Allowed only before the agent starts, since its time must not jump.
+    /// Makes an agent's clock run fast by `millionths` parts per million, or slow if the value is negative.
+    /// The drift persists across restarts. It must be set before the agent starts, so that its clock never
+    /// jumps.
     ///
-    /// If the agent has started, or its clock would stop.
+    /// # Panics
+    /// If the agent has started, or the magnitude of the drift is a million or more.
     pub fn drift(&mut self, peer: Peer, millionths: i32) {
         assert!(millionths.abs() < MILLION, "a clock must not stop or run backwards");
         let node = self.node_mut(peer);
@@ -17,7 +19,7 @@ impl<A: Agent> World<A> {
     }
 }
 
-/// The time that a clock shows at a time of the world.
+/// Converts the world's time to the local time of a clock with this drift.
 pub(super) fn local(at: Time, drift_ppm: i32) -> Time {
     if drift_ppm == 0 {
         return at;
@@ -27,7 +29,7 @@ pub(super) fn local(at: Time, drift_ppm: i32) -> Time {
     Time::from_nanos(u64::try_from(shown).unwrap_or(u64::MAX))
 }
 
-/// The first time of the world at which a clock shows at least this time.
+/// The earliest world time at which a clock with this drift reads at least `shown`.
 pub(super) fn global(shown: Time, drift_ppm: i32) -> Time {
     if drift_ppm == 0 {
         return shown;
@@ -47,7 +49,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_time_of_a_clock_comes_when_it_is_due_and_not_before(nanoseconds in 1..1u64 << 40, drift in -500_000..500_000) {
+        fn global_is_the_earliest_time_at_which_the_local_time_is_reached(nanoseconds in 1..1u64 << 40, drift in -500_000..500_000) {
             let shown = Time::from_nanos(nanoseconds);
             let at = global(shown, drift);
             prop_assert!(local(at, drift) >= shown);
@@ -56,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fast_clock_shows_more() {
+    fn drift_scales_the_local_time() {
         let second = Time::from_nanos(1_000_000_000);
         assert_eq!(local(second, 24_000), Time::from_nanos(1_024_000_000));
         assert_eq!(local(second, -24_000), Time::from_nanos(976_000_000));

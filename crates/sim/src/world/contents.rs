@@ -1,5 +1,5 @@
-//! The contents of the disk of an agent that implements a log itself: the state after a sequence of writes.
-//! Pure data without delays or random faults.
+//! The disk contents of an agent that implements its own log, as the result of a sequence of writes. This is
+//! pure data, with no latency or random faults.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
@@ -13,25 +13,25 @@ pub struct Contents {
     state: Option<Bytes>,
     state_lost: bool,
     applied: Applied,
-    /// The entry before the first one in the log.
+    /// The index and term of the entry before the first entry in the log.
     base: (Index, Term),
     entries: VecDeque<Entry>,
     /// The entries that are damaged.
     damaged: BTreeSet<Index>,
     suspect: bool,
-    /// Whether everything was lost, and nothing was written since.
+    /// Whether the disk was wiped and has not been written since.
     emptied: bool,
     rows: BTreeMap<Bytes, Bytes>,
     received: Vec<Row>,
     parts_received: u64,
 }
 
-/// The rows at the time when an agent began to read them.
+/// A snapshot of the rows (the service's key-value pairs), taken when an agent starts reading them.
 #[derive(Debug)]
 pub struct RowSnapshot {
     applied: Applied,
     rows: Vec<Row>,
-    /// The first row that was not read yet.
+    /// The index of the next row to read.
     place: usize,
 }
 
@@ -45,24 +45,24 @@ pub enum Damage {
         /// The last damaged entry.
         upto: Index,
     },
-    /// The newest entries are lost, and the disk does not know what they were.
+    /// The newest entries are lost, and the disk has no record of what they were.
     Tail {
         /// The first lost entry.
         from: Index,
     },
-    /// The state that is kept beside the log becomes unreadable.
+    /// The state stored alongside the log becomes unreadable.
     State,
-    /// Everything is lost, as on a new disk.
+    /// Everything is lost, as if the disk had been replaced.
     Everything,
 }
 
 impl Contents {
-    /// The state that is kept beside the log.
+    /// The state stored alongside the log.
     pub fn state(&self) -> Option<&Bytes> {
         self.state.as_ref()
     }
 
-    /// The last entry that is applied to the rows.
+    /// The last entry that has been applied to the rows.
     pub fn applied(&self) -> &Applied {
         &self.applied
     }
@@ -83,14 +83,14 @@ impl Contents {
         Index(self.base.0.0 + self.entries.len() as u64)
     }
 
-    /// An entry; `None` if it is missing or damaged.
+    /// An entry, or `None` if it is missing or damaged.
     pub fn entry(&self, index: Index) -> Option<&Entry> {
         let place = index.0.checked_sub(self.base.0.0 + 1)?;
         let entry = self.entries.get(usize::try_from(place).ok()?)?;
         (!self.damaged.contains(&index)).then_some(entry)
     }
 
-    /// The term of an entry, even if that is damaged, or of the entry before the first.
+    /// The term of an entry. Also works for a damaged entry, and for the entry just before the first.
     pub fn term(&self, index: Index) -> Option<Term> {
         if index == self.base.0 {
             return Some(self.base.1);
@@ -104,7 +104,7 @@ impl Contents {
         self.damaged.is_empty() && !self.suspect && !self.state_lost && !self.emptied
     }
 
-    /// The summary that an agent receives when it starts.
+    /// The recovery summary that an agent receives when it starts.
     #[doc(hidden)]
     pub fn recovered(&self) -> Recovered {
         let mut terms: Vec<(Index, Term)> = Vec::new();
@@ -133,7 +133,7 @@ impl Contents {
         }
     }
 
-    /// Carries out a write. An invalid one changes nothing, and the error says why it is invalid.
+    /// Applies a write. An invalid write changes nothing and returns the reason.
     #[doc(hidden)]
     pub fn write(&mut self, write: &Write) -> Result<(), String> {
         self.emptied = false;
@@ -243,7 +243,7 @@ impl Contents {
             ));
         }
         while self.entries.front().is_some_and(|entry| entry.index <= upto) {
-            let entry = self.entries.pop_front().expect("there is one in front");
+            let entry = self.entries.pop_front().expect("the loop condition saw an entry");
             self.damaged.remove(&entry.index);
             self.base = (entry.index, entry.term);
         }
@@ -269,7 +269,7 @@ impl Contents {
     #[doc(hidden)]
     pub fn scan(&self, scan: &RangeScan) -> Found {
         let row = |(key, value): (&Bytes, &Bytes)| Ok(Row { key: key.clone(), value: Some(value.clone()) });
-        // A range that ends before it begins is empty.
+        // A range whose end precedes its start is empty.
         let range = self.rows.range(scan.from.clone()..scan.until.clone().max(scan.from.clone())).map(row);
         let found: Result<RangeRows, Infallible> =
             if scan.backwards { scan.gather(range.rev()) } else { scan.gather(range) };
@@ -284,7 +284,7 @@ impl Contents {
         RowSnapshot { applied: self.applied.clone(), rows: self.rows.iter().map(row).collect(), place: 0 }
     }
 
-    /// Damages the disk; returns whether there was anything to damage.
+    /// Damages the disk. Returns whether there was anything to damage.
     pub(super) fn damage(&mut self, damage: Damage) -> bool {
         match damage {
             Damage::Entries { from, upto } => {
@@ -293,8 +293,7 @@ impl Contents {
                     return false;
                 }
                 if upto <= self.applied.index {
-                    // Entries that are applied to the rows are not needed any more, so this is equivalent to
-                    // a compaction.
+                    // Applied entries are no longer needed, so losing them is equivalent to a compaction.
                     return self.compact(upto).is_ok();
                 }
                 self.damaged.extend((from.0..=upto.0).map(Index));
@@ -338,7 +337,7 @@ impl RowSnapshot {
     }
 }
 
-/// The token of the snapshot, if a read requests the first part of all rows.
+/// The snapshot token, if `read` requests the first part of a row snapshot.
 pub(super) fn begins_snapshot(read: &Read) -> Option<u64> {
     match read {
         Read::Rows { token, part: 0, .. } => Some(*token),
@@ -366,7 +365,7 @@ mod tests {
     fn holding(writes: impl IntoIterator<Item = Write>) -> Contents {
         let mut contents = Contents::default();
         for write in writes {
-            contents.write(&write).expect("it is valid");
+            contents.write(&write).expect("the write is valid");
         }
         contents
     }
@@ -391,7 +390,7 @@ mod tests {
         assert_eq!(found(&contents, 1, 5, 1_000), [1, 2]);
         assert_eq!(found(&contents, 3, 5, 1_000), [0; 0]);
         assert_eq!(found(&contents, 1, 2, 1), [1]);
-        contents.write(&Write::Truncate { from: Index(3) }).expect("it is valid");
+        contents.write(&Write::Truncate { from: Index(3) }).expect("the write is valid");
         assert!(contents.is_whole());
         assert_eq!(contents.last(), Index(2));
     }
@@ -400,15 +399,17 @@ mod tests {
     fn compacting_and_installing_remove_applied_entries() {
         let mut contents = holding((1..=6).map(|index| entry(index, 1)));
         let rows = vec![row("a", Some("1")), row("b", Some("2"))];
-        contents.write(&Write::Apply { applied: applied(4, 1), rows }).expect("it is valid");
-        contents.write(&Write::Compact { upto: Index(3) }).expect("it is valid");
+        contents.write(&Write::Apply { applied: applied(4, 1), rows }).expect("the write is valid");
+        contents.write(&Write::Compact { upto: Index(3) }).expect("the write is valid");
         assert_eq!((contents.first(), contents.last()), (Index(4), Index(6)));
         assert_eq!(contents.term(Index(3)), Some(Term(1)));
         let mut snapshot = contents.snapshot();
-        contents.write(&Write::Receive { part: 0, rows: vec![row("c", Some("3"))] }).expect("it is valid");
-        contents.write(&Write::Install { applied: applied(9, 3) }).expect("it is valid");
+        contents
+            .write(&Write::Receive { part: 0, rows: vec![row("c", Some("3"))] })
+            .expect("the write is valid");
+        contents.write(&Write::Install { applied: applied(9, 3) }).expect("the write is valid");
         assert_eq!((contents.first(), contents.last(), contents.rows().count()), (Index(10), Index(9), 1));
-        contents.write(&entry(10, 3)).expect("it goes on");
+        contents.write(&entry(10, 3)).expect("the log continues after the snapshot");
         // The snapshot is unaffected by later writes.
         let parts = [snapshot.next(7, 0, 1), snapshot.next(7, 1, 1)];
         let lasts = parts.map(|part| match part {
@@ -419,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_that_make_no_sense_are_refused() {
+    fn invalid_writes_are_rejected() {
         let contents =
             holding([entry(1, 2), entry(2, 2), Write::Apply { applied: applied(1, 2), rows: vec![] }]);
         let wrong = [

@@ -1,8 +1,8 @@
-//! Simulated disks: a log for each agent that has one, in the file format of real logs.
+//! Simulated disks for agents that use a host-provided log. The log has the same file format as a real one.
 //!
-//! A proposal is written at once. A while later everything written so far is synced together, and the agent
-//! learns that its records are committed. A crash keeps the synced data. It loses the rest or, with
-//! [`Settings::torn`](super::Settings::torn), keeps the bytes up to some point.
+//! A proposal is written immediately. After a delay, everything written so far is synced together, and the
+//! agent learns that its records are committed. A crash keeps the synced data. The unsynced data is lost,
+//! except that [`Settings::torn`](super::Settings::torn) keeps a random prefix of it.
 
 use std::collections::VecDeque;
 
@@ -20,17 +20,17 @@ pub(super) struct Disk {
     bytes: Vec<u8>,
     /// The number of bytes that survive a crash.
     synced_bytes: usize,
-    /// The number of bytes that survive a crash once the current sync is done.
+    /// The value that `synced_bytes` will have when the sync in progress completes.
     syncing_bytes: Option<usize>,
     /// The last index in the log.
     last: Index,
     /// The written records that are not committed yet.
     written: VecDeque<Written>,
-    /// The refused proposals of which the agent has not been notified.
+    /// Rejected proposals that the agent has not been told about yet.
     refused: VecDeque<(Vec<u8>, Refusal)>,
     /// The tokens of pending barriers.
     barriers: VecDeque<u64>,
-    /// The disk of an agent that implements a log itself.
+    /// The store of an agent that implements its own log.
     pub(super) store: Option<Box<Store>>,
 }
 
@@ -48,14 +48,14 @@ impl Disk {
         self.written.push_back(Written { index: self.last, record, end: self.bytes.len() });
     }
 
-    /// Finishes a sync and takes the records that it covers, in order.
+    /// Completes a sync and takes the records that it covers, in order.
     fn take_synced(&mut self) -> Vec<Written> {
         self.synced_bytes = self.syncing_bytes.take().unwrap_or(self.synced_bytes);
         let done = self.written.partition_point(|written| written.end <= self.synced_bytes);
         self.written.drain(..done).collect()
     }
 
-    /// Loses what a crash loses: everything behind some point.
+    /// Simulates a crash by discarding a suffix of the log.
     fn crash(&mut self, torn: bool, forgets: bool, rng: &mut Rng) {
         let sure = if forgets { 0 } else { self.synced_bytes };
         let kept = if torn || forgets { sure + rng.index(self.bytes.len() - sure + 1) } else { sure };
@@ -69,7 +69,7 @@ impl Disk {
         }
     }
 
-    /// Reads the remaining log, as a server does when it starts.
+    /// Recovers the surviving log, as a server does at startup.
     fn reopen(&mut self) -> Vec<(Index, Vec<u8>)> {
         let scan = scan(&self.bytes);
         self.bytes.truncate(scan.kept_bytes);
@@ -101,9 +101,10 @@ impl<A: Agent> World<A> {
         self.node(peer).disk.as_ref().map_or(Index(0), |disk| disk.last)
     }
 
-    /// The bytes of the log of a crashed agent, so that the caller can damage them.
+    /// Mutable access to the log of a crashed agent, so that the caller can corrupt it.
     ///
-    /// If the agent runs: disks are damaged only while their agent is down.
+    /// # Panics
+    /// If the agent is running. A disk can be damaged only while its agent is down.
     pub fn log_mut(&mut self, peer: Peer) -> &mut Vec<u8> {
         assert!(!self.is_alive(peer), "agent {peer} runs, so its log cannot be damaged");
         &mut self.disk_mut(peer).bytes
@@ -130,7 +131,7 @@ impl<A: Agent> World<A> {
         self.push(self.now, Event::Refused { peer, incarnation });
     }
 
-    /// Begins to sync the written records, unless a sync is under way.
+    /// Starts syncing the written records, unless a sync is already in progress.
     fn sync(&mut self, peer: Peer) {
         let after = self.settings.syncing.draw(&mut self.disks);
         let now = self.now;
@@ -165,7 +166,8 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// Completes a barrier at once, behind all committed records: only this agent writes into its log.
+    /// Completes a barrier without delay. Only this agent writes to its log, so it has already seen every
+    /// committed record.
     pub(super) fn barrier(&mut self, peer: Peer, token: u64) {
         let incarnation = self.node(peer).incarnation;
         let disk = self.disk_mut(peer);

@@ -1,4 +1,4 @@
-//! The scheduled events of a world, and those that wait for a paused agent.
+//! The world's scheduled events, and the events deferred for a paused agent.
 
 use ovid_agent::{Epoch, Peer, Session, Why};
 
@@ -6,7 +6,7 @@ use super::flights::Slot;
 use super::links::LinkId;
 use super::outside::{ConnectionId, RequestId};
 
-/// A scheduled event. If it may become obsolete before it is due, it carries a generation or an incarnation.
+/// A scheduled event. Events that can become stale before they are due carry a generation or an incarnation.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Event {
     Start {
@@ -22,11 +22,11 @@ pub(super) enum Event {
         from_high: bool,
         generation: u32,
     },
-    /// A message that travels without a link arrives: a datagram, or a one-shot message.
+    /// A message arrives without a link: a datagram or a one-shot message.
     Datagram {
         slot: Slot,
     },
-    /// A message of an agent to itself arrives.
+    /// A message that an agent sent to itself arrives.
     Loopback {
         slot: Slot,
         incarnation: u32,
@@ -35,14 +35,14 @@ pub(super) enum Event {
         link: LinkId,
         generation: u32,
     },
-    /// Connecting takes too long: the agents that requested the link learn that the peer is unreachable.
+    /// Connecting has timed out. The agents that requested the link learn that the peer is unreachable.
     GiveUp {
         link: LinkId,
         generation: u32,
     },
     /// The next agent in [`World::link_downs`](super::World) learns that its link is down.
     LinkDown,
-    /// The end that still considers a link up has detected that its peer is dead.
+    /// The surviving end of a link detects that its peer is dead.
     Noticed {
         link: LinkId,
         generation: u32,
@@ -61,32 +61,32 @@ pub(super) enum Event {
         peer: Peer,
         incarnation: u32,
     },
-    /// A write of an agent that implements a log itself is durable.
+    /// A write to an agent's own log store becomes durable.
     Stored {
         peer: Peer,
         incarnation: u32,
     },
-    /// The result of a read of such an agent is available.
+    /// A read from an agent's own log store completes.
     Found {
         peer: Peer,
         incarnation: u32,
     },
-    /// Such an agent learns that its disk has failed.
+    /// An agent learns that its own log store has failed.
     StoreFailed {
         peer: Peer,
         incarnation: u32,
     },
-    /// The queue of a link is over its limit.
+    /// A link's queue has exceeded its limit.
     Full {
         link: LinkId,
         generation: u32,
     },
-    /// The next event from outside of the grid reaches an agent.
+    /// The next event from the external network reaches an agent.
     Network {
         peer: Peer,
         incarnation: u32,
     },
-    /// The outcome of a dial is determined.
+    /// A dial attempt completes.
     Dial {
         dial: u32,
     },
@@ -101,15 +101,15 @@ pub(super) enum Event {
         by_acceptor: bool,
         why: Why,
     },
-    /// A datagram from outside of the grid arrives at a port.
+    /// A datagram on the external network arrives at a port.
     NetworkDatagram {
         datagram: u32,
     },
-    /// An HTTP request arrives at an agent, or one that waited there gets its turn.
+    /// An HTTP request arrives at an agent, or a queued request is admitted.
     HttpRequest {
         request: RequestId,
     },
-    /// An agent has had all the time that it may take for a response.
+    /// An HTTP request times out.
     HttpLate {
         request: RequestId,
     },
@@ -121,19 +121,19 @@ pub(super) enum Event {
     HttpGone {
         request: RequestId,
     },
-    /// A long computation has finished.
+    /// A long computation finishes.
     Computed {
         peer: Peer,
         incarnation: u32,
     },
-    /// A command of an agent has finished.
+    /// A host command or outgoing HTTP request finishes.
     Ran {
         peer: Peer,
         number: u64,
     },
 }
 
-/// An event that waits until a paused agent resumes.
+/// An event deferred until a paused agent resumes.
 #[derive(Debug)]
 pub(super) enum Held {
     Event(Event),

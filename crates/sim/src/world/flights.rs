@@ -1,4 +1,4 @@
-//! Messages in flight. They are stored in one table and chained into queues, so that a message costs no
+//! Messages in flight. They are stored in one slab and linked into queues, so that sending a message needs no
 //! allocation.
 
 use std::num::NonZero;
@@ -6,7 +6,7 @@ use std::num::NonZero;
 use ovid_agent::time::Time;
 use ovid_agent::{Peer, Port};
 
-/// A place in the table, counted from 1 so that an `Option<Slot>` takes no more memory than a `Slot`.
+/// An index into the slab. It starts at 1, so that `Option<Slot>` is no larger than `Slot`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Slot(NonZero<u32>);
 
@@ -22,7 +22,7 @@ pub(super) struct Flight<M> {
     pub(super) from: Peer,
     pub(super) to: Peer,
     pub(super) port: Port,
-    /// When it arrives, unless a fault delays it.
+    /// The arrival time, unless a fault delays the message.
     pub(super) arrives: Time,
     /// Identifies the message in traces. Both copies of a duplicated message have the same id.
     pub(super) id: u64,
@@ -36,14 +36,14 @@ pub(super) struct Flights<M> {
     free: Option<Slot>,
 }
 
-/// A place in the table, with its successor in a queue or in the list of free places.
+/// A slab entry, with its successor in a queue or in the free list.
 #[derive(Debug)]
 struct Entry<M> {
     flight: Option<Flight<M>>,
     next: Option<Slot>,
 }
 
-/// A queue of messages: the places of its first and its last one.
+/// A linked queue of messages, given by its first and last slots.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Chain {
     ends: Option<(Slot, Slot)>,
@@ -76,9 +76,9 @@ impl<M> Flights<M> {
         Slot(number.expect("fewer than 2^32 messages fit into memory"))
     }
 
-    /// The message at a place that is in use.
+    /// The message in an occupied slot.
     pub(super) fn get(&self, slot: Slot) -> &Flight<M> {
-        self.slots[slot.index()].flight.as_ref().expect("the message is on its way")
+        self.slots[slot.index()].flight.as_ref().expect("the slot is occupied")
     }
 
     /// Removes a message.
@@ -86,7 +86,7 @@ impl<M> Flights<M> {
         let entry = &mut self.slots[slot.index()];
         entry.next = self.free;
         self.free = Some(slot);
-        entry.flight.take().expect("a slot is taken out once")
+        entry.flight.take().expect("a slot is freed only once")
     }
 
     /// Appends a message to `chain`. It arrives no earlier than the messages before it.
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn chains_keep_their_order_while_places_are_used_again() {
+    fn chains_keep_their_order_while_slots_are_reused() {
         let (mut flights, mut one, mut other) = (Flights::default(), Chain::default(), Chain::default());
         let mut out = Vec::new();
         for id in 0..100 {

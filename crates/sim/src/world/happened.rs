@@ -1,4 +1,4 @@
-//! What the last events have changed, for checkers.
+//! The record of recent changes that checkers inspect.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ pub struct ReceivedCommand {
     pub session: Session,
     /// The command line, without its newline.
     pub line: String,
-    /// The request to which the answer will refer, if the agent will answer.
+    /// The request id that the answer will carry, or `None` if the agent will not answer.
     pub request: Option<Request>,
 }
 
@@ -24,7 +24,7 @@ pub struct ReceivedCommand {
 pub struct Answer {
     /// The agent that answered.
     pub from: Peer,
-    /// The command that it answers.
+    /// The command being answered.
     pub to: Request,
     /// The text, without a newline.
     pub line: String,
@@ -39,7 +39,7 @@ pub struct Announcement {
     pub line: String,
 }
 
-/// What events, or calls of the world's user, have changed.
+/// The changes made by recent events and by the caller's own actions.
 #[derive(Clone, Debug, Default)]
 pub struct Happened {
     /// The agents that handled an input, crashed or started, in order. An agent may occur several times.
@@ -50,9 +50,9 @@ pub struct Happened {
     pub answers: Vec<Answer>,
     /// The lines that agents sent to all their sessions.
     pub said: Vec<Announcement>,
-    /// The committed records: the agent that proposed each, and its index in that agent's log.
+    /// The committed records, as the proposing agent and the index in its log.
     pub committed: Vec<(Peer, Index)>,
-    /// The writes of agents that implement a log themselves.
+    /// The writes of agents that implement their own log.
     pub written: Vec<(Peer, Write)>,
     /// The agents that crashed.
     pub crashed: Vec<Peer>,
@@ -60,9 +60,9 @@ pub struct Happened {
     pub started: Vec<Peer>,
     /// The HTTP requests that clients sent ([`World::request`](super::World::request)).
     pub requests: Vec<Arc<SentRequest>>,
-    /// What these clients received.
+    /// The replies that those clients received.
     pub replies: Vec<HttpReply>,
-    /// The events of the program outside of the grid ([`World::outside`](super::World::outside)).
+    /// The network events of the external program ([`World::outside`](super::World::outside)).
     pub outside: Vec<OutsideEvent>,
 }
 

@@ -1,5 +1,5 @@
-//! The links between agents as a sparse set, since each of ten thousand agents may have only a few. This
-//! module holds the tables only; `linking` and `carrying` hold the behaviour.
+//! The link tables. They are sparse, because each of ten thousand agents may have only a few links. This
+//! module holds only the data; the behaviour is in `link_state` and `delivery`.
 
 use ovid_agent::time::Time;
 use ovid_agent::{Epoch, Peer};
@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 
 use super::flights::Chain;
 
-/// A place in the table of links. It is reused once its link is removed.
+/// An index into the link table. It is reused after its link is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LinkId(pub(super) u32);
 
@@ -18,47 +18,48 @@ pub(super) struct LaneId {
     pub(super) from_end: usize,
 }
 
-/// A link, whether it is up or not. It fits into one cache line: with many links, most messages are the first
-/// on their link for a while, and its data is no longer cached.
+/// A link, whether up or down. It fits into one cache line, because with many links most messages find their
+/// link evicted from the CPU cache.
 #[derive(Debug)]
 #[repr(align(64))]
 pub(super) struct Link {
-    /// The two agents, the smaller number first.
+    /// The two agents, with the lower number first.
     pub(super) ends: [Peer; 2],
-    /// The number of times that it has come up.
+    /// The epoch, which increases each time the link comes up.
     pub(super) epoch: Epoch,
-    /// Whether each end considers it up. Only one does if the other has died and that is not detected yet.
+    /// Whether each end considers the link up. They differ while one end has crashed and the other has not
+    /// noticed.
     pub(super) up: [bool; 2],
-    /// Whether an attempt to connect is under way.
+    /// Whether a connection attempt is in progress.
     pub(super) connecting: bool,
-    /// Whether the world's user added it, so that it is connected again whenever it goes down. Links that
-    /// agents open are removed once they are down.
+    /// Whether the caller added the link, in which case it reconnects whenever it goes down. Links opened by
+    /// agents are removed once they are down.
     pub(super) persistent: bool,
-    /// The ends that requested it and have no answer yet.
+    /// Which ends have requested the link and are waiting for the outcome.
     pub(super) requested: [bool; 2],
-    /// Whether the waiting time of those ends is limited already.
-    pub(super) limited: bool,
-    /// The end that has closed it while earlier messages of that end are still in flight; `true` stands for
-    /// the higher one.
+    /// Whether a connect timeout has been scheduled for those requests.
+    pub(super) has_connect_timeout: bool,
+    /// The end that has closed the link while its earlier messages are still in flight. `true` means the
+    /// higher-numbered agent.
     pub(super) closing_end: Option<bool>,
     /// Nothing arrives before this time.
     pub(super) stalled_until: Time,
     /// The messages in flight from each end.
     pub(super) lanes: [Lane; 2],
-    /// Changes whenever the events that are scheduled for this link become obsolete.
+    /// Changes whenever the events scheduled for this link become stale.
     pub(super) generation: u32,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Lane {
     pub(super) chain: Chain,
-    /// Whether the arrival of the first message is scheduled. It is not while something of unknown duration
-    /// blocks it: a partition or a pause.
+    /// Whether the arrival of the first message is scheduled. False while a fault of unknown duration, a
+    /// partition or a pause, blocks the lane.
     pub(super) scheduled: bool,
 }
 
 impl Link {
-    /// The index of the end of `peer`.
+    /// The index of `peer`'s end.
     pub(super) fn end(&self, peer: Peer) -> usize {
         usize::from(self.ends[1] == peer)
     }
@@ -71,7 +72,7 @@ impl Link {
         self.up == [false, false]
     }
 
-    /// Whether this end has closed it and the other one does not know yet.
+    /// Whether this end has closed the link and the other end does not know yet.
     pub(super) fn closed_by(&self, end: usize) -> bool {
         self.closing_end == Some(end == 1)
     }
@@ -81,94 +82,94 @@ impl Link {
     }
 }
 
-/// The links of one agent, in ascending order of the agent at the other end. A few links fit into one cache
-/// line.
+/// The links of one agent, sorted by peer. A few links fit inline in one cache line.
 #[derive(Debug, Default)]
 #[repr(align(64))]
-struct Few(SmallVec<[(Peer, LinkId); 7]>);
+struct PeerLinks(SmallVec<[(Peer, LinkId); 7]>);
 
 #[derive(Debug, Default)]
 pub(super) struct Links {
     table: Vec<Option<Link>>,
     free: Vec<LinkId>,
-    of: Vec<Few>,
+    of: Vec<PeerLinks>,
     generation: u32,
-    /// The last epoch that was given to a link that an agent opened.
+    /// The last epoch assigned to a link opened by an agent.
     epoch: Epoch,
 }
 
 impl Links {
     /// Adds an agent.
     pub(super) fn add_peer(&mut self) {
-        self.of.push(Few::default());
+        self.of.push(PeerLinks::default());
     }
 
     /// The link between two agents.
     #[inline]
     pub(super) fn find(&self, one: Peer, other: Peer) -> Option<LinkId> {
         let links = &self.of[one.index()].0;
-        let place = links.binary_search_by_key(&other, |&(peer, _)| peer).ok()?;
-        Some(links[place].1)
+        let position = links.binary_search_by_key(&other, |&(peer, _)| peer).ok()?;
+        Some(links[position].1)
     }
 
-    /// The links of an agent, in ascending order of the agent at the other end.
+    /// The links of an agent, sorted by peer.
     pub(super) fn of(&self, peer: Peer) -> &[(Peer, LinkId)] {
         &self.of[peer.index()].0
     }
 
-    /// All links, in the order of the table.
+    /// All links, in table order.
     pub(super) fn ids(&self) -> Vec<LinkId> {
-        let id = |place: usize| LinkId(u32::try_from(place).expect("fewer than 2^32 links"));
-        (0..self.table.len()).filter(|&place| self.table[place].is_some()).map(id).collect()
+        let id = |position: usize| LinkId(u32::try_from(position).expect("fewer than 2^32 links"));
+        (0..self.table.len()).filter(|&position| self.table[position].is_some()).map(id).collect()
     }
 
-    /// The link at a place that is in use.
+    /// The link with this id, which must exist.
     #[inline]
     pub(super) fn get(&self, id: LinkId) -> &Link {
-        self.table[id.0 as usize].as_ref().expect("the link is there")
+        self.table[id.0 as usize].as_ref().expect("the link exists")
     }
 
-    /// The link at a place that is in use.
+    /// The link with this id, which must exist.
     #[inline]
     pub(super) fn get_mut(&mut self, id: LinkId) -> &mut Link {
-        self.table[id.0 as usize].as_mut().expect("the link is there")
+        self.table[id.0 as usize].as_mut().expect("the link exists")
     }
 
-    /// The link for which an event was scheduled, unless the event is obsolete.
+    /// The link that an event was scheduled for, or `None` if the event is stale.
     #[inline]
     pub(super) fn current(&self, id: LinkId, generation: u32) -> Option<&Link> {
         self.table[id.0 as usize].as_ref().filter(|link| link.generation == generation)
     }
 
-    /// Whether there is a link in that place.
-    pub(super) fn is_there(&self, id: LinkId) -> bool {
+    /// Whether a link with this id exists.
+    pub(super) fn exists(&self, id: LinkId) -> bool {
         self.table[id.0 as usize].is_some()
     }
 
-    /// The epoch of the next link that an agent opens. These links are removed when they go down, and with
-    /// them the count of their epochs. One counter for all of them grows for each pair, too.
+    /// The epoch for the next link that an agent opens. Such links are removed when they go down, so they
+    /// cannot keep their own counter. A global counter still makes the epochs increase for each pair of
+    /// agents.
     pub(super) fn next_epoch(&mut self) -> Epoch {
         self.epoch.0 += 1;
         self.epoch
     }
 
-    /// Makes all scheduled events of a link obsolete. Returns the generation for its new events.
-    pub(super) fn void_events(&mut self, id: LinkId) -> u32 {
+    /// Invalidates all events scheduled for a link. Returns the generation for new events.
+    pub(super) fn invalidate_events(&mut self, id: LinkId) -> u32 {
         self.generation = self.generation.wrapping_add(1);
         let generation = self.generation;
         let link = self.get_mut(id);
         link.generation = generation;
-        link.limited = false;
+        link.has_connect_timeout = false;
         for lane in &mut link.lanes {
             lane.scheduled = false;
         }
         generation
     }
 
-    /// Adds a link that is down. Returns `None` if there is one already.
+    /// Adds a link in the down state. Returns `None` if the link already exists.
     pub(super) fn add(&mut self, one: Peer, other: Peer, persistent: bool) -> Option<LinkId> {
         assert!(one != other, "an agent has no link to itself");
-        let place = self.of[one.index()].0.binary_search_by_key(&other, |&(peer, _)| peer).err()?;
+        let position = self.of[one.index()].0.binary_search_by_key(&other, |&(peer, _)| peer).err()?;
         self.generation = self.generation.wrapping_add(1);
         let link = Link {
             ends: [one.min(other), one.max(other)],
@@ -177,7 +178,7 @@ impl Links {
             connecting: false,
             persistent,
             requested: [false, false],
-            limited: false,
+            has_connect_timeout: false,
             closing_end: None,
             stalled_until: Time::ZERO,
             lanes: [Lane::default(), Lane::default()],
@@ -190,13 +191,13 @@ impl Links {
             self.table.push(Some(link));
             LinkId(u32::try_from(self.table.len() - 1).expect("fewer than 2^32 links"))
         };
-        self.of[one.index()].0.insert(place, (other, id));
-        let place = self.of[other.index()].0.partition_point(|&(peer, _)| peer < one);
-        self.of[other.index()].0.insert(place, (one, id));
+        self.of[one.index()].0.insert(position, (other, id));
+        let position = self.of[other.index()].0.partition_point(|&(peer, _)| peer < one);
+        self.of[other.index()].0.insert(position, (one, id));
         Some(id)
     }
 
-    /// Removes a link without messages in flight.
+    /// Removes a link, which must have no messages in flight.
     pub(super) fn remove(&mut self, id: LinkId) {
         let ends = self.get(id).ends;
         for end in ends {
@@ -212,12 +213,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_fits_into_a_line_of_the_cache() {
+    fn a_link_fits_into_a_cache_line() {
         assert_eq!(size_of::<Option<Link>>(), 64);
     }
 
     #[test]
-    fn links_are_found_from_both_ends_and_their_places_are_used_again() {
+    fn links_are_found_from_both_ends_and_their_ids_are_reused() {
         let mut links = Links::default();
         (0..4).for_each(|_| links.add_peer());
         let first = links.add(Peer(2), Peer(1), true).expect("new");

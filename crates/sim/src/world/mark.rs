@@ -1,4 +1,4 @@
-//! The numbers that stand for the kinds of events in the digest.
+//! The tags that identify each kind of event in the digest.
 
 pub(super) const START: u64 = 1;
 pub(super) const TIMEOUT: u64 = 2;

@@ -1,29 +1,30 @@
-//! The network outside of the grid, as agents use it with [`NetworkRequest`] and [`NetworkEvent`]. Agents
-//! reach each other there by address instead of by link. The world's user plays everything else: clients that
-//! send HTTP requests ([`World::request`]), and a program with an address of its own ([`OUTSIDE`]).
+//! The external network, which agents use through [`NetworkRequest`] and [`NetworkEvent`]. On it, agents
+//! reach each other by address instead of by link. The caller controls all other endpoints: HTTP clients
+//! ([`World::request`]) and one external program with its own address ([`OUTSIDE`]).
 //!
-//! Every agent has an address of its own ([`World::address`]), listens on it and dials those of others.
-//! Connections deliver bytes in order, in reads of any size: a read may contain several frames, and a frame
-//! may take several reads.
+//! Every agent has its own address ([`World::address`]), on which it can listen and which others can dial.
+//! Connections deliver bytes in order, in reads of arbitrary size: one read may contain several frames, and
+//! one frame may span several reads.
 //!
-//! Faults are those of links. A partition, a stall and a pause delay bytes; a break and a crash drop those in
-//! flight. Dead peers are detected as on links ([`FailureModel`](crate::FailureModel)). Partitions
-//! separate agents, and no agent from the programs that the world's user plays.
+//! Connections have the same faults as links. Partitions, stalls and pauses delay bytes, while breaks and
+//! crashes drop the bytes in flight. Dead peers are detected according to the
+//! [`FailureModel`](crate::FailureModel). Partitions only separate agents from each other, never from the
+//! caller's endpoints.
 //!
 //! Datagrams are lost, duplicated and reordered according to the same [`Settings`](super::Settings) as
-//! messages on the carrier `datagram`, whatever the carrier is. Connections need the carrier `stream`; HTTP
-//! does not.
+//! messages on the `datagram` carrier, whichever carrier the world uses. Connections require the `stream`
+//! carrier, but HTTP does not.
 //!
-//! All outputs of an agent are carried out before any agent handles another input. So notifications wait as
-//! [`PendingEvent`]s for the next event.
+//! All of an agent's outputs are applied before any agent handles another input. Notifications are therefore
+//! queued as [`PendingEvent`]s until the next event.
 
-mod carrying;
 mod datagrams;
-mod dialling;
+mod dials;
 mod http;
 mod pipes;
 mod ports;
 mod program;
+mod streams;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -36,7 +37,7 @@ use ovid_agent::{
 use ovid_trace::What;
 
 use self::datagrams::Datagrams;
-use self::dialling::Dial;
+use self::dials::Dial;
 use self::http::HttpCalls;
 pub use self::http::{HttpOutcome, HttpReply, RequestId, SentRequest};
 pub use self::pipes::ConnectionId;
@@ -47,10 +48,10 @@ pub use self::program::{OUTSIDE, OutsideEvent};
 use super::{Agent, Event, World, mark};
 use crate::Carrier;
 
-/// The state of this network.
+/// The state of the external network.
 #[derive(Debug)]
 pub(super) struct ExternalNetwork {
-    /// The random source.
+    /// The random number generator for this network.
     rng: Rng,
     endpoints: BTreeMap<Peer, Endpoint>,
     dials: BTreeMap<u32, Dial>,
@@ -75,7 +76,7 @@ impl ExternalNetwork {
     }
 }
 
-/// An event of which an agent has not been notified yet.
+/// A network event that has not been delivered to its agent yet.
 #[derive(Debug)]
 enum PendingEvent {
     Listening {
@@ -107,13 +108,13 @@ enum PendingEvent {
     HttpClosed {
         exchange: Exchange,
     },
-    /// The answer to a range scan; this world keeps no rows.
+    /// The result of a range scan, which is always empty because host-provided logs have no rows here.
     Looked {
         token: u64,
     },
 }
 
-/// The address of an agent, which is the same in all worlds.
+/// An agent's IP address, which is the same in every world.
 pub fn address_of(peer: Peer) -> IpAddr {
     if peer == OUTSIDE {
         return IpAddr::V4(OUTSIDE_ADDRESS);
@@ -123,12 +124,12 @@ pub fn address_of(peer: Peer) -> IpAddr {
 }
 
 impl<A: Agent> World<A> {
-    /// The address at which an agent is reached from outside of the grid.
+    /// An agent's IP address on the external network.
     pub fn address(&self, peer: Peer) -> IpAddr {
         address_of(peer)
     }
 
-    /// Carries out [`Output::Outside`](ovid_agent::Output::Outside).
+    /// Applies [`Output::Outside`](ovid_agent::Output::Outside).
     pub(super) fn handle_request(&mut self, peer: Peer, request: NetworkRequest) {
         if self.settings.carrier == Carrier::Datagram && needs_connections(&request) {
             let what = format!(
@@ -160,7 +161,7 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// Answers a range scan of an agent whose log keeps no rows.
+    /// Answers a range scan for an agent whose log has no rows.
     pub(super) fn answer_empty_scan(&mut self, peer: Peer, token: u64) {
         self.queue_event(peer, PendingEvent::Looked { token });
     }
@@ -169,7 +170,7 @@ impl<A: Agent> World<A> {
         self.outside.endpoints.entry(peer).or_default()
     }
 
-    /// The agent at an address, if there is one. `localhost` is the agent itself.
+    /// The agent at an address, if there is one. A loopback address means `from` itself.
     fn agent_at(&self, from: Peer, ip: IpAddr) -> Option<Peer> {
         let ip = ip.to_canonical();
         if ip.is_loopback() || ip.is_unspecified() {
@@ -185,16 +186,16 @@ impl<A: Agent> World<A> {
         known.then_some(Peer(number))
     }
 
-    /// Queues an event for an agent until all outputs are carried out.
+    /// Queues an event for an agent until all outputs have been applied.
     fn queue_event(&mut self, to: Peer, event: PendingEvent) {
-        let incarnation = self.life_of(to);
+        let incarnation = self.incarnation_of(to);
         self.endpoint(to).events.push_back(event);
         self.push(self.now, Event::Network { peer: to, incarnation });
     }
 
     pub(super) fn apply_network_event(&mut self, peer: Peer, incarnation: u32) {
         let event = Event::Network { peer, incarnation };
-        if self.life_of(peer) != incarnation || self.hold(peer, event) {
+        if self.incarnation_of(peer) != incarnation || self.hold(peer, event) {
             return;
         }
         let Some(event) = self.endpoint(peer).events.pop_front() else { return };
@@ -215,7 +216,7 @@ impl<A: Agent> World<A> {
         self.deliver_event(peer, event);
     }
 
-    /// Gives an event to an agent, or to the world's user if it is meant for the program outside of the grid.
+    /// Delivers an event to an agent, or records it for the caller if it is for the external program.
     fn deliver_event(&mut self, to: Peer, event: NetworkEvent<'_>) {
         if to == OUTSIDE {
             self.happened.outside.extend(OutsideEvent::all_of(event));
@@ -224,8 +225,8 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// The number of an agent's crashes. The program outside of the grid never crashes.
-    fn life_of(&self, peer: Peer) -> u32 {
+    /// The number of times that an agent has crashed. The external program never crashes.
+    fn incarnation_of(&self, peer: Peer) -> u32 {
         self.nodes.get(peer.index()).map_or(0, |node| node.incarnation)
     }
 
@@ -271,8 +272,7 @@ impl<A: Agent> World<A> {
         });
     }
 
-    /// Closes the ports and connections of a crashed agent. The failure model decides when its peers detect
-    /// that.
+    /// Closes the ports and connections of a crashed agent. The failure model decides when its peers notice.
     pub(super) fn crash_outside(&mut self, peer: Peer) {
         self.outside.endpoints.remove(&peer);
         self.outside.dials.retain(|_, dial| dial.from != peer);
@@ -282,8 +282,8 @@ impl<A: Agent> World<A> {
         self.crash_calls(peer);
     }
 
-    /// Delivers the bytes that are no longer blocked after a fault has ended, and notifies the agents that
-    /// can now detect a dead peer.
+    /// After a fault has ended, delivers the bytes that it blocked and notifies the agents that can now
+    /// detect a dead peer.
     pub(super) fn resume_connections(&mut self) {
         for pipe in self.outside.pipes.ids() {
             self.resume_connection(pipe);
@@ -299,9 +299,9 @@ fn needs_connections(request: &NetworkRequest) -> bool {
     }
 }
 
-/// The first byte of all addresses.
+/// The first octet of every agent's address.
 const NETWORK: u8 = 10;
-/// The address of the program outside of the grid, from a range that is reserved for documentation (RFC 5737).
+/// The address of the external program, from a range reserved for documentation (RFC 5737).
 const OUTSIDE_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 /// How long a dial waits for an answer, for example during a partition.
-const DIALLING_LIMIT: Duration = Duration::from_secs(3);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(3);

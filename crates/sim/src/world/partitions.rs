@@ -1,4 +1,4 @@
-//! Network partitions: which agents cannot reach which.
+//! Network partitions between agents.
 
 use ovid_agent::Peer;
 
@@ -16,12 +16,13 @@ pub(super) struct Partitions {
 #[derive(Debug)]
 struct Partition {
     id: PartitionId,
-    /// For each agent: whether its messages are blocked, and whether messages to it are.
+    /// For each agent, whether it is on the sending side and whether it is on the receiving side of the
+    /// partition.
     sides: Vec<(bool, bool)>,
 }
 
 impl Partitions {
-    /// Begins a partition: nothing that an agent in `from` sends reaches an agent in `to`.
+    /// Starts a partition that blocks all traffic from the agents in `from` to the agents in `to`.
     pub(super) fn begin(&mut self, from: &[Peer], to: &[Peer]) -> PartitionId {
         let id = PartitionId(self.next);
         self.next += 1;
@@ -37,14 +38,14 @@ impl Partitions {
         id
     }
 
-    /// Ends a partition; returns whether it existed.
+    /// Ends a partition. Returns whether it existed.
     pub(super) fn end(&mut self, id: PartitionId) -> bool {
         let before = self.current.len();
         self.current.retain(|partition| partition.id != id);
         self.current.len() < before
     }
 
-    /// Whether a partition blocks messages of `from` to `to`.
+    /// Whether a partition blocks messages from `from` to `to`.
     #[inline]
     pub(super) fn between(&self, from: Peer, to: Peer) -> bool {
         self.current.iter().any(|partition| {

@@ -1,5 +1,5 @@
-//! The trace of a world. For people who step through the run it also has the inputs and the states of agents, and the edits
-//! of messages; see [`stepping`].
+//! The trace of a world. When a user steps through the run, this also records the agents' inputs and states
+//! and applies the user's message edits; see [`stepping`].
 
 use ovid_agent::time::Time;
 use ovid_agent::{Agent, Input, Peer};
@@ -20,14 +20,14 @@ struct Stepping {
     edits: Edits,
     steps: Steps,
     edited_until: Time,
-    /// The last state of each agent.
+    /// The latest recorded state of each agent.
     latest: Vec<VisibleState>,
 }
 
 /// An input that an agent is about to handle.
 pub(super) struct Pending {
     event: usize,
-    /// Whether the event is only there for people who step through the run.
+    /// Whether the event was added only for stepping and would not be in an ordinary trace.
     is_extra: bool,
 }
 
@@ -38,7 +38,7 @@ impl Recording {
         Self { events: Vec::new(), stepping }
     }
 
-    /// Notes that this message can be edited.
+    /// Records that this message can be edited.
     pub(super) fn note_message(&mut self, id: u64) {
         if let Some(stepping) = &mut self.stepping {
             stepping.steps.messages.push(id);
@@ -47,7 +47,7 @@ impl Recording {
 }
 
 impl Drop for Recording {
-    /// Also if an agent has panicked.
+    /// Hands the recording back on drop, so that it survives an agent's panic.
     fn drop(&mut self) {
         if let Some(stepping) = self.stepping.take() {
             stepping::finish(stepping.steps, std::mem::take(&mut self.events));
@@ -56,7 +56,7 @@ impl Drop for Recording {
 }
 
 impl<A: Agent> World<A> {
-    /// When a message arrives that would arrive at `arrives`, if no person had delayed it.
+    /// Applies any delay edit to a message that would otherwise arrive at `arrives`.
     #[inline]
     pub(super) fn edited_arrival(&mut self, id: u64, arrives: Time) -> Time {
         if self.trace.is_none() {
@@ -68,7 +68,7 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// Whether a person has decided that this message, which is about to arrive, is lost.
+    /// Whether an edit drops this message, which is about to arrive.
     #[inline]
     pub(super) fn is_dropped_by_edit(&mut self, id: u64) -> bool {
         let is_dropped = self.trace.is_some() && self.edit_of(id) == Some(Edit::Drop);
@@ -78,8 +78,8 @@ impl<A: Agent> World<A> {
         is_dropped
     }
 
-    /// Until when the edits of a person have kept messages from their receivers. A service has to make progress only after
-    /// that, as after any other fault.
+    /// The last time at which an edit dropped or delayed a message. As with any other fault, liveness is
+    /// required only after that.
     pub(crate) fn edited_until(&self) -> Time {
         let stepping = self.trace.as_ref().and_then(|trace| trace.stepping.as_ref());
         stepping.map_or(Time::ZERO, |stepping| stepping.edited_until)
@@ -99,7 +99,8 @@ impl<A: Agent> World<A> {
         until
     }
 
-    /// Called before an agent handles an input. `None` if it is down, or nobody steps through the run.
+    /// Called before an agent handles an input. Returns `None` if the agent is down or the run is not being
+    /// stepped through.
     pub(super) fn begin_step(&mut self, peer: Peer, input: &Input<'_, A::Msg>) -> Option<Pending> {
         let Recording { events, stepping: Some(stepping) } = self.trace.as_ref()? else { return None };
         if events.len() >= EVENTS_MAX || !self.is_alive(peer) {
@@ -126,7 +127,7 @@ impl<A: Agent> World<A> {
         Some(Pending { event, is_extra: !is_traced })
     }
 
-    /// Called after the outputs of the input are carried out.
+    /// Called after the agent's outputs have been applied.
     pub(super) fn end_step(&mut self, peer: Peer, pending: &Pending) {
         let has_changed = self.record_state(peer, pending.event);
         let Some(Recording { events, stepping: Some(stepping) }) = &mut self.trace else { return };
@@ -138,14 +139,14 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// Records that a crash has ended an agent.
+    /// Records that a crash has cleared an agent's state.
     pub(super) fn record_end(&mut self, peer: Peer) {
         if let Some(last) = self.trace.as_ref().and_then(|trace| trace.events.len().checked_sub(1)) {
             self.record_state(peer, last);
         }
     }
 
-    /// Records the state of an agent if it has changed, and returns whether it has.
+    /// Records an agent's state if it has changed. Returns whether it has.
     fn record_state(&mut self, peer: Peer, event: usize) -> bool {
         let Some(Recording { stepping: Some(stepping), .. }) = &mut self.trace else { return false };
         let Some(node) = self.nodes.get(peer.index()) else { return false };
@@ -166,7 +167,8 @@ impl<A: Agent> World<A> {
     }
 }
 
-/// Cuts a value that is too long for a table: a run may have thousands of states. The end stays, where lists grow.
+/// Truncates a long value, because a run may record thousands of states. Keeps the end, which is where lists
+/// grow.
 fn shorten(value: &mut String) {
     if let Some((begin, _)) = value.char_indices().rev().nth(VALUE_CHARS_MAX) {
         value.replace_range(..begin, "… ");
@@ -175,7 +177,7 @@ fn shorten(value: &mut String) {
 
 const VALUE_CHARS_MAX: usize = 500;
 
-/// What the trace says about an input that has no event of its own.
+/// The trace note for an input that has no event of its own.
 fn text_of<M>(input: &Input<'_, M>) -> &'static str {
     match input {
         Input::Timeout => "timeout",

@@ -7,52 +7,50 @@ use ovid_agent::rng::{Probability, Rng};
 
 use crate::{Carrier, Delay, FailureModel, Fault, Plan, scramble};
 
-/// The settings of a world. Each part of the world has its own random source, and all of them are derived
-/// from the seed.
+/// The settings of a world. Each part of the world has its own random number generator, derived from the
+/// seed.
 #[derive(Clone, Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "settings that have nothing to do with each other")]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub struct Settings {
     /// The seed of all random choices.
     pub seed: u64,
     /// The kind of network that carries the messages.
     pub carrier: Carrier,
-    /// How the death of a peer is detected.
+    /// How a peer's failure is detected.
     pub failure_model: FailureModel,
-    /// Whether each message is encoded and decoded again on its way.
+    /// Whether each message is round-tripped through its wire encoding.
     pub wire: bool,
-    /// How long messages travel.
+    /// The message latency.
     pub delay: Delay,
-    /// The additional travel time between two agents, drawn once for each pair: some are close to each other,
-    /// others are far apart. It applies to messages on links and to one-shot messages.
+    /// Extra latency between two agents, drawn once per pair, so that some pairs are close and others far
+    /// apart. It applies to messages on links and to one-shot messages.
     pub distance: Option<Delay>,
-    /// How long connecting takes.
+    /// The time to establish a connection.
     pub connecting: Delay,
-    /// How long a disk takes to sync.
+    /// The time for a disk to sync.
     pub syncing: Delay,
-    /// How long a long computation takes.
+    /// The duration of a background computation.
     pub computing: Delay,
     /// The probability that a datagram is lost.
     pub loss: Probability,
     /// The probability that a datagram arrives twice.
     pub duplicate: Probability,
-    /// Whether datagrams between two agents may be reordered. If not, all datagrams of a pair have the same
-    /// delay.
+    /// Whether datagrams between two agents may be reordered. If not, each pair of agents has a fixed delay.
     pub reorder: bool,
-    /// Whether a crash may keep a part of the data that was not synced.
+    /// Whether a crash may keep part of the unsynced data (torn writes).
     pub torn: bool,
-    /// Whether a crash may also lose synced data. This is a broken disk, for tests of checkers.
+    /// Whether a crash may also lose synced data. This models a broken disk and is used to test checkers.
     pub forgetful_disks: bool,
-    /// The largest number of messages in flight in one direction of a link. The link goes down if there is
-    /// one more.
+    /// The maximum number of messages in flight in one direction of a link. Exceeding it takes the link down.
     pub queue_messages_max: u32,
-    /// The largest number of bytes in flight in one direction of a connection. Further bytes wait at their
+    /// The maximum number of bytes in flight in one direction of a connection. Further bytes queue at the
     /// sender.
     pub on_the_way_bytes_max: usize,
 }
 
 impl Settings {
-    /// The settings of a network without faults: messages take 1 to 10 ms, connecting 1 to 20 ms, syncing 0
-    /// to 5 ms, and nothing is lost.
+    /// Settings for a fault-free network: messages take 1 to 10 ms, connecting 1 to 20 ms, and syncing 0 to 5
+    /// ms.
     pub fn new(seed: u64, carrier: Carrier) -> Self {
         Self {
             seed,
@@ -74,12 +72,12 @@ impl Settings {
         }
     }
 
-    /// The settings for a plan. The plan's seed selects how many messages are lost and duplicated, if the
-    /// plan has these faults, and whether delays have a long tail.
+    /// The settings for a plan. The plan's seed determines the loss and duplication rates, if those faults
+    /// are enabled, and whether latency has a long tail.
     pub fn of(plan: &Plan) -> Self {
         let mut rng = Rng::new(plan.seed);
-        // Everything is drawn whether the plan has the fault or not, so that the rest stays the same in a
-        // plan with fewer faults.
+        // Draw every value even if its fault is disabled, so that disabling a fault does not change the other
+        // values.
         let (loss, duplicate) = (rng.between(10_000..=200_000), rng.between(10_000..=200_000));
         let long_tailed = rng.chance(Probability::percent(25));
         let wanted = |fault, millionths: u64| {
@@ -100,7 +98,7 @@ impl Settings {
         settings
     }
 
-    /// The additional travel time between these two agents.
+    /// The extra latency between these two agents.
     #[inline]
     pub fn distance(&self, one: Peer, other: Peer) -> Duration {
         let Some(distance) = self.distance else { return Duration::ZERO };
@@ -108,14 +106,14 @@ impl Settings {
         distance.draw(&mut Rng::new(scramble(self.seed ^ scramble(pair))))
     }
 
-    /// Draws how long a message travels on a link.
+    /// Draws the latency of a message on a link.
     #[inline]
     pub(super) fn travel(&self, network: &mut Rng, from: Peer, to: Peer) -> Duration {
         self.delay.draw(network) + self.distance(from, to)
     }
 
-    /// Draws how long a datagram travels. If datagrams may not be reordered, each pair of agents has a fixed
-    /// delay, so they keep their order without a table of pairs.
+    /// Draws the latency of a datagram. Without reordering, each pair of agents has a fixed latency, which
+    /// preserves order without any per-pair state.
     pub(super) fn datagram_travel(&self, network: &mut Rng, from: Peer, to: Peer) -> Duration {
         if self.reorder {
             return self.delay.draw(network);

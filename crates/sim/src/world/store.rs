@@ -1,8 +1,8 @@
-//! Disks of agents that implement a log themselves ([`Write`] and [`Read`]).
+//! Simulated disks for agents that implement their own log ([`Write`] and [`Read`]).
 //!
-//! All writes that precede a sync become durable together when it is done. A crash keeps the durable writes.
-//! It loses the others or, with [`Settings::torn`](super::Settings::torn), keeps those up to some point. A
-//! write is kept whole or not at all. A failed disk accepts no writes until its agent restarts.
+//! When a sync completes, all writes that preceded it become durable. A crash keeps the durable writes. The
+//! other writes are lost, except that [`Settings::torn`](super::Settings::torn) keeps a random prefix of
+//! them. Each write is atomic. A failed disk accepts no writes until its agent restarts.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,20 +13,20 @@ use ovid_trace::What;
 use super::contents::{Contents, Damage, RowSnapshot, begins_snapshot};
 use super::{Agent, Event, World, mark};
 
-/// The disk of one agent that implements a log itself.
+/// The disk of one agent that implements its own log.
 #[derive(Debug, Default)]
 pub(super) struct Store {
-    /// The contents that certainly survive a crash.
+    /// The contents that are guaranteed to survive a crash.
     durable: Contents,
     /// The contents after all writes, durable or not.
     seen: Contents,
     /// The writes that are not durable yet.
     pending: VecDeque<(Lsn, Write)>,
-    /// The number of the last write.
+    /// The sequence number of the last write.
     last: Lsn,
     /// The last write that the current sync covers.
     syncing: Option<Lsn>,
-    /// The results of reads that the agent has not received yet.
+    /// Read results that the agent has not received yet.
     found: VecDeque<Found>,
     snapshots: BTreeMap<u64, RowSnapshot>,
     failed: bool,
@@ -36,7 +36,7 @@ impl Store {
     /// Makes the first `count` pending writes durable.
     fn settle(&mut self, count: usize) {
         for (_, write) in self.pending.drain(..count) {
-            self.durable.write(&write).expect("it was valid when it was issued");
+            self.durable.write(&write).expect("the write was valid when it was issued");
         }
     }
 
@@ -46,7 +46,7 @@ impl Store {
         Some(upto)
     }
 
-    /// Loses what a crash loses.
+    /// Simulates a crash by discarding writes that are not durable.
     pub(super) fn crash(&mut self, torn: bool, forgets: bool, rng: &mut Rng) {
         if torn || self.failed {
             self.settle(rng.index(self.pending.len() + 1));
@@ -77,36 +77,37 @@ impl Store {
 }
 
 impl<A: Agent> World<A> {
-    /// Gives an agent an empty disk for the log that it implements itself. From now on [`Input::Recovered`]
-    /// is its first input after each start.
+    /// Gives an agent an empty disk on which to implement its own log. From now on, its first input after
+    /// each start is [`Input::Recovered`].
     pub fn give_store(&mut self, peer: Peer) {
         self.disk_mut(peer).store.get_or_insert_default();
     }
 
-    /// The contents of the disk of an agent that implements a log itself, including writes that are not
-    /// durable yet.
+    /// The contents of an agent's disk (see [`World::give_store`]), including writes that are not durable
+    /// yet.
     pub fn written(&self, peer: Peer) -> Option<&Contents> {
         self.store(peer).map(|store| &store.seen)
     }
 
-    /// The contents of that disk that certainly survive a crash.
+    /// The contents of an agent's disk that are guaranteed to survive a crash.
     pub fn durable(&self, peer: Peer) -> Option<&Contents> {
         self.store(peer).map(|store| &store.durable)
     }
 
-    /// Whether all writes of an agent that implements a log itself are durable.
+    /// Whether all writes to an agent's disk are durable.
     pub fn is_synced(&self, peer: Peer) -> bool {
         self.store(peer).is_none_or(|store| store.pending.is_empty())
     }
 
-    /// Whether the disk of an agent that implements a log itself has failed since the agent started.
+    /// Whether an agent's disk has failed since the agent started.
     pub fn has_failed(&self, peer: Peer) -> bool {
         self.store(peer).is_some_and(|store| store.failed)
     }
 
-    /// Damages the disk of a crashed agent; returns whether there was anything to damage.
+    /// Damages the disk of a crashed agent. Returns whether there was anything to damage.
     ///
-    /// If the agent runs: disks are damaged only while their agent is down.
+    /// # Panics
+    /// If the agent is running. A disk can be damaged only while its agent is down.
     pub fn damage(&mut self, peer: Peer, damage: Damage) -> bool {
         assert!(!self.is_alive(peer), "agent {peer} runs, so its disk cannot be damaged");
         let Some(store) = self.node_mut(peer).disk.as_mut().and_then(|disk| disk.store.as_mut()) else {
@@ -120,10 +121,10 @@ impl<A: Agent> World<A> {
         done
     }
 
-    /// Exchanges the disks of two crashed agents, for servers that restart at each other's address.
+    /// Swaps the disks of two crashed agents, to model servers that restart at each other's address.
     ///
     /// # Panics
-    /// If one of them runs.
+    /// If either agent is running.
     pub fn exchange_disks(&mut self, one: Peer, other: Peer) {
         for peer in [one, other] {
             assert!(!self.is_alive(peer), "agent {peer} runs, so it cannot be given another disk");
@@ -136,8 +137,8 @@ impl<A: Agent> World<A> {
         self.node_mut(one).disk = disk;
     }
 
-    /// Draws damage that suits the disk of an agent: usually one or a few entries, rarely the end of the log,
-    /// the state beside it, or everything.
+    /// Draws random damage for an agent's disk: usually one or a few entries, and less often the tail of the
+    /// log, the state stored alongside it, or everything.
     pub(crate) fn some_damage(&self, peer: Peer, rng: &mut Rng) -> Option<Damage> {
         let contents = self.durable(peer)?;
         let (first, last) = (contents.first(), contents.last());
@@ -147,7 +148,7 @@ impl<A: Agent> World<A> {
         Some(match kind {
             0..=5 => Damage::Entries { from, upto: from },
             6..=7 => Damage::Entries { from, upto: Index(from.0 + length) },
-            // Applied entries stay: their effects are stored in the rows.
+            // Never truncate applied entries, because the rows already reflect them.
             8 => Damage::Tail {
                 from: Index(last.0.saturating_sub(length)).max(Index(contents.applied().index.0 + 1)),
             },
@@ -156,8 +157,8 @@ impl<A: Agent> World<A> {
         })
     }
 
-    /// Makes the disk of an agent that implements a log itself fail until the agent restarts. The agent is
-    /// notified a while later. Returns whether the disk was working before.
+    /// Makes an agent's disk fail until the agent restarts. The agent is notified after a delay. Returns
+    /// whether the disk was working before.
     pub fn fail_store(&mut self, peer: Peer) -> bool {
         if !self.is_alive(peer) {
             return false;
@@ -177,7 +178,7 @@ impl<A: Agent> World<A> {
         true
     }
 
-    /// Whether a member of a replicated log runs with an intact disk and takes part in its log.
+    /// Whether a member of a replicated log is running, has an intact disk, and is participating in the log.
     #[doc(hidden)]
     pub fn is_sound_member(&self, peer: Peer) -> bool {
         let takes_no_part =
@@ -193,7 +194,8 @@ impl<A: Agent> World<A> {
         self.node(peer).disk.as_ref()?.store.as_deref()
     }
 
-    /// The disk of an agent that has issued a write or a read. If it was given none, that is a violation.
+    /// The disk of an agent that has issued a write or read. Reports a violation if the agent was not given
+    /// one.
     fn store_mut(&mut self, peer: Peer) -> Option<&mut Store> {
         if self.store(peer).is_none() {
             self.report_violation(
@@ -221,7 +223,7 @@ impl<A: Agent> World<A> {
         self.sync_store(peer);
     }
 
-    /// A disk may keep some of the entries that are compacted, since real logs delete whole files.
+    /// Sometimes compacts fewer entries than requested, because a real log deletes only whole files.
     fn keep_some_entries(&mut self, write: Write) -> Write {
         match write {
             Write::Compact { upto } if self.disks.chance(Probability::percent(50)) => {
@@ -284,7 +286,7 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// Gives an agent that implements a log itself the summary of its disk.
+    /// Delivers the recovery summary to an agent that implements its own log.
     pub(super) fn recover_store(&mut self, peer: Peer) {
         let Some(recovered) = self.store(peer).map(|store| store.seen.recovered()) else { return };
         self.digest(mark::RECOVER, peer, recovered.last.0);

@@ -1,4 +1,4 @@
-//! Recording a run: the digest always, the trace only on request.
+//! Records a run. The digest is always updated, and the trace only on request.
 
 use ovid_agent::{Agent, Epoch, Outbox, Peer, Wire};
 use ovid_trace::{Event, What};
@@ -69,7 +69,7 @@ impl<A: Agent> World<A> {
         });
     }
 
-    /// Records that a message of `from` will not arrive.
+    /// Records that a message from `from` was dropped.
     pub(super) fn record_drop(&mut self, from: Peer, to: Peer, id: u64, why: &'static str) {
         self.digest(super::mark::DROP, from, id);
         self.trace_event(from, |world| What::Drop {

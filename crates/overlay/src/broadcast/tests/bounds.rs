@@ -54,7 +54,7 @@ fn oversized_payloads_are_rejected() {
     let mut out = Sends::default();
     let long = Bytes::from(vec![0; (1 << 20) + 1]);
     let refused = node.broadcast.broadcast(node.now, long.clone(), &mut out).expect_err("too long");
-    assert_eq!(refused.to_string(), "a message has at most 1048576 bytes, this one 1048577");
+    assert_eq!(refused.to_string(), "the message has 1048577 bytes, but the limit is 1048576");
     assert!(node.broadcast.direct(Peer(1), long, &mut out).is_err());
     assert_eq!(out.drain().count(), 0);
 }

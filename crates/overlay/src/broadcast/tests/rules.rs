@@ -277,7 +277,7 @@ fn direct_messages_reach_only_one_neighbour() {
     let mut out = Sends::default();
     assert_eq!(node.broadcast.direct(Peer(1), "hi".into(), &mut out), Ok(()));
     let refused = node.broadcast.direct(Peer(7), "hi".into(), &mut out).expect_err("a stranger");
-    assert_eq!(refused.to_string(), "7 is no neighbour");
+    assert_eq!(refused.to_string(), "7 is not a neighbour");
     assert_eq!(out.drain().collect::<Vec<_>>(), [(Peer(1), Msg::Direct("hi".into()))]);
     node.receive(1, Msg::Direct("ho".into()));
     assert_eq!(node.events(), [OverlayEvent::Direct(Peer(1), "ho".into())]);

@@ -1,5 +1,5 @@
-//! Datagrams by addresses: to one agent, or to every member of a group. The copies to a group travel separately, so each has
-//! faults of its own. All agents are in one local network.
+//! Unicast and multicast datagrams on the external network. Each copy of a multicast travels separately and
+//! has independent faults. All agents are on the same LAN.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -23,10 +23,10 @@ struct Datagram {
     from: Peer,
     from_address: SocketAddr,
     to: Peer,
-    /// The address of the receiver or of a group.
+    /// The address of the receiver or of a multicast group.
     to_address: SocketAddr,
     bytes: Bytes,
-    /// Its id in traces.
+    /// The message id in traces.
     id: u64,
 }
 
@@ -58,7 +58,7 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// Sends a datagram to one receiver; `None` if there is none at its address.
+    /// Sends a datagram to one receiver. `receiver` is `None` if nothing exists at the address.
     fn send_copy(
         &mut self,
         from: Peer,
@@ -134,7 +134,7 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// Drops a datagram that waited for a crashed agent.
+    /// Drops a datagram that was deferred for an agent that has now crashed.
     pub(in crate::world) fn drop_network_datagram(&mut self, datagram: u32) {
         if let Some(datagram) = self.outside.datagrams.travelling.remove(&datagram) {
             self.record_drop(datagram.from, datagram.to, datagram.id, "the receiver crashed");
@@ -142,7 +142,7 @@ impl<A: Agent> World<A> {
     }
 }
 
-/// The kind of these messages in traces.
+/// The message kind shown in traces.
 const DATAGRAM: &str = "datagram";
-/// The longest datagram of UDP over IPv4.
+/// The maximum UDP payload over IPv4.
 const DATAGRAM_BYTES_MAX: usize = 65_507;

@@ -1,8 +1,8 @@
-//! HTTP requests to agents. The world's user plays the clients, and the world does what a host does: it checks requests, limits them,
-//! and answers in place of an agent that takes too long.
+//! HTTP requests to agents. The caller acts as the clients, and the world acts as the agent's host: it
+//! validates requests, limits their concurrency, and responds on behalf of an agent that times out.
 //!
-//! Each request has a connection of its own, which loses nothing. A pause of the agent delays the request. A crash ends the connection,
-//! and what is on the way to the client is lost, unless the failure model is [`FailureModel::Send`].
+//! Each request has its own reliable connection. Pausing the agent delays the request. A crash closes the
+//! connection and loses any response data in flight, unless the failure model is [`FailureModel::Send`].
 
 mod client;
 
@@ -18,11 +18,11 @@ use ovid_agent::{
 use ovid_trace::What;
 
 pub use self::client::{HttpOutcome, HttpReply, RequestId, SentRequest};
-use super::{DIALLING_LIMIT, OUTSIDE, PendingEvent};
+use super::{DIAL_TIMEOUT, OUTSIDE, PendingEvent};
 use crate::FailureModel;
 use crate::world::{Event, World, mark};
 
-/// The requests whose clients still wait, and those that agents still answer.
+/// The requests that a client is still waiting for or an agent is still answering.
 #[derive(Debug, Default)]
 pub(in crate::world) struct HttpCalls {
     open: BTreeMap<RequestId, Call>,
@@ -35,25 +35,25 @@ struct Call {
     stage: Stage,
     /// When the request arrives, unless a fault delays it.
     arrives: Time,
-    /// When the host answers in place of the agent, or because the port is still full.
+    /// When the request times out, either waiting for admission or waiting for the agent.
     late_at: Option<Time>,
     /// Whether the client has given up.
     given_up: bool,
-    /// The parts of the response on their way to the client, in order.
+    /// The response parts in flight to the client, in order.
     parts: VecDeque<Part>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// The request is on its way.
+    /// The request is in flight.
     Travelling,
-    /// The request has arrived, and the agent is paused or has as many requests as its port permits.
+    /// The request has arrived, but the agent is paused or its port is at the concurrency limit.
     Waiting,
     /// The agent has the request and has not answered yet.
     Asked,
-    /// The agent has begun a response that is still open.
+    /// The agent has started a streaming response that is still open.
     Answering,
-    /// The whole response is on its way.
+    /// The whole response is in flight.
     Answered,
 }
 
@@ -61,7 +61,8 @@ enum Stage {
 struct Part {
     arrives: Time,
     outcome: HttpOutcome,
-    /// Its id in traces; `None` if the agent's server did not send it.
+    /// The message id in traces, or `None` for an outcome that the server did not send, such as a refused
+    /// connection.
     id: Option<u64>,
 }
 
@@ -70,7 +71,7 @@ impl Call {
         (self.sent.to, self.sent.port) == (agent, port)
     }
 
-    /// Whether the agent has to answer, or to continue its answer.
+    /// Whether the agent still has to start or finish its response.
     fn is_with_agent(&self) -> bool {
         matches!(self.stage, Stage::Asked | Stage::Answering)
     }
@@ -81,20 +82,20 @@ impl HttpCalls {
         self.open.get_mut(&id)
     }
 
-    /// The request that an agent may answer under this number.
+    /// The request with this exchange id, if `agent` may still answer it.
     fn of(&mut self, agent: Peer, exchange: Exchange) -> Option<(RequestId, &mut Call)> {
         let id = RequestId(u32::try_from(exchange.0).ok()?);
         let call = self.open.get_mut(&id)?;
         (call.sent.to == agent && call.is_with_agent()).then_some((id, call))
     }
 
-    /// How many requests to this port the agent has and has not answered.
+    /// The number of requests on this port that the agent is currently handling.
     fn at_port(&self, agent: Peer, port: u16) -> usize {
-        let is_there = |call: &&Call| call.is_at(agent, port) && call.is_with_agent();
-        self.open.values().filter(is_there).count()
+        let exists = |call: &&Call| call.is_at(agent, port) && call.is_with_agent();
+        self.open.values().filter(exists).count()
     }
 
-    /// The first request that waits for this port.
+    /// The first request queued for this port.
     fn next_at_port(&self, agent: Peer, port: u16) -> Option<RequestId> {
         let waits = |call: &Call| call.is_at(agent, port) && call.stage == Stage::Waiting;
         self.open.iter().find(|(_, call)| waits(call)).map(|(&id, _)| id)
@@ -111,9 +112,9 @@ impl<A: Agent> World<A> {
         if !self.is_alive(sent.to) {
             return match self.settings.failure_model {
                 FailureModel::Rst => self.answer_client(id, HttpOutcome::Refused),
-                // The machine is dead, too. The client tries for a while.
-                FailureModel::Send if self.now < arrives + DIALLING_LIMIT => {
-                    let again = (self.now + TRIED_AGAIN_AFTER).min(arrives + DIALLING_LIMIT);
+                // The machine is dead too, so the client retries until it times out.
+                FailureModel::Send if self.now < arrives + DIAL_TIMEOUT => {
+                    let again = (self.now + RETRY_INTERVAL).min(arrives + DIAL_TIMEOUT);
                     self.push(again, Event::HttpRequest { request: id });
                 }
                 FailureModel::Send => self.answer_client(id, HttpOutcome::NoAnswer),
@@ -132,15 +133,15 @@ impl<A: Agent> World<A> {
             Err(response) => return self.answer_client(id, HttpOutcome::Response(response)),
         };
         if self.outside.calls.at_port(sent.to, sent.port) < settings.connections_max {
-            self.limit_call(id, settings.time_max);
+            self.start_request_timeout(id, settings.time_max);
             self.deliver_request(id, port.id, &request);
         } else if self.outside.calls.get(id).is_some_and(|call| call.late_at.is_none()) {
-            self.limit_call(id, settings.time_max);
+            self.start_request_timeout(id, settings.time_max);
         }
     }
 
-    /// Limits how long a request waits for a place or for its agent.
-    fn limit_call(&mut self, id: RequestId, time_max: Duration) {
+    /// Starts the timeout for a request that is waiting for admission or for its agent.
+    fn start_request_timeout(&mut self, id: RequestId, time_max: Duration) {
         let late_at = self.now + time_max;
         if let Some(call) = self.outside.calls.get(id) {
             call.late_at = Some(late_at);
@@ -182,7 +183,7 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// Carries out [`NetworkRequest::Respond`](ovid_agent::NetworkRequest::Respond).
+    /// Applies [`NetworkRequest::Respond`](ovid_agent::NetworkRequest::Respond).
     pub(super) fn respond(&mut self, agent: Peer, to: Exchange, mut response: HttpResponse) {
         let call = self.outside.calls.of(agent, to).filter(|(_, call)| call.stage == Stage::Asked);
         let (id, is_head) = call.map(|(id, call)| (id, call.sent.request.method == "HEAD")).unzip();
@@ -195,7 +196,7 @@ impl<A: Agent> World<A> {
         self.continue_exchange(agent, to, id, HttpOutcome::Response(response));
     }
 
-    /// Carries out [`NetworkRequest::HttpBody`](ovid_agent::NetworkRequest::HttpBody).
+    /// Applies [`NetworkRequest::HttpBody`](ovid_agent::NetworkRequest::HttpBody).
     pub(super) fn continue_response(&mut self, agent: Peer, to: Exchange, bytes: Bytes, last: bool) {
         let id = self.outside.calls.of(agent, to).filter(|(_, call)| call.stage == Stage::Answering);
         let id = id.map(|(id, _)| id);
@@ -213,7 +214,7 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// Sends the client of a request the next part of its answer.
+    /// Sends the next part of the response to a request's client.
     fn answer_client(&mut self, id: RequestId, outcome: HttpOutcome) {
         let Some(call) = self.outside.calls.get(id) else { return };
         let (agent, is_last) = (call.sent.to, outcome.is_last());
@@ -237,7 +238,8 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// Puts the next part of what a client receives on its way. Returns how many bytes are on their way to it.
+    /// Puts the next part of the outcome in flight to the client. Returns the total number of bytes in flight
+    /// to it.
     fn put_part(
         &mut self,
         id: RequestId,
@@ -256,7 +258,8 @@ impl<A: Agent> World<A> {
         queued_bytes
     }
 
-    /// Moves a request to its next stage. If its agent is finished with it, the next one that waits for this port gets its turn.
+    /// Moves a request to its next stage. If the agent has finished with it, admits the next request queued
+    /// for the port.
     fn set_stage(&mut self, id: RequestId, stage: Stage) {
         let Some(call) = self.outside.calls.get(id) else { return };
         let was_with_agent = call.is_with_agent();
@@ -267,7 +270,7 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// Gives the next request that waits for the port of `sent` its turn.
+    /// Admits the next request that is queued for the same port as `sent`.
     fn admit_next(&mut self, sent: &SentRequest) {
         if let Some(request) = self.outside.calls.next_at_port(sent.to, sent.port) {
             self.push(self.now, Event::HttpRequest { request });
@@ -277,7 +280,7 @@ impl<A: Agent> World<A> {
     pub(in crate::world) fn http_part_due(&mut self, id: RequestId) {
         let now = self.now;
         let Some(call) = self.outside.calls.get(id) else { return };
-        // What was on its way may have been lost, and replaced by a part that comes later.
+        // The part that this event was scheduled for may have been dropped and replaced with a later one.
         if call.parts.front().is_none_or(|part| part.arrives > now) {
             return;
         }
@@ -303,7 +306,7 @@ impl<A: Agent> World<A> {
         self.happened.replies.push(HttpReply { to: sent, outcome: part.outcome });
     }
 
-    /// The connection of a client that has given up is closed at the agent.
+    /// Handles the agent's side noticing that a client has given up and closed its connection.
     pub(in crate::world) fn http_gone(&mut self, id: RequestId) {
         let Some(call) = self.outside.calls.get(id) else { return };
         let sent = call.sent.clone();
@@ -320,7 +323,7 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// Ends the requests at an agent that has crashed.
+    /// Terminates the requests to an agent that has crashed.
     pub(super) fn crash_calls(&mut self, agent: Peer) {
         let is_open = |call: &Call| match call.stage {
             Stage::Travelling => false,
@@ -333,17 +336,17 @@ impl<A: Agent> World<A> {
         for (id, stage) in ids {
             match self.settings.failure_model {
                 FailureModel::Rst => self.cut_off(id, "the sender crashed"),
-                // What has left the machine arrives. After it, the client waits for a while.
+                // Data that has left the machine still arrives. After that, the client times out.
                 FailureModel::Send if stage != Stage::Answered => {
                     self.set_stage(id, Stage::Answered);
-                    self.put_part(id, HttpOutcome::CutOff, None, DIALLING_LIMIT);
+                    self.put_part(id, HttpOutcome::CutOff, None, DIAL_TIMEOUT);
                 }
                 FailureModel::Send => {}
             }
         }
     }
 
-    /// Breaks the connection of a request. The parts of the response that are on their way are lost.
+    /// Breaks a request's connection, losing the response parts in flight.
     fn cut_off(&mut self, id: RequestId, why: &'static str) {
         let Some(call) = self.outside.calls.get(id) else { return };
         let (agent, parts) = (call.sent.to, std::mem::take(&mut call.parts));
@@ -361,7 +364,7 @@ impl<A: Agent> World<A> {
     }
 }
 
-/// The kind of these messages in traces.
+/// The message kind shown in traces.
 const HTTP: &str = "http";
-/// The interval between attempts to connect to a machine that does not answer.
-const TRIED_AGAIN_AFTER: Duration = Duration::from_secs(1);
+/// The interval between attempts to connect to an unresponsive machine.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);

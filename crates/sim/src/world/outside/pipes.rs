@@ -1,4 +1,4 @@
-//! The tables of connections. `carrying` holds their behaviour.
+//! The connection tables. The behaviour is in `streams`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -19,7 +19,8 @@ impl fmt::Display for ConnectionId {
     }
 }
 
-/// One end of a connection, and the direction in which it sends: 0 for the dialler, 1 for the acceptor.
+/// One end of a connection, which also identifies the direction in which that end sends: 0 is the dialler and
+/// 1 the acceptor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::world) struct PipeEnd {
     pub(in crate::world) pipe: ConnectionId,
@@ -27,18 +28,18 @@ pub(in crate::world) struct PipeEnd {
 }
 
 impl PipeEnd {
-    /// The end that an agent knows by this id.
+    /// Decodes an agent's connection id.
     pub(in crate::world) fn of(conn: Conn) -> Self {
         let pipe = ConnectionId(u32::try_from(conn.0 >> 1).unwrap_or(u32::MAX));
         Self { pipe, end: usize::from(conn.0 & 1 == 1) }
     }
 
-    /// The id by which its agent knows this end.
+    /// The connection id that the agent at this end sees.
     pub(super) fn conn(self) -> Conn {
         Conn(u64::from(self.pipe.0) << 1 | u64::from(self.end == 1))
     }
 
-    /// The end at the other side.
+    /// The opposite end.
     pub(super) fn other(self) -> Self {
         Self { end: 1 - self.end, ..self }
     }
@@ -51,25 +52,25 @@ pub(super) struct Pipe {
     pub(super) stalled_until: Time,
 }
 
-/// One end, with the bytes that it sends.
+/// One end of a connection, with its outgoing bytes.
 #[derive(Debug)]
 pub(super) struct End {
     pub(super) peer: Peer,
     pub(super) by: Opening,
     pub(super) stage: Stage,
-    /// `None` while its output is being handled.
+    /// The framing state. `None` while a decoded frame is being delivered.
     pub(super) cutter: Option<StreamCutter>,
     pub(super) lane: Lane,
-    /// Set until the connection has named its port.
+    /// Set until a connection to a shared address has selected its port.
     pub(super) naming: Option<Naming>,
 }
 
-/// The beginning of a connection to an address that several ports share.
+/// The state of port selection on a shared address.
 #[derive(Debug)]
 pub(super) struct Naming {
-    /// The bytes of the name that have arrived.
+    /// The bytes of the port name received so far.
     pub(super) name: Vec<u8>,
-    /// The address that was dialled, and that of the dialler.
+    /// The dialled address and the dialler's address.
     pub(super) to: SocketAddr,
     pub(super) from: SocketAddr,
 }
@@ -77,21 +78,21 @@ pub(super) struct Naming {
 /// The state of an end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// It has not named its port, so no agent knows it.
+    /// The port has not been selected yet, so no agent knows about this end.
     Unnamed,
     Open,
-    /// Its agent has hung up and is not notified yet that the connection is closed.
+    /// The agent has hung up and has not been told yet that the connection is closed.
     HangingUp,
-    /// Its agent has been notified that the connection is closed, or the notification is queued.
+    /// The agent has been told that the connection is closed, or the notification is queued.
     Closed,
-    /// Its agent has crashed.
+    /// The agent has crashed.
     Dead,
 }
 
 /// The bytes that one end sends.
 #[derive(Debug, Default)]
 pub(super) struct Lane {
-    /// The bytes that are not in flight yet.
+    /// Queued sends that are not in flight yet.
     pub(super) waiting: VecDeque<Sent>,
     pub(super) waiting_bytes: usize,
     /// The bytes in flight.
@@ -100,17 +101,17 @@ pub(super) struct Lane {
     /// The number of bytes sent since the last
     /// [`NetworkEvent::Drained`](ovid_agent::NetworkEvent::Drained).
     pub(super) sent_bytes: usize,
-    /// Whether some bytes had to wait since then.
+    /// Whether any bytes have had to queue since the last `Drained`.
     pub(super) late: bool,
     /// Whether the arrival of the first chunk is scheduled.
     pub(super) scheduled: bool,
 }
 
-/// The bytes of one request to send.
+/// The bytes of one send.
 #[derive(Debug)]
 pub(super) struct Sent {
     pub(super) bytes: Bytes,
-    /// Its id in traces.
+    /// The message id in traces.
     pub(super) id: u64,
 }
 
@@ -119,7 +120,7 @@ pub(super) struct Sent {
 pub(super) struct Chunk {
     pub(super) arrives: Time,
     pub(super) bytes: Vec<u8>,
-    /// The ids of the requests to send whose last byte is in this chunk.
+    /// The ids of the sends whose last byte is in this chunk.
     pub(super) ids: Vec<u64>,
     /// Whether this marks the end of the stream.
     pub(super) last: bool,
@@ -131,7 +132,7 @@ impl End {
         Self { peer, by, stage: Stage::Open, cutter, lane: Lane::default(), naming: None }
     }
 
-    /// The accepting end of a connection to an address that several ports share.
+    /// Creates the accepting end of a connection to a shared address.
     pub(super) fn unnamed(peer: Peer, to: SocketAddr, from: SocketAddr) -> Self {
         let naming = Some(Naming { name: Vec::new(), to, from });
         let end = Self::new(peer, Opening::Accepted(PortId(0)), Framing::Raw);
@@ -162,12 +163,12 @@ impl Pipes {
         self.table.get_mut(&id)
     }
 
-    /// One end of a connection, if that still exists.
+    /// One end of a connection, if the connection still exists.
     pub(super) fn end(&self, at: PipeEnd) -> Option<&End> {
         Some(&self.table.get(&at.pipe)?.ends[at.end])
     }
 
-    /// One end of a connection, if that still exists.
+    /// One end of a connection, if the connection still exists.
     pub(super) fn end_mut(&mut self, at: PipeEnd) -> Option<&mut End> {
         Some(&mut self.table.get_mut(&at.pipe)?.ends[at.end])
     }
@@ -187,7 +188,7 @@ impl Pipes {
         self.table.iter().filter(|(_, pipe)| its(pipe)).map(|(&id, _)| id).collect()
     }
 
-    /// All connections with the agents at their ends: the dialler, then the acceptor.
+    /// All connections, each with its dialling and accepting agent.
     pub(super) fn ends(&self) -> impl Iterator<Item = (ConnectionId, [Peer; 2])> {
         self.table.iter().map(|(&id, pipe)| (id, [pipe.ends[0].peer, pipe.ends[1].peer]))
     }

@@ -1,4 +1,4 @@
-//! The open ports of agents, and who reaches them.
+//! Agents' listening ports, and the routing of connections and datagrams to them.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
@@ -14,7 +14,7 @@ use crate::world::{World, mark};
 pub(super) struct Endpoint {
     /// In the order in which they were opened.
     ports: Vec<Port>,
-    /// The last port number that was chosen automatically, for a port or a dial.
+    /// The last ephemeral port number assigned to a listener or a dial.
     chosen: u16,
     pub(super) events: VecDeque<PendingEvent>,
 }
@@ -22,17 +22,18 @@ pub(super) struct Endpoint {
 #[derive(Clone, Debug)]
 pub(super) struct Port {
     pub(super) id: PortId,
-    /// Its address: that of its agent, or a loopback address, which only the agent itself can reach.
+    /// The bound address: the agent's own address, or a loopback address that only the agent itself can
+    /// reach.
     pub(super) at: SocketAddr,
     pub(super) traffic: Traffic,
 }
 
-/// What a port is for.
+/// The kind of traffic that a port accepts.
 #[derive(Clone, Debug)]
 pub(super) enum Traffic {
     Connections {
         stream: Stream,
-        /// The name of the port, if others can have the same address.
+        /// The name that selects this port, if its address is shared.
         name: Option<u64>,
     },
     Http(Arc<HttpSettings>),
@@ -43,11 +44,11 @@ pub(super) enum Traffic {
     },
 }
 
-/// What a dial reaches at an address.
+/// The listener that a dial reaches.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Entrance {
     Port(PortId, Stream),
-    /// Several ports. The first bytes of the connection name one of them.
+    /// Several ports share the address, and the connection's first bytes select one.
     Shared {
         tls: bool,
     },
@@ -79,7 +80,7 @@ impl Traffic {
         }
     }
 
-    /// Whether two ports can have one address, as on real machines.
+    /// Whether two ports may be bound to the same address, by the same rules as on a real host.
     fn shares_with(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Multicast { .. }, Self::Multicast { .. }) => true,
@@ -93,7 +94,7 @@ impl Traffic {
 }
 
 impl Port {
-    /// Whether what is sent to the address `to` of this agent arrives here.
+    /// Whether traffic sent to this agent at address `to` reaches this port.
     fn is_reached_at(&self, to: SocketAddr) -> bool {
         let is_local = to.ip().to_canonical().is_loopback() || to.ip().is_unspecified();
         self.at.port() == to.port() && (is_local || !self.at.ip().is_loopback())
@@ -121,7 +122,7 @@ impl<A: Agent> World<A> {
 }
 
 impl Endpoint {
-    /// Opens a port. With number 0 it gets a free one. An error is the reason for the agent.
+    /// Opens a port. Port number 0 selects an ephemeral port. An error is the reason to report to the agent.
     fn open(&mut self, id: PortId, mut at: SocketAddr, traffic: Traffic) -> Result<SocketAddr, String> {
         if let Traffic::Multicast { group, .. } = traffic
             && !group.is_multicast()
@@ -150,19 +151,23 @@ impl Endpoint {
         self.ports.retain(|open| open.id != id);
     }
 
-    /// Chooses an unused port number.
+    /// Chooses an unused ephemeral port number.
     pub(super) fn choose_port(&mut self, kind: Kind) -> u16 {
         loop {
-            self.chosen = if self.chosen < CHOSEN_MIN { CHOSEN_MIN } else { self.chosen.wrapping_add(1) };
+            self.chosen = if self.chosen < EPHEMERAL_PORT_MIN {
+                EPHEMERAL_PORT_MIN
+            } else {
+                self.chosen.wrapping_add(1)
+            };
             let is_used =
                 self.ports.iter().any(|open| open.traffic.kind() == kind && open.at.port() == self.chosen);
-            if self.chosen >= CHOSEN_MIN && !is_used {
+            if self.chosen >= EPHEMERAL_PORT_MIN && !is_used {
                 return self.chosen;
             }
         }
     }
 
-    /// What a dial reaches at an address of this agent.
+    /// The listener that a dial to this agent at address `to` reaches.
     pub(super) fn entrance(&self, to: SocketAddr) -> Option<Entrance> {
         self.ports.iter().filter(|open| open.is_reached_at(to)).find_map(|open| match open.traffic {
             Traffic::Connections { stream, name: None } => Some(Entrance::Port(open.id, stream)),
@@ -171,7 +176,7 @@ impl Endpoint {
         })
     }
 
-    /// The port of this name at an address of this agent.
+    /// The port with this name at a shared address of this agent.
     pub(super) fn named_port(&self, to: SocketAddr, wanted: u64) -> Option<(PortId, Stream)> {
         self.ports.iter().filter(|open| open.is_reached_at(to)).find_map(|open| match open.traffic {
             Traffic::Connections { stream, name: Some(name) } if name == wanted => Some((open.id, stream)),
@@ -179,8 +184,8 @@ impl Endpoint {
         })
     }
 
-    /// The port for HTTP with this number. A client may be on the same machine, so it reaches loopback
-    /// addresses.
+    /// The HTTP port with this number. Ports on loopback addresses are included, because the client may be on
+    /// the same machine.
     pub(super) fn http_port(&self, number: u16) -> Option<(&Port, &Arc<HttpSettings>)> {
         self.ports.iter().find_map(|open| match &open.traffic {
             Traffic::Http(settings) if open.at.port() == number => Some((open, settings)),
@@ -188,12 +193,13 @@ impl Endpoint {
         })
     }
 
-    /// A port for datagrams, by its id.
+    /// Looks up a datagram port by id.
     pub(super) fn datagram_port(&self, id: PortId) -> Option<&Port> {
         self.ports.iter().find(|open| open.id == id && open.traffic.kind() == Kind::Datagrams)
     }
 
-    /// The ports that a datagram reaches: those of a group, or the one at an address of this agent.
+    /// The ports that a datagram reaches: all ports in the multicast group, or the one port bound to a
+    /// unicast address.
     pub(super) fn receivers(&self, to: SocketAddr) -> Vec<PortId> {
         if to.ip().is_multicast() {
             let in_group = |open: &&Port| {
@@ -207,5 +213,5 @@ impl Endpoint {
     }
 }
 
-/// The smallest port number that is chosen automatically.
-const CHOSEN_MIN: u16 = 49_152;
+/// The lowest ephemeral port number.
+const EPHEMERAL_PORT_MIN: u16 = 49_152;

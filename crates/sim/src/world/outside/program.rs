@@ -1,4 +1,5 @@
-//! The program outside of the grid that the world's user plays: a client of agents, or a server that they use.
+//! The external program that the caller controls. It can act as a client of the agents, or as a server that
+//! they use.
 
 use std::net::SocketAddr;
 
@@ -7,18 +8,18 @@ use ovid_agent::{Agent, Conn, NetworkEvent, NetworkRequest, Opening, Peer, PortI
 
 use crate::World;
 
-/// The program outside of the grid, which [`World::outside`] controls. It is no agent, but has an
-/// [address](World::address) and appears in [`World::connections`].
+/// The peer id of the external program, which [`World::outside`] controls. The program is not an agent, but
+/// it has an [address](World::address) and appears in [`World::connections`].
 pub const OUTSIDE: Peer = Peer(u32::MAX);
 
-/// An event of the program outside of the grid: a [`NetworkEvent`] that can be kept.
+/// A network event of the external program: an owned version of [`NetworkEvent`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OutsideEvent {
     /// A port is open.
     Listening {
         /// The open port.
         port: PortId,
-        /// Its address.
+        /// The bound address.
         at: SocketAddr,
     },
     /// A port cannot be opened.
@@ -30,7 +31,7 @@ pub enum OutsideEvent {
     },
     /// A connection is open.
     Opened {
-        /// The number of the connection at this end.
+        /// The connection id at this end.
         conn: Conn,
         /// Which side opened it.
         by: Opening,
@@ -44,19 +45,19 @@ pub enum OutsideEvent {
         /// The reason, as text.
         why: String,
     },
-    /// A line without its newline, a frame without its length field, or the bytes of one read, as the framing of the
-    /// connection says.
+    /// One unit of data, depending on the connection's framing: a line without its newline, a frame without
+    /// its length prefix, or the bytes of one read.
     Received {
         /// The connection.
         conn: Conn,
         /// The contents.
         bytes: Bytes,
     },
-    /// A line or a frame was longer than this side accepts.
+    /// A line or frame exceeded this side's size limit.
     TooLong {
         /// The connection.
         conn: Conn,
-        /// The longest accepted, in bytes.
+        /// The size limit, in bytes.
         bytes_max: usize,
     },
     /// All data sent on a connection has left its queue.
@@ -83,7 +84,8 @@ pub enum OutsideEvent {
 }
 
 impl OutsideEvent {
-    /// The events that stand for a borrowed one: several if one read has completed several lines or frames.
+    /// Converts a borrowed event into owned events. A read that completes several lines or frames yields one
+    /// event for each.
     pub(super) fn all_of(event: NetworkEvent<'_>) -> Vec<Self> {
         let received = |conn, bytes: &[u8]| Self::Received { conn, bytes: Bytes::copy_from_slice(bytes) };
         vec![match event {
@@ -103,16 +105,17 @@ impl OutsideEvent {
             NetworkEvent::Datagram { port, from, bytes } => {
                 Self::Datagram { port, from, bytes: Bytes::copy_from_slice(bytes) }
             }
-            // This program has no ports for HTTP.
+            // The external program cannot serve HTTP.
             NetworkEvent::HttpRequest { .. } | NetworkEvent::HttpClosed { .. } => return Vec::new(),
         }]
     }
 }
 
 impl<A: Agent> World<A> {
-    /// Lets the program outside of the grid use the network, as an agent does by
-    /// [`Outbox::outside`](ovid_agent::Outbox::outside). Its events are in
-    /// [`Happened::outside`](super::super::Happened::outside). HTTP requests are sent by [`World::request`] instead.
+    /// Makes a network request on behalf of the external program, as an agent does with
+    /// [`Outbox::outside`](ovid_agent::Outbox::outside). The resulting events appear in
+    /// [`Happened::outside`](super::super::Happened::outside). To send an HTTP request, use
+    /// [`World::request`] instead.
     ///
     /// ```
     /// # mod ovid { pub use ovid_agent::{self as agent, time}; pub use ovid_sim as sim; }

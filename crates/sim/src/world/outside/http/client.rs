@@ -1,4 +1,4 @@
-//! The clients of HTTP requests, which the world's user plays.
+//! The simulated HTTP clients, which the caller controls.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -20,7 +20,7 @@ use crate::world::{Event, World, mark};
 pub struct RequestId(pub u32);
 
 impl RequestId {
-    /// The number by which the agent knows the request.
+    /// The exchange id under which the agent sees the request.
     pub(super) fn exchange(self) -> Exchange {
         Exchange(u64::from(self.0))
     }
@@ -35,17 +35,17 @@ impl fmt::Display for RequestId {
 /// An HTTP request that a client has sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SentRequest {
-    /// Its id.
+    /// The request's id.
     pub id: RequestId,
-    /// The agent that it was sent to.
+    /// The destination agent.
     pub to: Peer,
-    /// The port number there.
+    /// The destination port.
     pub port: u16,
     /// The request itself.
     pub request: HttpRequest,
 }
 
-/// Something that the client of an HTTP request has received, or what it has learned about the request.
+/// A response, a part of a response, or a connection failure observed by an HTTP client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HttpReply {
     /// The request.
@@ -64,10 +64,11 @@ impl HttpReply {
     }
 }
 
-/// What the client of an HTTP request receives. Only after an [open](HttpResponse::open) response there is more than one.
+/// What an HTTP client observes. A request has several outcomes only if its response is
+/// [open](HttpResponse::open), that is, streamed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HttpOutcome {
-    /// The response, or its beginning if it is open.
+    /// The response, or its first part if it is open.
     Response(HttpResponse),
     /// The next part of the body of an open response.
     Body {
@@ -76,17 +77,17 @@ pub enum HttpOutcome {
         /// Whether this is the end of the body.
         last: bool,
     },
-    /// The agent is down, or has no port for HTTP with this number. It has not received the request.
+    /// The agent is down or is not serving HTTP on this port. It has not received the request.
     Refused,
-    /// The agent's machine does not answer ([`FailureModel::Send`](crate::FailureModel::Send)). It has not received the
-    /// request.
+    /// The agent's machine does not respond ([`FailureModel::Send`](crate::FailureModel::Send)). The agent
+    /// has not received the request.
     NoAnswer,
-    /// The connection broke before the end of the response. The agent may have carried out the request.
+    /// The connection broke before the response was complete. The agent may have executed the request.
     CutOff,
 }
 
 impl HttpOutcome {
-    /// Whether nothing more comes for the request.
+    /// Whether this is the request's final outcome.
     pub fn is_last(&self) -> bool {
         match self {
             Self::Response(response) => !response.open,
@@ -118,7 +119,7 @@ impl HttpOutcome {
     }
 }
 
-/// The outcome as traces show it.
+/// Formats the outcome for traces.
 impl fmt::Display for HttpOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -136,8 +137,9 @@ impl fmt::Display for HttpOutcome {
 }
 
 impl<A: Agent> World<A> {
-    /// Sends an HTTP request to a port of an agent, as a client outside of the grid. What the client receives is in
-    /// [`Happened::replies`](crate::Happened::replies) as soon as enough time has passed. [`World::fetch`] waits for it.
+    /// Sends an HTTP request to a port of an agent, as an external client. The replies appear in
+    /// [`Happened::replies`](crate::Happened::replies) as simulated time advances. Use [`World::fetch`] to
+    /// wait for the response.
     ///
     /// ```
     /// # mod ovid { pub use ovid_agent::{self as agent, time}; pub use ovid_sim as sim; }
@@ -147,7 +149,7 @@ impl<A: Agent> World<A> {
     /// use ovid::sim::{Carrier, Settings, World};
     /// use ovid::time::Time;
     ///
-    /// /// Greets everyone who asks.
+    /// /// Answers every request with a greeting.
     /// struct Greeter;
     ///
     /// impl Agent for Greeter {
@@ -204,12 +206,13 @@ impl<A: Agent> World<A> {
         id
     }
 
-    /// Sends an HTTP request and lets time pass until its response arrives. If that is [open](HttpResponse::open), it is only the
-    /// beginning. `None` if there is no response within two minutes.
+    /// Sends an HTTP request and runs the world until the response arrives. For an [open](HttpResponse::open)
+    /// response, returns only the first part. Returns `None` if there is no response within two minutes.
     ///
-    /// This is for tests of single requests. Checkers of a [`Service`](crate::Service) would miss what happens meanwhile.
+    /// Use this to test single requests. Do not use it in a [`Service`](crate::Service), whose checkers would
+    /// miss the events in between.
     pub fn fetch(&mut self, to: Peer, port: u16, request: HttpRequest) -> Option<HttpResponse> {
-        let (limit, mut seen) = (self.now + FETCH_LIMIT, self.happened.replies.len());
+        let (limit, mut seen) = (self.now + FETCH_TIMEOUT, self.happened.replies.len());
         let id = self.request(to, port, request);
         loop {
             if let Some(reply) = self.happened.replies[seen..].iter().find(|reply| reply.to.id == id) {
@@ -222,8 +225,9 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// Lets the client of a request close its connection. It receives nothing more. The agent may still receive the request, and is
-    /// notified if it has not finished the answer. Returns whether the client was waiting.
+    /// Makes a request's client close its connection, so that it receives nothing more. The agent may still
+    /// receive the request, and is notified if it has not finished responding. Returns whether the client was
+    /// still waiting.
     pub fn give_up(&mut self, request: RequestId) -> bool {
         let now = self.now;
         let Some(call) = self.outside.calls.get(request).filter(|call| !call.given_up) else { return false };
@@ -236,13 +240,13 @@ impl<A: Agent> World<A> {
         true
     }
 
-    /// The requests whose clients still wait for a response, or for the rest of it. Ids ascend.
+    /// The requests whose clients are still waiting for all or part of a response, in order of id.
     pub fn open_requests(&self) -> impl Iterator<Item = &SentRequest> {
         self.outside.calls.open.values().filter(|call| !call.given_up).map(|call| &*call.sent)
     }
 }
 
-/// A request as traces show it, without its headers, which may have passwords.
+/// Formats a request for traces. Headers are omitted because they may contain passwords.
 pub(super) fn text_of(request: &HttpRequest) -> String {
     let HttpRequest { method, path, query, body, .. } = request;
     let mark = if query.is_empty() { "" } else { "?" };
@@ -266,4 +270,4 @@ fn digest_headers(headers: &[(String, String)], digest: &mut Digest) {
 /// How many bytes of a body a trace shows.
 const SHOWN_BYTES: usize = 1_000;
 /// How long [`World::fetch`] waits.
-const FETCH_LIMIT: Duration = Duration::from_secs(120);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(120);

@@ -1,4 +1,4 @@
-//! How bytes travel on connections, and how connections end.
+//! Byte delivery on connections, and connection teardown.
 
 use std::time::Duration;
 
@@ -15,8 +15,8 @@ use crate::FailureModel;
 use crate::world::{Event, World, mark};
 
 impl<A: Agent> World<A> {
-    /// The open connections with the agents at their ends: the dialler, then the acceptor. Ids ascend in the
-    /// order in which the connections were opened.
+    /// The open connections in the order in which they were opened, each with its dialling and accepting
+    /// agent.
     pub fn connections(&self) -> impl Iterator<Item = (ConnectionId, [Peer; 2])> {
         self.outside.pipes.ends()
     }
@@ -24,12 +24,12 @@ impl<A: Agent> World<A> {
     /// Breaks a connection. Bytes in flight are lost, and both ends are notified. Returns whether the
     /// connection was open.
     pub fn break_connection(&mut self, connection: ConnectionId) -> bool {
-        let is_there = self.outside.pipes.get(connection).is_some();
+        let exists = self.outside.pipes.get(connection).is_some();
         self.cut_pipe(PipeEnd { pipe: connection, end: 0 }, Why::Broken);
-        is_there
+        exists
     }
 
-    /// Stalls a connection: for this duration nothing arrives in either direction. Returns whether the
+    /// Stalls a connection, so that nothing arrives in either direction for `duration`. Returns whether the
     /// connection is open.
     pub fn stall_connection(&mut self, connection: ConnectionId, duration: Duration) -> bool {
         let until = self.now + duration;
@@ -60,7 +60,7 @@ impl<A: Agent> World<A> {
             id: Some(id),
         });
         if self.outside.pipes.end(at.other()).is_some_and(|other| other.stage == Stage::Dead) {
-            // Sending is how this end detects that the other one is dead.
+            // The peer is dead, and this send is how the sender detects that.
             self.record_drop(from, to, id, "the receiver has crashed");
             return self.push(
                 self.now,
@@ -90,8 +90,8 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// Sends waiting bytes as far as there is room, in pieces of any size, and notifies the agent if it waits
-    /// for that.
+    /// Moves queued bytes into flight, in randomly sized chunks, until the window is full. Notifies the agent
+    /// once the queue has drained, if it needs to know.
     fn pump(&mut self, at: PipeEnd) {
         let Some(pipe) = self.outside.pipes.get_mut(at.pipe) else { return };
         let (from, to) = (pipe.ends[at.end].peer, pipe.ends[at.other().end].peer);
@@ -102,11 +102,11 @@ impl<A: Agent> World<A> {
         {
             let rng = &mut self.outside.rng;
             let most = first.bytes.len().min(room(lane.travelling_bytes)).min(CHUNK_BYTES_MAX);
-            let cut = rng.chance(CUT) && most > 1;
+            let cut = rng.chance(SPLIT_CHANCE) && most > 1;
             let piece = first.bytes.split_to(if cut { 1 + rng.index(most) } else { most });
             let whole = first.bytes.is_empty().then_some(first.id);
             let arrives = self.now + self.settings.travel(rng, from, to);
-            let joins = rng.chance(JOINED);
+            let joins = rng.chance(COALESCE_CHANCE);
             lane.waiting_bytes -= piece.len();
             lane.travelling_bytes += piece.len();
             if whole.is_some() {
@@ -137,7 +137,7 @@ impl<A: Agent> World<A> {
         self.schedule_chunk(at);
     }
 
-    /// Schedules the arrival of the first chunk in one direction, unless it is scheduled already.
+    /// Schedules the arrival of the first chunk in one direction, unless it is already scheduled.
     fn schedule_chunk(&mut self, at: PipeEnd) {
         let Some(pipe) = self.outside.pipes.get_mut(at.pipe) else { return };
         let lane = &mut pipe.ends[at.end].lane;
@@ -170,7 +170,7 @@ impl<A: Agent> World<A> {
         self.pump(at);
     }
 
-    /// Gives an agent what a chunk that has arrived completes.
+    /// Feeds an arriving chunk to the receiver's framing, and delivers the frames that it completes.
     fn deliver_chunk(&mut self, at: PipeEnd, from: Peer, chunk: &Chunk) {
         let mut bytes = chunk.bytes.as_slice();
         if !self.name_port(at, from, &mut bytes) {
@@ -210,8 +210,8 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// The first bytes of a connection to an address that several ports share name one of them. Returns whether there is
-    /// an agent for the rest.
+    /// On a shared address, reads the first bytes of a connection, which select the port. Returns whether the
+    /// connection is now bound to a port that can receive the remaining bytes.
     fn name_port(&mut self, at: PipeEnd, from: Peer, bytes: &mut &[u8]) -> bool {
         let Some(end) = self.outside.pipes.end_mut(at) else { return false };
         let (to, Some(naming)) = (end.peer, &mut end.naming) else { return true };
@@ -251,7 +251,7 @@ impl<A: Agent> World<A> {
         self.outside.pipes.end(at).is_some_and(|end| end.stage == Stage::Open)
     }
 
-    /// The end of the other side's stream has arrived at this end, which ends the connection.
+    /// Handles the arrival of the peer's end of stream, which closes the connection.
     fn pipe_ended(&mut self, at: PipeEnd) {
         let Some(pipe) = self.outside.pipes.remove(at.pipe) else { return };
         let [here, other] = [at.end, at.other().end].map(|end| &pipe.ends[end]);
@@ -262,8 +262,8 @@ impl<A: Agent> World<A> {
         self.record_lost(&pipe, "the receiver has hung up");
     }
 
-    /// Ends a connection at once. The named end is notified with the reason `why`, the other one with
-    /// [`Why::Broken`].
+    /// Aborts a connection immediately. The end `at` is notified with the reason `why`, and the other end
+    /// with [`Why::Broken`].
     pub(in crate::world) fn cut_pipe(&mut self, at: PipeEnd, why: Why) {
         let Some(pipe) = self.outside.pipes.remove(at.pipe) else { return };
         for (at, why) in [(at, why), (at.other(), Why::Broken)] {
@@ -285,7 +285,8 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// The agent at one end of a connection has crashed; or at both, if it was connected to itself.
+    /// Handles the crash of the agent at one end of a connection, or at both ends if it was connected to
+    /// itself.
     pub(super) fn pipe_end_died(&mut self, id: ConnectionId, dead: Peer) {
         let Some(pipe) = self.outside.pipes.get_mut(id) else { return };
         for end in &mut pipe.ends {
@@ -298,8 +299,8 @@ impl<A: Agent> World<A> {
         self.detect_dead_peer(id);
     }
 
-    /// Notifies the live end of a connection that its peer is dead, if it can detect that. With the failure
-    /// model `send`, it detects it only when it sends.
+    /// Notifies the live end of a connection that its peer is dead, if it can detect that. Under the `send`
+    /// failure model, it finds out only when it sends.
     fn detect_dead_peer(&mut self, id: ConnectionId) {
         let Some(pipe) = self.outside.pipes.get(id) else { return };
         let stages = [0, 1].map(|end| pipe.ends[end].stage);
@@ -320,7 +321,7 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// Continues a connection after a fault has ended that may have blocked it.
+    /// Resumes a connection after a fault that may have blocked it has ended.
     pub(super) fn resume_connection(&mut self, pipe: ConnectionId) {
         for end in [0, 1] {
             self.schedule_chunk(PipeEnd { pipe, end });
@@ -330,8 +331,8 @@ impl<A: Agent> World<A> {
 }
 
 impl Lane {
-    /// Puts bytes in flight, possibly in one chunk with earlier ones. They never arrive before bytes that
-    /// were sent earlier.
+    /// Puts bytes in flight, merging them into the previous chunk if `joins` is set. They never overtake
+    /// earlier bytes.
     fn put(&mut self, arrives: Time, joins: bool, bytes: &[u8], whole: Option<u64>) {
         if let Some(last) = self.chunks.back_mut() {
             let arrives = arrives.max(last.arrives);
@@ -354,20 +355,20 @@ impl Lane {
         self.chunks.push_back(Chunk { arrives, bytes: Vec::new(), ids: Vec::new(), last: true });
     }
 
-    /// The ids of the requests to send that are in flight or waiting.
+    /// The ids of the sends that are in flight or queued.
     fn ids(&self) -> impl Iterator<Item = u64> {
         let travelling = self.chunks.iter().flat_map(|chunk| chunk.ids.iter().copied());
         travelling.chain(self.waiting.iter().map(|sent| sent.id))
     }
 }
 
-/// The length of the name of a port that shares its address.
+/// The length of the name that selects a port on a shared address.
 const NAME_BYTES: usize = 8;
-/// The kind of these messages in traces.
+/// The message kind shown in traces.
 const FRAMES: &str = "frames";
-/// The largest number of bytes in one read, as on real hosts.
+/// The maximum number of bytes in one read, as on real hosts.
 const CHUNK_BYTES_MAX: usize = 64 * 1024;
-/// The probability that bytes which were sent together arrive separately.
-const CUT: Probability = Probability::percent(20);
-/// The probability that bytes which were sent separately arrive together.
-const JOINED: Probability = Probability::percent(20);
+/// The probability that one send is split across reads.
+const SPLIT_CHANCE: Probability = Probability::percent(20);
+/// The probability that separate sends are coalesced into one read.
+const COALESCE_CHANCE: Probability = Probability::percent(20);

@@ -7,8 +7,8 @@ use super::links::LinkId;
 use super::{Agent, Event, Held, World, mark};
 
 impl<A: Agent> World<A> {
-    /// Crashes an agent. Its state and the data that its disk had not synced are lost. No effect if it is
-    /// down already.
+    /// Crashes an agent. Its in-memory state and its unsynced data are lost. Has no effect if the agent is
+    /// already down.
     pub fn crash(&mut self, peer: Peer) {
         let node = self.node_mut(peer);
         if node.agent.take().is_none() {
@@ -28,31 +28,32 @@ impl<A: Agent> World<A> {
         self.crash_disk(peer);
         self.crash_worker(peer);
         self.crash_outside(peer);
-        // The agents that are notified may open and close links.
+        // Copy the list, because the notified agents may open and close links.
         let links: Vec<LinkId> = self.links.of(peer).iter().map(|&(_, link)| link).collect();
         for link in links {
-            if self.links.is_there(link) && self.links.get(link).ends.contains(&peer) {
+            if self.links.exists(link) && self.links.get(link).ends.contains(&peer) {
                 self.end_died(link, peer);
             }
         }
     }
 
-    /// Restarts a crashed agent as `agent`. It first receives the records on its disk, then it starts, then
-    /// its links are connected.
+    /// Restarts a crashed agent with the new instance `agent`. The agent first receives the records on its
+    /// disk, then starts, and then its links reconnect.
     ///
+    /// # Panics
     /// If the agent has not crashed.
     pub fn restart(&mut self, peer: Peer, agent: A) {
         let node = self.node_mut(peer);
         assert!(node.agent.is_none(), "agent {peer} has not crashed, so it cannot restart");
         node.agent = Some(agent);
-        // The replay of its log already belongs to the new incarnation.
+        // Trace the start first, because the log replay belongs to the new incarnation.
         self.trace_event(peer, |_| What::Start);
         self.replay_disk(peer);
         self.begin(peer);
         self.connect_all_of(peer);
     }
 
-    /// Pauses an agent: its inputs wait until it resumes. No effect if it is down.
+    /// Pauses an agent, deferring its inputs until it resumes. Has no effect if the agent is down.
     pub fn pause(&mut self, peer: Peer) {
         let node = self.node_mut(peer);
         if node.agent.is_none() || node.paused {
@@ -63,7 +64,7 @@ impl<A: Agent> World<A> {
         self.trace_event(peer, |_| What::Pause);
     }
 
-    /// Resumes a paused agent. No effect if it is not paused.
+    /// Resumes a paused agent. Has no effect if the agent is not paused.
     pub fn resume(&mut self, peer: Peer) {
         let node = self.node_mut(peer);
         if !node.paused {
@@ -78,7 +79,7 @@ impl<A: Agent> World<A> {
         self.connect_all_of(peer);
     }
 
-    /// Drops the messages that waited for an agent that has crashed.
+    /// Drops the messages that were deferred for an agent that has now crashed.
     fn drop_held(&mut self, held: Vec<Held>) {
         for held in held {
             match held {
@@ -93,8 +94,8 @@ impl<A: Agent> World<A> {
     }
 
     fn connect_all_of(&mut self, peer: Peer) {
-        for place in 0..self.links.of(peer).len() {
-            let (_, link) = self.links.of(peer)[place];
+        for position in 0..self.links.of(peer).len() {
+            let (_, link) = self.links.of(peer)[position];
             self.connect(link);
         }
     }

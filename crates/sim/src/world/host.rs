@@ -1,4 +1,5 @@
-//! Hosting agents: one input, then all its outputs in order, then the next input.
+//! The agent host. It passes one input to an agent and applies all its outputs in order before the next
+//! input.
 
 use bytes::Bytes;
 use ovid_agent::time::Time;
@@ -12,22 +13,22 @@ use super::{
 /// The result of [`World::command`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommandOutcome {
-    /// The agent accepted it. It will answer if there is a request.
+    /// The agent accepted the command. If a request id is given, the agent will answer.
     Taken(Option<Request>),
     /// The agent does not know this command.
     NotUnderstood,
-    /// The agent is paused and will receive it when it resumes.
+    /// The agent is paused and will receive the command when it resumes.
     Later,
     /// The agent is down.
     Dead,
 }
 
-/// An agent with more timeouts than this at one time would never stop requesting them.
+/// An agent that gets more timeouts than this at a single instant is assumed to be livelocked.
 const TIMEOUTS_AT_ONCE_MAX: u32 = 1_000;
 
 impl<A: Agent> World<A> {
-    /// Sets the targets of an agent's route `name`; several targets make a multicast. An agent that has
-    /// started is notified.
+    /// Sets the targets of an agent's route `name`. A route with several targets is a multicast. If the agent
+    /// has started, it is notified.
     pub fn route(&mut self, peer: Peer, name: &str, targets: &[(Peer, Port)]) {
         let node = self.node_mut(peer);
         let targets = targets.to_vec();
@@ -40,7 +41,7 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// Sends an agent one command line of a session, without its newline.
+    /// Sends an agent one command line, without a newline, on behalf of `session`.
     pub fn command(&mut self, peer: Peer, session: Session, line: &str) -> CommandOutcome {
         let node = self.node_mut(peer);
         if node.agent.is_none() {
@@ -57,20 +58,20 @@ impl<A: Agent> World<A> {
         let number = self.requests.get(&(peer, session)).map_or(0, |last| last + 1);
         let request = Request { session, number };
         let (region, taken) = (format!("{line}\n"), Taken::default());
-        // Checkers see commands and their effects in order: first the command, then what the agent does.
-        let place = self.happened.told.len();
+        // Record the command first, so that checkers see it before its effects.
+        let position = self.happened.told.len();
         self.happened.told.push(ReceivedCommand { to: peer, session, line: line.to_owned(), request: None });
         let commands = Commands::new(region.as_bytes(), true, request, &taken);
         self.apply_input(peer, Input::Commands { commands });
         if taken.bytes_left() > 0 {
-            self.happened.told.remove(place);
+            self.happened.told.remove(position);
             return CommandOutcome::NotUnderstood;
         }
         if !taken.asked() {
             return CommandOutcome::Taken(None);
         }
         self.requests.insert((peer, session), number);
-        self.happened.told[place].request = Some(request);
+        self.happened.told[position].request = Some(request);
         CommandOutcome::Taken(Some(request))
     }
 
@@ -83,7 +84,7 @@ impl<A: Agent> World<A> {
         self.begin(peer);
     }
 
-    /// Gives an agent whose start is recorded its first inputs.
+    /// Delivers an agent's startup inputs. The caller has already traced the start.
     pub(super) fn begin(&mut self, peer: Peer) {
         self.nodes[peer.index()].started = true;
         self.happened.started.push(peer);
@@ -99,7 +100,7 @@ impl<A: Agent> World<A> {
         self.apply_input(peer, Input::Rerouted { routes: &names });
     }
 
-    /// Gives an agent one input and carries out its outputs. No effect if the agent is down.
+    /// Passes one input to an agent and applies its outputs. Has no effect if the agent is down.
     pub(super) fn apply_input(&mut self, peer: Peer, input: Input<'_, A::Msg>) {
         let now = clock::local(self.now, self.nodes[peer.index()].drift_ppm);
         let step = if self.trace.is_some() { self.begin_step(peer, &input) } else { None };
@@ -110,7 +111,7 @@ impl<A: Agent> World<A> {
             self.happened.touched.push(peer);
         }
         if !self.outbox.is_empty() {
-            self.carry_out(peer);
+            self.apply_outputs(peer);
         }
         self.arm(peer);
         if let Some(step) = step {
@@ -118,7 +119,7 @@ impl<A: Agent> World<A> {
         }
     }
 
-    fn carry_out(&mut self, peer: Peer) {
+    fn apply_outputs(&mut self, peer: Peer) {
         let mut outbox = std::mem::take(&mut self.outbox);
         for output in outbox.drain() {
             match output {
@@ -143,7 +144,7 @@ impl<A: Agent> World<A> {
                 Output::Unlink { peer: other } => self.close_link(peer, other),
                 Output::Post { to: (to, port), message } => self.post(peer, to, port, message),
                 Output::Barrier { token } => self.barrier(peer, token),
-                // Logs of this world are never compacted, so they keep no rows.
+                // Host-provided logs are never compacted in the simulator, so they have no rows.
                 Output::Look(scan) => self.answer_empty_scan(peer, scan.token),
                 Output::Outside(request) => self.handle_request(peer, request),
                 Output::Compute { token, work } => self.start_work(peer, token, work),
@@ -158,18 +159,18 @@ impl<A: Agent> World<A> {
 
     fn send_on_route(&mut self, from: Peer, name: &str, message: A::Msg) {
         let node = &mut self.nodes[from.index()];
-        let Some(place) = node.routes.iter().position(|route| route.name == name) else {
+        let Some(position) = node.routes.iter().position(|route| route.name == name) else {
             let what = || What::Note { text: format!("sent to {name:?}, which is no route of this agent") };
             return self.trace_event(from, |_| what());
         };
-        let targets = std::mem::take(&mut node.routes[place].targets);
+        let targets = std::mem::take(&mut node.routes[position].targets);
         if let Some((&(last, port), others)) = targets.split_last() {
             for &(to, port) in others {
                 self.send(from, to, port, message.clone());
             }
             self.send(from, last, port, message);
         }
-        self.nodes[from.index()].routes[place].targets = targets;
+        self.nodes[from.index()].routes[position].targets = targets;
     }
 
     fn answer(&mut self, from: Peer, to: Request, parts: &[Bytes]) {
@@ -180,8 +181,8 @@ impl<A: Agent> World<A> {
         self.happened.answers.push(Answer { from, to, line });
     }
 
-    /// Schedules the agent's deadline. A timeout for an earlier deadline stays in the queue; when it is due,
-    /// the agent is asked for its deadline again.
+    /// Schedules a timeout for the agent's deadline. If an earlier timeout is already queued, it is left in
+    /// place, and the deadline is read again when it fires.
     pub(super) fn arm(&mut self, peer: Peer) {
         let node = &mut self.nodes[peer.index()];
         let Some(deadline) = node.agent.as_ref().and_then(Agent::deadline) else { return };
@@ -201,7 +202,7 @@ impl<A: Agent> World<A> {
         self.prefetch(peer);
         let node = &mut self.nodes[peer.index()];
         let local = clock::local(now, node.drift_ppm);
-        // A paused agent is asked for its deadline when it resumes.
+        // A paused agent's deadline is read again when it resumes.
         if node.timer.generation != generation || node.paused {
             return;
         }
@@ -213,14 +214,14 @@ impl<A: Agent> World<A> {
         node.timeouts = (now, at_once);
         if at_once > TIMEOUTS_AT_ONCE_MAX {
             let what =
-                format!("agent {peer} still requests a timeout now, after {TIMEOUTS_AT_ONCE_MAX} of them");
+                format!("agent {peer} did not advance its deadline after {TIMEOUTS_AT_ONCE_MAX} timeouts");
             return self.report_violation("deadline", what);
         }
         self.digest(mark::TIMEOUT, peer, 0);
         self.apply_input(peer, Input::Timeout);
     }
 
-    /// Encodes a message and decodes it again, if the settings say so.
+    /// Round-trips a message through its wire encoding if `Settings::wire` is set.
     pub(super) fn through_codec(&mut self, from: Peer, port: Port, message: A::Msg) -> Option<A::Msg> {
         if !self.settings.wire {
             return Some(message);
@@ -239,7 +240,7 @@ impl<A: Agent> World<A> {
             .ok()
     }
 
-    /// Gives an agent that resumes the events that it missed, in order.
+    /// Delivers the events that were deferred while an agent was paused, in order.
     pub(super) fn catch_up(&mut self, peer: Peer) {
         let held = std::mem::take(&mut self.node_mut(peer).held);
         for held in held {
@@ -253,7 +254,7 @@ impl<A: Agent> World<A> {
                 }
             }
         }
-        // Its deadline may have passed, and the scheduled timeout was ignored.
+        // A timeout that fired during the pause was ignored, so schedule the deadline again.
         self.node_mut(peer).timer.scheduled = None;
         self.arm(peer);
     }

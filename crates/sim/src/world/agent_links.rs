@@ -1,7 +1,7 @@
 //! Links that agents open and close. Unlike persistent links, they are removed once they are down.
 //!
-//! All outputs of an agent are carried out before any agent handles another input. So an immediate
-//! notification waits as a [`PendingLinkDown`] for the next event.
+//! All of an agent's outputs are applied before any agent handles another input. A notification caused by an
+//! output is therefore queued as a [`PendingLinkDown`] until the next event.
 
 use std::time::Duration;
 
@@ -12,15 +12,15 @@ use super::links::{LaneId, LinkId};
 use super::{Agent, Event, World, mark};
 use crate::Carrier;
 
-/// How long an agent that requests a link waits during a partition or a pause before the peer counts as
-/// unreachable. A dead peer counts as unreachable as soon as the attempt to connect is due.
-const CONNECTING_LIMIT: Duration = Duration::from_secs(3);
+/// How long a link request waits during a partition or pause before the peer is reported unreachable. A dead
+/// peer is reported as soon as the connection attempt completes.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A notification that a link is down, which an agent has not received yet.
+/// A link-down notification that has not been delivered yet.
 #[derive(Debug)]
 pub(super) struct PendingLinkDown {
     to: Peer,
-    /// The incarnation for which the notification is meant.
+    /// The incarnation that the notification is addressed to.
     incarnation: u32,
     peer: Peer,
     epoch: Epoch,
@@ -28,7 +28,7 @@ pub(super) struct PendingLinkDown {
 }
 
 impl<A: Agent> World<A> {
-    /// Carries out [`Output::Link`](ovid_agent::Output::Link).
+    /// Applies [`Output::Link`](ovid_agent::Output::Link).
     pub(super) fn open_link(&mut self, peer: Peer, other: Peer) {
         self.digest(mark::LINK, peer, u64::from(other.0));
         self.trace_event(peer, |world| What::Note {
@@ -45,7 +45,7 @@ impl<A: Agent> World<A> {
             return self.queue_link_down(peer, other, epoch, Why::Unreachable);
         }
         let id = self.links.find(peer, other).or_else(|| self.links.add(peer, other, false));
-        let id = id.expect("it was added where there was none");
+        let id = id.expect("the link exists or was just added");
         let link = self.links.get_mut(id);
         let end = link.end(peer);
         if link.persistent || link.up[end] || link.requested[end] {
@@ -54,13 +54,13 @@ impl<A: Agent> World<A> {
         link.requested[end] = true;
         if link.closing_end.is_some() {
             // The previous epoch has to end first.
-            self.limit(id);
-        } else if !link.connecting && !link.limited {
+            self.start_connect_timeout(id);
+        } else if !link.connecting && !link.has_connect_timeout {
             self.begin_to_connect(id);
         }
     }
 
-    /// Carries out [`Output::Unlink`](ovid_agent::Output::Unlink).
+    /// Applies [`Output::Unlink`](ovid_agent::Output::Unlink).
     pub(super) fn close_link(&mut self, peer: Peer, other: Peer) {
         self.digest(mark::UNLINK, peer, u64::from(other.0));
         self.trace_event(peer, |world| What::Note {
@@ -90,7 +90,7 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// Sends the end of a link behind the messages in flight.
+    /// Sends a graceful close, which arrives after the messages in flight.
     fn send_end(&mut self, lane: LaneId) {
         let after = self.settings.delay.draw(&mut self.network);
         let link = self.links.get_mut(lane.link);
@@ -104,15 +104,15 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// All messages in one direction of a link have arrived. If the sender had closed the link, it ends now.
+    /// Called when all messages in one direction of a link have arrived. If the sender has closed the link,
+    /// it goes down now.
     pub(super) fn lane_ended(&mut self, lane: LaneId) {
         if self.links.get(lane.link).closed_by(lane.from_end) {
             self.take_down(lane.link, Why::Closed);
         }
     }
 
-    /// Handles an attempt to connect that failed. Persistent links are connected again when the obstacle is
-    /// gone.
+    /// Handles a failed connection attempt. Persistent links are retried when the blocking fault ends.
     pub(super) fn connecting_failed(&mut self, id: LinkId) {
         let link = self.links.get(id);
         if link.persistent || !link.is_requested() {
@@ -121,21 +121,21 @@ impl<A: Agent> World<A> {
         if link.ends.iter().any(|&peer| !self.is_alive(peer)) {
             self.answer_unreachable(id);
         } else {
-            self.limit(id);
+            self.start_connect_timeout(id);
         }
     }
 
-    /// Limits how long the agents that requested a link wait for an answer.
-    fn limit(&mut self, id: LinkId) {
+    /// Schedules the connect timeout for the agents that requested a link.
+    fn start_connect_timeout(&mut self, id: LinkId) {
         let link = self.links.get_mut(id);
-        if !link.limited {
-            link.limited = true;
+        if !link.has_connect_timeout {
+            link.has_connect_timeout = true;
             let generation = link.generation;
-            self.push(self.now + CONNECTING_LIMIT, Event::GiveUp { link: id, generation });
+            self.push(self.now + CONNECT_TIMEOUT, Event::GiveUp { link: id, generation });
         }
     }
 
-    /// Connecting has taken too long.
+    /// Handles the connect timeout.
     pub(super) fn stop_connecting(&mut self, id: LinkId, generation: u32) {
         if self.links.current(id, generation).is_some() {
             self.answer_unreachable(id);
@@ -146,7 +146,7 @@ impl<A: Agent> World<A> {
     fn answer_unreachable(&mut self, id: LinkId) {
         let link = self.links.get_mut(id);
         let (ends, requested) = (link.ends, std::mem::take(&mut link.requested));
-        link.limited = false;
+        link.has_connect_timeout = false;
         link.connecting = false;
         if link.is_down() {
             self.links.remove(id);
@@ -159,7 +159,7 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// Queues the notification that a link is down until the agent's outputs are carried out.
+    /// Queues a link-down notification until the agent's outputs have been applied.
     fn queue_link_down(&mut self, to: Peer, peer: Peer, epoch: Epoch, why: Why) {
         let incarnation = self.node(to).incarnation;
         self.link_downs.push_back(PendingLinkDown { to, incarnation, peer, epoch, why });

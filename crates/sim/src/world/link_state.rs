@@ -1,4 +1,4 @@
-//! How links come up and go down, and what delays their messages.
+//! The link lifecycle: connecting, going down, and the faults that delay messages on a link.
 
 use std::time::Duration;
 
@@ -14,15 +14,15 @@ use crate::{Carrier, FailureModel};
 pub struct LinkState {
     /// The agent at the other end.
     pub peer: Peer,
-    /// The number of times that it has come up.
+    /// The epoch, which increases each time the link comes up.
     pub epoch: Epoch,
-    /// Whether this end considers it up.
+    /// Whether this end considers the link up.
     pub up: bool,
 }
 
 impl<A: Agent> World<A> {
-    /// Adds a persistent link between two agents. It is connected soon, and again whenever it goes down,
-    /// until [`World::unlink`]. No effect if there is a link already, or on datagrams.
+    /// Adds a persistent link between two agents. It connects after a short delay, and reconnects whenever it
+    /// goes down, until [`World::unlink`]. Has no effect if the link exists or the carrier is `datagram`.
     pub fn link(&mut self, one: Peer, other: Peer) {
         if self.settings.carrier == Carrier::Stream
             && let Some(link) = self.links.add(one, other, true)
@@ -31,7 +31,7 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// Links every agent with every other one. Each gets the route `name` to the port `port` of all others.
+    /// Builds a full mesh. Each agent also gets a route `name` that leads to `port` on all other agents.
     pub fn mesh(&mut self, name: &str, port: Port) {
         let peers: Vec<Peer> = self.peers().collect();
         for &peer in &peers {
@@ -44,14 +44,14 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// Removes a link: it is closed, and both ends are notified. No effect if there is none.
+    /// Closes and removes a link, and notifies both ends. Has no effect if there is no link.
     pub fn unlink(&mut self, one: Peer, other: Peer) {
         let Some(id) = self.links.find(one, other) else { return };
         self.links.get_mut(id).persistent = false;
         self.take_down(id, Why::Closed);
     }
 
-    /// The links of an agent, in ascending order of the agent at the other end.
+    /// The links of an agent, sorted by peer.
     pub fn links_of(&self, peer: Peer) -> impl Iterator<Item = LinkState> {
         self.links.of(peer).iter().map(move |&(other, id)| {
             let link = self.links.get(id);
@@ -59,8 +59,8 @@ impl<A: Agent> World<A> {
         })
     }
 
-    /// Breaks a link. Messages in flight are lost, both ends are notified at once, and a persistent link is
-    /// connected again soon. Returns whether the link was up.
+    /// Breaks a link. Messages in flight are lost, both ends are notified immediately, and a persistent link
+    /// reconnects after a short delay. Returns whether the link was up.
     pub fn break_link(&mut self, one: Peer, other: Peer) -> bool {
         let Some(id) = self.links.find(one, other).filter(|&id| self.links.get(id).is_up()) else {
             return false;
@@ -69,8 +69,8 @@ impl<A: Agent> World<A> {
         true
     }
 
-    /// Stalls a link: for this duration nothing arrives in either direction. Returns whether there is such a
-    /// link.
+    /// Stalls a link, so that nothing arrives in either direction for `duration`. Returns whether the link
+    /// exists.
     pub fn stall(&mut self, one: Peer, other: Peer, duration: Duration) -> bool {
         let Some(id) = self.links.find(one, other) else { return false };
         self.digest(mark::STALL, one, u64::from(other.0));
@@ -80,15 +80,15 @@ impl<A: Agent> World<A> {
         true
     }
 
-    /// Begins a partition in one direction, from the agents `from` to the agents `to`. Links delay the
-    /// messages, datagrams are lost.
+    /// Starts a one-way partition that blocks traffic from the agents in `from` to the agents in `to`.
+    /// Messages on links are delayed, and datagrams are lost.
     pub fn partition_one_way(&mut self, from: &[Peer], to: &[Peer]) -> PartitionId {
         let id = self.partitions.begin(from, to);
         self.record_partition(id, from, to);
         id
     }
 
-    /// Begins a partition between `one` and `other`. Each direction has an id of its own.
+    /// Starts a partition between `one` and `other`. Returns one id per direction.
     pub fn partition(&mut self, one: &[Peer], other: &[Peer]) -> [PartitionId; 2] {
         [self.partition_one_way(one, other), self.partition_one_way(other, one)]
     }
@@ -104,7 +104,7 @@ impl<A: Agent> World<A> {
         });
     }
 
-    /// Ends a partition: delayed messages arrive, and links are connected again.
+    /// Heals a partition. Delayed messages arrive, and links reconnect.
     pub fn heal(&mut self, id: PartitionId) {
         if !self.partitions.end(id) || self.nodes.is_empty() {
             return;
@@ -112,22 +112,22 @@ impl<A: Agent> World<A> {
         self.digest(mark::HEAL, Peer(0), id.0);
         self.trace_event(Peer(0), |_| What::Heal { id: id.0 });
         for link in self.links.ids() {
-            // Agents that detect a dead peer may close other links.
-            if !self.links.is_there(link) {
+            // An agent that detected a dead peer earlier in this loop may have closed this link.
+            if !self.links.exists(link) {
                 continue;
             }
             for from_end in [0, 1] {
                 self.schedule(LaneId { link, from_end });
             }
             self.detect_dead_end(link);
-            if self.links.is_there(link) {
+            if self.links.exists(link) {
                 self.connect(link);
             }
         }
         self.resume_connections();
     }
 
-    /// Begins to connect if the link is needed, no attempt is under way, and both ends can connect.
+    /// Starts connecting if the link is needed, no attempt is in progress, and both ends are able to connect.
     pub(super) fn connect(&mut self, id: LinkId) {
         let link = self.links.get(id);
         let needed = (link.persistent || link.is_requested()) && !link.is_up() && link.closing_end.is_none();
@@ -136,7 +136,7 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// Schedules an attempt to connect. Its outcome is determined when it is due.
+    /// Schedules a connection attempt. Its outcome is decided when the event fires.
     pub(super) fn begin_to_connect(&mut self, id: LinkId) {
         let after = self.settings.connecting.draw(&mut self.network);
         let link = self.links.get_mut(id);
@@ -145,7 +145,7 @@ impl<A: Agent> World<A> {
         self.push(self.now + after, Event::Connect { link: id, generation });
     }
 
-    /// Both ends must run and reach each other. When that changes, connecting begins anew.
+    /// Whether both ends are running and can reach each other. A failed attempt is retried when that changes.
     fn can_connect(&self, id: LinkId) -> bool {
         let [low, high] = self.links.get(id).ends;
         let runs = |peer: Peer| self.node(peer).agent.is_some() && !self.node(peer).paused;
@@ -161,9 +161,9 @@ impl<A: Agent> World<A> {
             self.links.get_mut(id).connecting = false;
             return self.connecting_failed(id);
         }
-        // An end that has not detected the other's death learns of it now: the new connection replaces the
-        // old one. Agents may react by requesting links, which this attempt also serves, or by closing this
-        // one.
+        // An end that has not detected its peer's crash learns of it now, because the new connection replaces
+        // the old one. The notified agent may request the link, which this attempt then satisfies, or close
+        // it.
         let generation = self.cut(id, Why::Broken);
         for peer in ends {
             self.start(peer);
@@ -187,18 +187,17 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// Takes a link down at both ends. Messages in flight are lost. If the link is still needed, it is
-    /// connected again.
+    /// Takes a link down at both ends, losing the messages in flight. Reconnects if the link is still needed.
     pub(super) fn take_down(&mut self, id: LinkId, why: Why) {
         self.links.get_mut(id).connecting = false;
         let generation = self.cut(id, why);
         self.after_down(id, generation);
     }
 
-    /// Drops the messages in flight and notifies every end that considers the link up. Returns the link's new
-    /// generation; agents may already have requested the link again.
+    /// Drops the messages in flight and notifies each end that considers the link up. Returns the link's new
+    /// generation. The notified agents may already have requested the link again.
     fn cut(&mut self, id: LinkId, why: Why) -> u32 {
-        let generation = self.links.void_events(id);
+        let generation = self.links.invalidate_events(id);
         for from_end in [0, 1] {
             self.drop_lane(LaneId { link: id, from_end }, "the link went down");
         }
@@ -215,7 +214,7 @@ impl<A: Agent> World<A> {
         generation
     }
 
-    /// Connects a link again that is down at both ends, or removes it.
+    /// Reconnects a link that is down at both ends, or removes it if it is no longer needed.
     pub(super) fn after_down(&mut self, id: LinkId, generation: u32) {
         let Some(link) = self.links.current(id, generation) else { return };
         if link.persistent {
@@ -250,7 +249,7 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// One end of a link has died. The failure model decides whether the other end learns of it now.
+    /// Handles the crash of one end of a link. The failure model decides whether the other end finds out now.
     pub(super) fn end_died(&mut self, id: LinkId, dead: Peer) {
         let model = self.settings.failure_model;
         let link = self.links.get_mut(id);
@@ -261,7 +260,7 @@ impl<A: Agent> World<A> {
             link.connecting = false;
         }
         if link.closed_by(dead_end) && model == FailureModel::Rst {
-            // The reset arrives before the regular end of the link.
+            // The reset overtakes the graceful close.
             link.closing_end = None;
         }
         self.drop_lane(LaneId { link: id, from_end: 1 - dead_end }, "the receiver crashed");
@@ -272,18 +271,18 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// The second end of a link now considers it down, too.
+    /// Called when the second end of a link also considers it down.
     pub(super) fn end_down(&mut self, id: LinkId) {
         let link = self.links.get_mut(id);
         if link.connecting && link.is_requested() {
-            // The end that is connecting learns of it when its attempt is due.
+            // The connecting end finds out when its attempt completes.
             return;
         }
         link.connecting = false;
         self.take_down(id, Why::Broken);
     }
 
-    /// With the failure model `rst`, a live end detects at once that the other one is dead, unless a
+    /// Under the `rst` failure model, notifies the live end immediately that its peer is dead, unless a
     /// partition separates them.
     fn detect_dead_end(&mut self, id: LinkId) {
         let link = self.links.get(id);
@@ -319,7 +318,7 @@ mod tests {
     use super::*;
     use crate::Settings;
 
-    /// Sends each command on to the others, and counts the messages that it receives.
+    /// Forwards each command to the other agents, and counts the messages that it receives.
     #[derive(Default)]
     struct Herald(u32);
 

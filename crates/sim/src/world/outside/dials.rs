@@ -1,4 +1,4 @@
-//! Dials: they succeed, are refused, or time out.
+//! Outgoing connection attempts, which succeed, are refused, or time out.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,11 +9,11 @@ use ovid_trace::What;
 
 use super::pipes::End;
 use super::ports::{Entrance, Kind};
-use super::{DIALLING_LIMIT, PendingEvent};
+use super::{DIAL_TIMEOUT, PendingEvent};
 use crate::FailureModel;
 use crate::world::{Event, World, mark};
 
-/// An attempt of an agent to connect.
+/// An agent's connection attempt.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Dial {
     pub(super) from: Peer,
@@ -27,7 +27,7 @@ pub(super) struct Dial {
 
 /// The current outcome of a dial.
 enum DialOutcome {
-    /// An agent listens; this is the accepting end.
+    /// An agent is listening. Holds the accepting end.
     Port(Peer, Box<End>),
     /// The connection is refused, with the reason.
     Refused(&'static str),
@@ -41,7 +41,7 @@ impl<A: Agent> World<A> {
         self.trace_event(from, |_| What::Note { text: format!("dials {to}") });
         let from_address =
             SocketAddr::new(self.address(from), self.endpoint(from).choose_port(Kind::Connections));
-        let gives_up = self.now + DIALLING_LIMIT;
+        let gives_up = self.now + DIAL_TIMEOUT;
         let number = self.outside.dials_made;
         self.outside.dials_made = number.wrapping_add(1);
         let dial = Dial { from, from_address, token, to, stream, gives_up };
@@ -57,7 +57,7 @@ impl<A: Agent> World<A> {
         }
         match self.reach(&dial) {
             DialOutcome::Silence if self.now < dial.gives_up => {
-                let again = (self.now + DIALLED_AGAIN_AFTER).min(dial.gives_up);
+                let again = (self.now + REDIAL_INTERVAL).min(dial.gives_up);
                 return self.push(again, Event::Dial { dial: number });
             }
             DialOutcome::Silence => {
@@ -80,7 +80,8 @@ impl<A: Agent> World<A> {
             return DialOutcome::Silence;
         }
         if self.nodes.get(to.index()).is_some_and(|node| node.agent.is_none()) {
-            // With `rst`, the machine of a dead process still answers. With `send`, the machine is dead, too.
+            // With `rst`, only the process is dead and its machine refuses the connection. With `send`, the
+            // machine is dead too.
             return match self.settings.failure_model {
                 FailureModel::Rst => DialOutcome::Refused("connection refused"),
                 FailureModel::Send => DialOutcome::Silence,
@@ -113,4 +114,4 @@ impl<A: Agent> World<A> {
 }
 
 /// The interval between attempts while there is no answer.
-const DIALLED_AGAIN_AFTER: Duration = Duration::from_secs(1);
+const REDIAL_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,4 +1,4 @@
-//! Delivery of messages, over ordered links or one by one.
+//! Message delivery, over ordered links or as datagrams.
 
 use ovid_agent::{Input, Peer, Port, Why};
 
@@ -7,7 +7,7 @@ use super::links::{LaneId, LinkId};
 use super::{Agent, Event, World, mark};
 use crate::Carrier;
 
-/// Why a message is lost that a person has dropped.
+/// The drop reason for a message that the user dropped while stepping through a run.
 const DROPPED: &str = "you have dropped it";
 
 impl<A: Agent> World<A> {
@@ -57,7 +57,7 @@ impl<A: Agent> World<A> {
             return self.record_drop(flight.from, flight.to, flight.id, "the receiver closed the link");
         }
         if !link.is_up() {
-            // The other end is dead. Sending is how this end detects it.
+            // The peer is dead, and this send is how the sender detects that.
             let generation = link.generation;
             self.record_drop(flight.from, flight.to, flight.id, "the receiver has crashed");
             self.push(self.now, Event::Noticed { link: id, generation });
@@ -67,7 +67,8 @@ impl<A: Agent> World<A> {
         if lane.chain.len() >= self.settings.queue_messages_max {
             let generation = link.generation;
             self.record_drop(flight.from, flight.to, flight.id, "the queue is full");
-            // The agent's outputs are not all carried out yet, so it cannot be notified here.
+            // The agent's outputs are still being applied, so the notification has to wait for the next
+            // event.
             return self.push(self.now, Event::Full { link: id, generation });
         }
         flight.arrives = self.now + self.settings.travel(&mut self.network, flight.from, flight.to);
@@ -77,7 +78,7 @@ impl<A: Agent> World<A> {
         self.schedule(LaneId { link: id, from_end });
     }
 
-    /// Schedules the arrival of the first message in one direction of a link, unless it is scheduled already.
+    /// Schedules the arrival of the first message in one direction of a link, unless it is already scheduled.
     pub(super) fn schedule(&mut self, lane: LaneId) {
         let link = self.links.get_mut(lane.link);
         let stalled_until = link.stalled_until;
@@ -89,7 +90,7 @@ impl<A: Agent> World<A> {
         }
         let arrives = match self.flights.first_arrives(&state.chain) {
             Some(arrives) => arrives,
-            // The end of the link follows the last message.
+            // The close arrives after the last message.
             None if link_ends => self.now,
             None => return,
         };
@@ -114,7 +115,7 @@ impl<A: Agent> World<A> {
         }
         let Some(flight) = self.flights.pop(&mut state.chain) else { return self.lane_ended(lane) };
         if self.is_dropped_by_edit(flight.id) {
-            // Links lose nothing while they are up.
+            // Links are reliable while they are up, so dropping a message breaks the link.
             self.record_drop(from, to, flight.id, DROPPED);
             return self.take_down(id, Why::Broken);
         }
@@ -122,18 +123,18 @@ impl<A: Agent> World<A> {
         self.deliver(flight);
     }
 
-    /// Schedules the messages from and to an agent that are no longer blocked after a fault has ended.
+    /// Reschedules the messages to and from an agent after a fault that blocked them has ended.
     pub(super) fn schedule_lanes_of(&mut self, peer: Peer) {
-        for place in 0..self.links.of(peer).len() {
-            let (_, link) = self.links.of(peer)[place];
+        for position in 0..self.links.of(peer).len() {
+            let (_, link) = self.links.of(peer)[position];
             for from_end in [0, 1] {
                 self.schedule(LaneId { link, from_end });
             }
         }
     }
 
-    /// Carries out [`Output::Post`](ovid_agent::Output::Post): a one-shot message travels over a connection
-    /// of its own, which takes time to open.
+    /// Applies [`Output::Post`](ovid_agent::Output::Post). A one-shot message uses its own connection, so it
+    /// also pays the connection latency.
     pub(super) fn post(&mut self, from: Peer, to: Peer, port: Port, message: A::Msg) {
         if from == to || to.index() >= self.nodes.len() || self.settings.carrier == Carrier::Datagram {
             return self.send(from, to, port, message);
@@ -186,7 +187,7 @@ impl<A: Agent> World<A> {
         if self.hold(to, Event::Datagram { slot }) {
             return;
         }
-        // Only at the very beginning can a message arrive before its receiver has started.
+        // A message can arrive before its receiver has started, but only at the very beginning of a run.
         self.start(to);
         let flight = self.flights.remove(slot);
         self.deliver(flight);

@@ -1,5 +1,7 @@
-//! Long computations of agents, commands of their hosts, and requests to HTTP servers. Each agent has one worker, which
-//! runs computations one after the other; commands and requests run at the same time. Their durations are drawn.
+//! Background work for agents: long computations, host commands and outgoing HTTP requests.
+//!
+//! Each agent has one worker, which runs its computations sequentially. Commands and HTTP requests run
+//! concurrently. All durations are random.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,14 +14,14 @@ use ovid_trace::What;
 use super::{Agent, Event, World, mark};
 use crate::host_work::HostWork;
 
-/// The workers of all agents that have requested a computation.
+/// The background work of all agents.
 #[derive(Debug)]
 pub(super) struct Workers {
-    /// The random source for the durations.
+    /// The random number generator for durations.
     rng: Rng,
     of: BTreeMap<Peer, Worker>,
     host_work: HostWork<Peer>,
-    /// The commands and requests that run: the token of each and its result.
+    /// The commands and HTTP requests in progress, each with its token and result.
     running: BTreeMap<(Peer, u64), (u64, Done)>,
     started: u64,
 }
@@ -27,7 +29,7 @@ pub(super) struct Workers {
 #[derive(Debug)]
 struct Worker {
     works: VecDeque<(u64, Work)>,
-    /// When it has finished all of them.
+    /// When the worker will have finished all queued computations.
     free_at: Time,
 }
 
@@ -39,10 +41,10 @@ impl Workers {
 }
 
 impl<A: Agent> World<A> {
-    /// Decides what the commands of agents do ([`Work::Run`]): `run` gets the agent and its
-    /// command, and returns the result. Without this, each command exits with status 0 and writes nothing.
+    /// Stubs the commands that agents run ([`Work::Run`]). `run` receives the agent and its command, and
+    /// returns the result. By default, every command exits with status 0 and no output.
     ///
-    /// A command takes as long as a computation. One that times out takes as long as it may.
+    /// A command takes as long as a computation. A command that times out takes its full time limit.
     pub fn run_commands_by(
         &mut self,
         run: impl FnMut(Peer, &HostCommand) -> CommandResult + Send + Sync + 'static,
@@ -50,8 +52,8 @@ impl<A: Agent> World<A> {
         self.workers.host_work.run_by(run);
     }
 
-    /// Decides how HTTP servers answer agents ([`Work::Fetch`]): `answer` gets the agent and its
-    /// request, and returns the response, or why there is none. Without this, no HTTP server runs.
+    /// Stubs the HTTP servers that agents call ([`Work::Fetch`]). `answer` receives the agent and its
+    /// request, and returns a response or an error message. By default, every connection is refused.
     pub fn answer_fetches_by(
         &mut self,
         answer: impl FnMut(Peer, &Fetch) -> Result<HttpResponse, String> + Send + Sync + 'static,
@@ -59,7 +61,7 @@ impl<A: Agent> World<A> {
         self.workers.host_work.answer_by(answer);
     }
 
-    /// Carries out [`Output::Compute`](ovid_agent::Output::Compute).
+    /// Applies [`Output::Compute`](ovid_agent::Output::Compute).
     pub(super) fn start_work(&mut self, peer: Peer, token: u64, work: Work) {
         self.digest(mark::COMPUTE, peer, token);
         let incarnation = self.node(peer).incarnation;
@@ -107,7 +109,7 @@ impl<A: Agent> World<A> {
         if is_held {
             return;
         }
-        // Those of a crashed agent were removed.
+        // The entry is gone if the agent has crashed in the meantime.
         let Some((token, done)) = self.workers.running.remove(&(peer, number)) else { return };
         self.digest(mark::COMPUTED, peer, token);
         let text = match &done {

@@ -57,7 +57,8 @@ impl Histories {
         let (len, more) = (key.checked_len, undecided.count());
         let more = if more == 0 { String::new() } else { format!(", nor for {more} other keys") };
         Some(format!(
-            "the work limit was reached before a linearization was found for the {len} invocations and responses of key {name}{more}"
+            "the work limit was reached before a linearization was found for the {len} invocations and \
+             responses of key {name}{more}"
         ))
     }
 }

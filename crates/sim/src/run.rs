@@ -131,7 +131,8 @@ pub(super) fn panic_text(panic: &(dyn Any + Send)) -> String {
 pub fn replay_command(program: &str, scenario: &dyn Scenario, plan: &Plan) -> String {
     let Plan { servers, seed, faults, steps, carrier, failure_model, wire } = plan;
     format!(
-        "{program} sim {} --servers {servers} --seed {seed} --faults {} --steps {steps} --carrier {} --failure-model {}{}{}",
+        "{program} sim {} --servers {servers} --seed {seed} --faults {} --steps {steps} --carrier {} \
+         --failure-model {}{}{}",
         scenario.name(),
         Fault::names(faults),
         carrier.name(),

@@ -128,7 +128,7 @@ impl Agent for Many {
             }
             Input::Timeout => self.members.timeout(now),
             Input::Outside(event) => {
-                assert!(self.members.on_event(now, event).is_none(), "an unknown event")
+                assert!(self.members.on_event(now, event).is_none(), "the event belongs to no member");
             }
             Input::Commands { commands } => commands.obey(out, |line, _| {
                 let (name, text) = line.split_once(' ').expect("an overlay and a text");

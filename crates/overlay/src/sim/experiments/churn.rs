@@ -84,8 +84,9 @@ impl Experiment for Churn {
             series: vec![Series::ours("ovid", samples.series("second"))],
         };
         let method = format!(
-            "For {SECONDS} s, {STEPS} times per second, random nodes crash and restart with a random live node as their contact. This replaces {PERCENT} % of all \
-             nodes per second. After each step, a random node floods a broadcast, which should reach all nodes that have been running for {} s.",
+            "For {SECONDS} s, {STEPS} times per second, random nodes crash and restart with a random live \
+             node as their contact. This replaces {PERCENT} % of all nodes per second. After each step, a \
+             random node floods a broadcast, which should reach all nodes that have been running for {} s.",
             AGE_MIN.as_secs()
         );
         let goal = Goal::at_least("mean reliability under 1 % churn per second", 99.9, " %", mean);

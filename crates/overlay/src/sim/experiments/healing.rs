@@ -80,8 +80,9 @@ impl Experiment for Healing {
             ],
         };
         let method = format!(
-            "A fraction of the nodes fails simultaneously. Random live nodes then send {BROADCASTS} evenly spaced broadcasts per cycle. The result is the first cycle in \
-             which reliability is back at its level before the failure ({} s per cycle; at most {CYCLES_MAX} cycles).",
+            "A fraction of the nodes fails simultaneously. Random live nodes then send {BROADCASTS} evenly \
+             spaced broadcasts per cycle. The result is the first cycle in which reliability is back at its \
+             level before the failure ({} s per cycle; at most {CYCLES_MAX} cycles).",
             setup.options.shuffle_period.as_secs_f64()
         );
         Report { method: vec![method], tables: vec![table], goals: Vec::new(), plots: vec![plot] }

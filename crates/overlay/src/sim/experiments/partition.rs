@@ -111,8 +111,9 @@ impl Experiment for Partition {
             )
         };
         let method = format!(
-            "The nodes are partitioned into two random halves for {CUT_SECONDS} s; keep-alive {keep_alive}. Islands are the connected components of the active \
-             views, sampled {CHECKS_PER_SECOND} times per second."
+            "The nodes are partitioned into two random halves for {CUT_SECONDS} s; keep-alive {keep_alive}. \
+             Islands are the connected components of the active views, sampled {CHECKS_PER_SECOND} times \
+             per second."
         );
         let goal = Goal::at_most("one component again after healing, slowest seed", 30.0, " s", slowest);
         Report { method: vec![method], tables: vec![table], goals: vec![goal], plots: vec![plot] }

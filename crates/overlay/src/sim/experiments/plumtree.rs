@@ -228,8 +228,12 @@ fn redundancy(payloads: u64, nodes: u64) -> f64 {
 fn method(setup: &Setup) -> Vec<String> {
     let options = PlumtreeOptions::default();
     vec![format!(
-        "One broadcast per cycle ({}). Results are means over {STEADY} broadcasts, after {WARM_UP} to warm up. RMR: payloads sent / (nodes reached - 1) - 1. Other messages: IHAVE \
-         (batched for {}), GRAFT, PRUNE. Patience is the number of consecutive messages with a long path after which a link is replaced; it is 1, as in the paper, unless stated. In the variant with failures, nodes crash just before the broadcast in each of {FAILING_CYCLES} cycles, and a node counts as reached if it receives the broadcast within {}.",
+        "One broadcast per cycle ({}). Results are means over {STEADY} broadcasts, after {WARM_UP} to warm \
+         up. RMR: payloads sent / (nodes reached - 1) - 1. Other messages: IHAVE (batched for {}), GRAFT, \
+         PRUNE. Patience is the number of consecutive messages with a long path after which a link is \
+         replaced; it is 1, as in the paper, unless stated. In the variant with failures, nodes crash just \
+         before the broadcast in each of {FAILING_CYCLES} cycles, and a node counts as reached if it \
+         receives the broadcast within {}.",
         duration(setup.options.shuffle_period),
         duration(options.announce_period),
         duration(BROADCAST_TIMEOUT),

@@ -159,17 +159,22 @@ fn rate(network: &mut Network<'_, Flood<Peer, Nothing>>) -> f64 {
 fn method(setup: &Setup) -> Vec<String> {
     vec![
         format!(
-            "A fraction of the nodes fails simultaneously. 'At that moment' is measured {} later, after reactive repair, when 1 % of the nodes have shuffled. It is the reach of a flood, \
-             computed from the components of the active views and averaged over all live senders. Then random live nodes flood {} broadcasts in sequence, \
-             each scored by the fraction of live nodes that receive it. A broadcast that reaches every node takes about a millisecond, and any other takes {}, so if there are \
-             islands, nodes shuffle in the meantime. The goals use the 'at that moment' column.",
+            "A fraction of the nodes fails simultaneously. 'At that moment' is measured {} later, after \
+             reactive repair, when 1 % of the nodes have shuffled. It is the reach of a flood, computed \
+             from the components of the active views and averaged over all live senders. Then random live \
+             nodes flood {} broadcasts in sequence, each scored by the fraction of live nodes that receive \
+             it. A broadcast that reaches every node takes about a millisecond, and any other takes {}, so \
+             if there are islands, nodes shuffle in the meantime. The goals use the 'at that moment' \
+             column.",
             duration(SETTLE),
             setup.broadcasts,
             duration(setup.latency * BROADCAST_UNITS),
         ),
         format!(
-            "'After rejoining' is the mean of {REJOINED_BROADCASTS} broadcasts {REJOIN_CYCLES} cycles later. The second table shows single broadcasts during the \
-             repair, by time since the failure. 'The rules alone' is a reference model of the paper's rules, without links, latency or timeouts."
+            "'After rejoining' is the mean of {REJOINED_BROADCASTS} broadcasts {REJOIN_CYCLES} cycles \
+             later. The second table shows single broadcasts during the repair, by time since the failure. \
+             'The rules alone' is a reference model of the paper's rules, without links, latency or \
+             timeouts."
         ),
     ]
 }

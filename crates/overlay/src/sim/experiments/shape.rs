@@ -80,7 +80,8 @@ impl Experiment for Degree {
         }
         let goal = Goal::at_least("nodes with full in-degree", 99.8, " %", samples.mean("full", 0));
         let method = format!(
-            "Active views after {CYCLES} cycles of shuffling. Each edge points from a node to an entry in its view."
+            "Active views after {CYCLES} cycles of shuffling. Each edge points from a node to an entry in \
+             its view."
         );
         Report { method: vec![method], tables: vec![table, histogram], goals: vec![goal], plots: Vec::new() }
     }
@@ -131,8 +132,9 @@ impl Experiment for Paths {
             series: vec![Series::ours("ovid", samples.series("pairs"))],
         };
         let method = format!(
-            "Active views after {CYCLES} cycles of shuffling; shortest paths from all nodes to all others (from a sample of 1,024 nodes where there are \
-             more than 20,000); {BROADCASTS} floods from random nodes."
+            "Active views after {CYCLES} cycles of shuffling; shortest paths from all nodes to all others \
+             (from a sample of 1,024 nodes where there are more than 20,000); {BROADCASTS} floods from \
+             random nodes."
         );
         let goal = Goal::at_most("average shortest path", 6.40, "", samples.mean("mean", 0));
         Report { method: vec![method], tables: vec![table], goals: vec![goal], plots: vec![plot] }

@@ -119,7 +119,9 @@ impl<A: Agent> World<A> {
     ///
     /// ```
     /// # mod ovid { pub use ovid_agent::{self as agent, time}; pub use ovid_sim as sim; }
-    /// use ovid::agent::{Agent, Carries, Input, NetworkEvent, NetworkRequest, NoMessage, Outbox, PortId, Stream};
+    /// use ovid::agent::{
+    ///     Agent, Carries, Input, NetworkEvent, NetworkRequest, NoMessage, Outbox, PortId, Stream,
+    /// };
     /// use ovid::sim::{Carrier, OutsideEvent, Settings, World};
     /// use ovid::time::Time;
     ///
@@ -138,7 +140,8 @@ impl<A: Agent> World<A> {
     ///             }
     ///             Input::Outside(NetworkEvent::Lines { conn, lines }) => {
     ///                 for line in lines {
-    ///                     out.outside(NetworkRequest::Frames { conn, bytes: [line, b"\n"].concat().into() });
+    ///                     let bytes = [line, b"\n"].concat().into();
+    ///                     out.outside(NetworkRequest::Frames { conn, bytes });
     ///                 }
     ///             }
     ///             _ => {}
@@ -151,7 +154,9 @@ impl<A: Agent> World<A> {
     /// let (to, stream) = ((world.address(echo), 7).into(), Stream::of_lines(100));
     /// world.outside(NetworkRequest::Connect { token: 1, to, stream });
     /// world.run_until(Time::from_nanos(1_000_000_000));
-    /// let Some(&OutsideEvent::Opened { conn, .. }) = world.happened().outside.first() else { panic!("refused") };
+    /// let Some(&OutsideEvent::Opened { conn, .. }) = world.happened().outside.first() else {
+    ///     panic!("refused")
+    /// };
     /// world.outside(NetworkRequest::Frames { conn, bytes: "hello\n".into() });
     /// world.run_until(Time::from_nanos(2_000_000_000));
     /// let answer = OutsideEvent::Received { conn, bytes: "hello".into() };

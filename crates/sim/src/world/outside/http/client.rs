@@ -158,7 +158,8 @@ impl<A: Agent> World<A> {
     ///     fn handle(&mut self, _: Time, input: Input<'_, NoMessage>, out: &mut Outbox<NoMessage>) {
     ///         match input {
     ///             Input::Start => {
-    ///                 out.serve(PortId(1), "0.0.0.0:80".parse().expect("an address"), HttpSettings::default());
+    ///                 let at = "0.0.0.0:80".parse().expect("an address");
+    ///                 out.serve(PortId(1), at, HttpSettings::default());
     ///             }
     ///             Input::Outside(NetworkEvent::HttpRequest { exchange, request, .. }) => {
     ///                 out.respond(exchange, HttpResponse::text(format!("hello from {}", request.path)));

@@ -206,7 +206,7 @@ mod tests {
     #[test]
     fn mistakes_in_an_address_are_explained() {
         for (target, status, why) in [
-            ("/nothing", 404, "there is no scenario"),
+            ("/nothing", 404, "unknown scenario"),
             ("/paxos?servers=99", 400, "too many to step through"),
             ("/paxos?edits=x", 400, "expected message:drop"),
             ("/commit?edits=3:drop", 400, "relies on messages that are not lost"),

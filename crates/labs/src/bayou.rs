@@ -1,26 +1,32 @@
-//! Bayou: a list of songs on servers that are connected only now and then. Every server accepts writes at any time.
-//! In the end all servers have the same writes in the same order.
+//! Bayou: a playlist replicated on servers that are connected only intermittently. Every server accepts
+//! writes at any time, and eventually all servers have the same writes in the same order.
 //!
 //! **How it works.**
-//! - *Accepting.* A server gives each write a stamp of its logical clock. The write is tentative for now.
-//! - *Anti-entropy.* Each server regularly tells its connected servers what it has. They answer with what is missing.
-//!   So writes also reach servers that are not connected with the one that accepted them.
-//! - *Committing.* One server, the primary, commits all writes that it gets. Their order is final, and spreads in the
-//!   same way. [`writes`] says what happens to tentative writes that turn out to be in another order.
-//! - *Sessions.* A client may use a different server each time, and still never goes back in time: see [`client`].
-//! - *Retiring.* A server that leaves accepts one last write, which says so. It stops as soon as the primary has committed
-//!   that, and another server has all it has. A primary names its heir in this write. The heir learns of it together with
-//!   all earlier commits, so there is never a second primary.
+//! - *Accepting.* A server gives each write an accept stamp from its logical clock. The write starts out
+//!   tentative.
+//! - *Anti-entropy.* Each server periodically sends its version vector to the servers it is connected to, and
+//!   they reply with the writes it lacks. Writes therefore also reach servers that have no connection to the
+//!   server that accepted them.
+//! - *Committing.* One server, the primary, commits every write it receives. The commit order is final and
+//!   also spreads by anti-entropy. [`writes`] describes how tentative writes are reordered.
+//! - *Sessions.* A client may use a different server for each request and still gets the session guarantees:
+//!   see [`client`].
+//! - *Retirement.* A retiring server accepts one last write, the retirement write. It stops once the primary
+//!   has committed that write and another server has all of its writes. A retiring primary names its
+//!   successor in the retirement write. The successor receives that write after all earlier commits, so there
+//!   are never two primaries.
 //!
-//! **What survives a crash.** All changes of a server's state are records of its log, and count when they are committed
-//! there. So a server never passes on what it could forget.
+//! **Durability.** Every change to a server's state is a record in its on-disk log, and takes effect only
+//! when the record is committed there. A server therefore never propagates a write that it could lose in a
+//! crash.
 //!
-//! Sources: Terry, Theimer, Petersen, Demers, Spreitzer and Hauser, "Managing Update Conflicts in Bayou, a Weakly
-//! Connected Replicated Storage System" (SOSP 1995); Petersen and others, "Flexible Update Propagation for Weakly
-//! Consistent Replication" (SOSP 1997), for anti-entropy and retirement; Terry and others, "Session Guarantees for Weakly
-//! Consistent Replicated Data" (PDIS 1994).
-//! Differences: writes have no dependency checks and merge procedures. Servers have numbers instead of names that tell
-//! when they were created, so version vectors keep the servers that have retired.
+//! Sources: Terry, Theimer, Petersen, Demers, Spreitzer and Hauser, "Managing Update Conflicts in Bayou, a
+//! Weakly Connected Replicated Storage System" (SOSP 1995); Petersen and others, "Flexible Update Propagation
+//! for Weakly Consistent Replication" (SOSP 1997), for anti-entropy and retirement; Terry and others,
+//! "Session Guarantees for Weakly Consistent Replicated Data" (PDIS 1994).
+//!
+//! Differences: writes have no dependency checks or merge procedures. Server ids are plain numbers that do
+//! not encode the creation time, so version vectors keep their entries for retired servers.
 
 pub mod client;
 pub mod message;
@@ -38,53 +44,53 @@ use serde::{Deserialize, Serialize};
 use self::message::{Connection, Message, Operation, Request};
 use self::writes::{Change, Missing, Progress, Stamp, Version, Write, Writes};
 
-/// How often a server tells the others what it has.
-const PERIOD: Duration = Duration::from_millis(50);
+/// The interval between anti-entropy rounds.
+const ANTI_ENTROPY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The server: agent `bayou`.
+/// A Bayou server: the agent `bayou`.
 #[derive(Clone, Debug)]
 pub struct Server {
     id: u32,
     writes: Writes,
     connections: BTreeMap<u32, Connection>,
-    /// The last write of each client session, so that a repeated request is not carried out twice.
+    /// The request number and stamp of each session's last write, used to deduplicate retried requests.
     accepted: BTreeMap<u64, (u64, Stamp)>,
-    /// Where the clients are that wait for a write.
+    /// The clients that are waiting for a write to be accepted, by session.
     clients: BTreeMap<u64, Peer>,
-    /// Whether it has retired and stopped.
+    /// Whether the server has retired and stopped.
     stopped: bool,
-    tell_at: Time,
+    anti_entropy_at: Time,
     flaw: Option<Flaw>,
 }
 
-/// A deliberate mistake, to see whether tests find it.
+/// An injected bug, used to check that the tests detect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Flaw {
-    /// Every server commits what it accepts.
+    /// Every server commits the writes it accepts, as if it were the primary.
     CommitsAlone,
-    /// It passes on only writes that it accepted itself.
+    /// A server propagates only the writes that it accepted itself.
     PassesOnOwn,
-    /// It does not carry out its tentative writes again when others come in between.
+    /// A server does not replay its tentative writes when other writes are ordered before them.
     NoRedo,
-    /// It answers clients without the writes that they have seen.
+    /// A server answers reads even if it lacks writes that the client has seen.
     IgnoresSessions,
-    /// It stops at once when it retires.
+    /// A server stops immediately when it retires.
     LeavesEarly,
 }
 
-/// A change of the server's state, as its log keeps it.
+/// A state change, as stored in the server's on-disk log.
 #[derive(Debug, Serialize, Deserialize)]
 enum Record {
     /// A client's request to change a song.
     Accept(Request),
-    /// This server joins or leaves.
+    /// This server's own creation or retirement write.
     Own(Change),
     /// Writes from another server.
     Learn(Missing),
-    /// A command to connect with a server, or to disconnect.
+    /// A command from the master to connect to a server or disconnect from it.
     Switch { server: u32, up: bool },
-    /// The same, as the other server was told.
+    /// The connection state reported by the server at the other end.
     Agree { server: u32, connection: Connection },
 }
 
@@ -104,15 +110,16 @@ impl Agent for Server {
             return;
         }
         match input {
-            // The first server was always there. Every other one begins its log with its own creation.
+            // Server 0 exists from the start. Every other server begins its log with a creation write.
             Input::Start if self.id != 0 && *self.writes.version() == <_>::default() => {
                 propose(&Record::Own(Change::Create), out);
             }
-            Input::Timeout if now >= self.tell_at => {
-                self.tell_at = now + PERIOD;
+            Input::Timeout if now >= self.anti_entropy_at => {
+                self.anti_entropy_at = now + ANTI_ENTROPY_INTERVAL;
                 let retired = self.writes.has_retired(self.id);
                 for (&server, connection) in &self.connections {
-                    // A server that has retired may have stopped. It asks for as long as it needs others.
+                    // A retired server may have stopped, so it initiates anti-entropy itself for as long as
+                    // it needs the others.
                     if connection.is_up() && (retired || !self.writes.has_retired(server)) {
                         out.send(format!("server-{server}"), self.have(*connection));
                     }
@@ -120,7 +127,7 @@ impl Agent for Server {
             }
             Input::Message { from, message, .. } => match message {
                 Message::Have { server, connection, progress } => {
-                    self.compare(from, server, connection, &progress, out);
+                    self.anti_entropy(from, server, connection, &progress, out);
                 }
                 Message::Missing(missing) => propose(&Record::Learn(missing), out),
                 Message::Request(request) => self.serve(from, request, out),
@@ -138,7 +145,7 @@ impl Agent for Server {
     }
 
     fn deadline(&self) -> Option<Time> {
-        (!self.stopped).then_some(self.tell_at)
+        (!self.stopped).then_some(self.anti_entropy_at)
     }
 
     fn visible_state(&self) -> Vec<(&'static str, String)> {
@@ -168,11 +175,11 @@ impl Agent for Server {
 }
 
 fn propose(record: &Record, out: &mut Outbox<Message>) {
-    out.propose(serde_json::to_vec(record).expect("a record can be written as JSON"));
+    out.propose(serde_json::to_vec(record).expect("a record serializes to JSON"));
 }
 
 impl Server {
-    /// A new server. Server 0 is the first primary.
+    /// Creates a server. Server 0 is the initial primary.
     pub fn new(id: u32, flaw: Option<Flaw>) -> Self {
         Self {
             id,
@@ -181,17 +188,17 @@ impl Server {
             accepted: BTreeMap::new(),
             clients: BTreeMap::new(),
             stopped: false,
-            tell_at: Time::ZERO,
+            anti_entropy_at: Time::ZERO,
             flaw,
         }
     }
 
-    /// Its writes.
+    /// The server's write log.
     pub fn writes(&self) -> &Writes {
         &self.writes
     }
 
-    /// Whether it has retired and stopped.
+    /// Whether the server has retired and stopped.
     pub fn has_stopped(&self) -> bool {
         self.stopped
     }
@@ -200,7 +207,7 @@ impl Server {
         Message::Have { server: self.id, connection, progress: self.writes.progress() }
     }
 
-    /// Obeys a line of the master.
+    /// Executes a command from the master and returns the reply, if any.
     fn obey(&mut self, line: &str, out: &mut Outbox<Message>) -> Option<String> {
         let (verb, servers) = line.split_once(' ').unwrap_or((line, ""));
         let servers = servers.split_whitespace().filter_map(|server| server.parse().ok());
@@ -215,15 +222,16 @@ impl Server {
         None
     }
 
-    /// The log, as the master wants to see it.
+    /// Formats the write log for `printLog`.
     fn log(&self) -> String {
         let committed = self.writes.committed().iter().map(|write| entry(write, "TRUE"));
         let tentative = self.writes.tentative().map(|write| entry(write, "FALSE"));
         committed.chain(tentative).collect::<Vec<_>>().join(",")
     }
 
-    /// Compares what another server has with what this one has.
-    fn compare(
+    /// Handles an anti-entropy message: reconciles the connection state, then sends the writes that the peer
+    /// lacks.
+    fn anti_entropy(
         &mut self,
         from: Peer,
         server: u32,
@@ -246,13 +254,14 @@ impl Server {
                     missing.tentative.retain(|write| write.stamp.server == self.id);
                 }
                 out.send((from, Port(1)), Message::Missing(missing));
-            } else if self.may_stop() && !self.writes.has_retired(server) && self.is_within(progress) {
+            } else if self.may_stop() && !self.writes.has_retired(server) && self.is_covered_by(progress) {
                 self.stop(out);
             }
         }
     }
 
-    /// Answers a client. A read has to wait if this server lacks what the client has seen. The client will ask again.
+    /// Handles a client request. A read gets no response while this server lacks writes that the client has
+    /// seen; the client retries.
     fn serve(&mut self, from: Peer, request: Request, out: &mut Outbox<Message>) {
         let number = request.number;
         let last = match &request.operation {
@@ -275,7 +284,7 @@ impl Server {
         out.send((from, Port(1)), Message::Answer { number, last });
     }
 
-    /// Changes the state by a record that is safe now.
+    /// Applies a record that is now durable.
     fn apply(&mut self, record: Record, out: &mut Outbox<Message>) {
         match record {
             Record::Accept(Request { session, number, seen, song, operation: Operation::Set(url) }) => {
@@ -320,28 +329,29 @@ impl Server {
         }
         let id = self.id;
         self.writes.commit_all(|write| !is_retirement_of(id, write));
-        // The last thing that a primary commits is its own retirement, once all its other writes are committed and there
-        // is an heir.
+        // A primary commits its own retirement last, once its other writes are committed and it has a
+        // successor.
         let first = self.writes.tentative().find(|write| write.stamp.server == id).cloned();
         if let (Some(write), Some(heir)) = (first.filter(|write| is_retirement_of(id, write)), self.heir()) {
             self.writes.commit(Write { change: Change::Retire { heir: Some(heir) }, ..write });
         }
     }
 
-    /// A connected server that exists and stays. It cannot stop before this server has committed that it leaves.
+    /// Picks the next primary: a connected server that has been created and has not retired. That server
+    /// cannot stop until this one has committed its retirement.
     fn heir(&self) -> Option<u32> {
         let connected = self.connections.iter().filter(|(_, connection)| connection.is_up());
         let mut servers = connected.map(|(&server, _)| server);
         servers.find(|&server| self.writes.version().knows(server) && !self.writes.has_retired(server))
     }
 
-    /// Whether this server has retired, and the primary knows it.
+    /// Whether this server's retirement write has been committed.
     fn may_stop(&self) -> bool {
         self.writes.committed().iter().any(|write| is_retirement_of(self.id, write))
     }
 
-    /// Whether another server has everything that this one has.
-    fn is_within(&self, theirs: &Progress) -> bool {
+    /// Whether the peer has every write and every commit that this server has.
+    fn is_covered_by(&self, theirs: &Progress) -> bool {
         theirs.committed >= self.writes.committed().len() && theirs.version.has_all(self.writes.version())
     }
 
@@ -355,7 +365,7 @@ fn is_retirement_of(server: u32, write: &Write) -> bool {
     write.stamp.server == server && matches!(write.change, Change::Retire { .. })
 }
 
-/// An entry of the log for the master, such as `PUT:(song,url):TRUE`.
+/// Formats a log entry for the master, such as `PUT:(song,url):TRUE`.
 fn entry(write: &Write, committed: &str) -> String {
     let server = write.stamp.server;
     match &write.change {

@@ -1,27 +1,30 @@
-//! A table of songs that survives as long as one of its servers does: the agent `chain`.
+//! Chain replication: a playlist that survives as long as one of its servers does (the agent `chain`).
 //!
-//! The living servers form a **chain** in the order of their ids. The highest is the head, the lowest the tail.
-//! - *Updates* go to the head, which numbers them. Each server receives them from its predecessor, in order, and passes
-//!   them on to its successor.
-//! - What the tail has received, all have: it is **acknowledged**. The tail says so to its predecessor, and so on up to
-//!   the head, which tells the user.
-//! - *Queries* go to the tail. It knows no other updates than acknowledged ones.
+//! The live servers form a **chain** ordered by id. The highest id is the head and the lowest is the tail.
+//! - *Updates* go to the head, which orders them. Each server receives them in order from its predecessor and
+//!   forwards them to its successor.
+//! - Once the tail has an update, every server has it, and it is **acknowledged**. The acknowledgement
+//!   travels back up the chain to the head, which notifies the client.
+//! - *Queries* go to the tail, which has only acknowledged updates.
 //!
-//! **The update propagation invariant.** The history of a server is a prefix of its predecessor's. This is why crashes
-//! are simple:
-//! - The *head* crashes: its successor knows the longest remaining history, and becomes the head. Updates that only the
-//!   old head knew are lost, but nobody has acknowledged them.
-//! - The *tail* crashes: its predecessor becomes the tail. All that it has received is now acknowledged.
-//! - *Another* server crashes: its neighbours become neighbours. The lower one says how much it has received, and the
-//!   higher one sends the rest.
+//! **The update propagation invariant.** A server's history is a prefix of its predecessor's. This makes
+//! recovery simple:
+//! - If the *head* crashes, its successor has the longest remaining history and becomes the head. Updates
+//!   known only to the old head are lost, but they were never acknowledged.
+//! - If the *tail* crashes, its predecessor becomes the tail, and every update it has received is now
+//!   acknowledged.
+//! - If a *middle* server crashes, its two neighbours become adjacent. The successor reports how many updates
+//!   it has received, and the predecessor sends the rest.
 //!
-//! **New servers** have the highest id. They copy the history of the head, and then become the head themselves.
+//! **New servers** have the highest id. A new server copies the head's history and then becomes the head.
 //!
-//! **The failure model.** Servers stop when they crash, do not return, and the others notice. Links lose nothing. One
-//! server joins or crashes at a time: the next change comes when all know of the last one.
+//! **Failure model.** Servers are fail-stop: a crashed server never returns, and the others detect the crash.
+//! Links are reliable. Servers join or crash one at a time, and only after all servers know of the previous
+//! change.
 //!
-//! Source: van Renesse and Schneider, "Chain Replication for Supporting High Throughput and Availability" (OSDI 2004).
-//! We differ in two points. There a master knows who is alive; here the links tell. There new servers join at the tail.
+//! Source: van Renesse and Schneider, "Chain Replication for Supporting High Throughput and Availability"
+//! (OSDI 2004). We differ in two ways. The paper uses a master to detect failures, while we use link state.
+//! The paper adds new servers at the tail, while we add them at the head.
 
 pub mod sim;
 #[cfg(test)]
@@ -35,14 +38,14 @@ use ovid_agent::time::Time;
 use ovid_agent::{Agent, Configure, Input, JsonMessage, Mistake, Outbox, Peer, Setup};
 use serde::{Deserialize, Serialize};
 
-/// What passes down the chain.
+/// An update that propagates down the chain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Update {
-    /// Sets the address of a song.
+    /// Sets a song's URL.
     Add { song: String, url: String },
     /// Removes a song.
     Delete { song: String },
-    /// Each server shows its history when it receives this.
+    /// Makes each server print its history on receipt.
     Snapshot,
 }
 
@@ -65,8 +68,8 @@ enum Body {
 }
 
 impl Update {
-    /// The update that a line of the master asks for, if it does.
-    pub(crate) fn of_command(line: &str) -> Option<Self> {
+    /// Parses a command from the master. Returns `None` if it is not an update.
+    pub(crate) fn from_command(line: &str) -> Option<Self> {
         match line.split_whitespace().collect::<Vec<_>>()[..] {
             ["add", song, url] => Some(Self::Add { song: song.to_owned(), url: url.to_owned() }),
             // The course's master also passes on `delete SONG URL`.
@@ -92,31 +95,31 @@ impl JsonMessage for ChainMessage {
 pub struct Chain {
     id: u32,
     flaw: Option<Flaw>,
-    /// The other living servers, by their id.
+    /// The other live servers, by id.
     pub(crate) others: BTreeMap<u32, Peer>,
-    /// Whether this server has the history. Until then it is not a part of the chain.
+    /// Whether this server has copied the history. Until then it is not part of the chain.
     pub(crate) is_member: bool,
     /// All updates that this server has received, in order.
     pub(crate) history: Vec<Update>,
-    /// The number of updates at the start of the history that the tail has received.
+    /// The length of the history prefix that the tail has received.
     pub(crate) acknowledged: usize,
     songs: BTreeMap<String, String>,
-    /// Where the updates of this server's users are in the history, as far as they are not acknowledged.
-    asked: VecDeque<usize>,
+    /// The history indexes of the unacknowledged updates that clients submitted to this server.
+    pending: VecDeque<usize>,
     crash: Option<Crash>,
     pub(crate) has_stopped: bool,
     next_tick: Time,
     ticks: u32,
 }
 
-/// The master wants this server to crash at the next update.
+/// The point in the next update at which the master has told this server to crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Crash {
     AfterReceiving,
     AfterSending,
 }
 
-/// A deliberate mistake, for wrong submissions and for tests of the checkers.
+/// An injected bug, used for wrong submissions and to test the checkers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Flaw {
@@ -126,21 +129,23 @@ pub enum Flaw {
     Dirty,
     /// A new head begins with an empty history.
     Empty,
-    /// A server does not care for what its new successor has missed.
+    /// A server does not retransmit the updates that its new successor has missed.
     Careless,
 }
 
-/// How often a server tells its neighbours its status. So it also notices dead ones whose link seems to be up.
-const PERIOD: Duration = Duration::from_millis(100);
-/// A new server that has found no older one after so many periods begins a new chain. Living servers have to answer faster.
-const LONELY_TICKS: u32 = 30;
-/// The answer of a new server.
+/// How often a server sends its status to its neighbours. Sending also detects a dead neighbour whose link
+/// still appears to be up.
+const STATUS_INTERVAL: Duration = Duration::from_millis(100);
+/// A new server starts a new chain if it finds no older server within this many status intervals. Live
+/// servers must respond sooner.
+const BOOTSTRAP_TICKS: u32 = 30;
+/// The reply of a new server that has not yet copied the history.
 const COPYING: &str = "error this server is still copying the history";
 
 impl Configure for Chain {
     fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
         setup.all_routes();
-        // There is no limit for the number of servers.
+        // The attribute is accepted but ignored: the number of servers is unlimited.
         setup.attr::<u32>("n")?;
         Ok(Self::new(setup.need_attr("id")?, setup.attr("mistake")?))
     }
@@ -155,20 +160,20 @@ impl Agent for Chain {
         }
         match input {
             Input::Timeout if now >= self.next_tick => {
-                self.next_tick = now + PERIOD;
+                self.next_tick = now + STATUS_INTERVAL;
                 self.ticks = self.ticks.saturating_add(1);
-                self.is_member |= self.successor().is_none() && self.ticks > LONELY_TICKS;
-                self.greet_neighbours(out);
+                self.is_member |= self.successor().is_none() && self.ticks > BOOTSTRAP_TICKS;
+                self.send_status(out);
             }
-            // The server at the other end learns the id of this one.
+            // Tell the peer this server's id.
             Input::LinkUp { peer, .. } => out.send(peer, ChainMessage { from: self.id, body: self.status() }),
             Input::LinkDown { peer, .. } => {
                 self.others.retain(|_, other| *other != peer);
-                self.greet_neighbours(out);
+                self.send_status(out);
             }
             Input::Message { from, message, .. } => {
                 if self.others.insert(message.from, from).is_none() {
-                    self.greet_neighbours(out);
+                    self.send_status(out);
                 }
                 self.receive(message.from, message.body, out);
             }
@@ -189,9 +194,9 @@ impl Agent for Chain {
     }
 
     fn visible_state(&self) -> Vec<(&'static str, String)> {
-        let place = match (self.predecessor(), self.successor()) {
+        let position = match (self.predecessor(), self.successor()) {
             _ if self.has_stopped => "stopped",
-            _ if !self.is_member => "new, copies the history",
+            _ if !self.is_member => "new, copying the history",
             (None, None) => "head and tail",
             (None, _) => "head",
             (_, None) => "tail",
@@ -199,16 +204,16 @@ impl Agent for Chain {
         };
         let songs = self.songs.iter().map(|(song, url)| format!("{song} = {url}"));
         vec![
-            ("place in the chain", place.to_owned()),
+            ("position in the chain", position.to_owned()),
             ("received updates", self.history.len().to_string()),
-            ("of these at the tail", self.acknowledged.to_string()),
+            ("acknowledged updates", self.acknowledged.to_string()),
             ("playlist", listed(songs)),
         ]
     }
 }
 
 impl Chain {
-    /// A server that is about to join the chain. Server 0 is the first one.
+    /// Creates a server that is about to join the chain. Server 0 starts the chain.
     pub(crate) fn new(id: u32, flaw: Option<Flaw>) -> Self {
         Self { id, flaw, is_member: id == 0 || flaw == Some(Flaw::Empty), ..Self::default() }
     }
@@ -229,9 +234,10 @@ impl Chain {
         self.others.keys().copied().rfind(|&id| id < self.id)
     }
 
-    /// Obeys a line of the master, and returns the answer. Acknowledgements are no answers: they come later.
+    /// Executes a command from the master and returns the reply, if any. Acknowledgements are sent later,
+    /// separately from replies.
     fn obey(&mut self, line: &str, out: &mut Outbox<ChainMessage>) -> Option<String> {
-        if let Some(update) = Update::of_command(line) {
+        if let Some(update) = Update::from_command(line) {
             return self.update(update, out);
         }
         match line.split_whitespace().collect::<Vec<_>>()[..] {
@@ -244,7 +250,7 @@ impl Chain {
         None
     }
 
-    /// A user wants an update. Returns what is wrong, if anything is.
+    /// Handles an update from a client. Returns an error reply if the update is rejected.
     fn update(&mut self, update: Update, out: &mut Outbox<ChainMessage>) -> Option<String> {
         if self.head() != self.id {
             return Some(format!("error server {} is the head", self.head()));
@@ -255,7 +261,7 @@ impl Chain {
         if self.flaw == Some(Flaw::Hasty) {
             out.say("ack commit");
         } else if update != Update::Snapshot {
-            self.asked.push_back(self.history.len());
+            self.pending.push_back(self.history.len());
         }
         self.append(vec![update], out);
         None
@@ -283,16 +289,16 @@ impl Chain {
                     self.send(from, Body::Updates { skipped: received, updates }, out);
                 }
             }
-            // The copy for a new server.
+            // This server is new and receives its copy of the history.
             Body::Updates { updates, .. } if !self.is_member && from < self.id => {
                 for update in &updates {
                     self.apply(update);
                 }
                 self.history = updates;
                 self.is_member = true;
-                self.greet_neighbours(out);
+                self.send_status(out);
             }
-            // Some updates may come twice. If some are missing, the predecessor learns it from the next status.
+            // Skip duplicates. If there is a gap, the next status message makes the predecessor retransmit.
             Body::Updates { skipped, mut updates } if self.is_member && from > self.id => {
                 if let Some(known) = self.history.len().checked_sub(skipped) {
                     updates.drain(..known.min(updates.len()));
@@ -303,7 +309,7 @@ impl Chain {
         }
     }
 
-    /// Appends new updates to the history, and passes them on.
+    /// Appends new updates to the history and forwards them to the successor.
     fn append(&mut self, updates: Vec<Update>, out: &mut Outbox<ChainMessage>) {
         if updates.is_empty() {
             return;
@@ -336,7 +342,8 @@ impl Chain {
         }
     }
 
-    /// The first `count` updates are acknowledged. The predecessor has to know, and the users who asked for them.
+    /// Marks the first `count` updates as acknowledged, and notifies the predecessor and the clients that
+    /// submitted them.
     fn acknowledge(&mut self, count: usize, out: &mut Outbox<ChainMessage>) {
         if count <= self.acknowledged {
             return;
@@ -345,13 +352,13 @@ impl Chain {
         if let Some(predecessor) = self.predecessor() {
             self.send(predecessor, self.status(), out);
         }
-        while self.asked.front().is_some_and(|place| *place < count) {
-            self.asked.pop_front();
+        while self.pending.front().is_some_and(|position| *position < count) {
+            self.pending.pop_front();
             out.say("ack commit");
         }
     }
 
-    /// What has been received, and what is acknowledged.
+    /// Formats the received updates and the acknowledged updates.
     fn snapshot(&self) -> String {
         let show = |updates: &[Update]| -> String {
             let entries = updates.iter().map(|update| match update {
@@ -372,7 +379,7 @@ impl Chain {
         }
     }
 
-    fn greet_neighbours(&self, out: &mut Outbox<ChainMessage>) {
+    fn send_status(&self, out: &mut Outbox<ChainMessage>) {
         for id in self.predecessor().into_iter().chain(self.successor()) {
             self.send(id, self.status(), out);
         }

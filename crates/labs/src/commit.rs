@@ -1,47 +1,55 @@
-//! The lab *three-phase commit*: a playlist that all servers share. A change is made by all servers or by none.
+//! The *three-phase commit* lab: a playlist replicated on all servers. Each change is applied by all servers
+//! or by none.
 //!
-//! **Problem.** Any server may refuse a change, and any server may crash at any moment. No living server may ever have to wait for one that has crashed. In
-//! two-phase commit it has to: if it has voted yes and then loses the coordinator, it cannot know what the coordinator has told the client.
+//! **Problem.** Any server may vote against a change, and any server may crash at any time. A live server
+//! must never block on a crashed one. Two-phase commit does block: a participant that has voted yes and then
+//! loses the coordinator cannot know what the coordinator told the client.
 //!
-//! **Assumptions.** Servers crash and restart, with what their disks have. A lost link means that the other side has crashed. So a partition of the network
-//! breaks the protocol: each side believes that the other one has crashed, and decides alone.
+//! **Assumptions.** Servers crash and restart with their disks intact. A lost link means that the peer has
+//! crashed. A network partition therefore breaks the protocol: each side believes that the other has crashed,
+//! and decides on its own.
 //!
-//! **The three phases.** The coordinator asks all for their votes. If all say yes, it sends `PreCommit`. When all have acknowledged that, it sends `Decide`.
-//! So nobody commits while another living server is *uncertain*: all are *committable*, which means they know that all have voted yes.
+//! **The three phases.** The coordinator requests a vote from every participant. If all vote yes, it sends
+//! `PreCommit`. Once all have acknowledged, it sends `Decide`. No server commits while another live server is
+//! *uncertain*: by then all are *committable*, meaning that they know that everyone voted yes.
 //!
-//! **Termination.** If the coordinator crashes, the next living server takes over. It asks the others for their states. If one is committable, it makes all
-//! committable, and commits. If all are uncertain, nobody can have committed, and it aborts.
+//! **Termination protocol.** If the coordinator crashes, the next live server takes over and collects the
+//! states of the others. If any server is committable, the new coordinator makes all of them committable and
+//! commits. If all are uncertain, no server can have committed, so it aborts.
 //!
-//! **Total failure.** A server that restarts alone may have missed changes. Its log has the *group*: the servers that took part when it last looked. It waits
-//! until all of them are back, unless one that is back was in a smaller group, without those that are missing.
+//! **Total failure.** A server that restarts alone may have missed changes. Its log holds its *group*: the
+//! servers that were participating, as far as it knew. It waits until all of them have recovered, unless a
+//! recovered server was in a smaller group that excludes the missing ones.
 //!
-//! **First start.** Servers with empty logs form the first group from those that are running, and a server that starts later joins it like one that restarts.
-//! A server with an empty log cannot tell a total failure from the first start of all, so no server may start for the first time during a total failure.
-//! For the same reason it must connect to the running servers within half a second of its first start.
+//! **First start.** Servers with empty logs form the first group from the servers that are running. A server
+//! that starts later joins in the same way as one that restarts. A server with an empty log cannot
+//! distinguish a total failure from the very first start, so no server may start for the first time during a
+//! total failure. For the same reason, it must connect to the running servers within half a second of its
+//! first start.
 //!
 //! **Invariants.**
-//! - A message leaves after the state that it tells of is in the log. Until then all other events wait.
-//! - Of two states the one with the greater term and number is the later one, and has all earlier decisions.
-//! - What a coordinator of an earlier term sends is ignored.
+//! - A message is sent only after the state that it reports is in the log. Until then, all other events wait.
+//! - States are ordered by term and then by number. A later state includes all decisions of an earlier one.
+//! - Messages from the coordinator of an earlier term are ignored.
 //!
-//! Source: Dale Skeen, "Nonblocking Commit Protocols", SIGMOD 1981. The paper elects a coordinator by any means; here terms do it. A joining server gets the
-//! whole playlist.
+//! Source: Dale Skeen, "Nonblocking Commit Protocols", SIGMOD 1981. The paper leaves the election of a
+//! coordinator open; we use terms. A joining server receives the whole playlist.
 
-mod checks;
-mod frame;
+mod display;
+mod driver;
+mod inspection;
 mod messages;
 pub mod sim;
 mod termination;
 #[cfg(test)]
 mod tests;
-mod visible;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ovid_agent::time::Time;
 use ovid_agent::{Peer, Request};
 
-use self::frame::Frame;
+use self::driver::Driver;
 pub use self::messages::{Body, Change, Flaw, Message, Open, State};
 use self::messages::{Crash, Line};
 use self::termination::FirstStart;
@@ -52,53 +60,53 @@ pub struct Commit {
     id: u16,
     servers: u16,
     flaw: Option<Flaw>,
-    /// What the log has.
+    /// The durable state.
     state: State,
-    /// The term of the last coordinator that this server knows. Server `term % servers` coordinates it.
+    /// The term of the latest known coordinator. The coordinator of a term is server `term % servers`.
     term: u64,
     role: Role,
-    /// After its start it waits until then for a coordinator.
-    begins_at: Option<Time>,
-    /// Whether it has joined a group since its start.
-    works: bool,
+    /// After startup, the server waits until this time for a coordinator before it starts an election.
+    election_at: Option<Time>,
+    /// Whether the server has joined a group since startup.
+    operational: bool,
     /// Present from a start with an empty log until the server joins a group.
     first_start: Option<FirstStart>,
-    /// The servers that have crashed since it joined the group.
+    /// The servers that have crashed since this one joined the group.
     failed: BTreeSet<u16>,
-    /// Changes that masters have asked for, in order.
+    /// The changes requested by masters, in order.
     requests: VecDeque<(Request, Change)>,
-    /// Who has asked for the change that is voted on.
-    asked: Option<Request>,
-    /// Whether it votes no next time.
+    /// The master's request for the change that is in progress.
+    current_request: Option<Request>,
+    /// Whether the master has told this server to vote no next time.
     votes_no: bool,
-    /// The last change that it has refused.
+    /// The last change on which this server voted no.
     refused: Option<Change>,
-    /// How it is to crash.
+    /// A pending crash command from the master.
     crash: Option<Crash>,
-    frame: Frame,
+    driver: Driver,
 }
 
-/// What a server does in its term.
+/// A server's role in the current term.
 #[derive(Clone, Debug)]
 enum Role {
-    /// It does what the coordinator says.
+    /// Follows the coordinator.
     Participant,
-    /// It has taken over, and collects the states of the others.
+    /// A new coordinator that is collecting the states of the others.
     Elected(BTreeMap<u16, State>),
-    /// It coordinates, and waits for the votes of these.
+    /// A coordinator that is waiting for votes.
     Voting { awaited: BTreeSet<u16>, all_yes: bool },
-    /// It coordinates, and waits for the acknowledgements of these.
-    Spreading { awaited: BTreeSet<u16> },
-    /// It coordinates, and has nothing to do.
+    /// A coordinator that is waiting for acknowledgements.
+    AwaitingAcks { awaited: BTreeSet<u16> },
+    /// A coordinator with no change in progress.
     Idle,
 }
 
 /// Server i votes no if a URL has more than i + 5 bytes.
 const URL_BYTES: usize = 5;
 
-/// Events.
+/// Event handlers.
 impl Commit {
-    /// Server `id` of `servers`.
+    /// Creates server `id` of `servers`.
     pub fn new(id: u16, servers: u16, flaw: Option<Flaw>) -> Self {
         let state = State { group: (0..servers).collect(), ..State::default() };
         Self {
@@ -108,16 +116,16 @@ impl Commit {
             state,
             term: 0,
             role: Role::Participant,
-            begins_at: None,
-            works: false,
+            election_at: None,
+            operational: false,
             first_start: Some(FirstStart::default()),
             failed: BTreeSet::new(),
             requests: VecDeque::new(),
-            asked: None,
+            current_request: None,
             votes_no: false,
             refused: None,
             crash: None,
-            frame: Frame::new(flaw != Some(Flaw::NoLog)),
+            driver: Driver::new(flaw != Some(Flaw::NoLog)),
         }
     }
 
@@ -129,7 +137,7 @@ impl Commit {
             }
             (Line::Change(change), Some(request)) => {
                 self.requests.push_back((request, change));
-                return self.go_on();
+                return self.advance();
             }
             (Line::VoteNo, _) => return self.votes_no = true,
             (Line::Crash(crash), _) => return self.crash = Some(crash),
@@ -137,13 +145,13 @@ impl Commit {
             (Line::Change(_), None) => return,
         };
         if let Some(request) = request {
-            self.frame.reply(request, answer);
+            self.driver.reply(request, answer);
         }
     }
 
-    /// Another server has sent something.
-    fn received(&mut self, peer: Peer, Message { from, term, body }: Message) {
-        let is_new = self.frame.links.insert(from, peer).is_none();
+    /// Handles a message from another server.
+    fn on_message(&mut self, peer: Peer, Message { from, term, body }: Message) {
+        let is_new = self.driver.links.insert(from, peer).is_none();
         if let Some(first_start) = &mut self.first_start {
             first_start.unidentified.remove(&peer);
             if term > self.term {
@@ -157,14 +165,14 @@ impl Commit {
         }
         if is_new {
             self.greet(peer);
-            self.found(from);
+            self.on_peer_up(from);
         }
         match body {
-            // It does not know the present term.
+            // The sender's term is stale, so tell it the current one.
             Body::StateRequest if term < self.term => self.send([from], &Body::Hello),
             _ if term < self.term => {}
-            // This was sent before the receiver has restarted.
-            Body::VoteRequest(_) | Body::PreCommit | Body::Decide(_) if !self.works => {}
+            // These messages were sent before this server restarted.
+            Body::VoteRequest(_) | Body::PreCommit | Body::Decide(_) if !self.operational => {}
             Body::VoteRequest(change) => {
                 let yes = self.votes_yes(&change);
                 self.state.open = yes.then_some(Open { change, committable: false });
@@ -176,94 +184,95 @@ impl Commit {
             }
             Body::Decide(commit) => self.apply(commit),
             Body::StateRequest => {
-                // From now on neither can work again after a total failure without asking the other.
+                // From now on, neither server can recover from a total failure without the other.
                 self.state.group.insert(from);
-                self.send([from], &Body::State(Box::new(self.state.clone()), self.works));
+                self.send([from], &Body::State(Box::new(self.state.clone()), self.operational));
             }
             Body::Group(state) => self.join(from, *state),
-            body => self.answered(from, body),
+            body => self.on_response(from, body),
         }
     }
 
-    /// A participant has answered.
-    fn answered(&mut self, from: u16, body: Body) {
+    /// Handles a participant's response.
+    fn on_response(&mut self, from: u16, body: Body) {
         match (&mut self.role, body) {
             (Role::Voting { awaited, all_yes }, Body::Vote(yes)) => {
                 awaited.remove(&from);
                 *all_yes &= yes;
             }
-            (Role::Spreading { awaited }, Body::Ack | Body::Joined) => {
+            (Role::AwaitingAcks { awaited }, Body::Ack | Body::Joined) => {
                 awaited.remove(&from);
             }
-            (Role::Elected(states), Body::State(state, works)) => {
-                // While some servers go on, one that has restarted has no say: they may have decided without it.
-                let counts = works || !self.works;
+            (Role::Elected(states), Body::State(state, operational)) => {
+                // While some servers are still operational, ignore the state of a restarted server: they may
+                // have decided without it.
+                let counts = operational || !self.operational;
                 states.insert(from, if counts { *state } else { State::default() });
             }
             _ => return,
         }
-        self.go_on();
+        self.advance();
     }
 
-    /// Another server can be reached.
-    fn found(&mut self, id: u16) {
+    /// Handles a server that has become reachable.
+    fn on_peer_up(&mut self, id: u16) {
         match self.role {
             Role::Elected(_) => self.send([id], &Body::StateRequest),
-            _ => self.go_on(),
+            _ => self.advance(),
         }
     }
 
-    /// Another server has crashed.
-    fn lost(&mut self, id: u16) {
+    /// Handles the crash of another server.
+    fn on_peer_down(&mut self, id: u16) {
         self.failed.insert(id);
         match &mut self.role {
             Role::Participant => return self.elect(),
             Role::Elected(states) => drop(states.remove(&id)),
             Role::Voting { awaited, all_yes } => *all_yes &= !awaited.remove(&id),
-            Role::Spreading { awaited } => _ = awaited.remove(&id),
+            Role::AwaitingAcks { awaited } => _ = awaited.remove(&id),
             Role::Idle => {}
         }
-        self.go_on();
+        self.advance();
     }
 }
 
 /// The coordinator.
 impl Commit {
-    /// Takes all steps for which no answer is missing.
-    fn go_on(&mut self) {
+    /// Advances the protocol until it has to wait for a response.
+    fn advance(&mut self) {
         while self.take_step() {}
     }
 
     fn take_step(&mut self) -> bool {
         match &self.role {
             Role::Participant => {
-                if self.works {
-                    self.refuse_requests();
+                if self.operational {
+                    self.abort_requests();
                 }
                 false
             }
             Role::Elected(_) => self.terminate(),
-            Role::Voting { awaited, .. } | Role::Spreading { awaited } if !awaited.is_empty() => false,
+            Role::Voting { awaited, .. } | Role::AwaitingAcks { awaited } if !awaited.is_empty() => false,
             Role::Voting { all_yes: false, .. } if self.flaw != Some(Flaw::IgnoresNo) => self.decide(false),
             Role::Voting { .. } if self.flaw == Some(Flaw::TwoPhases) => self.decide(true),
             Role::Voting { .. } => {
                 self.make_committable();
-                self.spread(&Body::PreCommit)
+                self.broadcast(&Body::PreCommit)
             }
-            Role::Spreading { .. } if self.state.open.is_some() => self.decide(true),
-            Role::Spreading { .. } | Role::Idle => self.begin(),
+            Role::AwaitingAcks { .. } if self.state.open.is_some() => self.decide(true),
+            Role::AwaitingAcks { .. } | Role::Idle => self.begin(),
         }
     }
 
-    /// Begins with the next change, in a group of all servers that can be reached.
+    /// Starts the next change. If the set of reachable servers has changed, forms a new group first.
     fn begin(&mut self) -> bool {
         self.role = Role::Idle;
-        let here: BTreeSet<u16> = self.frame.links.keys().copied().chain([self.id]).collect();
-        if here != self.state.group || !self.failed.is_empty() {
-            return self.form_group(here);
+        let reachable: BTreeSet<u16> = self.driver.links.keys().copied().chain([self.id]).collect();
+        if reachable != self.state.group || !self.failed.is_empty() {
+            return self.form_group(reachable);
         }
         let Some((request, change)) = self.requests.pop_front() else { return false };
-        self.asked = Some(request);
+        self.current_request = Some(request);
         let all_yes = self.votes_yes(&change);
         self.state.open = Some(Open { change: change.clone(), committable: false });
         self.role = Role::Voting { awaited: self.others(), all_yes };
@@ -282,34 +291,34 @@ impl Commit {
         (self.state.group, self.state.term) = (group, self.term);
         self.state.number = self.state.number.saturating_add(1);
         self.enter_group();
-        self.spread(&Body::Group(Box::new(self.state.clone())))
+        self.broadcast(&Body::Group(Box::new(self.state.clone())))
     }
 
-    /// Sends the others something that they acknowledge.
-    fn spread(&mut self, body: &Body) -> bool {
-        self.role = Role::Spreading { awaited: self.others() };
+    /// Sends `body` to the other members and waits for their acknowledgements.
+    fn broadcast(&mut self, body: &Body) -> bool {
+        self.role = Role::AwaitingAcks { awaited: self.others() };
         self.send(self.others(), body);
         true
     }
 
-    /// The living members of the group besides this server.
+    /// The live members of the group, excluding this server.
     fn others(&self) -> BTreeSet<u16> {
         self.state.group.iter().copied().filter(|id| *id != self.id && !self.failed.contains(id)).collect()
     }
 }
 
-/// What all do.
+/// Logic shared by the coordinator and the participants.
 impl Commit {
-    /// A new coordinator has formed a group with this server.
+    /// Joins the group that a coordinator has formed.
     fn join(&mut self, coordinator: u16, state: State) {
         self.state = state;
         self.enter_group();
-        self.refuse_requests();
+        self.abort_requests();
         self.send([coordinator], &Body::Joined);
     }
 
     fn enter_group(&mut self) {
-        (self.works, self.begins_at, self.first_start) = (true, None, None);
+        (self.operational, self.election_at, self.first_start) = (true, None, None);
         self.failed.clear();
         if self.state.open.is_none() {
             self.answer_change(false);
@@ -331,7 +340,7 @@ impl Commit {
         }
     }
 
-    /// The open change is decided.
+    /// Applies the decision on the open change.
     fn apply(&mut self, commit: bool) {
         if let Some(Open { change: Change { song, url }, .. }) = self.state.open.take().filter(|_| commit) {
             match url {
@@ -344,27 +353,28 @@ impl Commit {
     }
 
     fn answer_change(&mut self, commit: bool) {
-        if let Some(request) = self.asked.take() {
-            self.frame.reply(request, format!("ack {}", if commit { "commit" } else { "abort" }));
+        if let Some(request) = self.current_request.take() {
+            self.driver.reply(request, format!("ack {}", if commit { "commit" } else { "abort" }));
         }
     }
 
-    /// Only the coordinator takes changes.
-    fn refuse_requests(&mut self) {
+    /// Aborts the queued requests, because only the coordinator accepts changes.
+    fn abort_requests(&mut self) {
         for (request, _) in self.requests.drain(..) {
-            self.frame.reply(request, "ack abort".to_owned());
+            self.driver.reply(request, "ack abort".to_owned());
         }
     }
 
-    /// Sends a message. If a master has asked for it, this server crashes meanwhile.
+    /// Sends a message. If the master has ordered a crash at this kind of message, the server then crashes,
+    /// possibly after reaching only some recipients.
     fn send(&mut self, to: impl IntoIterator<Item = u16>, body: &Body) {
         let crash = self.crash.take_if(|crash| crash.during == body.name());
         let reaches = crash.as_ref().and_then(|crash| crash.reaches.as_ref());
         for id in to.into_iter().filter(|id| reaches.is_none_or(|ids| ids.contains(id))) {
-            self.frame.send(id, Message { from: self.id, term: self.term, body: body.clone() });
+            self.driver.send(id, Message { from: self.id, term: self.term, body: body.clone() });
         }
         if crash.is_some() {
-            self.frame.stop();
+            self.driver.stop();
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The protocols of the labs, each with its scenario, and the commands that run a course.
+//! The lab protocols, their simulation scenarios, and the commands for running a course.
 
 pub mod bayou;
 pub mod chain;

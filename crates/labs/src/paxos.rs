@@ -1,30 +1,35 @@
-//! A chat in which all servers show the same messages in the same order: the agent `paxos`.
+//! Multi-Paxos: a chat in which all servers show the same messages in the same order (the agent `paxos`).
 //!
-//! The servers fill the **slots** of one log, and agree by Paxos on the value of each slot. A server shows the slots
-//! up to the first one that it does not know.
+//! The servers use Paxos to agree on the value of each **slot** of a replicated log. A server shows the log
+//! up to the first slot whose decision it does not know.
 //!
 //! Each server plays all three roles of the paper:
-//! - The **acceptor** is the memory. It promises to ignore old leaders, and accepts the proposals of new ones.
-//! - The **leader** proposes values. Whoever gets a message from its user leads, until another server does.
+//! - The **acceptor** is the protocol's fault-tolerant memory. It promises to ignore lower ballots, and
+//!   accepts proposals that do not violate its promise.
+//! - The **leader** proposes values. A server that receives a message from its client becomes the leader
+//!   until another server preempts it.
 //! - The **replica** collects the decisions, shows the log and acknowledges messages.
 //!
-//! A value is **chosen** for a slot once a majority has accepted it from the same leader. What keeps it chosen:
-//! 1. *Ballots* are unique and ordered. A leader uses one, and an acceptor ignores all that are lower than its promise.
-//! 2. *Phase 1* asks a majority for promises and for what it has accepted. Two majorities share a server, so a new
-//!    leader learns of every chosen value, and proposes it again instead of its own.
-//! 3. *Nothing promised or accepted is forgotten.* Every request to an acceptor goes to its log on disk first. It is
-//!    carried out and answered when it comes back as committed, and carried out again after a restart.
+//! A value is **chosen** for a slot once a majority has accepted it in the same ballot. Three rules keep it
+//! chosen:
+//! 1. *Ballots* are unique and totally ordered. An acceptor ignores every ballot lower than the one it has
+//!    promised.
+//! 2. *Phase 1* collects promises and accepted proposals from a majority. Any two majorities intersect, so a
+//!    new leader learns every chosen value and proposes it again instead of its own.
+//! 3. *Promises and acceptances are durable.* Every request to an acceptor is first written to its on-disk
+//!    log. The request is applied and answered once the record is committed, and is replayed after a restart.
 //!
-//! Source: van Renesse and Altinbuken, "Paxos Made Moderately Complex" (ACM Computing Surveys 2015). The names of
-//! messages are the paper's. We differ in three points. A server does not forward messages to a distant leader. A
-//! leader asks again until it is answered, so messages may get lost. Replicas ask each other for missed decisions.
+//! Source: van Renesse and Altinbuken, "Paxos Made Moderately Complex" (ACM Computing Surveys 2015). The
+//! message names are the paper's. We differ in three ways. A server does not forward messages to a remote
+//! leader. A leader retransmits until it gets a response, so messages may be lost. Replicas fetch missed
+//! decisions from each other.
 
+mod display;
 mod leader;
 mod master;
 pub mod sim;
 #[cfg(test)]
 mod tests;
-mod visible;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -37,24 +42,24 @@ use self::leader::Leader;
 use self::master::Crash;
 pub use self::master::Flaw;
 
-/// The place of a value in the log, counted from 0.
+/// A position in the replicated log, counted from 0.
 pub type Slot = u64;
 
-/// The number of a leadership. Of two ballots the one with the higher round is higher; then the server decides.
+/// A ballot number. Ballots are ordered by round, then by leader id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Ballot {
     round: u64,
     leader: u32,
 }
 
-/// What a user said. The master numbers the messages.
+/// A chat message from a client. The master assigns the id.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Chat {
     pub(crate) id: String,
     pub(crate) text: String,
 }
 
-/// The value of a slot. `None` fills a slot that an earlier leader has skipped.
+/// The value of a slot. `None` is a no-op that fills a gap left by an earlier leader.
 pub type Value = Option<Chat>;
 
 /// A value that a leader proposes for a slot.
@@ -72,20 +77,20 @@ pub struct PaxosMessage {
     body: Body,
 }
 
-/// The contents of a message. The log of a server consists of the requests `P1a`, `P2a` and `Decision`.
+/// The payload of a message. A server's on-disk log consists of `P1a`, `P2a` and `Decision` messages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Body {
-    /// Phase 1: a leader asks for a promise, and for what was accepted from slot `first` on.
+    /// Phase 1: a leader requests a promise, and the proposals accepted from slot `first` onwards.
     P1a { ballot: Ballot, first: Slot },
-    /// The answer. If the acceptor has promised a higher ballot, it refuses.
+    /// The response to `P1a`. It is a rejection if `promised` is higher than the leader's ballot.
     P1b { promised: Ballot, accepted: Vec<Proposal> },
-    /// Phase 2: a leader asks to accept its proposal.
+    /// Phase 2: a leader asks an acceptor to accept a proposal.
     P2a(Proposal),
-    /// The answer to the proposal of this ballot. If the acceptor has promised a higher one, it refuses.
+    /// The response to the `P2a` of `ballot`. It is a rejection if `promised` is higher than `ballot`.
     P2b { ballot: Ballot, promised: Ballot, slot: Slot },
-    /// This value is chosen.
+    /// Announces the value chosen for a slot.
     Decision { slot: Slot, value: Value },
-    /// A replica asks for the decisions from slot `first` on.
+    /// A replica requests the decisions from slot `first` onwards.
     Missing { first: Slot },
 }
 
@@ -101,13 +106,13 @@ pub struct Paxos {
     id: u32,
     servers: u32,
     flaw: Option<Flaw>,
-    /// False while the log is replayed, and after a crash that the master has asked for. Then nothing is sent.
+    /// False during log replay and after a crash command from the master. Nothing is sent while it is false.
     pub(crate) is_running: bool,
     crash: Option<Crash>,
     now: Time,
     next_tick: Time,
     ticks: u32,
-    /// Messages of this server to itself.
+    /// Messages that this server has sent to itself.
     to_self: VecDeque<PaxosMessage>,
 
     // The acceptor.
@@ -116,13 +121,13 @@ pub struct Paxos {
 
     // The leader.
     leader: Leader,
-    /// The messages of this server's user that are not in the log yet, by their id.
+    /// The messages from this server's client that are not yet in the log, by id.
     pub(crate) waiting: BTreeMap<String, Chat>,
     /// The highest round that this server has seen.
     round: u64,
-    /// How often this server lost its leadership since the last message of its user was chosen.
-    defeats: u32,
-    /// It does not try to lead before this time.
+    /// How often this server has been preempted since its client's last message was chosen.
+    preemptions: u32,
+    /// The end of the backoff: the server does not start a ballot before this time.
     lead_after: Time,
 
     // The replica.
@@ -130,13 +135,13 @@ pub struct Paxos {
     /// The first slot that is not part of `log`.
     next_slot: Slot,
     pub(crate) log: Vec<Chat>,
-    /// The place of each message in `log`, by its id.
-    places: BTreeMap<String, usize>,
+    /// The index of each message in `log`, by id.
+    indexes: BTreeMap<String, usize>,
 }
 
-/// How often a server repeats what was not answered, and asks another one for missed decisions.
-const PERIOD: Duration = Duration::from_millis(100);
-/// Messages about slots that are this far ahead are ignored. So a lagging server first asks for what it has missed.
+/// How often a server retransmits unanswered requests and polls a peer for missed decisions.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// Messages for slots this far beyond `next_slot` are ignored, so a lagging server must catch up first.
 const WINDOW: Slot = 1_000;
 
 impl Configure for Paxos {
@@ -161,7 +166,7 @@ impl Agent for Paxos {
             Input::Message { message, .. } => self.receive(message, out),
             Input::Committed { record, .. } => {
                 if let Ok(request) = serde_json::from_slice(record) {
-                    self.carry_out(request, out);
+                    self.apply(request, out);
                 }
             }
             Input::Commands { commands } => commands.obey(out, |line, out| self.obey(line, out)),
@@ -186,16 +191,16 @@ impl Agent for Paxos {
 }
 
 impl Paxos {
-    /// Server `id` of servers 0 to `servers` - 1.
+    /// Creates server `id`, where ids range from 0 to `servers - 1`.
     pub(crate) fn new(id: u32, servers: u32, flaw: Option<Flaw>) -> Self {
         Self { id, servers, flaw, ..Self::default() }
     }
 
     fn tick(&mut self, out: &mut Outbox<PaxosMessage>) {
-        self.next_tick = self.now + PERIOD;
+        self.next_tick = self.now + RETRY_INTERVAL;
         self.ticks = self.ticks.wrapping_add(1);
         self.send(self.ticks % self.servers, Body::Missing { first: self.next_slot }, out);
-        self.go_on(out);
+        self.drive_leader(out);
     }
 
     fn receive(&mut self, message: PaxosMessage, out: &mut Outbox<PaxosMessage>) {
@@ -207,17 +212,17 @@ impl Paxos {
             Body::Decision { slot, .. } if self.decisions.contains_key(&slot) => {}
             Body::P1a { .. } | Body::P2a(_) | Body::Decision { .. } => {
                 if self.flaw == Some(Flaw::Forgetful) {
-                    return self.carry_out(body, out);
+                    return self.apply(body, out);
                 }
-                out.propose(serde_json::to_vec(&body).expect("a message that can be written as JSON"));
+                out.propose(serde_json::to_vec(&body).expect("a message serializes to JSON"));
             }
             Body::P1b { promised, accepted } => {
-                self.check_leadership(promised);
+                self.check_preemption(promised);
                 self.count_promise(from, promised, accepted, out);
             }
             Body::P2b { ballot, promised, slot } => {
-                self.check_leadership(promised);
-                // A late refusal of an earlier proposal is no acceptance of this one.
+                self.check_preemption(promised);
+                // A delayed rejection of an earlier ballot must not count as an acceptance in this one.
                 if ballot == promised {
                     self.count_acceptance(from, ballot, slot, out);
                 }
@@ -233,13 +238,13 @@ impl Paxos {
         }
     }
 
-    /// Carries out a request that is in the log for good. After a restart this happens again, and leads to the same state.
-    fn carry_out(&mut self, request: Body, out: &mut Outbox<PaxosMessage>) {
+    /// Applies a request that is now durable. Replaying the log after a restart reproduces the same state.
+    fn apply(&mut self, request: Body, out: &mut Outbox<PaxosMessage>) {
         match request {
             Body::P1a { ballot, first } => {
                 self.promise(ballot);
                 let accepted = self.accepted.range(first..).map(|(_, proposal)| proposal.clone()).collect();
-                self.tell(&[ballot.leader], &Body::P1b { promised: self.promised, accepted }, out);
+                self.multicast(&[ballot.leader], &Body::P1b { promised: self.promised, accepted }, out);
             }
             Body::P2a(proposal) => {
                 let (ballot, slot) = (proposal.ballot, proposal.slot);
@@ -247,7 +252,7 @@ impl Paxos {
                 if ballot == self.promised {
                     self.accepted.insert(slot, proposal);
                 }
-                self.tell(&[ballot.leader], &Body::P2b { ballot, promised: self.promised, slot }, out);
+                self.multicast(&[ballot.leader], &Body::P2b { ballot, promised: self.promised, slot }, out);
             }
             Body::Decision { slot, value } => self.learn(slot, value, out),
             Body::P1b { .. } | Body::P2b { .. } | Body::Missing { .. } => {}
@@ -259,25 +264,25 @@ impl Paxos {
         self.round = self.round.max(ballot.round);
     }
 
-    /// The replica learns the value of a slot, and shows all slots that have no gap before them.
+    /// Records a decision, and appends to the chat log all slots that have no gap before them.
     fn learn(&mut self, slot: Slot, value: Value, out: &mut Outbox<PaxosMessage>) {
-        self.close(slot, &value, out);
+        self.on_decision(slot, &value, out);
         self.decisions.entry(slot).or_insert(value);
         if self.flaw == Some(Flaw::Hasty) {
             self.next_slot = self.next_slot.max(slot);
         }
         while let Some(value) = self.decisions.get(&self.next_slot).cloned() {
             self.next_slot += 1;
-            // The master may have given a message to two servers. Only the first copy counts.
+            // The master may have sent one message to two servers. Only the first copy is appended.
             if let Some(chat) = value
-                && (!self.places.contains_key(&chat.id) || self.flaw == Some(Flaw::Repeating))
+                && (!self.indexes.contains_key(&chat.id) || self.flaw == Some(Flaw::Repeating))
             {
-                let place = self.log.len();
+                let index = self.log.len();
                 if self.waiting.remove(&chat.id).is_some() {
-                    self.defeats = 0;
-                    out.say(format!("ack {} {place}", chat.id));
+                    self.preemptions = 0;
+                    out.say(format!("ack {} {index}", chat.id));
                 }
-                self.places.insert(chat.id.clone(), place);
+                self.indexes.insert(chat.id.clone(), index);
                 self.log.push(chat);
             }
         }
@@ -308,7 +313,7 @@ impl Body {
         }
     }
 
-    /// The last slot for which this has a value.
+    /// The highest slot for which this message carries a value.
     fn last_slot(&self) -> Slot {
         match self {
             Self::P1b { accepted, .. } => accepted.iter().map(|proposal| proposal.slot).max().unwrap_or(0),

@@ -1,16 +1,17 @@
-//! The client of the lab. It passes each request of its master on to the server that the request names.
+//! The Bayou client. It forwards each command from its master to the server named in the command.
 //!
-//! **Session guarantees.** Servers differ, but a client never goes back in time when it changes servers:
-//! - *Read your writes:* a read shows the client's last write, or a later one.
-//! - *Monotonic reads:* the same holds for what an earlier read showed.
-//! - *Monotonic writes* and *writes follow reads:* a write comes after all writes that the client has made or seen, on every
-//!   server.
+//! **Session guarantees.** Servers may be in different states, but a client that switches servers still gets:
+//! - *Read your writes:* a read returns the client's last write or a later one.
+//! - *Monotonic reads:* a read returns the write that the previous read returned, or a later one.
+//! - *Monotonic writes* and *writes follow reads:* on every server, a write is ordered after all writes that
+//!   the client has issued or read.
 //!
-//! To get them, the client remembers the writes that it has made or seen. It sends them along with its requests. A server
-//! answers a read only when it has them. It accepts every write, but the order of all writes respects them.
+//! The client tracks the writes it has issued or read, and sends them as a version vector with each request.
+//! A server answers a read only once it has those writes. It accepts any write, but orders the write after
+//! those dependencies.
 //!
-//! A `get` waits for a second at most, and then answers `ERR_DEP`. A write whose server does not answer is given up after
-//! some time. It may have been made, but the guarantees do not cover it.
+//! A `get` times out after one second and returns `ERR_DEP`. A write also times out if its server does not
+//! respond. Such a write may still have taken effect, but the guarantees do not cover it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -21,26 +22,24 @@ use ovid_agent::{self as agent, Agent, Commands, Configure, Input, Mistake, Outb
 use super::message::{Message, Operation, Request};
 use super::writes::{Stamp, Version};
 
-/// How long the client waits for an answer before it asks again.
-const ASK_AGAIN: Duration = Duration::from_millis(50);
-/// How long a `get` may take.
-const READ_PATIENCE: Duration = Duration::from_secs(1);
-/// How long the server of a write may be silent.
-const WRITE_PATIENCE: Duration = Duration::from_secs(3);
+/// How long the client waits for a response before it retries.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The client: agent `bayou-client`.
+/// A Bayou client: the agent `bayou-client`.
 #[derive(Clone, Debug)]
 pub struct Client {
     session: u64,
-    /// The number of the next job.
+    /// The request number of the most recently queued job.
     next: u64,
-    /// What the master wants, in order. The first job is under way.
+    /// The master's commands, in order. The first one is in flight.
     jobs: VecDeque<Job>,
-    /// The writes to each song that this client has seen since its own last one, and that one.
+    /// For each song, this client's last write and the writes it has read since.
     seen: BTreeMap<String, Version>,
-    ask_at: Time,
-    /// When the first job has to be given up, if it is a write.
-    give_up_at: Time,
+    retry_at: Time,
+    /// When the first job times out, if it is a write.
+    write_deadline: Time,
 }
 
 #[derive(Clone, Debug)]
@@ -49,7 +48,7 @@ struct Job {
     server: u32,
     song: String,
     operation: Operation,
-    /// For a `get`: the command to answer, and when it is too late.
+    /// For a `get`: the master's request to reply to, and the deadline.
     answer: Option<(agent::Request, Time)>,
 }
 
@@ -71,15 +70,15 @@ impl Agent for Client {
                 if self.jobs.front().is_some_and(|job| job.number == number) =>
             {
                 self.finish(last.as_ref(), out);
-                self.begin(now, out);
+                self.start_job(now, out);
             }
-            Input::Timeout if now >= self.ask_at => {
+            Input::Timeout if now >= self.retry_at => {
                 let first = self.jobs.front().map(|job| job.number);
-                self.give_up(now, out);
+                self.expire_jobs(now, out);
                 if self.jobs.front().map(|job| job.number) == first {
-                    self.ask(now, out);
+                    self.send_request(now, out);
                 } else {
-                    self.begin(now, out);
+                    self.start_job(now, out);
                 }
             }
             _ => {}
@@ -87,24 +86,24 @@ impl Agent for Client {
     }
 
     fn deadline(&self) -> Option<Time> {
-        (!self.jobs.is_empty()).then_some(self.ask_at)
+        (!self.jobs.is_empty()).then_some(self.retry_at)
     }
 }
 
 impl Client {
-    /// A new client. No other one may have the same `session`.
+    /// Creates a client. `session` must be unique among all clients.
     pub fn new(session: u64) -> Self {
         Self {
             session,
             next: 0,
             jobs: VecDeque::new(),
             seen: BTreeMap::new(),
-            ask_at: Time::ZERO,
-            give_up_at: Time::ZERO,
+            retry_at: Time::ZERO,
+            write_deadline: Time::ZERO,
         }
     }
 
-    /// The writes that it has made or seen.
+    /// The writes that this client has issued or read.
     pub fn seen(&self) -> Version {
         self.seen.values().fold(Version::default(), |mut all, version| {
             all.merge(version);
@@ -112,7 +111,7 @@ impl Client {
         })
     }
 
-    /// Reads the lines of the master, up to the first one that needs an answer.
+    /// Queues the master's commands, up to and including the first one that needs a reply.
     fn obey(&mut self, now: Time, mut commands: Commands<'_>, out: &mut Outbox<Message>) {
         let was_idle = self.jobs.is_empty();
         while let Some(line) = commands.take() {
@@ -121,7 +120,7 @@ impl Client {
             match Job::parse(self.next, &line) {
                 Some(job) if job.operation != Operation::Get => self.jobs.push_back(job),
                 Some(job) => {
-                    let answer = Some((commands.will_answer(), now + READ_PATIENCE));
+                    let answer = Some((commands.will_answer(), now + READ_TIMEOUT));
                     self.jobs.push_back(Job { answer, ..job });
                     break;
                 }
@@ -132,20 +131,20 @@ impl Client {
             }
         }
         if was_idle {
-            self.begin(now, out);
+            self.start_job(now, out);
         }
     }
 
-    /// Begins with the first job.
-    fn begin(&mut self, now: Time, out: &mut Outbox<Message>) {
-        self.give_up_at = now + WRITE_PATIENCE;
-        self.ask(now, out);
+    /// Starts the first job.
+    fn start_job(&mut self, now: Time, out: &mut Outbox<Message>) {
+        self.write_deadline = now + WRITE_TIMEOUT;
+        self.send_request(now, out);
     }
 
     /// Sends the first job to its server.
-    fn ask(&mut self, now: Time, out: &mut Outbox<Message>) {
+    fn send_request(&mut self, now: Time, out: &mut Outbox<Message>) {
         let Some(job) = self.jobs.front() else { return };
-        self.ask_at = now + ASK_AGAIN;
+        self.retry_at = now + RETRY_INTERVAL;
         let seen = match job.operation {
             Operation::Get => self.seen.get(&job.song).cloned().unwrap_or_default(),
             Operation::Set(_) => self.seen(),
@@ -155,7 +154,7 @@ impl Client {
         out.send(format!("server-{}", job.server), Message::Request(request));
     }
 
-    /// Ends the first job. `last` is the last write to its song.
+    /// Completes the first job. `last` is the server's last write to the job's song.
     fn finish(&mut self, last: Option<&(Stamp, Option<String>)>, out: &mut Outbox<Message>) {
         let Some(job) = self.jobs.pop_front() else { return };
         if let Some((request, _)) = job.answer {
@@ -165,16 +164,17 @@ impl Client {
         if let Some((stamp, _)) = last {
             let seen = self.seen.entry(job.song).or_default();
             if job.operation != Operation::Get {
-                // It comes after all that the client has seen, so they need not be remembered.
+                // The new write is ordered after everything the client has seen, so it replaces those
+                // entries.
                 *seen = Version::default();
             }
             seen.add(*stamp);
         }
     }
 
-    /// Gives up what has taken too long.
-    fn give_up(&mut self, now: Time, out: &mut Outbox<Message>) {
-        if now >= self.give_up_at && self.jobs.front().is_some_and(|job| job.answer.is_none()) {
+    /// Drops the jobs that have timed out.
+    fn expire_jobs(&mut self, now: Time, out: &mut Outbox<Message>) {
+        if now >= self.write_deadline && self.jobs.front().is_some_and(|job| job.answer.is_none()) {
             self.jobs.pop_front();
         }
         self.jobs.retain(|job| match job.answer {
@@ -188,7 +188,7 @@ impl Client {
 }
 
 impl Job {
-    /// Reads `add SONG URL SERVER`, `delete SONG SERVER` or `get SONG SERVER`.
+    /// Parses `add SONG URL SERVER`, `delete SONG SERVER` or `get SONG SERVER`.
     fn parse(number: u64, line: &str) -> Option<Self> {
         let words: Vec<&str> = line.split_whitespace().collect();
         let (song, operation, server) = match words[..] {

@@ -5,16 +5,16 @@ use serde::{Deserialize, Serialize};
 
 use super::writes::{Missing, Progress, Stamp, Version};
 
-/// A message of the lab.
+/// A Bayou message.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Message {
-    /// What a server has. A connected server answers with what is missing.
+    /// Anti-entropy: summarizes the sender's write log. A connected server replies with `Missing`.
     Have { server: u32, connection: Connection, progress: Progress },
-    /// Writes that the receiver lacked when it said what it had.
+    /// The writes that the receiver lacked according to its `Have`.
     Missing(Missing),
-    /// A client's request. It asks again until it gets an answer.
+    /// A client request. The client retries until it gets a response.
     Request(Request),
-    /// The answer: the last write to the song.
+    /// The response to a request: the last write to the song.
     Answer { number: u64, last: Option<(Stamp, Option<String>)> },
 }
 
@@ -29,9 +29,10 @@ impl JsonMessage for Message {
     }
 }
 
-/// Whether two servers are connected. There is a number for each end, the one with the smaller id first. `createConn`
-/// raises the number of its end to the next odd one, and `breakConn` raises odd numbers at both ends to even ones. So
-/// two reports can always be merged: the greater number is the later one.
+/// The connection state between two servers: one counter per end, the lower server id first. The servers are
+/// connected while either counter is odd. `createConn` advances its own end's counter to the next odd number,
+/// and `breakConn` advances both counters to even numbers. Counters only grow, so two states merge by taking
+/// the maximum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Connection([u64; 2]);
 
@@ -41,7 +42,7 @@ impl Connection {
         self.0.iter().any(|number| number % 2 == 1)
     }
 
-    /// The connection after a command at one of the ends.
+    /// Returns the state after a `createConn` (`up`) or `breakConn` at one end.
     #[must_use]
     pub fn switch(mut self, up: bool, at_greater_id: bool) -> Self {
         if up {
@@ -53,30 +54,31 @@ impl Connection {
         self
     }
 
-    /// The latest of two reports.
+    /// Merges two states, keeping the newer counter for each end.
     #[must_use]
     pub fn merge(self, other: Self) -> Self {
         Self([self.0[0].max(other.0[0]), self.0[1].max(other.0[1])])
     }
 }
 
-/// What a client wants to know or to change.
+/// A client's read or write.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Request {
-    /// The session of the client. No other client, and no later start of this one, has the same number.
+    /// The client's session id, unique across clients and across restarts of one client.
     pub session: u64,
-    /// The number of the request in its session.
+    /// The request's sequence number within the session.
     pub number: u64,
-    /// For a read the writes to this song that the client has seen, for a write all that it has made or seen.
+    /// The request's dependencies. For a read, the writes to this song that the client has seen. For a write,
+    /// all writes that the client has issued or read.
     pub seen: Version,
     pub song: String,
     pub operation: Operation,
 }
 
-/// What a client does with a song.
+/// An operation on a song.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Operation {
     Get,
-    /// Sets the song's URL, or deletes it.
+    /// Sets the song's URL, or deletes the song if the URL is `None`.
     Set(Option<String>),
 }

@@ -1,7 +1,7 @@
-//! The scenario `bayou`: servers of the lab whose connections come and go, some of which retire, and two clients that use
-//! a random server for each request.
+//! The scenario `bayou`: servers connect, disconnect and retire at random, while two clients send each
+//! request to a random server.
 //!
-//! The rules are those of the papers; each checker of [`checkers`] has one.
+//! Each checker in [`checkers`] verifies one property from the papers.
 
 mod checkers;
 
@@ -29,7 +29,7 @@ impl Scenario for BayouScenario {
     }
 
     fn about(&self) -> &'static str {
-        "servers of the lab bayou, connected now and then, and two clients: one order in the end, and sessions never go back"
+        "the Bayou lab with intermittent connections: eventual consistency and session guarantees"
     }
 
     fn servers_max(&self) -> u32 {
@@ -45,7 +45,7 @@ impl Scenario for BayouScenario {
     }
 }
 
-/// A process of the lab.
+/// A Bayou server or client.
 #[derive(Clone, Debug)]
 pub(crate) enum Node {
     Server(Server),
@@ -77,12 +77,12 @@ impl Agent for Node {
     }
 }
 
-/// The servers that run, with their numbers.
+/// The running servers and their ids.
 fn servers(world: &World<Node>) -> impl Iterator<Item = (Peer, &Server)> {
     world.peers().filter_map(|peer| Some((peer, server(world, peer)?)))
 }
 
-/// A server, if it runs.
+/// Returns the server `peer` if it is running.
 fn server(world: &World<Node>, peer: Peer) -> Option<&Server> {
     match world.agent(peer)? {
         Node::Server(server) if !server.has_stopped() => Some(server),
@@ -93,7 +93,7 @@ fn server(world: &World<Node>, peer: Peer) -> Option<&Server> {
 const CLIENTS: u32 = 2;
 const SONGS: [&str; 3] = ["a", "b", "c"];
 
-/// The users of the lab: servers come first, then the clients.
+/// The workload. The servers have the lowest peer ids, followed by the clients.
 #[derive(Debug, Default)]
 struct Lab {
     servers: u32,
@@ -165,7 +165,7 @@ impl Service for Lab {
         Delay::uniform_ms(0, 100)
     }
 
-    /// Connects the servers that stay in a line, and each of the others with one of them.
+    /// Connects the remaining servers in a line, and each retiring server to the first of them.
     fn last_act(&mut self, world: &mut World<Node>) {
         let staying = self.staying();
         for pair in staying.windows(2) {
@@ -186,7 +186,8 @@ impl Service for Lab {
     }
 }
 
-/// For [`explore`]: servers in a line and one client, which uses the first two. Then the primary retires.
+/// The model for [`explore`]: servers in a line, and one client that writes to the first two. The primary
+/// then retires.
 impl Model for Lab {
     type Agent = Node;
 
@@ -217,7 +218,7 @@ impl Model for Lab {
         });
         let longest = servers.clone().max_by_key(|committed| committed.len()).unwrap_or_default();
         match servers.into_iter().find(|committed| !longest.starts_with(committed)) {
-            Some(other) => Err(format!("one server has committed {longest:?}, and another one {other:?}")),
+            Some(other) => Err(format!("one server committed {longest:?}, but another committed {other:?}")),
             None => Ok(()),
         }
     }
@@ -229,7 +230,7 @@ mod tests {
 
     use super::*;
 
-    /// The checkers that fail in runs with the first seeds.
+    /// The checkers that report a violation in the first `runs` seeds.
     fn found(flaw: Option<Flaw>, runs: u64) -> BTreeSet<&'static str> {
         let plans = (0..runs).flat_map(|seed| {
             BayouScenario.carriers().iter().map(move |&carrier| {
@@ -243,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lab_keeps_all_rules_and_each_mistake_breaks_one() {
+    fn correct_servers_pass_and_each_injected_bug_is_detected() {
         assert_eq!(found(None, 10), [].into());
         assert!(found(Some(Flaw::CommitsAlone), 2).contains("committed-order"));
         for flaw in [Flaw::IgnoresSessions, Flaw::NoRedo] {
@@ -255,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn the_search_finds_servers_that_commit_alone() {
+    fn exploration_finds_servers_that_commit_without_the_primary() {
         let plan = Plan { servers: 3, faults: BTreeSet::new(), ..BayouScenario.default_plan() };
         let right = explore(&Lab { servers: 3, ..Lab::default() }, &plan, 4);
         assert!(right.violation.is_none() && right.depth == 4, "{right:?}");
@@ -263,8 +264,8 @@ mod tests {
         assert_eq!(wrong.violation.expect("two servers commit their own creation").steps.len(), 2);
     }
 
-    /// Gives each line to its process, as the master of the course does, and returns the answers. There are four servers
-    /// and the clients 4 and 5. The entries of a log are sorted.
+    /// Sends each line to its process, as the course's master does, and returns the replies with log entries
+    /// sorted. Processes 0 to 3 are servers; 4 and 5 are clients.
     fn play(script: &str) -> Vec<String> {
         let mut world = World::new(Settings::new(1, Carrier::Stream));
         let plan = Plan { servers: 4, ..BayouScenario.default_plan() };
@@ -325,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn the_writes_of_a_server_stay_when_it_retires_and_another_one_commits() {
+    fn writes_survive_retirement_and_the_successor_becomes_primary() {
         let answers = play(
             "0 createConn 1 2 3
             0 breakConn 2 3

@@ -1,12 +1,12 @@
-//! The writes that a server has, their order, and the songs that result from them.
+//! A server's write log and the playlist that results from it.
 //!
-//! A write is **tentative** until the primary commits it. Committed writes come first, in the order that the primary
-//! chose, which never changes. Tentative writes follow in the order of their accept stamps. So a write that arrives
-//! late may belong between others. The server then *rolls back* its tentative writes, and carries them out again in
-//! their new order.
+//! A write is **tentative** until the primary commits it. Committed writes come first, in the order the
+//! primary chose, which never changes. Tentative writes follow in accept-stamp order, so a write that arrives
+//! late may belong before others. The server then *rolls back* its tentative writes and replays them in the
+//! new order.
 //!
-//! A write comes after all writes that its client has made or seen, in both orders. It has a greater stamp than they, and
-//! the primary commits them first.
+//! In both orders, a write follows its dependencies (the writes that its client had issued or read): it gets
+//! a greater stamp, and the primary commits the dependencies first.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,61 +14,62 @@ use std::fmt;
 use ovid_agent::text::listed;
 use serde::{Deserialize, Serialize};
 
-/// When a write was accepted, on the logical clock of the server that accepted it. This clock is ahead of every write
-/// that the server or the client knows.
+/// An accept stamp: the logical time at which a server accepted a write. It is greater than the stamp of
+/// every write known to that server or to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Stamp {
     /// The time on the logical clock.
     pub time: u64,
-    /// The server that accepted the write. It decides between writes of the same time.
+    /// The server that accepted the write. Breaks ties between equal times.
     pub server: u32,
 }
 
-/// An entry of the log.
+/// An entry in the write log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Write {
-    /// Its accept stamp, which no other write has.
+    /// The accept stamp, which identifies the write.
     pub stamp: Stamp,
-    /// The writes that its client had made or seen.
+    /// The write's dependencies: the writes that its client had issued or read.
     pub after: Version,
-    /// What it does.
+    /// The effect of the write.
     pub change: Change,
 }
 
-/// What a write does.
+/// The effect of a write.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Change {
-    /// A song has this URL from now on, or is deleted.
+    /// Sets a song's URL, or deletes the song if `url` is `None`.
     Set { song: String, url: Option<String> },
-    /// The server that accepted this write has joined.
+    /// A creation write: the accepting server has joined.
     Create,
-    /// The server that accepted this write leaves. If it was the primary, `heir` is the next one.
+    /// A retirement write: the accepting server is leaving. If it was the primary, `heir` is the next
+    /// primary.
     Retire { heir: Option<u32> },
 }
 
-/// A version vector: a set of writes that contains, with each write of a server, all earlier ones of that server. So
-/// it only needs the time of each server's latest write.
+/// A version vector: the time of each server's latest write. It represents the set that contains those writes
+/// and all earlier writes of the same servers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Version(BTreeMap<u32, u64>);
 
 impl Version {
-    /// Adds a write, and with it all earlier ones of the same server.
+    /// Adds a write, and implicitly all earlier writes of the same server.
     pub fn add(&mut self, stamp: Stamp) {
         let time = self.0.entry(stamp.server).or_default();
         *time = stamp.time.max(*time);
     }
 
-    /// Whether it contains a write.
+    /// Whether the vector covers a write.
     pub fn has(&self, stamp: Stamp) -> bool {
         self.0.get(&stamp.server).is_some_and(|&time| time >= stamp.time)
     }
 
-    /// Whether it contains any write of this server.
+    /// Whether the vector covers any write of `server`.
     pub fn knows(&self, server: u32) -> bool {
         self.0.contains_key(&server)
     }
 
-    /// Whether it contains all writes of `other`.
+    /// Whether the vector dominates `other`.
     pub fn has_all(&self, other: &Self) -> bool {
         other.0.iter().all(|(&server, &time)| self.has(Stamp { time, server }))
     }
@@ -85,7 +86,6 @@ impl Version {
 }
 
 impl fmt::Display for Version {
-    /// Each server with the time of its latest write.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&listed(self.0.iter().map(|(server, time)| format!("{server}: {time}"))))
     }
@@ -94,45 +94,45 @@ impl fmt::Display for Version {
 /// The last write to each song: its stamp, and the URL unless it deleted the song.
 pub type Songs = BTreeMap<String, (Stamp, Option<String>)>;
 
-/// How much of the log a server has.
+/// A summary of a server's write log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Progress {
-    /// The number of its committed writes.
+    /// The number of committed writes.
     pub committed: usize,
-    /// All writes that it has, committed or not.
+    /// The version vector of all writes, committed or tentative.
     pub version: Version,
 }
 
 /// Writes that another server lacks.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Missing {
-    /// How many committed writes come before these.
+    /// The number of committed writes that precede `committed`.
     pub after: usize,
-    /// Committed writes, in their order.
+    /// Committed writes, in commit order.
     pub committed: Vec<Write>,
-    /// Tentative writes, in the order of their stamps.
+    /// Tentative writes, in stamp order.
     pub tentative: Vec<Write>,
 }
 
-/// One message has at most this many writes. The others follow in the next ones.
+/// The maximum number of writes per message. The rest are sent in later rounds.
 const WRITES_MAX: usize = 100;
 
-/// All writes that a server has.
+/// A server's write log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Writes {
     committed: Vec<Write>,
     tentative: BTreeMap<Stamp, Write>,
     version: Version,
-    /// The server that commits: 0, and then the heir of each primary that has retired.
+    /// The current primary: server 0 at first, then the successor named by each retiring primary.
     primary: u32,
-    /// The songs after all committed writes.
+    /// The playlist after applying the committed writes.
     committed_songs: Songs,
-    /// The songs after all writes.
+    /// The playlist after applying all writes.
     songs: Songs,
 }
 
 impl Writes {
-    /// Accepts a new write at `server`. It comes after all others, so nothing has to be rolled back.
+    /// Accepts a new write at `server`. The write is ordered last, so no rollback is needed.
     pub fn accept(&mut self, server: u32, after: Version, change: Change) -> Stamp {
         let time = self.version.latest().max(after.latest()).saturating_add(1);
         let stamp = Stamp { time, server };
@@ -143,7 +143,7 @@ impl Writes {
         stamp
     }
 
-    /// Adds writes from another server. [`redo`](Self::redo) has to follow.
+    /// Adds writes from another server. The caller must then call [`redo`](Self::redo).
     pub fn learn(&mut self, missing: Missing) {
         if missing.after > self.committed.len() {
             return; // There is a gap. The other server will send what is missing.
@@ -160,9 +160,9 @@ impl Writes {
         }
     }
 
-    /// Commits the tentative writes that `may` names, in the order of their stamps. A write has to wait if one that
-    /// comes before it is not here, or waits as well. The writes of one server also stay in order, as version vectors
-    /// demand.
+    /// Commits the tentative writes that satisfy `may`, in stamp order. A write stays tentative if one of its
+    /// dependencies is missing or stays tentative. Each server's writes are also committed in order, as
+    /// version vectors require.
     pub fn commit_all(&mut self, may: impl Fn(&Write) -> bool) {
         let mut waiting: Vec<Stamp> = Vec::new();
         for write in self.tentative.values().cloned().collect::<Vec<_>>() {
@@ -177,7 +177,7 @@ impl Writes {
         self.redo();
     }
 
-    /// Makes a write the next one in the committed order.
+    /// Appends a write to the committed order.
     pub fn commit(&mut self, write: Write) {
         self.tentative.remove(&write.stamp);
         self.version.add(write.stamp);
@@ -188,7 +188,7 @@ impl Writes {
         self.committed.push(write);
     }
 
-    /// Rolls back the tentative writes, and carries them out again in the order of their stamps.
+    /// Rolls back the tentative writes and replays them in stamp order.
     pub fn redo(&mut self) {
         self.songs = self.committed_songs.clone();
         for write in self.tentative.values() {
@@ -196,7 +196,7 @@ impl Writes {
         }
     }
 
-    /// What a server with this progress lacks, or `None`.
+    /// Returns the writes that a server with progress `theirs` lacks, or `None` if it is up to date.
     pub fn missing(&self, theirs: &Progress) -> Option<Missing> {
         let committed: Vec<Write> =
             self.committed.iter().skip(theirs.committed).take(WRITES_MAX).cloned().collect();
@@ -206,18 +206,18 @@ impl Writes {
         (!nothing).then_some(Missing { after: theirs.committed, committed, tentative })
     }
 
-    /// How much of the log this is.
+    /// Summarizes this log for anti-entropy.
     pub fn progress(&self) -> Progress {
         Progress { committed: self.committed.len(), version: self.version.clone() }
     }
 
-    /// All writes that are here, committed or not.
+    /// The version vector of all writes, committed or tentative.
     pub fn version(&self) -> &Version {
         &self.version
     }
 
-    /// The server that commits, as far as this one knows. Only the primary itself is always right about it: it knows
-    /// all that was committed before, since its predecessor committed nothing after naming it.
+    /// The primary as known to this server, which may be out of date. The primary itself is never wrong: it
+    /// has all earlier commits, because its predecessor committed nothing after naming it.
     pub fn primary(&self) -> u32 {
         self.primary
     }
@@ -228,17 +228,17 @@ impl Writes {
         all.any(|write| write.stamp.server == server && matches!(write.change, Change::Retire { .. }))
     }
 
-    /// The committed writes, in their order.
+    /// The committed writes, in commit order.
     pub fn committed(&self) -> &[Write] {
         &self.committed
     }
 
-    /// The tentative writes, in the order of their stamps.
+    /// The tentative writes, in stamp order.
     pub fn tentative(&self) -> impl Iterator<Item = &Write> {
         self.tentative.values()
     }
 
-    /// The songs after all writes.
+    /// The playlist after applying all writes.
     pub fn songs(&self) -> &Songs {
         &self.songs
     }

@@ -1,9 +1,8 @@
-//! The scenario `chain`: the servers of [`agents::chain`](crate::chain), and a master that lets them crash,
-//! starts new ones, and uses the living ones.
+//! The scenario `chain`: [chain replication](crate::chain) servers, and a master that crashes them, starts
+//! new ones, and sends updates and queries.
 //!
-//! The paper's model: a server that crashes stays dead, all others notice, and links lose nothing. So the only faults
-//! are such crashes, pauses, and links that carry nothing for a while. The master changes the chain only when all
-//! living servers know of the last change.
+//! The paper assumes fail-stop servers and reliable links, so the only faults are permanent crashes, pauses
+//! and stalled links. The master changes the chain only after all live servers know of the previous change.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -25,7 +24,7 @@ impl Scenario for ChainScenario {
     }
 
     fn about(&self) -> &'static str {
-        "chain replication: linearizable, and no acknowledged update is lost while one server lives"
+        "chain replication: linearizable, and no acknowledged update is lost while one server survives"
     }
 
     fn carriers(&self) -> &'static [Carrier] {
@@ -42,26 +41,26 @@ impl Scenario for ChainScenario {
 }
 
 struct Master {
-    /// The number of living servers that it aims at.
+    /// The target number of live servers.
     servers: usize,
     flaw: Option<Flaw>,
-    /// Whether servers crash.
+    /// Whether the master crashes servers.
     kills: bool,
-    /// The server that has an order to crash at the next update.
-    doomed: Option<Peer>,
+    /// The server that has been told to crash at its next update.
+    crash_pending: Option<Peer>,
 }
 
-/// The number of songs. It is small, so that users access the same ones.
+/// The number of songs, kept small so that operations conflict.
 const SONGS: u64 = 3;
 
 impl Master {
     fn new(plan: &Plan, flaw: Option<Flaw>) -> Self {
         let kills = plan.faults.contains(&Fault::Crash);
-        Self { servers: plan.servers as usize, flaw, kills, doomed: None }
+        Self { servers: plan.servers as usize, flaw, kills, crash_pending: None }
     }
 
     fn add_server(&mut self, world: &mut World<Chain>) {
-        let id = Peer(u32::try_from(world.peers().count()).expect("a few servers"));
+        let id = Peer(u32::try_from(world.peers().count()).expect("the server count fits in u32"));
         let others: Vec<Peer> = world.peers().filter(|&peer| world.is_alive(peer)).collect();
         let server = self.make(id, 0);
         world.add(server);
@@ -70,32 +69,33 @@ impl Master {
         }
     }
 
-    /// Lets a server crash or adds one, if all servers know of the last change. One server with the history stays alive.
-    fn change_chain(&mut self, world: &mut World<Chain>, living: &[Peer], rng: &mut Rng) {
+    /// Crashes or adds a server, provided that all servers know of the previous change. At least one server
+    /// with the history stays alive.
+    fn change_chain(&mut self, world: &mut World<Chain>, live: &[Peer], rng: &mut Rng) {
         let knows_all =
-            |&peer: &Peer| world.agent(peer).is_some_and(|server| server.others.len() + 1 == living.len());
-        if self.doomed.is_some() || !living.iter().all(knows_all) {
+            |&peer: &Peer| world.agent(peer).is_some_and(|server| server.others.len() + 1 == live.len());
+        if self.crash_pending.is_some() || !live.iter().all(knows_all) {
             return;
         }
         let crashes = ["crash", "crashAfterReceiving", "crashAfterSending"];
-        if rng.below(2) == 0 && living.len() < self.servers {
+        if rng.below(2) == 0 && live.len() < self.servers {
             self.add_server(world);
         } else if self.kills
             && members(world).count() > 1
-            && let (Some(&peer), Some(verb)) = (rng.pick(living), rng.pick(&crashes))
+            && let (Some(&peer), Some(verb)) = (rng.pick(live), rng.pick(&crashes))
         {
-            self.doomed = Some(peer);
+            self.crash_pending = Some(peer);
             world.command(peer, Session(0), verb);
         }
     }
 
-    /// A server that the master has stopped is dead: the others notice.
-    fn bury(&mut self, world: &mut World<Chain>) {
+    /// Crashes a server that has stopped on the master's command, so that the others detect the failure.
+    fn reap_stopped(&mut self, world: &mut World<Chain>) {
         if let Some(peer) =
-            self.doomed.filter(|&peer| world.agent(peer).is_none_or(|server| server.has_stopped))
+            self.crash_pending.filter(|&peer| world.agent(peer).is_none_or(|server| server.has_stopped))
         {
             world.crash(peer);
-            self.doomed = None;
+            self.crash_pending = None;
         }
     }
 }
@@ -112,26 +112,27 @@ impl Service for Master {
     }
 
     fn act(&mut self, world: &mut World<Chain>, step: u64, rng: &mut Rng) {
-        self.bury(world);
-        let living: Vec<Peer> = world.peers().filter(|&peer| world.is_alive(peer)).collect();
+        self.reap_stopped(world);
+        let live: Vec<Peer> = world.peers().filter(|&peer| world.is_alive(peer)).collect();
         if rng.chance(Probability::percent(20)) {
-            self.change_chain(world, &living, rng);
+            self.change_chain(world, &live, rng);
         }
-        let (Some(&tail), Some(&head)) = (living.first(), living.last()) else { return };
+        let (Some(&tail), Some(&head)) = (live.first(), live.last()) else { return };
         let song = rng.below(SONGS);
         match rng.below(20) {
             0..7 => world.command(head, Session(0), &format!("add song{song} url{step}")),
             7..9 => world.command(head, Session(0), &format!("delete song{song}")),
             9 => world.command(head, Session(0), "snapshot"),
             10..18 => world.command(tail, Session(0), &format!("get song{song}")),
-            // A user who does not know the tail.
+            // Simulate a client that queries the wrong server.
             _ => world.command(head, Session(0), &format!("get song{song}")),
         };
     }
 
-    /// A server that has an order to crash would do so when nobody else changes the chain any more.
+    /// Crashes the server that still has a pending crash command. Otherwise it could crash after the workload
+    /// has ended.
     fn last_act(&mut self, world: &mut World<Chain>) {
-        self.doomed.take().into_iter().for_each(|peer| world.crash(peer));
+        self.crash_pending.take().into_iter().for_each(|peer| world.crash(peer));
     }
 
     fn checkers(&mut self) -> Vec<Box<dyn Checker<Chain>>> {
@@ -143,7 +144,7 @@ impl Service for Master {
         ]
     }
 
-    /// The master lets servers crash, as they do not start again.
+    /// Disables injected crashes. Crashed servers must not restart, so the master crashes them itself.
     fn severity(&self, plan: &Plan) -> Severity {
         Severity { crashed_max: 0, ..Severity::of(plan) }
     }
@@ -177,7 +178,7 @@ impl Checker<Chain> for Propagation {
             if !predecessor.history.starts_with(&server.history) {
                 let (received, more) = (server.history.len(), predecessor.history.len());
                 return Err(format!(
-                    "the {received} updates of server {lower} are not the first of the {more} of its predecessor {higher}"
+                    "the {received} updates of server {lower} are not a prefix of the {more} updates of its predecessor {higher}"
                 ));
             }
         }
@@ -185,10 +186,10 @@ impl Checker<Chain> for Propagation {
     }
 }
 
-/// Every server that lives has every acknowledged update.
+/// No acknowledged update is lost: every live server has it.
 #[derive(Default)]
 struct Lost {
-    /// The updates that are not acknowledged yet, by the server that was asked for them.
+    /// The unacknowledged updates, by the server to which they were submitted.
     asked: BTreeMap<Peer, VecDeque<Update>>,
     acknowledged: Vec<Update>,
 }
@@ -200,12 +201,12 @@ impl Checker<Chain> for Lost {
 
     fn check(&mut self, world: &World<Chain>) -> Result<(), String> {
         for (peer, line) in accepted(world) {
-            let update = Update::of_command(line).filter(|update| *update != Update::Snapshot);
+            let update = Update::from_command(line).filter(|update| *update != Update::Snapshot);
             self.asked.entry(peer).or_default().extend(update);
         }
         for peer in acknowledging(world) {
             let asked = self.asked.get_mut(&peer).and_then(VecDeque::pop_front);
-            self.acknowledged.push(asked.ok_or("an update is acknowledged that nobody has asked for")?);
+            self.acknowledged.push(asked.ok_or("a server acknowledged an update that no client submitted")?);
             self.settled(world)?;
         }
         Ok(())
@@ -221,7 +222,7 @@ impl Checker<Chain> for Lost {
     }
 }
 
-/// What the users see is what a single table would show that handles one operation at a time.
+/// The client history is linearizable.
 #[derive(Default)]
 struct Linearizable {
     histories: Histories,
@@ -240,7 +241,7 @@ impl Checker<Chain> for Linearizable {
             let (verb, song) = told.line.split_once(' ').unwrap_or_default();
             let song = song.split(' ').next().unwrap_or_default();
             if !song.is_empty() && self.songs.insert(song.to_owned()) {
-                // In the beginning there is no song.
+                // Model the initial state, in which the song is absent.
                 if let Some(asked) = self.histories.ask(&format!("put {song} NONE")) {
                     self.histories.answer(&asked, "ok");
                 }
@@ -255,7 +256,7 @@ impl Checker<Chain> for Linearizable {
                     let put = if verb == "add" { put } else { format!("put {song} NONE") };
                     self.updates.entry(told.to).or_default().extend(self.histories.ask(&put));
                 }
-                // It was refused.
+                // The command was rejected.
                 _ => {}
             }
         }
@@ -281,18 +282,18 @@ impl Checker<Chain> for Linearizable {
     }
 }
 
-/// The commands that servers have not refused, with their receivers.
+/// The commands that were not rejected, each with its server.
 fn accepted(world: &World<Chain>) -> impl Iterator<Item = (Peer, &str)> {
     let told = world.happened().told.iter().filter(|told| told.request.is_none());
     told.map(|told| (told.to, &*told.line))
 }
 
-/// The servers that have acknowledged an update, once for each.
+/// The servers that have just acknowledged an update, one item per acknowledgement.
 fn acknowledging(world: &World<Chain>) -> impl Iterator<Item = Peer> {
     world.happened().said.iter().filter(|said| said.line == "ack commit").map(|said| said.from)
 }
 
-/// In the end all living servers have the same history, and all of it is acknowledged.
+/// Liveness: all live servers end up with the same, fully acknowledged history.
 struct Progress;
 
 impl Checker<Chain> for Progress {
@@ -307,7 +308,7 @@ impl Checker<Chain> for Progress {
             if !server.is_member || server.acknowledged < longest {
                 let acknowledged = server.acknowledged;
                 return Err(format!(
-                    "server {peer} knows {acknowledged} of {longest} updates as acknowledged"
+                    "server {peer} has acknowledgements for only {acknowledged} of {longest} updates"
                 ));
             }
         }
@@ -319,7 +320,7 @@ impl Checker<Chain> for Progress {
 mod tests {
     use super::*;
 
-    /// The first checker that fails in runs with the first seeds.
+    /// The first checker that reports a violation in the first 50 seeds.
     fn found(flaw: Option<Flaw>) -> Option<&'static str> {
         (0..50).find_map(|seed| {
             let plan = Plan { seed, wire: seed % 2 == 0, ..ChainScenario.default_plan() };
@@ -329,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn each_checker_finds_a_server_that_breaks_its_rule() {
+    fn each_checker_detects_an_injected_bug() {
         assert_eq!(found(None), None);
         assert_eq!(found(Some(Flaw::Empty)), Some("propagation"));
         assert_eq!(found(Some(Flaw::Hasty)), Some("lost"));

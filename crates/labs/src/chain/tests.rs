@@ -1,4 +1,4 @@
-//! Scripts of the lab, and what the servers print. A simulated master obeys them line by line, with a pause after each.
+//! Runs lab scripts and checks the servers' output. A simulated master executes each line and then waits.
 
 use ovid_agent::{Port, Session, Wire};
 use ovid_sim::{Carrier, CommandOutcome, Settings, World};
@@ -7,46 +7,46 @@ use super::*;
 
 struct Master {
     world: World<Chain>,
-    /// The servers that it believes to live, in ascending order.
-    living: Vec<Peer>,
+    /// The servers that the master considers alive, in ascending order.
+    live: Vec<Peer>,
 }
 
 impl Master {
     /// A master that has started this many servers.
     fn of(servers: usize) -> Self {
-        let mut master = Self { world: World::new(Settings::new(1, Carrier::Stream)), living: Vec::new() };
+        let mut master = Self { world: World::new(Settings::new(1, Carrier::Stream)), live: Vec::new() };
         (0..servers).for_each(|_| drop(master.obey("addReplica")));
         master
     }
 
-    /// Obeys a line as the master of the course does, and returns what is printed within four seconds.
+    /// Executes a line as the course's master does, and returns the output of the next four seconds.
     fn obey(&mut self, line: &str) -> Vec<String> {
         let (verb, number) = line.split_once(' ').unwrap_or((line, ""));
-        // The place in the chain, counted from the head.
-        let place = || self.living.len() - 1 - number.parse::<usize>().expect("a place");
+        // The position in the chain, counted from the head.
+        let position = || self.live.len() - 1 - number.parse::<usize>().expect("a position in the chain");
         match verb {
             "addReplica" => {
-                let id = u32::try_from(self.world.peers().count()).expect("a few");
+                let id = u32::try_from(self.world.peers().count()).expect("the server count fits in u32");
                 let peer = self.world.add(Chain::new(id, None));
-                self.living.iter().for_each(|&other| self.world.link(peer, other));
-                self.living.push(peer);
+                self.live.iter().for_each(|&other| self.world.link(peer, other));
+                self.live.push(peer);
             }
-            "get" => self.send(self.living[0], line),
+            "get" => self.send(self.live[0], line),
             "crash" => {
-                let place = place();
-                let peer = self.living.remove(place);
+                let position = position();
+                let peer = self.live.remove(position);
                 self.send(peer, verb);
             }
-            "crashAfterReceiving" | "crashAfterSending" => self.send(self.living[place()], verb),
-            _ => self.send(*self.living.last().expect("a head"), line),
+            "crashAfterReceiving" | "crashAfterSending" => self.send(self.live[position()], verb),
+            _ => self.send(*self.live.last().expect("a head"), line),
         }
-        // The simulated host goes on when an agent stops it. So the master ends it.
+        // The simulated host keeps running after its agent stops, so crash it explicitly.
         for _ in 0..400 {
             self.world.run_until(self.world.now() + Duration::from_millis(10));
             for peer in self.world.peers() {
                 if self.world.agent(peer).is_some_and(|server| server.has_stopped) {
                     self.world.crash(peer);
-                    self.living.retain(|&other| other != peer);
+                    self.live.retain(|&other| other != peer);
                 }
             }
         }
@@ -60,14 +60,15 @@ impl Master {
     }
 }
 
-/// What the servers print after a script, without acknowledgements.
+/// Runs a script and returns the servers' output, without acknowledgements.
 fn printed(script: &str) -> Vec<String> {
     let mut master = Master::of(0);
     let lines = script.split(';').flat_map(|line| master.obey(line.trim()));
     lines.filter(|line| line != "ack commit").collect()
 }
 
-/// The same after the start of three servers and a first song. Then the songs 1 and 2 are asked for, and the histories.
+/// Starts three servers, adds song 1, runs `crash` and adds song 2. Returns the output of querying both songs
+/// and of a snapshot.
 fn printed_after(crash: &str) -> Vec<String> {
     let start = "addReplica; addReplica; addReplica; add song1 url1";
     printed(&format!("{start}; {crash}; add song2 url2; get song1; get song2; snapshot"))
@@ -101,7 +102,7 @@ fn a_new_server_copies_the_history_and_becomes_the_head() {
 }
 
 #[test]
-fn a_server_that_finds_no_other_one_begins_a_new_chain() {
+fn a_server_that_finds_no_peer_starts_a_new_chain() {
     assert_eq!(
         printed("addReplica; add song url; crash 0; addReplica; get song; add song url2; get song"),
         ["resp NONE", "resp url2"]
@@ -137,7 +138,7 @@ fn only_the_head_takes_updates_and_only_the_tail_answers_queries() {
 }
 
 #[test]
-fn strange_messages_do_no_harm() {
+fn invalid_messages_are_ignored() {
     let mut server = Chain::new(0, None);
     let mut out = Outbox::default();
     for body in [

@@ -1,20 +1,20 @@
-//! What servers of the lab tell each other, what they keep, and the lines of a master.
+//! The messages between servers, their durable state, and the master's commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ovid_agent::JsonMessage;
 use serde::{Deserialize, Serialize};
 
-/// A change of the playlist.
+/// A change to the playlist.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
     /// The song.
     pub song: String,
-    /// Its new URL; `None` deletes the song.
+    /// The new URL, or `None` to delete the song.
     pub url: Option<String>,
 }
 
-/// The change on which a server has voted yes, and whose outcome it does not know.
+/// A change on which a server has voted yes without yet knowing the outcome.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Open {
     /// The change.
@@ -23,24 +23,24 @@ pub struct Open {
     pub committable: bool,
 }
 
-/// What a server must not forget. Each record of its log is one of these; the last one counts.
+/// A server's durable state. Each log record holds a complete `State`, and the last record wins.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
     /// The term in which the group was formed.
     pub term: u64,
-    /// How many decisions there were, and how many groups.
+    /// A sequence number that increases with each decision and each new group.
     pub number: u64,
-    /// The servers that take part, as far as this one knows.
+    /// The participating servers, as far as this server knows.
     pub group: BTreeSet<u16>,
     /// The songs with their URLs.
     pub playlist: BTreeMap<String, String>,
-    /// The change that is not decided yet.
+    /// The undecided change, if any.
     pub open: Option<Open>,
 }
 
 impl State {
-    /// The later of two states has all decisions of the other one.
-    pub(super) fn age(&self) -> (u64, u64) {
+    /// The key that orders states. A later state includes all decisions of an earlier one.
+    pub(super) fn version(&self) -> (u64, u64) {
         (self.term, self.number)
     }
 
@@ -57,32 +57,32 @@ pub struct Message {
     pub from: u16,
     /// The sender's term.
     pub term: u64,
-    /// What it says.
+    /// The payload.
     pub body: Body,
 }
 
-/// What a message says.
+/// The payload of a message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Body {
-    /// Who and in which term the sender is. The first message on each link.
+    /// Announces the sender's id and term. The first message on each link.
     Hello,
-    /// Phase 1: is this change all right?
+    /// Phase 1: requests a vote on this change.
     VoteRequest(Change),
-    /// Yes or no.
+    /// The sender's vote; `true` is yes.
     Vote(bool),
     /// Phase 2: all have voted yes.
     PreCommit,
-    /// The sender knows that all have voted yes.
+    /// Acknowledges `PreCommit`.
     Ack,
-    /// Phase 3: commit, or abort.
+    /// Phase 3: commit (`true`) or abort.
     Decide(bool),
     /// The sender has taken over, and needs the receiver's state.
     StateRequest,
-    /// The sender's state, and whether it has taken part since the last group was formed.
+    /// The sender's state, and whether the sender has been operational since the last group was formed.
     State(Box<State>, bool),
     /// The coordinator has formed a new group, which begins with this state.
     Group(Box<State>),
-    /// The sender has the state of the new group.
+    /// Acknowledges `Group`.
     Joined,
 }
 
@@ -111,23 +111,23 @@ impl Body {
     }
 }
 
-/// A deliberate mistake: the attribute `mistake`.
+/// An injected bug, selected by the attribute `mistake`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Flaw {
-    /// The coordinator commits although somebody has voted no.
+    /// The coordinator commits although a server voted no.
     IgnoresNo,
-    /// It leaves out the second phase.
+    /// The coordinator skips the pre-commit phase.
     TwoPhases,
-    /// Nobody takes over from a coordinator that has crashed.
+    /// No server takes over from a crashed coordinator.
     NoTakeover,
-    /// After a total failure it does not wait for the servers that failed last.
+    /// After a total failure, a server does not wait for the servers that failed last.
     RecoversAlone,
-    /// It writes no log.
+    /// A server writes no log.
     NoLog,
 }
 
-/// A line of a master.
+/// A command from a master.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Line {
     Get(String),
@@ -138,16 +138,17 @@ pub(super) enum Line {
     Unknown(String),
 }
 
-/// The server is to crash while it sends a certain message.
+/// A command to crash while sending a certain kind of message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Crash {
     /// The name of the message.
     pub(super) during: &'static str,
-    /// Who still gets it; `None` for all.
+    /// The servers that still receive the message; `None` for all.
     pub(super) reaches: Option<BTreeSet<u16>>,
 }
 
-/// The verbs that make a server crash, the message during which it does, and whether that still reaches all.
+/// The crash commands: the verb, the message during which the server crashes, and whether that message still
+/// reaches all recipients.
 const CRASHES: [(&str, &str, bool); 6] = [
     ("crashVoteREQ", "vote-request", false),
     ("crashPartialPreCommit", "pre-commit", false),
@@ -179,7 +180,7 @@ impl Line {
         }
     }
 
-    /// Whether the master gets an answer.
+    /// Whether the master expects a reply.
     pub(super) fn is_answered(&self) -> bool {
         !matches!(self, Self::VoteNo | Self::Crash(_))
     }

@@ -1,9 +1,11 @@
-//! The lab *three-phase commit*: servers that crash at any moment, all of them if need be.
+//! The scenario `commit`: three-phase commit with crashes at any time, including total failures.
 //!
-//! **Faults.** Three-phase commit needs links that go down only when the other side has crashed. So links stall and servers pause, but no link breaks between
-//! living servers. The agent's test `a_partition_is_too_much_for_it` shows what happens otherwise: both sides go on alone, and changes are lost.
+//! **Faults.** Three-phase commit assumes that a link goes down only when the peer has crashed. Links may
+//! therefore stall and servers may pause, but no link between live servers breaks. The agent's test
+//! `a_partition_loses_committed_changes` shows what happens otherwise: both sides continue independently, and
+//! changes are lost.
 
-mod exploring;
+mod model;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,7 +19,7 @@ use ovid_sim::{
 };
 use ovid_trace::Event;
 
-use self::exploring::Changes;
+use self::model::Changes;
 use super::{Change, Commit, Flaw, Open, State};
 
 /// The scenario `commit`.
@@ -30,7 +32,7 @@ impl Scenario for CommitScenario {
     }
 
     fn about(&self) -> &'static str {
-        "the lab three-phase commit: a playlist whose changes all servers make, or none"
+        "the three-phase commit lab: each change is applied by all servers or by none"
     }
 
     fn carriers(&self) -> &'static [Carrier] {
@@ -56,27 +58,28 @@ impl Scenario for CommitScenario {
     }
 
     fn explore(&self, plan: &Plan, depth: u32) -> Option<Exploration> {
-        let servers = u16::try_from(plan.servers).expect("few servers");
+        let servers = u16::try_from(plan.servers).expect("the server count fits in u16");
         Some(explore(&Changes { servers, flaw: None }, plan, depth))
     }
 }
 
-/// The servers of the lab, with their masters.
+/// The workload: the servers and their masters.
 #[derive(Debug)]
 struct Playlists {
     servers: u16,
     flaw: Option<Flaw>,
-    /// Servers that wait for nothing but crashed ones may be checked for blocking.
+    /// Whether crashes are the only faults. Only then can the servers be checked for blocking.
     only_crashes: bool,
-    /// Whether a person may delay messages besides.
+    /// Whether a user is stepping through the run, and so may delay messages.
     has_edits: bool,
-    /// Whether masters make servers crash.
+    /// Whether masters send crash commands.
     crashes: bool,
-    /// Servers that have crashed in this way, and the step.
+    /// The servers that crashed on command, with the step at which they crashed.
     down: BTreeMap<Peer, u64>,
 }
 
-/// What makes servers crash in the middle of a phase. A space at the end: a coordinator, whose message reaches one server.
+/// The commands that crash a server in the middle of a phase. A trailing space marks a command for the
+/// coordinator, which takes the id of the one server that still receives the message.
 const VERBS: [&str; 6] = [
     "crashBeforeVote",
     "crashAfterVote",
@@ -85,12 +88,12 @@ const VERBS: [&str; 6] = [
     "crashPartialPreCommit ",
     "crashPartialCommit ",
 ];
-/// How many steps a server is down that has crashed by such a line.
+/// How many steps a server stays down after crashing on command.
 const DOWN_STEPS: u64 = 8;
 
 impl Playlists {
     fn new(plan: &Plan, flaw: Option<Flaw>) -> Self {
-        let servers = u16::try_from(plan.servers).expect("few servers");
+        let servers = u16::try_from(plan.servers).expect("the server count fits in u16");
         let only_crashes = [Fault::Stall, Fault::Pause].iter().all(|fault| !plan.faults.contains(fault));
         Self {
             servers,
@@ -102,7 +105,8 @@ impl Playlists {
         }
     }
 
-    /// Crashes the servers that have stopped by themselves, and restarts those that have been down for long enough.
+    /// Crashes the servers that have stopped by themselves, and restarts those that have been down for long
+    /// enough.
     fn restart_crashed(&mut self, world: &mut World<Commit>, step: u64) {
         for peer in world.peers() {
             let is_last = step == u64::MAX;
@@ -123,7 +127,7 @@ impl Service for Playlists {
     type Agent = Commit;
 
     fn make(&mut self, peer: Peer, _: u64) -> Commit {
-        Commit::new(u16::try_from(peer.0).expect("few servers"), self.servers, self.flaw)
+        Commit::new(u16::try_from(peer.0).expect("the server count fits in u16"), self.servers, self.flaw)
     }
 
     fn build(&mut self, world: &mut World<Commit>, plan: &Plan) {
@@ -133,7 +137,8 @@ impl Service for Playlists {
             world.give_log(peer);
             (0..peer.0).for_each(|other| world.link(peer, Peer(other)));
         }
-        // A server with an empty log takes one that it cannot reach for one that never started. So faults begin when all have connected and written a log.
+        // A server with an empty log assumes that an unreachable server has never started. Faults therefore
+        // begin only after all servers have connected and written a log.
         let has_started = |world: &World<Commit>, peer| {
             world.links_of(peer).all(|link| link.up) && world.agent(peer).and_then(Commit::logged).is_some()
         };
@@ -157,7 +162,7 @@ impl Service for Playlists {
                 if verb.ends_with(' ') { rng.below(self.servers.into()).to_string() } else { String::new() };
             world.command(if to.is_empty() { any } else { coordinator }, Session(0), &format!("{verb}{to}"));
         }
-        // Server 0 refuses the longer one.
+        // Server 0 votes no on the longer URL.
         let url = if rng.chance(Probability::percent(10)) { "longer" } else { "url" };
         let to = if rng.chance(Probability::percent(5)) { any } else { coordinator };
         world.command(to, Session(0), &format!("add song{step} {url}"));
@@ -180,12 +185,13 @@ impl Service for Playlists {
 
     fn settings(&self, plan: &Plan) -> Settings {
         let settings = Settings::of(plan);
-        // Otherwise one message in a thousand may take seconds.
+        // With the default delays, one message in a thousand may take seconds.
         let delay = if self.only_crashes { Delay::uniform_ms(1, 10) } else { settings.delay };
         Settings { delay, ..settings }
     }
 
-    /// All servers may be down at a time. If nothing but crashes can delay the others, a server may be down for most of the run.
+    /// All servers may be down at once. If crashes are the only faults, a server may stay down for most of
+    /// the run.
     fn severity(&self, plan: &Plan) -> Severity {
         let usual = Severity::of(plan);
         let longest = if self.only_crashes { usual.longest * 10 } else { usual.longest };
@@ -193,12 +199,12 @@ impl Service for Playlists {
     }
 }
 
-/// No change is committed by one server and aborted by another, or committed although a server has voted no.
+/// Atomicity: no change is committed by one server and aborted by another, or committed despite a no vote.
 #[derive(Default)]
 struct Atomic {
     committed: BTreeSet<String>,
     aborted: BTreeMap<String, String>,
-    /// How many songs each server had, and the change that was open there.
+    /// Each server's playlist size and open change at the previous check.
     songs: BTreeMap<Peer, usize>,
     open: BTreeMap<Peer, Option<Open>>,
 }
@@ -249,13 +255,13 @@ impl Checker<Commit> for Atomic {
             self.committed.iter().find(|song| !playlist.contains_key(*song))
         };
         match world.peers().find_map(|peer| Some((peer, missing(&peer)?))) {
-            Some((peer, song)) => Err(format!("server {peer} has no {song}, which was committed")),
+            Some((peer, song)) => Err(format!("server {peer} lacks the committed song {song}")),
             None => Ok(()),
         }
     }
 }
 
-/// In the end all servers have the same playlist, and have decided everything.
+/// All servers end up with the same playlist and no undecided change.
 struct Agreement;
 
 impl Checker<Commit> for Agreement {
@@ -269,7 +275,7 @@ impl Checker<Commit> for Agreement {
         let (count, all) = (coordinators.count(), world.peers().count());
         if states.len() < all || count != 1 {
             return Err(format!(
-                "{count} servers coordinate, {} of {all} have written their logs",
+                "{count} servers are coordinators, and {} of {all} have written their logs",
                 states.len()
             ));
         }
@@ -280,13 +286,13 @@ impl Checker<Commit> for Agreement {
     }
 }
 
-/// A server that works does not wait for crashed ones.
+/// The protocol is nonblocking: an operational server never waits for a crashed one.
 #[derive(Default)]
 struct Blocking {
     open: BTreeMap<Peer, (Change, Time)>,
 }
 
-/// How long a change may be open, though coordinators crash one after the other.
+/// How long a change may stay undecided, even if several coordinators crash in succession.
 const OPEN_MAX: Duration = Duration::from_secs(1);
 
 impl Checker<Commit> for Blocking {
@@ -308,7 +314,7 @@ impl Checker<Commit> for Blocking {
         }
         match self.open.iter().find(|(_, (_, since))| world.now().since(*since) > OPEN_MAX) {
             Some((peer, (change, _))) => {
-                Err(format!("server {peer} does not learn what has become of {}", change.song))
+                Err(format!("server {peer} is blocked on the outcome of {}", change.song))
             }
             None => Ok(()),
         }

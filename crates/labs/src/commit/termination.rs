@@ -1,4 +1,5 @@
-//! The termination protocol: who takes over from a coordinator that has crashed, and what becomes of the change that it has left open.
+//! The termination protocol: elects a new coordinator after a crash, and resolves the change that was left
+//! open.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,24 +18,25 @@ pub(super) struct FirstStart {
 }
 
 impl Commit {
-    /// If the coordinator has crashed, the next living server takes over.
+    /// Elects the next live server if the coordinator has crashed.
     pub(super) fn elect(&mut self) {
-        let waits = self.begins_at.is_some() || (self.works && self.flaw == Some(Flaw::NoTakeover));
+        let waits = self.election_at.is_some() || (self.operational && self.flaw == Some(Flaw::NoTakeover));
         if waits || !matches!(self.role, Role::Participant) {
             return;
         }
-        // One that has restarted knows less, and waits first.
+        // A restarted server may be out of date, so operational servers do not consider it a candidate.
         let takes_part = |id: &u16| self.state.group.contains(id) && !self.failed.contains(id);
-        let here = self.frame.links.keys().filter(|id| !self.works || takes_part(id)).chain([&self.id]);
+        let reachable =
+            self.driver.links.keys().filter(|id| !self.operational || takes_part(id)).chain([&self.id]);
         let servers = u64::from(self.servers);
         let distance = |id: &u16| (u64::from(*id) + servers - self.term % servers) % servers;
-        let Some((more, id)) = here.map(|id| (distance(id), *id)).min() else { return };
+        let Some((more, id)) = reachable.map(|id| (distance(id), *id)).min() else { return };
         let term = self.term.saturating_add(more);
         if id == self.id {
-            // A server that restarts in its own term begins a new one.
+            // A server that restarts during its own term starts a new term.
             self.take_over(if term == self.term { term.saturating_add(servers) } else { term });
         } else if term != self.term {
-            // It may not know the last term.
+            // The elected server may not know the latest term.
             self.send([id], &Body::Hello);
         }
     }
@@ -42,40 +44,44 @@ impl Commit {
     fn take_over(&mut self, term: u64) {
         self.term = term;
         self.role = Role::Elected(BTreeMap::new());
-        self.frame.say(format!("coordinator {}", self.id));
-        self.send(self.frame.links.keys().copied().collect::<Vec<_>>(), &Body::StateRequest);
-        self.go_on();
+        self.driver.say(format!("coordinator {}", self.id));
+        self.send(self.driver.links.keys().copied().collect::<Vec<_>>(), &Body::StateRequest);
+        self.advance();
     }
 
-    /// Ends what the last coordinator has begun, as soon as nobody is missing who may know more.
+    /// Resolves the previous coordinator's open change, once every server that may have a later state has
+    /// responded.
     pub(super) fn terminate(&mut self) -> bool {
         let Role::Elected(states) = &self.role else { return false };
-        let is_here =
-            |id: &u16| *id == self.id || states.contains_key(id) || (self.works && self.failed.contains(id));
+        let has_responded = |id: &u16| {
+            *id == self.id || states.contains_key(id) || (self.operational && self.failed.contains(id))
+        };
         let all = || states.values().chain([&self.state]);
-        let last = all().map(State::age).max();
-        let latest = || all().filter(|state| Some(state.age()) == last);
-        let is_complete = latest().any(|state| state.group.iter().all(is_here));
+        let last = all().map(State::version).max();
+        let latest = || all().filter(|state| Some(state.version()) == last);
+        let is_complete = latest().any(|state| state.group.iter().all(has_responded));
         if !is_complete && !self.can_form_first_group(states) && self.flaw != Some(Flaw::RecoversAlone) {
             return false;
         }
         let group = states.keys().copied().chain([self.id]).collect();
         let committable = latest().find(|state| state.is_committable());
-        // If all are uncertain, nobody has committed.
+        // If all servers are uncertain, none has committed, so it is safe to abort.
         let aborted = || latest().next().map(|state| State { open: None, ..state.clone() });
         self.state = committable.cloned().or_else(aborted).unwrap_or_default();
-        // After a total failure terms begin anew. The new group has to be later than all others.
+        // Terms restart after a total failure, but the new group's term must exceed that of every earlier
+        // group.
         let (servers, missing) =
             (u64::from(self.servers), self.state.term.saturating_add(1).saturating_sub(self.term));
         self.term = self.term.saturating_add(missing.div_ceil(servers).saturating_mul(servers));
         self.form_group(group)
     }
 
-    /// Whether all running servers have answered, and none of them has ever been in a group. The others may never start.
+    /// Whether all running servers have answered, and none of them has ever been in a group. The others may
+    /// never start.
     fn can_form_first_group(&self, states: &BTreeMap<u16, State>) -> bool {
         self.first_start.as_ref().is_some_and(|FirstStart { unidentified, ahead }| {
             unidentified.is_empty()
-                && self.frame.links.keys().chain(ahead).all(|id| states.contains_key(id))
+                && self.driver.links.keys().chain(ahead).all(|id| states.contains_key(id))
                 && states.values().all(|state| state.number == 0)
         })
     }

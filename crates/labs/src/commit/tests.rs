@@ -7,7 +7,7 @@ use ovid_sim::{Carrier, Settings, World};
 
 use super::*;
 
-/// Servers with a master each.
+/// A group of servers, each with its own master.
 struct Lab {
     world: World<Commit>,
     servers: u16,
@@ -36,7 +36,7 @@ impl Lab {
         (0..peer.0).for_each(|other| self.world.link(peer, Peer(other)));
     }
 
-    /// Lets time pass. Servers that have been told to crash do so when their last messages have arrived.
+    /// Advances time. A server that was told to crash does so after its last messages have arrived.
     fn wait(&mut self, ms: u64) {
         for _ in 0..ms / 50 {
             self.world.run_until(self.world.now() + Duration::from_millis(50));
@@ -48,7 +48,7 @@ impl Lab {
         }
     }
 
-    /// Gives server `id` a line. Returns what the masters have heard a second later.
+    /// Sends a command to server `id` and returns the replies of the next second.
     fn tell(&mut self, id: u32, line: &str) -> Vec<String> {
         self.world.forget_happened();
         self.world.command(Peer(id), Session(0), line);
@@ -68,15 +68,15 @@ impl Lab {
         self.wait(1000);
     }
 
-    /// What each living server says about a song.
+    /// Queries every live server for a song.
     fn get(&mut self, song: &str) -> Vec<String> {
-        let living: Vec<Peer> = self.world.peers().filter(|peer| self.world.is_alive(*peer)).collect();
-        living.iter().flat_map(|peer| self.tell(peer.0, &format!("get {song}"))).collect()
+        let live: Vec<Peer> = self.world.peers().filter(|peer| self.world.is_alive(*peer)).collect();
+        live.iter().flat_map(|peer| self.tell(peer.0, &format!("get {song}"))).collect()
     }
 }
 
 #[test]
-fn a_change_is_made_by_all_if_all_vote_yes() {
+fn a_change_commits_if_all_vote_yes() {
     let mut lab = Lab::new(3);
     assert_eq!(lab.tell(0, "add song URL"), ["ack commit"]);
     assert_eq!(lab.get("song"), ["resp URL"; 3]);
@@ -85,11 +85,11 @@ fn a_change_is_made_by_all_if_all_vote_yes() {
 }
 
 #[test]
-fn a_change_is_made_by_nobody_if_one_votes_no() {
+fn a_change_aborts_if_one_server_votes_no() {
     let mut lab = Lab::new(3);
     assert!(lab.tell(2, "vote NO").is_empty());
     assert_eq!(lab.tell(0, "add song URL"), ["ack abort"]);
-    assert_eq!(lab.tell(0, "add song longer"), ["ack abort"], "server 0 takes 5 bytes");
+    assert_eq!(lab.tell(0, "add song longer"), ["ack abort"], "server 0 accepts at most 5 bytes");
     assert_eq!(lab.get("song"), ["resp NONE"; 3]);
 }
 
@@ -102,7 +102,7 @@ fn a_participant_that_crashes_before_its_vote_has_voted_no() {
 }
 
 #[test]
-fn a_participant_that_crashes_after_its_vote_delays_nobody() {
+fn a_participant_that_crashes_after_its_vote_does_not_block() {
     for verb in ["crashAfterVote", "crashAfterAck"] {
         let mut lab = Lab::new(3);
         lab.tell(1, verb);
@@ -139,14 +139,14 @@ fn survivors_commit_if_one_of_them_is_committable() {
 }
 
 #[test]
-fn the_next_living_server_takes_over() {
+fn the_next_live_server_takes_over() {
     let mut lab = Lab::new(4);
     lab.crash(1);
     lab.tell(3, "get song");
     lab.crash(0);
     lab.tell(2, "add song URL");
     lab.crash(2);
-    assert_eq!(lab.tell(3, "add song URL2"), ["ack commit"], "alone");
+    assert_eq!(lab.tell(3, "add song URL2"), ["ack commit"], "the last server commits alone");
     assert_eq!(lab.world.agent(Peer(3)).map(Commit::coordinates), Some(true));
 }
 
@@ -164,7 +164,7 @@ fn after_a_total_failure_all_wait_for_the_last_server_that_failed() {
     assert!(lab.tell(1, "add song2 URL").is_empty(), "server 2 may know more");
     lab.restart(2);
     assert_eq!(lab.get("song"), ["resp URL3"; 3]);
-    assert_eq!(lab.get("song2"), ["resp URL"; 3], "it has waited");
+    assert_eq!(lab.get("song2"), ["resp URL"; 3], "the request was queued");
 }
 
 #[test]
@@ -179,14 +179,14 @@ fn the_last_server_that_failed_need_not_wait() {
 }
 
 #[test]
-fn servers_that_never_started_delay_nobody() {
+fn servers_that_never_started_do_not_block() {
     for running in [1, 2] {
         let mut lab = Lab::with_running(3, running);
         assert_eq!(lab.tell(0, "add song URL"), ["ack commit"]);
         assert_eq!(lab.get("song"), vec!["resp URL"; running.into()]);
         (0..running).for_each(|id| lab.crash(id.into()));
         (0..running).for_each(|id| lab.restart(id));
-        assert_eq!(lab.tell(0, "add song URL2"), ["ack commit"], "nor after a total failure");
+        assert_eq!(lab.tell(0, "add song URL2"), ["ack commit"], "after a total failure");
     }
 }
 
@@ -223,7 +223,7 @@ fn the_url_of_a_delete_is_ignored() {
 }
 
 #[test]
-fn a_partition_is_too_much_for_it() {
+fn a_partition_loses_committed_changes() {
     let mut lab = Lab::new(3);
     let partition = lab.world.partition(&[Peer(0)], &[Peer(1), Peer(2)]);
     assert!([1, 2].map(Peer).iter().all(|other| lab.world.break_link(Peer(0), *other)));

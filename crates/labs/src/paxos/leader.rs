@@ -1,23 +1,23 @@
-//! The leader. In phase 1 it asks for promises, in phase 2 it proposes values, and it decides what a majority has
-//! accepted. (In the paper these are the leader, its scouts and its commanders.)
+//! The leader: collects promises in phase 1, proposes values in phase 2, and announces a decision once a
+//! majority has accepted a value. It combines the paper's leader, scouts and commanders.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ovid_agent::Outbox;
 
-use super::{Ballot, Body, Chat, Flaw, PERIOD, Paxos, PaxosMessage, Proposal, Slot, Value};
+use super::{Ballot, Body, Chat, Flaw, Paxos, PaxosMessage, Proposal, RETRY_INTERVAL, Slot, Value};
 
-/// What a server does as a leader.
+/// The state of a server's leader role.
 #[derive(Clone, Debug, Default)]
 pub(super) enum Leader {
-    /// Nothing: another server may lead.
+    /// Not leading; another server may be.
     #[default]
     Passive,
     /// Phase 1.
-    Asking {
+    Scouting {
         ballot: Ballot,
         promised_by: BTreeSet<u32>,
-        /// For each slot, the proposal with the highest ballot that one of them has accepted.
+        /// For each slot, the highest-ballot proposal that an acceptor in `promised_by` has accepted.
         accepted: BTreeMap<Slot, Proposal>,
     },
     /// Phase 2.
@@ -25,7 +25,7 @@ pub(super) enum Leader {
         ballot: Ballot,
         /// The first slot without a proposal.
         free: Slot,
-        /// The proposals that this server does not know as decided.
+        /// The proposals for which this server has not yet learned a decision.
         open: BTreeMap<Slot, OpenProposal>,
     },
 }
@@ -37,47 +37,49 @@ pub(super) struct OpenProposal {
 }
 
 impl Paxos {
-    /// The user wants this message in the log.
-    pub(super) fn wish(&mut self, chat: Chat, out: &mut Outbox<PaxosMessage>) {
+    /// Submits a client's message for inclusion in the log.
+    pub(super) fn submit(&mut self, chat: Chat, out: &mut Outbox<PaxosMessage>) {
         if self.waiting.insert(chat.id.clone(), chat.clone()).is_some() {
             return;
         }
         match self.leader {
-            Leader::Passive => self.go_on(out),
-            Leader::Asking { .. } => {}
+            Leader::Passive => self.drive_leader(out),
+            Leader::Scouting { .. } => {}
             Leader::Proposing { free, .. } => self.propose(free, Some(chat), out),
         }
     }
 
-    /// Begins a leadership if there is a reason, or repeats the requests that were not answered.
-    pub(super) fn go_on(&mut self, out: &mut Outbox<PaxosMessage>) {
+    /// Starts a ballot if messages are waiting and the backoff has expired, or retransmits unanswered
+    /// requests.
+    pub(super) fn drive_leader(&mut self, out: &mut Outbox<PaxosMessage>) {
         match &self.leader {
             Leader::Passive => {
                 if !self.waiting.is_empty() && self.now >= self.lead_after {
                     self.round = self.round.saturating_add(1);
                     let ballot = Ballot { round: self.round, leader: self.id };
                     self.leader =
-                        Leader::Asking { ballot, promised_by: BTreeSet::new(), accepted: BTreeMap::new() };
-                    self.ask(out);
+                        Leader::Scouting { ballot, promised_by: BTreeSet::new(), accepted: BTreeMap::new() };
+                    self.request_promises(out);
                 }
             }
-            Leader::Asking { .. } => self.ask(out),
+            Leader::Scouting { .. } => self.request_promises(out),
             Leader::Proposing { open, .. } => {
                 let slots: Vec<Slot> = open.keys().copied().collect();
                 for slot in slots {
-                    self.press(slot, out);
+                    self.drive_proposal(slot, out);
                 }
             }
         }
     }
 
-    /// Asks for the promises that are missing. The server's own comes first. So its log has the ballot before anyone else
-    /// knows it, and after a crash it does not use the same ballot for other values.
-    fn ask(&mut self, out: &mut Outbox<PaxosMessage>) {
-        let Leader::Asking { ballot, promised_by, .. } = &self.leader else { return };
+    /// Sends `P1a` to the acceptors that have not yet promised, starting with this server's own. The ballot
+    /// is thus durable before any other server sees it, and is never reused for different values after a
+    /// crash.
+    fn request_promises(&mut self, out: &mut Outbox<PaxosMessage>) {
+        let Leader::Scouting { ballot, promised_by, .. } = &self.leader else { return };
         let request = Body::P1a { ballot: *ballot, first: self.next_slot };
         if promised_by.contains(&self.id) {
-            self.tell(&self.all_except(promised_by), &request, out);
+            self.multicast(&self.all_except(promised_by), &request, out);
         } else {
             self.send(self.id, request, out);
         }
@@ -90,7 +92,7 @@ impl Paxos {
         proposals: Vec<Proposal>,
         out: &mut Outbox<PaxosMessage>,
     ) {
-        let Leader::Asking { ballot, promised_by, accepted } = &mut self.leader else { return };
+        let Leader::Scouting { ballot, promised_by, accepted } = &mut self.leader else { return };
         if promised != *ballot {
             return;
         }
@@ -105,14 +107,14 @@ impl Paxos {
         if self.is_majority(count) {
             self.lead(out);
         } else if from == self.id {
-            self.ask(out);
+            self.request_promises(out);
         }
     }
 
-    /// Phase 1 is over. What may have been chosen is proposed again, and skipped slots are filled: only then the log can go
-    /// on. The messages of this server's user follow.
+    /// Starts phase 2. Re-proposes every value that may have been chosen and fills gaps with no-ops, since
+    /// the log cannot advance past a gap. Then proposes the messages of this server's client.
     fn lead(&mut self, out: &mut Outbox<PaxosMessage>) {
-        let Leader::Asking { ballot, accepted, .. } = &mut self.leader else { return };
+        let Leader::Scouting { ballot, accepted, .. } = &mut self.leader else { return };
         let (ballot, mut accepted) = (*ballot, std::mem::take(accepted));
         out.note(|| format!("leads with ballot {}.{}", ballot.round, ballot.leader));
         if self.flaw == Some(Flaw::Careless) {
@@ -137,18 +139,19 @@ impl Paxos {
         let Leader::Proposing { free, open, .. } = &mut self.leader else { return };
         *free = slot.saturating_add(1).max(*free);
         open.insert(slot, OpenProposal { value, accepted_by: BTreeSet::new() });
-        self.press(slot, out);
+        self.drive_proposal(slot, out);
     }
 
-    /// Asks those who have not accepted a proposal yet, or announces the decision if a majority has.
-    fn press(&mut self, slot: Slot, out: &mut Outbox<PaxosMessage>) {
+    /// Sends `P2a` to the acceptors that have not yet accepted the proposal, or announces the decision if a
+    /// majority has.
+    fn drive_proposal(&mut self, slot: Slot, out: &mut Outbox<PaxosMessage>) {
         let Leader::Proposing { ballot, open, .. } = &self.leader else { return };
         let Some(OpenProposal { value, accepted_by }) = open.get(&slot) else { return };
         let (ballot, value) = (*ballot, value.clone());
         if self.is_majority(accepted_by.len()) {
-            self.tell(&self.all_except(&BTreeSet::new()), &Body::Decision { slot, value }, out);
+            self.multicast(&self.all_except(&BTreeSet::new()), &Body::Decision { slot, value }, out);
         } else {
-            self.tell(&self.all_except(accepted_by), &Body::P2a(Proposal { ballot, slot, value }), out);
+            self.multicast(&self.all_except(accepted_by), &Body::P2a(Proposal { ballot, slot, value }), out);
         }
     }
 
@@ -165,28 +168,30 @@ impl Paxos {
         proposal.accepted_by.insert(from);
         let now = proposal.accepted_by.len();
         if self.is_majority(now) && !self.is_majority(before) {
-            self.press(slot, out);
+            self.drive_proposal(slot, out);
         }
     }
 
-    /// An acceptor has promised this ballot. If it is higher than that of this server, another one leads.
+    /// Steps down if an acceptor has promised a higher ballot than this server's.
     ///
-    /// Two servers that both want to lead could interrupt each other forever. So each waits for a while, each for another
-    /// time, and longer after every defeat.
-    pub(super) fn check_leadership(&mut self, promised: Ballot) {
+    /// Duelling leaders could preempt each other forever. A preempted server therefore backs off for a time
+    /// that depends on its id and grows with each preemption.
+    pub(super) fn check_preemption(&mut self, promised: Ballot) {
         self.round = self.round.max(promised.round);
-        if let Leader::Asking { ballot, .. } | Leader::Proposing { ballot, .. } = self.leader
+        if let Leader::Scouting { ballot, .. } | Leader::Proposing { ballot, .. } = self.leader
             && promised > ballot
         {
             self.leader = Leader::Passive;
             let distance = self.id.abs_diff(promised.leader);
-            self.lead_after = self.now + PERIOD * distance.min(self.servers) * (1 << self.defeats.min(4));
-            self.defeats += 1;
+            self.lead_after =
+                self.now + RETRY_INTERVAL * distance.min(self.servers) * (1 << self.preemptions.min(4));
+            self.preemptions += 1;
         }
     }
 
-    /// A slot is decided. If another value was chosen than this server has proposed, its own needs another slot.
-    pub(super) fn close(&mut self, slot: Slot, chosen: &Value, out: &mut Outbox<PaxosMessage>) {
+    /// Handles the decision for a slot. If this server had proposed a different value, proposes that value
+    /// again in another slot.
+    pub(super) fn on_decision(&mut self, slot: Slot, chosen: &Value, out: &mut Outbox<PaxosMessage>) {
         if let Leader::Proposing { open, free, .. } = &mut self.leader
             && let Some(proposal) = open.remove(&slot)
             && proposal.value != *chosen

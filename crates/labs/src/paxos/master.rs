@@ -1,5 +1,5 @@
-//! What the master can do: give a message, read the log, and kill the server in the middle of a phase. Also the
-//! deliberate mistakes that a server can have.
+//! The master's commands (submit a message, read the log, crash the server in the middle of a phase), and the
+//! injected bugs.
 
 use ovid_agent::Outbox;
 use serde::Deserialize;
@@ -7,25 +7,25 @@ use serde::Deserialize;
 use super::leader::Leader;
 use super::{Body, Chat, Paxos, PaxosMessage};
 
-/// The master wants this server to crash when it sends the next message of a kind.
+/// A command to crash when sending the next message of a given kind.
 #[derive(Clone, Debug)]
 pub(super) struct Crash {
     kind: String,
-    /// The servers that still get this message; `None` if all do.
+    /// The servers that still receive the message; `None` for all.
     only_to: Option<Vec<u32>>,
 }
 
-/// A deliberate mistake, for wrong submissions and for tests of the checkers.
+/// An injected bug, used for wrong submissions and to test the checkers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Flaw {
     /// The acceptor does not write to its log.
     Forgetful,
-    /// A new leader does not care for what others have accepted.
+    /// A new leader ignores previously accepted proposals.
     Careless,
-    /// Less than a majority is enough.
+    /// A minority counts as a quorum.
     Minority,
-    /// A new leader does not fill the slots that were skipped.
+    /// A new leader does not fill gaps in the log.
     Skipping,
     /// The replica shows later slots before earlier ones.
     Hasty,
@@ -33,19 +33,20 @@ pub enum Flaw {
     Repeating,
 }
 
-/// What may follow `crash` in a command: the server dies when it has sent such a message.
+/// The suffixes of the `crash` command. Each names the message after which the server crashes.
 const CRASHES: [&str; 5] = ["P1a", "P2a", "Decision", "AfterP1b", "AfterP2b"];
 
 impl Paxos {
-    /// Obeys a line of the master, and returns the answer. Acknowledgements are no answers: `get` does not wait for them.
+    /// Executes a command from the master and returns the reply, if any. Acknowledgements are sent separately
+    /// from replies, so `get` does not wait for them.
     pub(super) fn obey(&mut self, line: &str, out: &mut Outbox<PaxosMessage>) -> Option<String> {
         let (verb, rest) = line.split_once(' ').unwrap_or((line, ""));
         match (verb, rest.split_once(' ')) {
             ("msg", Some((id, text))) => {
                 let chat = Chat { id: id.to_owned(), text: text.to_owned() };
-                match self.places.get(id) {
-                    Some(place) => out.say(format!("ack {id} {place}")),
-                    None => self.wish(chat, out),
+                match self.indexes.get(id) {
+                    Some(index) => out.say(format!("ack {id} {index}")),
+                    None => self.submit(chat, out),
                 }
                 None
             }
@@ -63,7 +64,7 @@ impl Paxos {
                     let ids = || rest.split_whitespace().filter_map(|id| id.parse().ok()).collect();
                     let only_to = after.is_none().then(ids);
                     if kind == "P1a" {
-                        // A leader sends no more requests of phase 1, unless it begins again.
+                        // An active leader sends no more `P1a`, so force a new ballot.
                         self.leader = Leader::Passive;
                     }
                     self.crash = Some(Crash { kind: after.unwrap_or(kind).to_owned(), only_to });
@@ -74,8 +75,9 @@ impl Paxos {
         }
     }
 
-    /// Sends a message to several servers. If the master wants a crash at this message, it is the last one.
-    pub(super) fn tell(&mut self, to: &[u32], body: &Body, out: &mut Outbox<PaxosMessage>) {
+    /// Sends a message to several servers, then crashes if the master has ordered a crash at this kind of
+    /// message.
+    pub(super) fn multicast(&mut self, to: &[u32], body: &Body, out: &mut Outbox<PaxosMessage>) {
         let crash = self.crash.take_if(|crash| self.is_running && crash.kind == body.kind());
         let only_to = crash.as_ref().and_then(|crash| crash.only_to.as_deref());
         for &id in only_to.unwrap_or(to) {

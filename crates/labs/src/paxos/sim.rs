@@ -1,10 +1,10 @@
-//! The scenario `paxos`: the chat servers of [`agents::paxos`](crate::paxos), and a master that gives them
-//! messages, repeats some of them at other servers, and kills servers in the middle of a phase.
+//! The scenario `paxos`: [Paxos](crate::paxos) chat servers, and a master that submits messages, resubmits
+//! some of them to other servers, and kills servers in the middle of a phase.
 //!
-//! The paper's model: servers crash and start again with what their disk has kept, and messages are lost, repeated or
-//! late. So all faults may occur that a log on a disk survives.
+//! In the paper's model, servers crash and restart with their durable state, and messages may be lost,
+//! duplicated or delayed. The scenario therefore allows every fault that an on-disk log survives.
 
-mod exploring;
+mod model;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use ovid_sim::{
 };
 use ovid_trace::Event;
 
-use self::exploring::Rivals;
+use self::model::CompetingLeaders;
 use super::{Ballot, Chat, Flaw, Paxos, Slot, Value};
 
 /// The scenario `paxos`.
@@ -29,10 +29,10 @@ impl Scenario for PaxosScenario {
     }
 
     fn about(&self) -> &'static str {
-        "the lab's chat with one order of messages: one value a slot, nothing chosen is lost, each message once"
+        "the Paxos lab: one value per slot, no chosen value lost, no message duplicated"
     }
 
-    /// Short runs: the checkers look at the whole log after each new record.
+    /// Runs are short because the checkers scan the whole log after each new record.
     fn default_plan(&self) -> Plan {
         let carrier = Carrier::Stream;
         Plan {
@@ -51,7 +51,7 @@ impl Scenario for PaxosScenario {
     }
 
     fn explore(&self, plan: &Plan, depth: u32) -> Option<Exploration> {
-        Some(explore(&Rivals { servers: plan.servers, flaw: None }, plan, depth))
+        Some(explore(&CompetingLeaders { servers: plan.servers, flaw: None }, plan, depth))
     }
 }
 
@@ -61,13 +61,13 @@ pub struct ChatServers {
     /// Whether the master kills servers.
     kills: bool,
     messages: u64,
-    /// The servers that the master has killed and not started again.
+    /// The servers that the master has killed and not yet restarted.
     dead: BTreeSet<Peer>,
-    /// The servers that were told to die when they send a certain message.
-    doomed: BTreeSet<Peer>,
+    /// The servers with a pending crash command.
+    crash_pending: BTreeSet<Peer>,
 }
 
-/// The commands after which a server dies when it has sent a certain message.
+/// The commands that crash a server after it sends a certain message.
 const CRASHES: [&str; 5] = ["crashP1a", "crashP2a", "crashDecision", "crashAfterP1b", "crashAfterP2b"];
 
 impl ChatServers {
@@ -79,11 +79,11 @@ impl ChatServers {
             kills,
             messages: 0,
             dead: BTreeSet::new(),
-            doomed: BTreeSet::new(),
+            crash_pending: BTreeSet::new(),
         }
     }
 
-    /// Starts the servers again that the master has killed, each with this probability.
+    /// Restarts each killed server with the given probability.
     fn restart(&mut self, world: &mut World<Paxos>, rng: &mut Rng, probability: Probability) {
         for peer in std::mem::take(&mut self.dead) {
             if rng.chance(probability) {
@@ -121,11 +121,11 @@ impl Service for ChatServers {
         self.restart(world, rng, Probability::percent(20));
         let peers: Vec<Peer> = world.peers().collect();
         let Some(&peer) = rng.pick(&peers) else { return };
-        // Only a minority is killed, as otherwise there would hardly ever be a majority.
+        // Kill only a minority, or there would rarely be a quorum.
         let may_kill = self.kills && self.dead.len() < peers.len() / 2;
         if rng.chance(Probability::percent(10)) && may_kill {
             let some: Vec<String> = peers.iter().map(Peer::to_string).filter(|_| rng.below(2) == 0).collect();
-            self.doomed.insert(peer);
+            self.crash_pending.insert(peer);
             let verb = CRASHES[rng.index(CRASHES.len())];
             world.command(peer, Session(0), &format!("{verb} {}", some.join(" ")));
         }
@@ -143,9 +143,10 @@ impl Service for ChatServers {
         }
     }
 
-    /// A value that was accepted, but whose leader has died, comes to light when another server leads.
+    /// Makes every server lead once more, which recovers the values that were accepted from a leader that
+    /// then crashed.
     fn last_act(&mut self, world: &mut World<Paxos>) {
-        for peer in std::mem::take(&mut self.doomed) {
+        for peer in std::mem::take(&mut self.crash_pending) {
             world.crash(peer);
             self.dead.insert(peer);
         }
@@ -165,7 +166,7 @@ impl Service for ChatServers {
     }
 }
 
-/// At most one value is chosen for a slot, and servers believe only in chosen values.
+/// At most one value is chosen per slot, and servers learn only chosen values.
 struct Chosen {
     majority: usize,
     votes: BTreeMap<(Slot, Ballot), BTreeSet<Peer>>,
@@ -178,7 +179,7 @@ impl Checker<Paxos> for Chosen {
     }
 
     fn check(&mut self, world: &World<Paxos>) -> Result<(), String> {
-        // Without a new record on a disk there is no new acceptance or decision.
+        // Acceptances and decisions change only when a record is committed to disk.
         for &(peer, _) in &world.happened().committed {
             let Some(server) = world.agent(peer) else { continue };
             for (&slot, proposal) in &server.accepted {
@@ -195,7 +196,7 @@ impl Checker<Paxos> for Chosen {
             for (slot, value) in &server.decisions {
                 if self.chosen.get(slot) != Some(value) {
                     return Err(format!(
-                        "server {peer} believes in {value:?} for slot {slot}, which was not chosen"
+                        "server {peer} learned {value:?} for slot {slot}, which was not chosen"
                     ));
                 }
             }
@@ -204,7 +205,7 @@ impl Checker<Paxos> for Chosen {
     }
 }
 
-/// The logs of all servers are prefixes of one order, which has each message once. A crash takes nothing from them.
+/// All logs are prefixes of one sequence without duplicates, and no log shrinks in a crash.
 #[derive(Default)]
 struct Order {
     order: Vec<Chat>,
@@ -223,12 +224,12 @@ impl Checker<Paxos> for Order {
             let shown = self.shown.entry(peer).or_default();
             if server.log.len() < *shown {
                 return Err(format!(
-                    "server {peer} shows {} messages, and had shown {shown}",
+                    "server {peer} shows {} messages, but previously showed {shown}",
                     server.log.len()
                 ));
             }
-            for (place, chat) in server.log.iter().enumerate().skip(*shown) {
-                match self.order.get(place) {
+            for (index, chat) in server.log.iter().enumerate().skip(*shown) {
+                match self.order.get(index) {
                     None if !self.ids.insert(chat.id.clone()) => {
                         return Err(format!("server {peer} shows message {} twice", chat.id));
                     }
@@ -236,7 +237,7 @@ impl Checker<Paxos> for Order {
                     Some(other) if other == chat => {}
                     Some(other) => {
                         return Err(format!(
-                            "message {place} of server {peer} is {chat:?}, and elsewhere {other:?}"
+                            "message {index} of server {peer} is {chat:?}, but another server has {other:?}"
                         ));
                     }
                 }
@@ -247,7 +248,8 @@ impl Checker<Paxos> for Order {
     }
 }
 
-/// In the end all messages of living servers are acknowledged, and all servers show the same log.
+/// Liveness: every message submitted to a live server is acknowledged, and all servers end up with the same
+/// log.
 struct Progress;
 
 impl Checker<Paxos> for Progress {
@@ -274,7 +276,7 @@ impl Checker<Paxos> for Progress {
 mod tests {
     use super::*;
 
-    /// The first checker that fails in runs with the first seeds.
+    /// The first checker that reports a violation in the first 20 seeds.
     fn found(flaw: Option<Flaw>, carrier: Carrier) -> Option<&'static str> {
         (0..20).find_map(|seed| {
             let (wire, faults) = (seed % 2 == 0, carrier.faults());
@@ -285,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn each_checker_finds_a_server_that_breaks_its_rule() {
+    fn each_checker_detects_an_injected_bug() {
         for carrier in [Carrier::Stream, Carrier::Datagram] {
             assert_eq!(found(None, carrier), None);
             assert_eq!(found(Some(Flaw::Forgetful), carrier), Some("order"));
@@ -294,7 +296,7 @@ mod tests {
             assert_eq!(found(Some(Flaw::Hasty), carrier), Some("order"));
             assert_eq!(found(Some(Flaw::Repeating), carrier), Some("order"));
         }
-        // Links keep the order of messages, so only a network that loses single ones leaves gaps in the log.
+        // Streams deliver in order, so only the loss of individual datagrams leaves gaps in the log.
         assert_eq!(found(Some(Flaw::Skipping), Carrier::Datagram), Some("progress"));
     }
 }

@@ -1,4 +1,4 @@
-//! The claims of the paper, and the commands of the master, each with a few servers.
+//! Tests of the paper's claims and of the master's commands.
 
 use std::collections::BTreeSet;
 
@@ -6,12 +6,12 @@ use ovid_agent::{Commands, Dest, Index, Output, Peer, Port, Request, Session, Ta
 
 use super::*;
 
-/// Servers whose messages arrive at once, in order. Their disks are as fast.
+/// A group of servers with instant, in-order message delivery and instant disks.
 struct Group {
     servers: Vec<Paxos>,
-    /// What is on their disks.
+    /// Each server's on-disk log.
     records: Vec<Vec<Vec<u8>>>,
-    /// The messages on their way, each with its receiver.
+    /// The messages in flight, each with its receiver.
     messages: VecDeque<(usize, PaxosMessage)>,
     /// The servers that get no messages.
     cut_off: BTreeSet<usize>,
@@ -68,7 +68,7 @@ impl Group {
         }
     }
 
-    /// Sends a command to a server, and delivers all that follows from it. Returns the answers.
+    /// Sends a command to a server, delivers all resulting messages, and returns the replies.
     fn command(&mut self, id: usize, line: &str) -> Vec<String> {
         let (region, taken) = (format!("{line}\n"), Taken::default());
         let request = Request { session: Session(0), number: 0 };
@@ -78,10 +78,10 @@ impl Group {
         std::mem::take(&mut self.answers)
     }
 
-    /// Lets so much time pass that everything is asked again and all missed decisions arrive.
+    /// Advances time until all requests have been retransmitted and all missed decisions have arrived.
     fn wait(&mut self) -> Vec<String> {
         for _ in 0..20 {
-            self.now = self.now + PERIOD;
+            self.now = self.now + RETRY_INTERVAL;
             for id in (0..self.servers.len()).filter(|id| !self.cut_off.contains(id)).collect::<Vec<_>>() {
                 self.input(id, Input::Timeout);
             }
@@ -90,9 +90,9 @@ impl Group {
         std::mem::take(&mut self.answers)
     }
 
-    /// Starts a server again with what is on its disk.
+    /// Restarts a server from its on-disk log.
     fn restart(&mut self, id: usize) {
-        let servers = u32::try_from(self.servers.len()).expect("a few");
+        let servers = u32::try_from(self.servers.len()).expect("the server count fits in u32");
         self.servers[id] = Paxos::new(self.servers[id].id, servers, None);
         for (index, record) in (1..).zip(self.records[id].clone()) {
             self.input(id, Input::Committed { index: Index(index), record: &record });
@@ -124,7 +124,7 @@ fn an_acceptor_ignores_ballots_that_are_lower_than_its_promise() {
 }
 
 #[test]
-fn a_late_refusal_is_no_acceptance_of_a_later_proposal() {
+fn a_delayed_rejection_does_not_count_as_an_acceptance() {
     let mut group = Group::of(5);
     group.cut_off = [1, 2, 3, 4].into();
     group.command(0, "msg a a");
@@ -157,22 +157,22 @@ fn promises_acceptances_and_decisions_survive_a_crash_of_all_servers() {
 }
 
 #[test]
-fn nobody_knows_a_ballot_before_the_log_of_its_leader_does() {
+fn a_ballot_is_durable_before_other_servers_see_it() {
     let mut group = Group::of(3);
     let mut out = Outbox::default();
-    group.servers[0].wish(chat("a"), &mut out);
-    assert!(out.is_empty(), "the request is on its way to the own acceptor");
+    group.servers[0].submit(chat("a"), &mut out);
+    assert!(out.is_empty(), "the request goes only to the server's own acceptor");
     let own = group.servers[0].to_self.pop_front().expect("a request");
     group.servers[0].receive(own, &mut out);
     assert!(matches!(out.drain().as_slice(), [Output::Propose { .. }]));
 }
 
 #[test]
-fn a_minority_chooses_nothing_and_a_majority_goes_on_with_it() {
+fn a_value_is_chosen_only_once_a_majority_is_reachable() {
     let mut group = Group::of(4);
     group.cut_off = [2, 3].into();
     assert!(group.command(0, "msg 1 a").is_empty());
-    assert!(group.wait().is_empty(), "two of four are no majority");
+    assert!(group.wait().is_empty(), "two of four are not a majority");
     group.cut_off.remove(&2);
     assert_eq!(group.wait(), ["ack 1 0"]);
 }
@@ -181,7 +181,7 @@ fn a_minority_chooses_nothing_and_a_majority_goes_on_with_it() {
 fn a_new_leader_proposes_again_what_may_be_chosen_and_fills_skipped_slots() {
     let mut group = Group::of(3);
     let ballot = Ballot { round: 1, leader: 2 };
-    // The leader 2 has died when only one server had accepted its second proposal, and nobody the first.
+    // Leader 2 crashed after one server accepted its second proposal and none accepted its first.
     let message =
         PaxosMessage { from: 2, body: Body::P2a(Proposal { ballot, slot: 1, value: Some(chat("b")) }) };
     group.cut_off.insert(2);
@@ -198,7 +198,7 @@ fn a_new_leader_proposes_again_what_may_be_chosen_and_fills_skipped_slots() {
 #[test]
 fn a_message_that_was_given_to_two_servers_is_shown_once() {
     let mut group = Group::of(3);
-    // Both propose it, as neither knows of the other.
+    // Both servers propose the message, since they cannot reach each other.
     group.cut_off = [1, 2].into();
     group.command(0, "msg 1 a");
     group.cut_off = [0].into();
@@ -210,19 +210,19 @@ fn a_message_that_was_given_to_two_servers_is_shown_once() {
 }
 
 #[test]
-fn two_leaders_do_not_interrupt_each_other_forever() {
+fn duelling_leaders_do_not_livelock() {
     let mut group = Group::of(3);
     for id in 0..3 {
         let mut out = Outbox::default();
-        group.servers[id].wish(chat(&id.to_string()), &mut out);
+        group.servers[id].submit(chat(&id.to_string()), &mut out);
     }
     assert_eq!(group.wait().len(), 3);
     let log = group.log(0);
     assert!((1..3).all(|id| group.log(id) == log) && log.len() == "chatLog 0,1,2".len(), "{log}");
 }
 
-/// Server 1 gets an order to crash and a message; then server 2 gets a message. Returns what server 2 shows before the second
-/// one, and at the end.
+/// Sends server 1 a crash command and a message, then sends server 2 a message. Returns server 2's log before
+/// and after that second message.
 fn after_crash_of_leader(order: &str) -> [String; 2] {
     let mut group = Group::of(4);
     group.command(0, "msg 0 first");
@@ -238,7 +238,7 @@ fn after_crash_of_leader(order: &str) -> [String; 2] {
 }
 
 #[test]
-fn a_leader_dies_when_exactly_some_servers_have_its_message() {
+fn a_leader_crashes_after_reaching_only_the_listed_servers() {
     let lost = ["chatLog first", "chatLog first,last"];
     assert_eq!(after_crash_of_leader("crashP1a"), lost);
     assert_eq!(after_crash_of_leader("crashP1a 0 2 3"), lost);
@@ -250,7 +250,7 @@ fn a_leader_dies_when_exactly_some_servers_have_its_message() {
 }
 
 #[test]
-fn an_acceptor_dies_when_it_has_answered() {
+fn an_acceptor_crashes_after_responding() {
     for order in ["crashAfterP1b", "crashAfterP2b", "crash"] {
         let mut group = Group::of(4);
         group.command(3, order);
@@ -266,7 +266,7 @@ fn an_acceptor_dies_when_it_has_answered() {
 }
 
 #[test]
-fn strange_messages_and_commands_do_no_harm() {
+fn invalid_messages_and_commands_are_harmless() {
     let mut group = Group::of(3);
     let ballot = Ballot { round: u64::MAX, leader: u32::MAX };
     for (from, slot) in [(1, u64::MAX), (u32::MAX, WINDOW)] {

@@ -1,4 +1,4 @@
-//! The rules of the scenario `bayou`.
+//! The checkers of the scenario `bayou`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use crate::bayou::writes::{Change, Progress, Stamp, Write, Writes};
 #[derive(Default)]
 pub(super) struct CommittedOrder {
     order: Vec<Write>,
-    /// How many writes of each server were compared.
+    /// How many of each server's committed writes have been checked.
     compared: BTreeMap<Peer, usize>,
 }
 
@@ -29,11 +29,11 @@ impl Checker<Node> for CommittedOrder {
             let Some(server) = server(world, peer) else { continue };
             let committed = server.writes().committed();
             let compared = self.compared.entry(peer).or_default();
-            for (place, write) in committed.iter().enumerate().skip(*compared) {
-                match self.order.get(place) {
+            for (index, write) in committed.iter().enumerate().skip(*compared) {
+                match self.order.get(index) {
                     Some(first) if first != write => {
                         return Err(format!(
-                            "server {peer} has committed {write:?} as number {place}, another one {first:?}"
+                            "server {peer} committed {write:?} at index {index}, but another committed {first:?}"
                         ));
                     }
                     Some(_) => {}
@@ -46,22 +46,23 @@ impl Checker<Node> for CommittedOrder {
     }
 }
 
-/// A client never goes back in time. URLs are unique here, so they identify writes.
+/// Checks the session guarantees. In this scenario every URL is unique, so a URL identifies a write.
 #[derive(Default)]
 pub(super) struct Sessions {
-    /// The client that adds each URL.
+    /// The client that wrote each URL.
     clients: BTreeMap<String, Peer>,
-    /// The writes of each client that it does not know to be accepted: their stamps, songs and URLs.
-    unsure: BTreeMap<Peer, Vec<(Stamp, String, String)>>,
+    /// For each client, the accepted writes for which it has no acknowledgement yet, as stamp, song and URL.
+    unacknowledged: BTreeMap<Peer, Vec<(Stamp, String, String)>>,
     /// The URLs that each client has written or read, with their songs.
     seen: BTreeMap<Peer, BTreeSet<(String, String)>>,
-    /// For each URL all that have to come before it: those that its client had seen, and those before them.
+    /// For each URL, the URLs that must be ordered before it: the transitive closure of the writes its client
+    /// had seen.
     before: BTreeMap<String, BTreeSet<String>>,
-    /// The time of the last write that each server has accepted.
+    /// The logical time of the last write that each server accepted.
     accepted: BTreeMap<Peer, u64>,
-    /// The songs that someone has deleted.
+    /// The songs that any client has deleted.
     deleted: BTreeSet<String>,
-    /// What each server had when its order was checked.
+    /// Each server's progress when its write order was last checked.
     checked: BTreeMap<Peer, Progress>,
 }
 
@@ -74,7 +75,7 @@ impl Checker<Node> for Sessions {
         let happened = world.happened();
         for peer in &happened.crashed {
             self.seen.remove(peer);
-            self.unsure.remove(peer);
+            self.unacknowledged.remove(peer);
             self.clients.retain(|_, client| client != peer);
         }
         for told in &happened.told {
@@ -94,9 +95,12 @@ impl Checker<Node> for Sessions {
                 }
             } else if let Some(Node::Client(client)) = world.agent(peer) {
                 let known = client.seen();
-                let sure =
-                    self.unsure.entry(peer).or_default().extract_if(.., |(stamp, ..)| known.has(*stamp));
-                self.seen.entry(peer).or_default().extend(sure.map(|(_, song, url)| (song, url)));
+                let acknowledged = self
+                    .unacknowledged
+                    .entry(peer)
+                    .or_default()
+                    .extract_if(.., |(stamp, ..)| known.has(*stamp));
+                self.seen.entry(peer).or_default().extend(acknowledged.map(|(_, song, url)| (song, url)));
             }
         }
         for answer in &happened.answers {
@@ -110,7 +114,7 @@ impl Checker<Node> for Sessions {
 }
 
 impl Sessions {
-    /// Notes what the client had seen of each write that a server has just accepted.
+    /// Records the dependencies of each write that a server has just accepted.
     fn accept(&mut self, peer: Peer, writes: &Writes) {
         let last = self.accepted.entry(peer).or_default();
         let all = writes.committed().iter().chain(writes.tentative());
@@ -124,12 +128,12 @@ impl Sessions {
             let mut before: BTreeSet<String> = seen.iter().map(|(_, url)| url.clone()).collect();
             before.extend(seen.iter().filter_map(|(_, url)| self.before.get(url)).flatten().cloned());
             self.before.insert(url.clone(), before);
-            self.unsure.entry(*client).or_default().push((write.stamp, song.clone(), url.clone()));
+            self.unacknowledged.entry(*client).or_default().push((write.stamp, song.clone(), url.clone()));
         }
         *last = latest;
     }
 
-    /// Monotonic writes, and writes follow reads: no server has a write before one that its client had seen.
+    /// Monotonic writes and writes follow reads: no server orders a write before one of its dependencies.
     fn check_order(&self, peer: Peer, writes: &Writes) -> Result<(), String> {
         let mut later: BTreeSet<&String> = BTreeSet::new();
         for write in writes.committed().iter().chain(writes.tentative()).collect::<Vec<_>>().into_iter().rev()
@@ -137,14 +141,15 @@ impl Sessions {
             let Change::Set { url: Some(url), .. } = &write.change else { continue };
             let before = self.before.get(url).into_iter().flatten();
             if let Some(wrong) = before.into_iter().find(|url| later.contains(url)) {
-                return Err(format!("server {peer} has {url} before {wrong}, which its client had seen"));
+                return Err(format!("server {peer} orders {url} before its dependency {wrong}"));
             }
             later.insert(url);
         }
         Ok(())
     }
 
-    /// Read your writes, and monotonic reads: nothing is read that was replaced before.
+    /// Read your writes and monotonic reads: a read never returns a value that the client knows to be
+    /// overwritten.
     fn read(&mut self, client: Peer, song: &str, url: &str) -> Result<(), String> {
         let seen = self.seen.entry(client).or_default();
         let mut of_song = seen.iter().filter(|(other, _)| other == song).map(|(_, url)| url);
@@ -154,7 +159,7 @@ impl Sessions {
             _ => of_song.find(|&later| self.before.get(later).is_some_and(|before| before.contains(url))),
         };
         if let Some(later) = wrong {
-            return Err(format!("client {client} reads {url} for {song}, but has already seen {later}"));
+            return Err(format!("stale read: client {client} read {url} for {song} after seeing {later}"));
         }
         if url != "ERR_KEY" {
             seen.insert((song.to_owned(), url.to_owned()));
@@ -163,7 +168,7 @@ impl Sessions {
     }
 }
 
-/// In the end each `get` has an answer, unless its client has crashed.
+/// Liveness: every `get` is eventually answered, unless its client crashes.
 #[derive(Default)]
 pub(super) struct Answered {
     waiting: BTreeSet<(Peer, u64)>,
@@ -193,7 +198,7 @@ impl Checker<Node> for Answered {
     }
 }
 
-/// In the end all servers have committed all writes that any server ever had, and show the same songs.
+/// Eventual consistency: all servers commit every write that any server ever had, and have the same playlist.
 #[derive(Default)]
 pub(super) struct Agreement {
     all: BTreeSet<Stamp>,
@@ -206,7 +211,7 @@ impl Checker<Node> for Agreement {
 
     fn check(&mut self, world: &World<Node>) -> Result<(), String> {
         for &peer in &world.happened().touched {
-            // A server that has just stopped counts as well: it must have passed on what it had.
+            // Include a server that has just stopped: it must have propagated all of its writes.
             if let Some(Node::Server(server)) = world.agent(peer) {
                 self.all.extend(server.writes().tentative().map(|write| write.stamp));
             }

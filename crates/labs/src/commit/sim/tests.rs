@@ -11,12 +11,12 @@ fn plan(seed: u64, faults: &[Fault]) -> Plan {
 }
 
 #[test]
-fn all_decide_the_same_whoever_crashes() {
+fn servers_agree_despite_crashes() {
     let seeds = std::env::var("SEEDS").map_or(20, |seeds| seeds.parse().expect("a number"));
     for (seed, faults) in (0..seeds).flat_map(|seed| [&[][..], &CRASHES, &ALL].map(|faults| (seed, faults))) {
         let plan = plan(seed, faults);
         let replay = replay_command("ovid", &CommitScenario, &plan);
-        assert_eq!(run_safely(&CommitScenario, &plan, None).violation, None, "see it again: {replay}");
+        assert_eq!(run_safely(&CommitScenario, &plan, None).violation, None, "replay with: {replay}");
     }
 }
 
@@ -26,7 +26,7 @@ fn a_pause_right_after_the_first_start_does_not_split_the_group() {
     assert_eq!(run_safely(&CommitScenario, &plan, None).violation, None);
 }
 
-/// The checkers that find a violation in some runs.
+/// The checkers that report a violation in the first 30 seeds.
 fn found(flaw: Option<Flaw>, faults: &[Fault]) -> BTreeSet<&'static str> {
     let of = |seed| {
         let plan = plan(seed, faults);
@@ -36,7 +36,7 @@ fn found(flaw: Option<Flaw>, faults: &[Fault]) -> BTreeSet<&'static str> {
 }
 
 #[test]
-fn each_mistake_is_found() {
+fn each_injected_bug_is_detected() {
     for (flaw, faults, checker) in [
         (Flaw::IgnoresNo, &[][..], "atomic"),
         (Flaw::TwoPhases, &CRASHES, "atomic"),

@@ -1,4 +1,4 @@
-//! All orders of events while the coordinator asks for two changes, the second of which it refuses itself.
+//! Explores all interleavings of two changes. The coordinator itself votes no on the second.
 
 use ovid_agent::{Peer, Port};
 use ovid_sim::Model;
@@ -18,7 +18,7 @@ impl Model for Changes {
     }
 
     fn make(&self, peer: Peer) -> Commit {
-        Commit::new(u16::try_from(peer.0).expect("few servers"), self.servers, self.flaw)
+        Commit::new(u16::try_from(peer.0).expect("the server count fits in u16"), self.servers, self.flaw)
     }
 
     fn route(&self, _: Peer, _: &str) -> Vec<(Peer, Port)> {
@@ -29,25 +29,25 @@ impl Model for Changes {
         ["add a url", "add b longer"].map(|line| (Peer(0), line.to_owned())).into()
     }
 
-    /// All servers form a group first, which server 0 coordinates.
+    /// Exploration starts after all servers have formed a group with server 0 as coordinator.
     fn begins_idle(&self) -> bool {
         true
     }
 
-    /// A server does nothing else while it writes its log.
+    /// A server handles no events during a log write, so slow disks would add no interleavings.
     fn has_slow_disks(&self) -> bool {
         false
     }
 
-    /// Of two states the later one has all songs of the other one, as none is deleted.
+    /// A later state must have all songs of an earlier one, since this model deletes none.
     fn check(&self, servers: &[Option<&Commit>]) -> Result<(), String> {
         let running = || (0..).zip(servers).filter_map(|(id, server)| Some((id, (*server)?)));
         let states = || running().filter_map(|(id, server)| Some((id, server.logged()?)));
-        let age = |state: &State| (state.term, state.number);
+        let version = |state: &State| (state.term, state.number);
         for (id, state) in states() {
             for song in state.playlist.keys() {
                 let lacks = |(_, other): &(u32, &State)| {
-                    age(other) >= age(state) && !other.playlist.contains_key(song)
+                    version(other) >= version(state) && !other.playlist.contains_key(song)
                 };
                 if let Some((other, _)) = states().find(lacks) {
                     return Err(format!(
@@ -56,9 +56,7 @@ impl Model for Changes {
                 }
                 let refuses = |server: &Commit| server.refused().is_some_and(|change| change.song == *song);
                 if let Some((other, _)) = running().find(|(_, server)| refuses(server)) {
-                    return Err(format!(
-                        "server {id} has committed {song}, which server {other} has refused"
-                    ));
+                    return Err(format!("server {id} has committed {song}, but server {other} voted no"));
                 }
             }
         }
@@ -80,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn all_decide_the_same_in_every_order_of_events() {
+    fn servers_agree_in_every_interleaving() {
         let found = explored(3, None, &[], 100);
         assert!(found.complete && found.violation.is_none(), "{found:?}");
         let found = explored(2, None, &[Fault::Crash], 9);
@@ -88,15 +86,16 @@ mod tests {
     }
 
     #[test]
-    fn the_shortest_ways_to_different_decisions_are_found() {
+    fn exploration_finds_the_shortest_counterexamples() {
         let crash = &[Fault::Crash][..];
-        // The coordinator crashes when it has committed, before the other server knows it.
+        // The coordinator crashes after committing, before the other server learns the decision.
         for (servers, flaw, faults, events) in [
             (2, Flaw::TwoPhases, crash, 6),
             (2, Flaw::RecoversAlone, crash, 5),
             (3, Flaw::IgnoresNo, &[], 20),
         ] {
-            let path = explored(servers, Some(flaw), faults, events).violation.expect("it breaks the rule");
+            let path =
+                explored(servers, Some(flaw), faults, events).violation.expect("the bug causes a violation");
             assert_eq!(path.steps.len(), events as usize, "{flaw:?}: {:?}", path.steps);
         }
     }

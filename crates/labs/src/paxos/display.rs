@@ -1,4 +1,4 @@
-//! States and messages as text, for people who look at a run.
+//! Formats states and messages for users who inspect a run.
 
 use std::fmt;
 
@@ -21,7 +21,7 @@ impl Paxos {
     }
 }
 
-/// The contents of the message. Traces have its kind and its sender besides.
+/// Prints only the payload, because traces already show the kind and the sender.
 impl fmt::Debug for PaxosMessage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.body {
@@ -63,7 +63,7 @@ impl fmt::Display for Leader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Passive => f.write_str("no"),
-            Self::Asking { ballot, promised_by, .. } => {
+            Self::Scouting { ballot, promised_by, .. } => {
                 write!(f, "phase 1, ballot {ballot}; promised by {}", listed(promised_by))
             }
             Self::Proposing { ballot, open, .. } => {

@@ -1,17 +1,17 @@
-//! All orders of events in which two servers want the first slot for their messages.
+//! Explores all interleavings in which two servers compete for the first slot.
 
 use ovid_agent::{Peer, Port};
 use ovid_sim::Model;
 
 use crate::paxos::{Flaw, Paxos};
 
-/// The servers. The first two of them get a message each.
-pub(super) struct Rivals {
+/// The model: servers 0 and 1 each receive one message.
+pub(super) struct CompetingLeaders {
     pub(super) servers: u32,
     pub(super) flaw: Option<Flaw>,
 }
 
-impl Model for Rivals {
+impl Model for CompetingLeaders {
     type Agent = Paxos;
 
     fn agents(&self) -> u32 {
@@ -28,16 +28,17 @@ impl Model for Rivals {
     }
 
     fn commands(&self) -> Vec<(Peer, String)> {
-        let wishes = (0..self.servers.min(2)).map(|server| (Peer(server), format!("msg {server} m{server}")));
-        wishes.collect()
+        let commands =
+            (0..self.servers.min(2)).map(|server| (Peer(server), format!("msg {server} m{server}")));
+        commands.collect()
     }
 
-    /// Timeouts repeat what was not answered, and ask for missed decisions.
+    /// Timeouts only retransmit requests and poll for missed decisions, so they are not explored.
     fn has_timeouts(&self) -> bool {
         false
     }
 
-    /// An acceptor does what it is asked for when the request is on its disk.
+    /// An acceptor acts on a request only once it is durable, so slow disks would add no interleavings.
     fn has_slow_disks(&self) -> bool {
         false
     }
@@ -58,7 +59,7 @@ impl Model for Rivals {
                     return Err(format!("server {id} shows {log:?}, and server {other_id} shows {other:?}"));
                 }
             }
-            let is_repeated = |(place, chat)| server.log[..place].contains(chat);
+            let is_repeated = |(index, chat)| server.log[..index].contains(chat);
             if server.log.iter().enumerate().any(is_repeated) {
                 return Err(format!("server {id} shows a message twice: {:?}", server.log));
             }
@@ -76,19 +77,19 @@ mod tests {
 
     fn explored(flaw: Option<Flaw>, depth: u32) -> Exploration {
         let plan = Plan { servers: 3, faults: [].into(), ..PaxosScenario.default_plan() };
-        explore(&Rivals { servers: 3, flaw }, &plan, depth)
+        explore(&CompetingLeaders { servers: 3, flaw }, &plan, depth)
     }
 
     #[test]
-    fn rivals_agree_in_every_order_of_events() {
+    fn competing_leaders_agree_in_every_interleaving() {
         let found = explored(None, 12);
         assert!(found.violation.is_none() && found.depth == 12 && found.states > 1_000, "{found:?}");
     }
 
     #[test]
-    fn the_shortest_ways_to_different_messages_are_found() {
-        // Commands, and messages between servers. A careless leader gets its promises from a majority of which one server
-        // knows nothing.
+    fn exploration_finds_the_shortest_counterexamples() {
+        // The events are commands and messages between servers. With `Careless`, the leader collects promises
+        // from a majority in which one server has accepted nothing.
         for (flaw, events) in [(Flaw::Minority, 2), (Flaw::Careless, 10), (Flaw::Hasty, 12)] {
             let path = explored(Some(flaw), events).violation.expect("two servers show different messages");
             assert_eq!(path.steps.len(), events as usize, "{flaw:?}: {:?}", path.steps);

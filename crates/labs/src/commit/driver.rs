@@ -1,5 +1,5 @@
-//! The frame around the protocol. It passes on one event at a time, and writes the log. Messages and answers leave when the log has the state that they tell
-//! of.
+//! Drives the protocol: delivers one event at a time and writes the log. Messages and replies are held back
+//! until the state that they report is durable.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -13,8 +13,8 @@ use ovid_agent::{
 use super::Commit;
 use super::messages::{Body, Line, Message, State};
 
-/// How long a server that starts waits for a coordinator, before it takes over.
-const PATIENCE: Duration = Duration::from_millis(500);
+/// How long a starting server waits for a coordinator before it starts an election.
+const COORDINATOR_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Configure for Commit {
     fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
@@ -33,31 +33,31 @@ impl Agent for Commit {
 
     fn handle(&mut self, now: Time, input: Input<'_, Message>, out: &mut Outbox<Message>) {
         match input {
-            // A simulated host goes on.
+            // A simulated host keeps delivering inputs after the agent stops.
             _ if self.has_crashed() => return,
-            Input::Start => self.begins_at = Some(now + PATIENCE),
-            Input::Timeout if self.begins_at.is_some_and(|at| now >= at) => {
-                self.begins_at = None;
-                self.frame.push(Event::Begin);
+            Input::Start => self.election_at = Some(now + COORDINATOR_TIMEOUT),
+            Input::Timeout if self.election_at.is_some_and(|at| now >= at) => {
+                self.election_at = None;
+                self.driver.push(Event::Begin);
             }
-            Input::LinkUp { peer, .. } => self.frame.push(Event::Linked(peer)),
-            Input::LinkDown { peer, .. } => self.frame.push(Event::Unlinked(peer)),
-            Input::Message { from, message, .. } => self.frame.push(Event::Message(from, message)),
-            Input::Commands { commands } => self.frame.take_lines(commands),
-            Input::Committed { .. } if self.frame.is_writing() => self.frame.written(out),
+            Input::LinkUp { peer, .. } => self.driver.push(Event::Linked(peer)),
+            Input::LinkDown { peer, .. } => self.driver.push(Event::Unlinked(peer)),
+            Input::Message { from, message, .. } => self.driver.push(Event::Message(from, message)),
+            Input::Commands { commands } => self.driver.take_lines(commands),
+            Input::Committed { .. } if self.driver.is_writing() => self.driver.written(out),
             Input::Committed { record, .. } => {
-                self.state = self.frame.recall(record);
+                self.state = self.driver.restore(record);
                 self.first_start = None;
             }
             Input::NotCommitted { why, .. } => {
-                error!("commit: this server cannot go on without its log why=\"{why}\"");
+                error!("commit: this server cannot continue without its log why=\"{why}\"");
                 out.stop();
             }
             _ => {}
         }
-        while let Some(event) = self.frame.next() {
+        while let Some(event) = self.driver.next() {
             self.on(event);
-            self.frame.finish(&self.state, out);
+            self.driver.finish(&self.state, out);
         }
     }
 
@@ -66,7 +66,7 @@ impl Agent for Commit {
     }
 
     fn deadline(&self) -> Option<Time> {
-        self.begins_at
+        self.election_at
     }
 
     fn counters(&self) -> Vec<(&'static str, u64)> {
@@ -85,57 +85,57 @@ impl Commit {
                 self.greet(peer);
             }
             Event::Unlinked(peer) => {
-                let id = self.frame.links.iter().find(|(_, linked)| **linked == peer).map(|(id, _)| *id);
+                let id = self.driver.links.iter().find(|(_, linked)| **linked == peer).map(|(id, _)| *id);
                 if let Some(id) = id {
-                    self.frame.links.remove(&id);
-                    self.lost(id);
+                    self.driver.links.remove(&id);
+                    self.on_peer_down(id);
                 }
                 if self.first_start.as_mut().is_some_and(|first| first.unidentified.remove(&peer)) {
-                    self.go_on();
+                    self.advance();
                 }
             }
-            Event::Message(peer, message) => self.received(peer, message),
+            Event::Message(peer, message) => self.on_message(peer, message),
             Event::Line(line, request) => self.obey(line, request),
         }
     }
 
-    /// Says who this server is.
+    /// Sends this server's id and term to a peer.
     pub(super) fn greet(&mut self, peer: Peer) {
-        self.frame.send_to(peer, Message { from: self.id, term: self.term, body: Body::Hello });
+        self.driver.send_to(peer, Message { from: self.id, term: self.term, body: Body::Hello });
     }
 }
 
-/// What happens to a server.
+/// An input to the protocol.
 #[derive(Clone, Debug)]
 enum Event {
-    /// It has waited long enough for others that run already.
+    /// The startup wait for a running coordinator has expired.
     Begin,
-    /// There is a link to another server.
+    /// A link to another server is up.
     Linked(Peer),
-    /// That link is lost.
+    /// A link to another server is down.
     Unlinked(Peer),
     Message(Peer, Message),
-    /// A line of a master, with the request that is to be answered.
+    /// A command from a master, and the request to reply to if it needs a reply.
     Line(Line, Option<Request>),
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Frame {
+pub(super) struct Driver {
     events: VecDeque<Event>,
-    /// What the last event has led to.
+    /// The outputs of the last event, held until its state is durable.
     outputs: Vec<Output<Message>>,
-    /// The last state that was given to the log.
+    /// The last state that was submitted to the log.
     logged: State,
-    /// `false` for a server that forgets everything, by mistake.
+    /// `false` only with the injected bug `NoLog`.
     has_log: bool,
-    /// The last record is not on the disk yet.
+    /// Whether the last record is still being written to disk.
     writing: bool,
     stopped: bool,
-    /// The others by their ids. The host has numbers of its own for them.
+    /// Maps server ids to the host's peer numbers.
     pub(super) links: BTreeMap<u16, Peer>,
 }
 
-impl Frame {
+impl Driver {
     pub(super) fn new(has_log: bool) -> Self {
         Self { has_log, ..Self::default() }
     }
@@ -144,7 +144,7 @@ impl Frame {
         self.events.push_back(event);
     }
 
-    /// Takes lines of a master, up to the first one that is answered.
+    /// Queues a master's commands, up to and including the first one that needs a reply.
     fn take_lines(&mut self, mut commands: Commands<'_>) {
         while let Some(line) = commands.take() {
             let line = Line::parse(&String::from_utf8_lossy(line));
@@ -155,33 +155,33 @@ impl Frame {
         }
     }
 
-    /// The state that the log had when the server crashed.
-    fn recall(&mut self, record: &[u8]) -> State {
+    /// Restores the state from a log record after a restart.
+    fn restore(&mut self, record: &[u8]) -> State {
         self.logged = serde_json::from_slice(record).unwrap_or_default();
         self.logged.clone()
     }
 
-    /// The next event, unless the log is being written.
+    /// The next event, or `None` while a log write is in progress.
     fn next(&mut self) -> Option<Event> {
         if self.writing { None } else { self.events.pop_front() }
     }
 
-    /// An event is handled, and the server has this state now.
+    /// Completes an event: logs `state` if it has changed, and otherwise releases the outputs.
     fn finish(&mut self, state: &State, out: &mut Outbox<Message>) {
         if *state == self.logged || !self.has_log {
             return self.release(out);
         }
-        out.propose(serde_json::to_vec(state).expect("a state can be written as JSON"));
+        out.propose(serde_json::to_vec(state).expect("a state serializes to JSON"));
         (self.logged, self.writing) = (state.clone(), true);
     }
 
-    /// The log has the last state.
+    /// Releases the outputs now that the last state is durable.
     fn written(&mut self, out: &mut Outbox<Message>) {
         self.writing = false;
         self.release(out);
     }
 
-    /// Whether there is something that it has not done yet.
+    /// Whether a log write or an event is pending.
     pub(super) fn is_busy(&self) -> bool {
         self.writing || !self.events.is_empty()
     }
@@ -221,7 +221,7 @@ impl Frame {
         self.outputs.push(Output::Say { line: line.into() });
     }
 
-    /// Ends the process. Nothing that follows leaves.
+    /// Stops the process. Later outputs are discarded.
     pub(super) fn stop(&mut self) {
         self.outputs.push(Output::Stop);
     }

@@ -1,4 +1,4 @@
-//! The state of a server for people who step through a run.
+//! Formats a server's state for users who step through a run.
 
 use ovid_agent::text::listed;
 
@@ -9,15 +9,15 @@ impl Commit {
     pub(super) fn rows(&self) -> Vec<(&'static str, String)> {
         let role = match &self.role {
             _ if self.has_crashed() => "crashed".to_owned(),
-            Role::Participant if !self.works => "starts, and looks for a coordinator".to_owned(),
+            Role::Participant if !self.operational => "starting, looking for a coordinator".to_owned(),
             Role::Participant => "participant".to_owned(),
             Role::Elected(states) => {
-                format!("has taken over, has the states of {}", listed(states.keys()))
+                format!("new coordinator, has the states of {}", listed(states.keys()))
             }
             Role::Voting { awaited, .. } => {
                 format!("coordinator, phase 1, waits for the votes of {}", listed(awaited))
             }
-            Role::Spreading { awaited } => {
+            Role::AwaitingAcks { awaited } => {
                 format!("coordinator, waits for the acknowledgements of {}", listed(awaited))
             }
             Role::Idle => "coordinator, idle".to_owned(),

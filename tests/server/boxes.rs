@@ -316,6 +316,6 @@ fn an_agent_can_be_attached_to_standard_input_and_a_box_stopped_by_a_command() {
 #[test]
 fn wrong_arguments_are_reported_before_anything_is_started() {
     let boxes = Boxes::new(1, r#""a": {"type": "dummy", "box": "{0}"}"#);
-    boxes.ovid("grid run grid.json 127.0.0.1:1").fails(2, &["names no box 127.0.0.1:1"]);
+    boxes.ovid("grid run grid.json 127.0.0.1:1").fails(2, &["has no box 127.0.0.1:1"]);
     boxes.ovid(&format!("grid run grid.json {} --attach b", boxes.address(0))).fails(2, &["no such agent"]);
 }

@@ -113,7 +113,7 @@ fn both_sides_report_missing_encryption_and_untrusted_certificates() {
     plain.start();
     plain.register(None);
     let error = plain.connect(Some(&trusting)).expect_err("the server does not encrypt");
-    assert!(format!("{error:#}").contains("no agreement on how to encrypt"), "{error:#}");
+    assert!(format!("{error:#}").contains("TLS handshake failed"), "{error:#}");
     wait_until("the server says so, too", || {
         plain.log().contains("what comes is TLS, and here nothing is encrypted")
     });

@@ -35,7 +35,7 @@ fn a_store_survives_a_torn_tail_and_a_damaged_record() {
     fs::write(&segment, &bytes).expect("written");
     let Finished { code, stdout: report, .. } = boxes.log("verify", 0, "store.local");
     assert_eq!(code, Some(1), "{report}");
-    assert!(report.contains("its agent goes on without these records"), "{report}");
+    assert!(report.contains("its agent continues without these records"), "{report}");
     boxes.start(0, &[]);
     assert_eq!(client.ask("get a"), "value value-of-a");
     assert_eq!(client.ask("get b"), "nothing", "a damaged value is never returned");

@@ -1,6 +1,6 @@
-//! `ovid backup`: lists, checks and restores the backups that a configuration names.
+//! `ovid backup`: lists, verifies and restores the backups defined in a configuration.
 
-mod fit;
+mod consistency;
 mod folders;
 mod restore;
 
@@ -23,11 +23,11 @@ use super::grid::{read_running, show, table};
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 pub enum BackupCommand {
-    /// Show from when until when each log can be restored
+    /// Show the time range to which each log can be restored
     List(LogsArgs),
-    /// Read and check all that a restore would read, and write nothing
+    /// Read and verify everything that a restore would read, without writing anything
     Verify(restore::MomentArgs),
-    /// Make the data folders of this machine's servers from the backup; existing data is never replaced
+    /// Restore the data folders of this machine's servers from the backup; never overwrites existing data
     Restore(restore::RestoreArgs),
 }
 
@@ -35,15 +35,15 @@ pub enum BackupCommand {
 pub struct LogsArgs {
     /// The configuration, or the nodes file of a chat, in JSON or TOML
     file: PathBuf,
-    /// Only the log of this name, with all its shards
+    /// Select only the log with this name, including all its shards
     #[arg(long, value_name = "NAME")]
     log: Option<String>,
-    /// Read from this bucket or folder, instead of the configured one
+    /// Read from this bucket or folder instead of the configured one
     #[arg(long, value_name = "PLACE")]
     from: Option<String>,
 }
 
-/// A log of the configuration with its backup.
+/// A log in the configuration, and its backup.
 struct Log<'a> {
     backup: Backup,
     /// Never empty.
@@ -64,7 +64,7 @@ pub fn run(command: &BackupCommand, registry: &Registry) -> anyhow::Result<ExitC
 }
 
 impl LogsArgs {
-    /// Lists the backups of the chosen logs. The shards of a service follow one another.
+    /// Lists the backups of the selected logs. The shards of a service are adjacent in the result.
     fn logs<'a>(
         &self,
         configuration: &'a Configuration,
@@ -107,7 +107,7 @@ impl Log<'_> {
     }
 }
 
-/// Fails if a log has no backup, or if objects are missing.
+/// Prints the backups. The exit status is a failure if a log has no backup or if objects are missing.
 fn list(logs: &[Log<'_>]) -> anyhow::Result<ExitCode> {
     let mut rows =
         vec![["log", "history", "from", "until", "last entry", "size"].map(str::to_owned).to_vec()];
@@ -136,7 +136,7 @@ fn list(logs: &[Log<'_>]) -> anyhow::Result<ExitCode> {
     Ok(status)
 }
 
-/// Shows progress in a terminal until it is dropped.
+/// Shows a progress spinner on the terminal until the result is dropped.
 fn spinner(template: &str, backup: &Backup) -> ProgressBar {
     let style = ProgressStyle::with_template(template).expect("the templates are valid");
     let spinner = ProgressBar::new_spinner().with_style(style).with_message(backup.log());

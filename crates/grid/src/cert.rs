@@ -1,4 +1,5 @@
-//! `ovid cert`: creates a certificate authority and a certificate signed by it, to try out TLS and for small grids.
+//! `ovid cert`: creates a certificate authority (CA) and a certificate signed by it, for trying out TLS and
+//! for small grids.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -20,15 +21,16 @@ pub struct CertArgs {
     /// The folder for authority.pem, authority-key.pem, certificate.pem and key.pem; created if needed
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
-    /// An address or host name of the servers that use the certificate; can be repeated [default: `127.0.0.1`, `::1` and `localhost`]
+    /// An address or host name of the servers that use the certificate; can be repeated [default:
+    /// `127.0.0.1`, `::1` and `localhost`]
     #[arg(long = "name", value_name = "NAME")]
     names: Vec<String>,
-    /// The validity of both certificates, in days from now
+    /// How long both certificates are valid, in days from now
     #[arg(long, default_value_t = 365, value_name = "DAYS", value_parser = clap::value_parser!(u32).range(1..=36_500))]
     days: u32,
 }
 
-/// The names of the files, and whether only the owner may read them.
+/// The file names, each with a flag that makes the file readable only by its owner.
 const FILES: [(&str, bool); 4] =
     [("authority.pem", false), ("authority-key.pem", true), ("certificate.pem", false), ("key.pem", true)];
 
@@ -51,31 +53,32 @@ fn create(args: &CertArgs) -> anyhow::Result<[PathBuf; 4]> {
     std::fs::create_dir_all(&args.out).with_context(|| args.out.display().to_string())?;
     let paths = FILES.map(|(name, _)| args.out.join(name));
     if let Some(path) = paths.iter().find(|path| path.exists()) {
-        bail!("{} exists already, and may be in use: choose another folder, or remove it", path.display());
+        bail!("{} already exists and may be in use: choose another folder, or remove it", path.display());
     }
-    let texts = make(args)?;
+    let texts = generate(args)?;
     for ((path, text), (_, secret)) in paths.iter().zip(texts).zip(FILES) {
         write(path, &text, secret).with_context(|| path.display().to_string())?;
     }
     Ok(paths)
 }
 
-/// The contents of the files.
-fn make(args: &CertArgs) -> anyhow::Result<[String; 4]> {
+/// Generates the contents of the files.
+fn generate(args: &CertArgs) -> anyhow::Result<[String; 4]> {
     let since_1970 = ovid_server::cli::since_1970();
-    // The clocks of other machines may be behind this one.
+    // Backdate the certificates, since other machines' clocks may be behind.
     let from = date_time_ymd(1970, 1, 1) + since_1970.saturating_sub(DAY);
     let until = date_time_ymd(1970, 1, 1) + since_1970 + DAY * args.days;
 
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let authority_key = KeyPair::generate().context("no key for the authority")?;
-    // Each authority gets a name of its own. With equal names, a certificate of the wrong authority would fail with a misleading error about its signature.
-    let print = crc32fast::hash(authority_key.public_key_raw());
-    params.distinguished_name.push(DnType::CommonName, format!("ovid authority {print:08x}"));
+    let authority_key = KeyPair::generate().context("cannot generate the CA's key")?;
+    // Give each CA a unique name. If names were equal, a certificate from the wrong CA would fail with a
+    // misleading signature error.
+    let fingerprint = crc32fast::hash(authority_key.public_key_raw());
+    params.distinguished_name.push(DnType::CommonName, format!("ovid authority {fingerprint:08x}"));
     (params.not_before, params.not_after) = (from, until);
-    let authority = params.self_signed(&authority_key).context("no certificate for the authority")?;
+    let authority = params.self_signed(&authority_key).context("cannot sign the CA's certificate")?;
     let issuer = Issuer::from_params(&params, &authority_key);
 
     let mut names = args.names.clone();
@@ -83,24 +86,23 @@ fn make(args: &CertArgs) -> anyhow::Result<[String; 4]> {
         names = ["127.0.0.1", "::1", "localhost"].map(str::to_owned).to_vec();
     }
     if let Some(name) = names.iter().find(|name| ServerName::try_from(name.as_str()).is_err()) {
-        bail!(
-            "--name {name:?}: expected an address, such as 127.0.0.1, or the name of a machine, such as localhost"
-        );
+        bail!("--name {name:?}: expected an address, such as 127.0.0.1, or a host name, such as localhost");
     }
     let mut params = CertificateParams::new(names).context("--name")?;
     params.distinguished_name.push(DnType::CommonName, "ovid");
-    // A box can be either side of a link.
+    // A box can be either the TLS client or the TLS server of a link.
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.use_authority_key_identifier_extension = true;
     (params.not_before, params.not_after) = (from, until);
-    let key = KeyPair::generate().context("no key")?;
-    let certificate = params.signed_by(&key, &issuer).context("no certificate")?;
+    let key = KeyPair::generate().context("cannot generate the key")?;
+    let certificate = params.signed_by(&key, &issuer).context("cannot sign the certificate")?;
     Ok([authority.pem(), authority_key.serialize_pem(), certificate.pem(), key.serialize_pem()])
 }
 
-/// Writes a new file and never replaces one. A secret file has its permissions from the start, so that others can never read it.
+/// Writes a new file, failing if it exists. A secret file is created with restricted permissions, so it is
+/// never readable by others.
 fn write(path: &Path, text: &str, secret: bool) -> std::io::Result<()> {
     let mode = if secret { 0o600 } else { 0o644 };
     let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;

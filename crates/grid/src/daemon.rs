@@ -1,17 +1,19 @@
-//! What programs have in common that run one agent on a box of its own.
+//! Helpers for daemons, which run a single agent on a dedicated box.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 
 use ovid_agent::grid::BoxAddress;
 
-/// The port number of the box, far from those of daemons that share a host.
-const BOX_PORT_DISTANCE: u16 = 10_000;
+/// The offset from the agent's port to the box's port, large enough to avoid the ports of other daemons on
+/// the host.
+const BOX_PORT_OFFSET: u16 = 10_000;
 
-/// The address of the box whose agent listens at `at`. No other box ever connects to it. The port keeps two programs from using the same data.
+/// The address of the box whose agent listens at `at`. No other box ever connects to it, but binding the port
+/// prevents two processes from using the same data.
 pub fn box_address(at: SocketAddr) -> BoxAddress {
-    let port = at.port().checked_add(BOX_PORT_DISTANCE).unwrap_or_else(|| at.port() - BOX_PORT_DISTANCE);
+    let port = at.port().checked_add(BOX_PORT_OFFSET).unwrap_or_else(|| at.port() - BOX_PORT_OFFSET);
     let ip = match at.ip() {
-        // A host with several addresses can have a daemon on each.
+        // A host with several addresses can run one daemon on each, so map each to its own loopback address.
         IpAddr::V4(ip) if !ip.is_unspecified() => {
             let [_, high, middle, low] = ip.octets();
             Ipv4Addr::new(127, high, middle, low)
@@ -21,12 +23,13 @@ pub fn box_address(at: SocketAddr) -> BoxAddress {
     BoxAddress::new((ip, port).into())
 }
 
-/// The address from which packets to other hosts leave.
+/// The source address of packets sent to other hosts.
 pub fn own_ip(bind: IpAddr) -> IpAddr {
     if !bind.is_unspecified() {
         return bind;
     }
-    // Connecting a socket for datagrams sends nothing. The addresses are for documentation (RFC 5737, RFC 3849).
+    // Connecting a UDP socket sends no packet. These addresses are reserved for documentation (RFC 5737, RFC
+    // 3849).
     let target = if bind.is_ipv4() { "192.0.2.1:9" } else { "[2001:db8::1]:9" };
     let socket = UdpSocket::bind((bind, 0)).and_then(|socket| socket.connect(target).map(|()| socket));
     let ip = socket.and_then(|socket| socket.local_addr()).map(|address| address.ip());

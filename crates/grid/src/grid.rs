@@ -1,12 +1,12 @@
-//! `ovid grid`: grids of boxes, with agents and routes defined in a configuration file.
+//! `ovid grid`: operates a grid of boxes whose agents and routes are defined in a configuration file.
 //!
-//! Only `run` is a box itself. The other commands use the file and the control ports of the boxes.
+//! Only `run` hosts a box. The other commands work with the file and the boxes' control ports.
 
 mod attach;
 mod check;
 pub mod control;
 mod data;
-mod experiments;
+mod faults;
 mod file;
 mod init;
 pub mod parent;
@@ -41,7 +41,7 @@ pub struct GridArgs {
 enum Command {
     /// Write an example configuration
     Init(init::InitArgs),
-    /// Check a configuration for mistakes, and show the grid that it describes
+    /// Validate a configuration, and show the grid that it describes
     Check(check::CheckArgs),
     /// Run one box of a configuration (a server process that hosts agents)
     Run(RunArgs),
@@ -70,18 +70,18 @@ pub fn run(args: GridArgs, registry: &Registry, examples: &Examples) -> anyhow::
 /// Quotes a path for a shell command that is printed for the user.
 pub fn shell_word(path: &Path) -> String {
     let path = path.to_string_lossy();
-    // Only a zero byte cannot be quoted, and a path cannot contain one.
+    // Quoting fails only on a NUL byte, which a path cannot contain.
     shlex::try_quote(&path).map_or_else(|_| path.to_string(), Cow::into_owned)
 }
 
-/// Prints lines to standard output. It is no error if the reader has closed it, as in `| head`.
+/// Prints lines to standard output. A closed pipe, as with `| head`, is not an error.
 pub fn show(lines: &[String]) -> anyhow::Result<()> {
     let mut shown = lines.join("\n");
     shown.push('\n');
     let mut stdout = text::stdout();
     match stdout.write_all(shown.as_bytes()).and_then(|()| stdout.flush()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(error).context("cannot write the answer")
+            Err(error).context("cannot write to standard output")
         }
         _ => Ok(()),
     }

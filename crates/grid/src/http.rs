@@ -1,4 +1,4 @@
-//! Requests to the HTTP ports of daemons.
+//! An HTTP client for the daemons' HTTP ports.
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,21 +13,21 @@ use hyper_util::rt::TokioIo;
 use thiserror::Error;
 use tokio::net::TcpStream;
 
-/// Why there is no answer to a request, or not the expected one.
+/// Why a request failed.
 #[derive(Debug, Error)]
 pub enum HttpError {
-    /// Nothing was sent.
+    /// The connection failed, so the request was not sent.
     #[error("no connection: {0}")]
     NoConnection(io::Error),
-    /// The request had no success, as the answer says.
+    /// The server responded with an error status.
     #[error("{text}")]
     Refused { status: u16, text: String },
-    /// The request may have had success.
+    /// No complete response arrived. The request may have taken effect.
     #[error(transparent)]
     NoAnswer(anyhow::Error),
 }
 
-/// Sends a request to `host:port`, and passes on the parts of the answer as they come.
+/// Sends a request to `host:port`, and passes each chunk of the response body to `on_part` as it arrives.
 pub async fn exchange(
     at: &str,
     request: Request<Full<Bytes>>,
@@ -54,7 +54,7 @@ pub async fn exchange(
         let text = String::from_utf8_lossy(&error).trim().to_owned();
         Err(HttpError::Refused { status: status.as_u16(), text })
     };
-    // The connection does the work of the request, so both run until the answer is complete.
+    // The connection future performs the I/O, so poll both until the response is complete.
     tokio::pin!(answer);
     tokio::select! {
         result = &mut answer => result,
@@ -65,13 +65,13 @@ pub async fn exchange(
     }
 }
 
-/// Sends a request, and returns the body of the answer if that is complete within the time limit.
+/// Sends a request and returns the response body. Fails if the response is not complete within the timeout.
 pub fn request(
     at: SocketAddr,
     method: &str,
     path: &str,
     body: Bytes,
-    time_max: Duration,
+    timeout: Duration,
 ) -> Result<Bytes, HttpError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().enable_time().build();
     let runtime = runtime.map_err(HttpError::NoConnection)?;
@@ -83,7 +83,7 @@ pub fn request(
         answer.extend_from_slice(part);
         Ok(())
     });
-    let result = runtime.block_on(async { tokio::time::timeout(time_max, exchange).await });
-    result.unwrap_or_else(|_| Err(HttpError::NoAnswer(anyhow!("no answer within {time_max:?}"))))?;
+    let result = runtime.block_on(async { tokio::time::timeout(timeout, exchange).await });
+    result.unwrap_or_else(|_| Err(HttpError::NoAnswer(anyhow!("no answer within {timeout:?}"))))?;
     Ok(answer.into())
 }

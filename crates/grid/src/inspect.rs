@@ -1,4 +1,4 @@
-//! `ovid log`: inspects the logs on the disks of servers, read-only.
+//! `ovid log`: inspects a server's on-disk logs without modifying them.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -120,7 +120,7 @@ fn name_of(slot: SlotView) -> &'static str {
     }
 }
 
-/// The damage, its consequences and how to repair it.
+/// Describes the damage, its consequences and how to repair it.
 fn report_damage(seen: &Inspection) -> Vec<String> {
     let mut lines: Vec<String> = seen.faults.iter().map(|fault| format!("wrong: {fault}")).collect();
     lines.extend(describe_end(seen));
@@ -130,9 +130,9 @@ fn report_damage(seen: &Inspection) -> Vec<String> {
     for (first, last) in &seen.damaged {
         lines.push(format!("lost: entries {first} to {last}"));
     }
-    let of_one = is_of_one(seen);
+    let is_local = is_local_log(seen);
     if !seen.damaged.is_empty() || seen.suspect {
-        let means = if of_one { LOST_ALONE } else { LOST_TOGETHER };
+        let means = if is_local { LOST_LOCAL } else { LOST_REPLICATED };
         lines.push(format!("damaged: {means}"));
     }
     if seen.state_is_unsure() {
@@ -142,7 +142,7 @@ fn report_damage(seen: &Inspection) -> Vec<String> {
         );
     }
     if seen.rows_are_unsure() {
-        let instead = if of_one { ROWS_ALONE } else { ROWS_TOGETHER };
+        let instead = if is_local { ROWS_LOCAL } else { ROWS_REPLICATED };
         lines.push(format!("damaged: the rows; while the server is stopped, {instead}"));
     }
     if !seen.is_damaged() {
@@ -156,16 +156,16 @@ fn report_damage(seen: &Inspection) -> Vec<String> {
     lines
 }
 
-/// Whether it is the local log of one agent: no leader was ever elected, so its term is always 0.
-fn is_of_one(seen: &Inspection) -> bool {
+/// Whether this is one agent's local log. A local log never elects a leader, so its term is always 0.
+fn is_local_log(seen: &Inspection) -> bool {
     let terms = seen.terms.iter().map(|run| run.term).chain(seen.rows.map(|rows| rows.term));
     terms.max() == Some(0)
 }
 
-const LOST_TOGETHER: &str = "a server with this log neither votes nor leads until it has recovered any lost entries from the others; start it, and \
+const LOST_REPLICATED: &str = "a server with this log neither votes nor leads until it has recovered any lost entries from the others; start it, and \
  check `log status` there";
-const LOST_ALONE: &str = "no other server has this log, and its agent goes on without these records; restore the folder from a backup if there is one";
-const ROWS_TOGETHER: &str =
-    "move rows.redb to another place: the next start rebuilds it from the log or gets it from the others";
-const ROWS_ALONE: &str = "restore the folder from a backup; if the log still starts with entry 1, it is enough to move rows.redb to another place";
+const LOST_LOCAL: &str = "no other server has this log, and its agent continues without these records; restore the folder from a backup if there is one";
+const ROWS_REPLICATED: &str =
+    "move rows.redb elsewhere: the next start rebuilds it from the log or gets it from the others";
+const ROWS_LOCAL: &str = "restore the folder from a backup; if the log still starts with entry 1, it is enough to move rows.redb elsewhere";
 const IN_USE: &str = "in use by a server: the last write may be incomplete, and the rows are not read";

@@ -1,5 +1,5 @@
-//! The commands that operate grids (`ovid grid`, `backup`, `log` and `cert`), what the commands of the systems share
-//! with them, and small agents for examples.
+//! The commands that operate grids (`ovid grid`, `backup`, `log` and `cert`), helpers shared with the other
+//! crates' commands, and small example agents.
 
 pub mod backup;
 pub mod cert;

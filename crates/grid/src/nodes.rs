@@ -1,4 +1,4 @@
-//! What the nodes file of a chat means as a configuration of boxes. `ovid chat` and `ovid grid` both read such files.
+//! Converts a chat's nodes file to a grid configuration. Both `ovid chat` and `ovid grid` read nodes files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -16,13 +16,14 @@ use ovid_server::config::{BoxSettings, CONTROL_PORT_ABOVE, Configuration, Format
 /// Options of `ovid chat serve` that are not in the nodes file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ServeOptions {
-    /// Whether the client of the 2017 class is served.
+    /// Whether to serve the client from the 2017 class.
     pub quirks: bool,
     /// Whether unencrypted connections are allowed on addresses other than loopback.
     pub plain: bool,
 }
 
-/// The configuration that a nodes file describes. Host names are resolved only for a connection, so they need not be resolvable now.
+/// Builds the configuration that a nodes file describes. Host names are resolved at connection time, so they
+/// need not be resolvable now.
 pub fn configuration_of(
     file: &Path,
     nodes: &NodesFile,
@@ -31,12 +32,12 @@ pub fn configuration_of(
 ) -> anyhow::Result<Configuration> {
     let json = nodes.configuration(options.quirks, options.plain, address_of)?;
     let mut configuration = read(&json.to_string(), Format::Json, registry).map_err(|findings| {
-        // Without line numbers: they refer to generated text, not to the user's file.
+        // Omit line numbers, since they refer to generated text and not to the user's file.
         let what: Vec<String> =
             findings.iter().map(|finding| format!("{}: {}", finding.field.join("."), finding.what)).collect();
         anyhow!("{} cannot be used: {}", file.display(), what.join("; "))
     })?;
-    // As with a literal address, a server on loopback gets a control port.
+    // A server whose name resolves to loopback gets a control port, as it would with a literal address.
     let is_open = |(on, settings): &(&BoxAddress, &BoxSettings)| on.is_named() && settings.control.is_none();
     let named = configuration.settings.iter().filter(is_open).map(|(on, _)| on.ip()).collect();
     for (host, at) in places_of_all(&named) {
@@ -48,18 +49,18 @@ pub fn configuration_of(
     Ok(configuration)
 }
 
-/// The control port of a server on this machine, for any address of the server.
+/// The loopback control port of a server on this machine, whatever the server's address.
 pub fn control_on_loopback(on: BoxAddress) -> SocketAddr {
     SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), on.port().saturating_add(CONTROL_PORT_ABOVE))
 }
 
-/// The address of a host, or the placeholder address for its name.
+/// Parses an IP address, or returns the placeholder address for a host name.
 pub fn address_of(host: &str) -> anyhow::Result<IpAddr> {
     let bare = host.trim_start_matches('[').trim_end_matches(']');
-    hosts::address_of(bare).with_context(|| format!("{host:?} is neither an address nor the name of a host"))
+    hosts::address_of(bare).with_context(|| format!("{host:?} is neither an IP address nor a host name"))
 }
 
-/// The addresses of all hosts that can be resolved within [`FIND_LIMIT`].
+/// Resolves `hosts` in parallel. Hosts that do not resolve within [`RESOLVE_TIMEOUT`] are omitted.
 pub fn places_of_all(hosts: &BTreeSet<IpAddr>) -> BTreeMap<IpAddr, Vec<IpAddr>> {
     let (answer, answers) = bounded(hosts.len().max(1));
     for host in hosts.iter().copied() {
@@ -67,7 +68,7 @@ pub fn places_of_all(hosts: &BTreeSet<IpAddr>) -> BTreeMap<IpAddr, Vec<IpAddr>> 
         thread::spawn(move || answer.send((host, places_of(host))));
     }
     drop(answer);
-    let (mut places, too_late) = (BTreeMap::new(), after(FIND_LIMIT));
+    let (mut places, too_late) = (BTreeMap::new(), after(RESOLVE_TIMEOUT));
     loop {
         select! {
             recv(answers) -> found => match found {
@@ -79,5 +80,5 @@ pub fn places_of_all(hosts: &BTreeSet<IpAddr>) -> BTreeMap<IpAddr, Vec<IpAddr>> 
     }
 }
 
-/// The time limit for resolving hosts whose addresses are not essential.
-const FIND_LIMIT: Duration = Duration::from_secs(2);
+/// The timeout for resolving hosts whose addresses are not essential.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,4 +1,4 @@
-//! The stream below a connection: a socket, plain or encrypted.
+//! A blocking TCP stream with optional TLS.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -17,21 +17,19 @@ pub enum Stream {
 }
 
 impl Stream {
-    /// Connects, and performs the TLS handshake if `trust` is given, both within this time. The server's certificate
-    /// has to contain its address.
-    pub fn connect(to: SocketAddr, patience: Duration, trust: Option<&Trust>) -> anyhow::Result<Self> {
+    /// Connects, and performs the TLS handshake if `trust` is given. The timeout applies to both steps. The
+    /// server's certificate must contain its IP address.
+    pub fn connect(to: SocketAddr, timeout: Duration, trust: Option<&Trust>) -> anyhow::Result<Self> {
         let mut socket =
-            TcpStream::connect_timeout(&to, patience).with_context(|| format!("cannot connect to {to}"))?;
+            TcpStream::connect_timeout(&to, timeout).with_context(|| format!("cannot connect to {to}"))?;
         socket.set_nodelay(true)?;
         let Some(trust) = trust else { return Ok(Self::Plain(socket)) };
-        socket.set_read_timeout(Some(patience))?;
-        socket.set_write_timeout(Some(patience))?;
+        socket.set_read_timeout(Some(timeout))?;
+        socket.set_write_timeout(Some(timeout))?;
         let name = ServerName::IpAddress(to.ip().to_canonical().into());
         let mut session = ClientConnection::new(trust.config(), name)?;
         while session.is_handshaking() {
-            session
-                .complete_io(&mut socket)
-                .with_context(|| format!("{to}: no agreement on how to encrypt"))?;
+            session.complete_io(&mut socket).with_context(|| format!("{to}: TLS handshake failed"))?;
         }
         Ok(Self::Encrypted(Box::new(StreamOwned::new(session, socket))))
     }

@@ -1,15 +1,20 @@
-//! A chat without servers: each participant is an agent that knows its contacts. It demonstrates routes, multicast, and
-//! agents that are used from terminals. There is no log: a participant that is offline misses messages.
+//! A serverless chat in which each participant is an agent that knows its contacts. It demonstrates routes,
+//! multicast, and agents that are used from terminals. There is no log, so an offline participant misses
+//! messages.
 //!
-//! **Contacts** are the agent's routes except `tty`. Each names one participant, or several (a multicast).
-//! **Ports**: lines of a terminal arrive on port 1, messages of other participants on port 2. **Routes**: contacts lead
-//! to port 2 of their chat agents, and `tty` to the terminal that shows everything.
+//! **Contacts** are all of the agent's routes except `tty`. Each leads to one participant, or to several
+//! (multicast).
 //!
-//! | line | what happens |
+//! **Ports.** Terminal input arrives on port 1, and messages from other participants on port 2.
+//!
+//! **Routes.** A contact leads to port 2 of its chat agents. `tty` leads to the terminal that shows the
+//! conversation.
+//!
+//! | line | effect |
 //! |---|---|
 //! | `/to <contact> <text>` | sends the text to this contact only |
 //! | `/contacts` | lists the contacts |
-//! | `/who` | asks all contacts; those online answer |
+//! | `/who` | asks all contacts whether they are online |
 //! | `/help` | lists these commands |
 //! | anything else | is sent to all contacts |
 
@@ -18,13 +23,13 @@ use ovid_agent::time::Time;
 use ovid_agent::{Agent, Configure, Input, Mistake, Outbox, Peer, Port, Setup, Wire, WireError};
 use serde::{Deserialize, Serialize};
 
-/// The port for messages of other participants.
+/// The port for messages from other participants.
 const SAID: Port = Port(2);
 /// The route to the terminal.
 const TTY: &str = "tty";
 /// The longest name, in characters.
 const NAME_CHARS_MAX: usize = 40;
-const HELP: &str = "/to <contact> <text>, /contacts, /who; all else goes to all contacts";
+const HELP: &str = "/to <contact> <text>, /contacts, /who; anything else is sent to all contacts";
 
 /// A message to or from a chat agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,11 +52,11 @@ pub struct Said {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum What {
-    /// Text for people.
+    /// A chat message.
     Text(String),
     /// Asks all contacts whether they are online.
     WhoIsThere,
-    /// The answer to `WhoIsThere`.
+    /// The reply to `WhoIsThere`.
     Here,
 }
 
@@ -59,7 +64,7 @@ impl Wire for ChatMessage {
     fn encode(&self, bytes: &mut Vec<u8>) {
         match self {
             Self::Line(text) => bytes.extend_from_slice(text.as_bytes()),
-            Self::Said(said) => serde_json::to_writer(bytes, said).expect("texts as JSON"),
+            Self::Said(said) => serde_json::to_writer(bytes, said).expect("strings serialize to JSON"),
         }
     }
 
@@ -97,9 +102,8 @@ impl Configure for Chat {
     fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
         let name: String = setup.attr_or("name", setup.id().to_owned())?;
         if !is_name(&name) {
-            let what = format!(
-                "expected a name of 1 to {NAME_CHARS_MAX} characters that can be shown, found {name:?}"
-            );
+            let what =
+                format!("expected a name of 1 to {NAME_CHARS_MAX} printable characters, found {name:?}");
             return Err(Mistake::in_attr("name", what));
         }
         let mut chat = Self { name, contacts: Vec::new(), has_tty: false, said: 0, shown: 0 };
@@ -136,7 +140,7 @@ impl Chat {
         self.contacts = routes.iter().filter(|route| *route != TTY).cloned().collect();
     }
 
-    /// Handles one line, and returns the answer, if any.
+    /// Handles one line of input and returns the reply, if any.
     fn line(&mut self, line: &str, out: &mut Outbox<ChatMessage>) -> Option<String> {
         let line = line.trim();
         let (verb, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
@@ -155,7 +159,7 @@ impl Chat {
             _ if verb.starts_with('/') && verb != "/who" => {
                 Some(format!("error unknown command {verb}; {HELP}"))
             }
-            _ if self.contacts.is_empty() => Some("error there are no contacts to tell".to_owned()),
+            _ if self.contacts.is_empty() => Some("error there are no contacts to send to".to_owned()),
             _ => {
                 self.said += 1;
                 self.send_to_all(&What::Text(line.to_owned()), out);
@@ -166,7 +170,7 @@ impl Chat {
 
     fn send_to_one(&mut self, contact: &str, text: &str, out: &mut Outbox<ChatMessage>) -> Option<String> {
         if !self.contacts.iter().any(|known| known == contact) {
-            return Some(format!("error {contact:?} is no contact; {}", self.contact_list()));
+            return Some(format!("error {contact:?} is not a contact; {}", self.contact_list()));
         }
         self.said += 1;
         out.send(contact.to_owned(), self.saying(What::Text(text.to_owned())));
@@ -243,7 +247,7 @@ mod tests {
         out.drain().collect()
     }
 
-    /// The port for lines of a terminal.
+    /// The port for terminal input.
     const LINES: Port = Port(1);
 
     fn type_line(chat: &mut Chat, line: &str) -> Vec<Output<ChatMessage>> {
@@ -281,11 +285,11 @@ mod tests {
     #[test]
     fn a_line_can_go_to_one_contact() {
         assert_eq!(type_line(&mut alice(), "/to  bob  psst  you"), [to("bob", text("psst  you"))]);
-        let wrong = "error \"dave\" is no contact; contacts: bob, carol";
+        let wrong = "error \"dave\" is not a contact; contacts: bob, carol";
         assert_eq!(type_line(&mut alice(), "/to dave x"), [tty(wrong)]);
         assert_eq!(
             type_line(&mut alice(), "/to tty x"),
-            [tty("error \"tty\" is no contact; contacts: bob, carol")]
+            [tty("error \"tty\" is not a contact; contacts: bob, carol")]
         );
         assert_eq!(type_line(&mut alice(), "/to bob"), [tty("error expected /to <contact> <text>")]);
     }
@@ -336,10 +340,10 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_get_an_error() {
+    fn invalid_input_gets_an_error() {
         let mut lonely = chat("{}", &["tty"]).expect("right");
-        assert_eq!(type_line(&mut lonely, "hi"), [tty("error there are no contacts to tell")]);
-        assert_eq!(type_line(&mut lonely, "/who"), [tty("error there are no contacts to tell")]);
+        assert_eq!(type_line(&mut lonely, "hi"), [tty("error there are no contacts to send to")]);
+        assert_eq!(type_line(&mut lonely, "/who"), [tty("error there are no contacts to send to")]);
         assert_eq!(type_line(&mut lonely, "/wo"), [tty(&format!("error unknown command /wo; {HELP}"))]);
         assert_eq!(type_line(&mut lonely, "   "), []);
         assert_eq!(lonely.name, "alice");
@@ -354,7 +358,7 @@ mod tests {
                 message.encode(&mut bytes);
                 prop_assert_eq!(ChatMessage::decode(SAID, &bytes), Ok(message));
             }
-            // A terminal's text is a chat's line, and the other way round.
+            // A terminal's `Text` and a chat's `Line` have the same encoding.
             let mut bytes = Vec::new();
             Text(name.clone()).encode(&mut bytes);
             prop_assert_eq!(ChatMessage::decode(LINES, &bytes), Ok(ChatMessage::Line(name)));

@@ -1,16 +1,16 @@
-//! A terminal: an agent through which people use another agent, its application.
+//! A terminal agent, through which users interact with another agent (the application).
 //!
-//! Lines of its sessions are sent as text over the route `app`. The configuration chooses the port on which the
-//! application receives them. Text that arrives here, on any port, is shown to all sessions. The last lines are kept,
-//! so that they can be listed and repeated.
+//! Each line from a session is sent as text over the route `app`. The configuration chooses the port on which
+//! the application receives it. Text that arrives on any port is shown to all sessions. Recent lines are kept
+//! in a history, so that they can be listed and repeated.
 //!
-//! | line | what happens |
+//! | line | effect |
 //! |---|---|
-//! | `/history [n]` | the last lines, or the last n, with their numbers |
-//! | `!!` | the last line once more |
-//! | `!n` | the line with the number n once more |
-//! | `/help` | these commands |
-//! | anything else | goes to the application; `//help` goes there as `/help` |
+//! | `/history [n]` | lists the history, or its last n lines, with line numbers |
+//! | `!!` | repeats the last line |
+//! | `!n` | repeats line n |
+//! | `/help` | lists these commands |
+//! | anything else | is sent to the application; `//help` is sent as `/help` |
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -21,13 +21,13 @@ use ovid_agent::{Agent, Configure, Input, Mistake, Outbox, Setup, Text, text};
 
 /// The route to the application.
 const APP: &str = "app";
-/// The default number of kept lines.
+/// The default number of lines in the history.
 const LINES_DEFAULT: usize = 100;
 const LINES_MAX: usize = 10_000;
-/// The most bytes of kept lines.
+/// The maximum total size of the history.
 const BYTES_MAX: usize = 1 << 20;
-const HELP: &str = "/history [n]: the last lines; !!: the last one again; !n: line n again; all else goes to the application, \
-                    //help as its /help";
+const HELP: &str = "/history [n]: list recent lines; !!: repeat the last line; !n: repeat line n; \
+    anything else is sent to the application, and //help is sent as /help";
 
 /// The agent `tty`.
 #[derive(Debug)]
@@ -73,7 +73,7 @@ impl Agent for Tty {
 }
 
 impl Tty {
-    /// Handles one line, and returns the answer, if any.
+    /// Handles one line of input and returns the reply, if any.
     fn line(&mut self, line: &str, out: &mut Outbox<Text>) -> Option<String> {
         if line.trim().is_empty() {
             return None;
@@ -81,9 +81,7 @@ impl Tty {
         if let Some(which) = repeat(line) {
             let found = which.map_or_else(|| self.history.last(), |number| self.history.line(number));
             let Some(found) = found.map(str::to_owned) else {
-                return Some(format!(
-                    "error there is no line {line} to repeat; /history shows which there are"
-                ));
+                return Some(format!("error there is no line {line} to repeat; /history lists the lines"));
             };
             self.send(&found, out);
             return Some(found);
@@ -94,7 +92,7 @@ impl Tty {
             (Some("/history"), None, _) => Some(self.history.show(usize::MAX)),
             (Some("/history"), Some(count), None) => Some(match count.parse() {
                 Ok(count) => self.history.show(count),
-                Err(_) => format!("error {count:?} is no number of lines"),
+                Err(_) => format!("error {count:?} is not a number of lines"),
             }),
             _ => {
                 self.send(if line.starts_with("//") { &line[1..] } else { line }, out);
@@ -110,7 +108,7 @@ impl Tty {
     }
 }
 
-/// The line to repeat, if this is such a command: `Some(None)` is the last one.
+/// Parses a repeat command. `Some(None)` stands for `!!`, the last line.
 #[expect(clippy::option_option, reason = "`None` stands for the last line")]
 fn repeat(line: &str) -> Option<Option<u64>> {
     match line.trim_end().strip_prefix('!')? {
@@ -119,13 +117,13 @@ fn repeat(line: &str) -> Option<Option<u64>> {
     }
 }
 
-/// The last lines, numbered from 1 since the agent started.
+/// The most recent lines, numbered from 1 since the agent started.
 #[derive(Debug)]
 struct History {
     lines: VecDeque<String>,
     lines_max: usize,
     bytes: usize,
-    /// The number of the first kept line.
+    /// The number of the oldest line in the history.
     first: u64,
 }
 
@@ -153,7 +151,7 @@ impl History {
         self.lines.get(place).map(String::as_str)
     }
 
-    /// The last `count` lines with their numbers.
+    /// Formats the last `count` lines with their numbers.
     fn show(&self, count: usize) -> String {
         if self.lines.is_empty() {
             return "no lines yet".to_owned();
@@ -255,7 +253,7 @@ mod tests {
         }
         assert_eq!(type_line(&mut tty, "/history"), [answered("   2  b\n   3  c")]);
         assert_eq!(type_line(&mut tty, "/history 1"), [answered("   3  c")]);
-        assert_eq!(type_line(&mut tty, "/history x"), [answered("error \"x\" is no number of lines")]);
+        assert_eq!(type_line(&mut tty, "/history x"), [answered("error \"x\" is not a number of lines")]);
         assert_eq!(type_line(&mut tty, "!2"), [sent("b"), answered("b")]);
         assert_eq!(type_line(&mut tty, "!!"), [sent("b"), answered("b")]);
         assert_eq!(type_line(&mut tty, "/history"), [answered("   4  b\n   5  b")]);

@@ -1,7 +1,8 @@
-//! The folders that a restore makes.
+//! The folders that a restore creates.
 //!
-//! A log is written to `<folder>.restoring`. When all logs are on the disk, each gets a receipt, and then its name. No
-//! server starts beside such a folder, so a restore that was killed leaves nothing that could be taken for the data.
+//! Each log is first written to `<folder>.restoring`. Once all logs are on disk, each folder gets a receipt
+//! file and is then renamed to its final name. A server refuses to start while a `.restoring` folder exists,
+//! so an interrupted restore is never mistaken for valid data.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -20,7 +21,7 @@ pub(super) struct LogFolder {
     unfinished: PathBuf,
 }
 
-/// Fails if the box `on` could not back up its logs, or if a restore of one of them has not ended.
+/// Fails if the box `on` would be unable to back up its logs, or if the restore of one of them is unfinished.
 pub(crate) fn check_start(data: &Path, configuration: &Configuration, on: BoxAddress) -> anyhow::Result<()> {
     for (id, entry) in configuration.agents_on(on) {
         if let Some(backup) = entry.backup(id) {
@@ -31,7 +32,7 @@ pub(crate) fn check_start(data: &Path, configuration: &Configuration, on: BoxAdd
         };
         ensure!(
             !unfinished.exists(),
-            "the restore of {id} has not ended: run `ovid backup restore` again, or remove {} to start without it",
+            "the restore of {id} is unfinished: run `ovid backup restore` again, or remove {} to start without it",
             unfinished.display()
         );
     }
@@ -39,7 +40,7 @@ pub(crate) fn check_start(data: &Path, configuration: &Configuration, on: BoxAdd
 }
 
 impl LogFolder {
-    /// `data` replaces the configured data folder. `None` if the agent has no log on a disk.
+    /// `data` overrides the configured data folder. Returns `None` if the agent has no on-disk log.
     pub(super) fn of(
         data: Option<&Path>,
         configuration: &Configuration,
@@ -52,14 +53,15 @@ impl LogFolder {
         Some(Self { unfinished: of_box.join(format!("{name}.restoring")), path: of_box.join(name) })
     }
 
-    /// The log that the agent has already, in today's format or in that of one file.
+    /// The agent's existing log, in the current format or the old single-file format.
     pub(super) fn existing(&self) -> Option<PathBuf> {
         [self.path.clone(), self.path.with_extension("log")]
             .into_iter()
             .find(|path| path.symlink_metadata().is_ok())
     }
 
-    /// The log of a later shard of the same service beside this one, or what a refused restore has left of it.
+    /// Finds a sibling folder for a higher-numbered shard of the same service: either its log or the remains
+    /// of a rejected restore.
     pub(super) fn later_shard(&self, entry: &Entry) -> Option<PathBuf> {
         let (shard, end) = (entry.part()?.shard?, self.path.extension()?.to_str()?);
         let name = self.path.file_stem()?.to_str()?;
@@ -69,14 +71,14 @@ impl LogFolder {
         names.map(|name| self.path.with_file_name(name)).find(|path| path.exists())
     }
 
-    /// Whether the log lacks only its name.
+    /// Whether the log is completely written and only the final rename remains.
     pub(super) fn is_written(&self) -> bool {
         self.unfinished.join(RECEIPT).exists()
     }
 
-    /// Makes the unfinished folder, or empties that of an earlier attempt.
+    /// Creates the `.restoring` folder, or empties the one left by an earlier attempt.
     pub(super) fn clear(&self) -> anyhow::Result<()> {
-        // Fails while another restore writes here.
+        // Taking the lock fails while another restore is writing to this folder.
         let _lock = Folder::open(&self.unfinished)?;
         let clear = || -> io::Result<()> {
             if self.is_written() {
@@ -94,7 +96,7 @@ impl LogFolder {
         Ok(LogStore::open(&self.unfinished)?.store)
     }
 
-    /// Notes that all logs are written, and for people, where this one is from.
+    /// Writes the receipt, which marks all logs as written and tells the user where this log came from.
     pub(super) fn write_receipt(&self, text: &str) -> anyhow::Result<()> {
         let write = || {
             let mut file = File::create(self.unfinished.join(RECEIPT))?;
@@ -105,11 +107,11 @@ impl LogFolder {
         write().with_context(|| format!("cannot write to {}", self.unfinished.display()))
     }
 
-    /// Gives the log its name. The system refuses that if a folder with files has it.
+    /// Renames the folder to its final name. The OS rejects the rename if a non-empty folder has that name.
     pub(super) fn finish(&self) -> anyhow::Result<()> {
         fs::rename(&self.unfinished, &self.path)
             .and_then(|()| File::open(self.path.join(".."))?.sync_all())
-            .with_context(|| format!("cannot make {}", self.path.display()))
+            .with_context(|| format!("cannot create {}", self.path.display()))
     }
 }
 

@@ -1,4 +1,5 @@
-//! `ovid backup restore` and `ovid backup verify`: chooses a moment for each log, and reads it.
+//! `ovid backup restore` and `ovid backup verify`: choose a restore point for each log, and read its backup
+//! up to that point.
 
 use std::path::PathBuf;
 
@@ -16,7 +17,7 @@ use ovid_server::reactor::open_backup;
 use ovid_store::LogStore;
 use sha2::{Digest as _, Sha256};
 
-use super::fit::{self, ShardFacts};
+use super::consistency::{self, ShardFacts};
 use super::folders::LogFolder;
 use super::{Log, LogsArgs, spinner};
 use crate::grid::show;
@@ -25,10 +26,12 @@ use crate::grid::show;
 pub struct MomentArgs {
     #[command(flatten)]
     pub(super) logs: LogsArgs,
-    /// The moment: 2026-03-01T14:30:00Z, "2026-03-01 15:30" in local time, or `end` for all that each log has [default: the last one that all shards of a service have]
+    /// The restore point: 2026-03-01T14:30:00Z, "2026-03-01 15:30" in local time, or `end` for the end of
+    /// each log's backup [default: the latest time that all shards of a service cover]
     #[arg(long, value_name = "TIME", value_parser = moment)]
     at: Option<Moment>,
-    /// Take this history of `ovid backup list` for its log; can be repeated [default: the one of that moment]
+    /// Restore a log from this history, as shown by `ovid backup list`; can be repeated [default: the history
+    /// that was current at the restore point]
     #[arg(long, value_name = "NAME")]
     history: Vec<String>,
 }
@@ -45,7 +48,7 @@ pub struct RestoreArgs {
     data: Option<PathBuf>,
 }
 
-/// What is restored of one log.
+/// The history and restore point chosen for one log.
 struct Plan<'a> {
     log: &'a Log<'a>,
     history: &'a History,
@@ -60,7 +63,7 @@ pub(super) fn verify(
     let logs = args.logs.logs(configuration, registry)?;
     for shards in args.plans(&logs)?.chunk_by(|one, next| one.log.is_followed_by(next.log)) {
         let facts = shards.iter().map(|plan| Ok(plan.run(&mut [])?.1));
-        check_fit(shards, facts.collect::<anyhow::Result<_>>()?)?;
+        check_consistency(shards, facts.collect::<anyhow::Result<_>>()?)?;
     }
     show(&["all of this can be restored".to_owned()])
 }
@@ -79,13 +82,14 @@ pub(super) fn restore(
         here.filter_map(|(id, entry)| LogFolder::of(args.data.as_deref(), configuration, id, entry)).collect()
     };
     let folders: Vec<Vec<LogFolder>> = logs.iter().map(folders_of).collect();
-    // A later growth would take the log of a shard that the configuration lacks for its own.
+    // Reject the leftover log of a shard that is not in the configuration. If the service later gained that
+    // shard, it would adopt the stale log.
     let last_shards = logs.chunk_by(Log::is_followed_by).filter_map(<[Log<'_>]>::last);
     for (id, entry) in last_shards.flat_map(|log| &log.members).filter(|(_, entry)| boxes.contains(&entry.on))
     {
         let folder = LogFolder::of(args.data.as_deref(), configuration, id, entry);
         if let Some(other) = folder.and_then(|folder| folder.later_shard(entry)) {
-            bail!("{} is left of a shard that the configuration lacks: move it away", other.display());
+            bail!("{} belongs to a shard that is not in the configuration: move it away", other.display());
         }
     }
     let missing: Vec<&LogFolder> =
@@ -93,10 +97,10 @@ pub(super) fn restore(
     if let Some(existing) = folders.iter().flatten().find_map(LogFolder::existing) {
         ensure!(
             !missing.is_empty() && missing.iter().all(|folder| folder.is_written()),
-            "{} exists, and a restore replaces nothing: stop the servers and move their data away, or choose another folder with --data",
+            "{} exists, and a restore never overwrites data: stop the servers and move their data away, or choose another folder with --data",
             existing.display()
         );
-        show(&["finishing the restore that was interrupted, to the moment chosen then".to_owned()])?;
+        show(&["finishing the interrupted restore, using its original restore point".to_owned()])?;
     } else {
         ensure!(!missing.is_empty(), "no box with such a log belongs to this machine; name one with --box");
         write(&args.moment.plans(&logs)?, &folders)?;
@@ -110,7 +114,7 @@ pub(super) fn restore(
     show(&lines)
 }
 
-/// Writes each log into its unfinished folders.
+/// Writes each log to its `.restoring` folders.
 fn write(plans: &[Plan<'_>], mut folders: &[Vec<LogFolder>]) -> anyhow::Result<()> {
     folders.iter().flatten().try_for_each(LogFolder::clear)?;
     let mut receipts = Vec::new();
@@ -120,27 +124,27 @@ fn write(plans: &[Plan<'_>], mut folders: &[Vec<LogFolder>]) -> anyhow::Result<(
         if own.iter().all(Vec::is_empty) {
             continue;
         }
-        // Shards on other machines are read too: all have to fit together.
+        // Shards on other machines are read too, because all shards must be consistent with each other.
         let mut facts = Vec::new();
         for (plan, folders) in shards.iter().zip(own) {
             let (last, of_shard) = plan.write(folders)?;
             facts.push(of_shard);
             receipts.extend(folders.iter().map(|folder| (folder, plan.describe(last))));
         }
-        check_fit(shards, facts)?;
+        check_consistency(shards, facts)?;
     }
     receipts.iter().try_for_each(|(folder, text)| folder.write_receipt(text))
 }
 
-fn check_fit(shards: &[Plan<'_>], facts: Vec<Option<ShardFacts>>) -> anyhow::Result<()> {
-    fit::check(&shards[0].log.backup.name, shards[0].at, facts.into_iter().flatten().collect())
+fn check_consistency(shards: &[Plan<'_>], facts: Vec<Option<ShardFacts>>) -> anyhow::Result<()> {
+    consistency::check(&shards[0].log.backup.name, shards[0].at, facts.into_iter().flatten().collect())
 }
 
 impl RestoreArgs {
     fn boxes(&self, configuration: &Configuration) -> anyhow::Result<Vec<BoxAddress>> {
         let all = configuration.boxes();
         if let Some(unknown) = self.boxes.iter().find(|on| !all.contains(on)) {
-            bail!("--box: {} names no box {unknown}", self.moment.logs.file.display());
+            bail!("--box: {} has no box {unknown}", self.moment.logs.file.display());
         }
         let is_local = |on: &BoxAddress| is_host_here(on.ip());
         Ok(if self.boxes.is_empty() {
@@ -152,7 +156,7 @@ impl RestoreArgs {
 }
 
 impl MomentArgs {
-    /// One plan for each log. Prints what the user may not expect of them.
+    /// Returns one plan per log, and prints notes about anything the user may not expect.
     fn plans<'a>(&self, logs: &'a [Log<'a>]) -> anyhow::Result<Vec<Plan<'a>>> {
         for name in &self.history {
             let is_known =
@@ -182,7 +186,7 @@ impl MomentArgs {
         Ok(Plan { log, history: history.with_context(|| log.title())?, at })
     }
 
-    /// The notes about the shards of one service.
+    /// Returns the notes about the shards of one service.
     fn notes(&self, shards: &[Plan<'_>]) -> anyhow::Result<Vec<String>> {
         let mut notes = Vec::new();
         for Plan { log, history, at } in shards {
@@ -214,7 +218,7 @@ impl MomentArgs {
 }
 
 impl Log<'_> {
-    /// Whether `next` is a later shard of the same service.
+    /// Whether `next` is a higher-numbered shard of the same service.
     fn is_followed_by(&self, next: &Self) -> bool {
         self.backup.name == next.backup.name && self.backup.shard < next.backup.shard
     }
@@ -231,7 +235,7 @@ impl Plan<'_> {
         let mut disks: Vec<LogStore> = folders.iter().map(LogFolder::open).collect::<anyhow::Result<_>>()?;
         let (last, facts) = self.run(&mut disks)?;
         let found =
-            |voters: Vec<&str>| raft::found_restored(last.index, last.term, &voters, self.number(last));
+            |voters: Vec<&str>| raft::found_restored(last.index, last.term, &voters, self.log_id(last));
         let writes = self.log.voters().map(found);
         for disk in &mut disks {
             writes.iter().flatten().try_for_each(|write| disk.write(write))?;
@@ -260,13 +264,14 @@ impl Plan<'_> {
         format!("{name}: history {id} up to entry {} of {all}, committed at {}", last.index, last.at)
     }
 
-    /// The number of the new log. Machines that restore the same get the same number without talking to each other.
-    /// Once that log has run it has a history, so a later restore gets another number and cannot pose as its member.
-    fn number(&self, last: Restored) -> u64 {
+    /// Derives the id of the restored log. Machines that restore the same data derive the same id without
+    /// coordination. Once the restored log has run, it has its own history, so a later restore derives a
+    /// different id and cannot be mistaken for one of its members.
+    fn log_id(&self, last: Restored) -> u64 {
         let newest = self.log.histories.last().unwrap_or(self.history).id;
         let voters = self.log.voters().unwrap_or_default().join(" ");
         let digest = Sha256::digest(format!("{} {} {newest} {voters}", self.history.id, last.index));
-        u64::from_le_bytes(*digest.first_chunk().expect("32 bytes"))
+        u64::from_le_bytes(*digest.first_chunk().expect("a SHA-256 digest has 32 bytes"))
     }
 }
 

@@ -23,7 +23,8 @@ pub(super) struct AttachArgs {
     file: PathBuf,
     /// The id of the agent, or of a service on several boxes
     agent: AgentId,
-    /// If standard input is not a terminal: exit after this many milliseconds without output once the input has ended
+    /// When standard input is not a terminal, exit once the input has ended and no output has arrived for
+    /// this many milliseconds
     #[arg(long, default_value_t = 1000, value_name = "MS", value_parser = clap::value_parser!(u64).range(0..=3_600_000))]
     linger: u64,
 }
@@ -35,14 +36,14 @@ pub(super) fn run(args: &AttachArgs, registry: &Registry) -> anyhow::Result<Exit
     if io::stdin().is_terminal() && io::stdout().is_terminal() {
         let opened = terminal::Terminal::open();
         if let Some(terminal) = opened {
-            return terminal.talk(stream, &args.agent);
+            return terminal.run_session(stream, &args.agent);
         }
     }
     let input = Utf8Reader::new(io::stdin());
-    pipe::talk(stream, input, &mut text::stdout(), Duration::from_millis(args.linger))
+    pipe::run_session(stream, input, &mut text::stdout(), Duration::from_millis(args.linger))
 }
 
-/// Attaches to `agent`, or if that is a service on several boxes, to its part on the first box that answers.
+/// Attaches to `agent`. If `agent` names a service on several boxes, attaches on the first box that responds.
 fn attach_any(configuration: &Configuration, agent: &AgentId) -> anyhow::Result<Control> {
     let parts = configuration.parts_of(agent.as_str());
     if configuration.agents.contains_key(agent) || parts.is_empty() {
@@ -55,7 +56,7 @@ fn attach_any(configuration: &Configuration, agent: &AgentId) -> anyhow::Result<
             Err(error) => errors.push(format!("{error:#}")),
         }
     }
-    bail!("no box of {agent} can be used: {}", errors.join("; "))
+    bail!("cannot attach to {agent} on any box: {}", errors.join("; "))
 }
 
 /// Connects to the box that hosts `agent`, and attaches the connection to the agent.
@@ -71,7 +72,7 @@ fn attach(configuration: &Configuration, agent: &AgentId) -> anyhow::Result<Cont
     });
     let (control, answer) = asked.with_context(|| format!("the box {on} of {agent}"))?;
     if answer != format!("attached {agent}") {
-        bail!("the box {on} of {agent} gives an answer that is not understood: {answer:?}");
+        bail!("the box {on} of {agent} sent an unexpected response: {answer:?}");
     }
     Ok(control)
 }
@@ -121,8 +122,9 @@ mod tests {
         assert!(attach("stor").is_err());
     }
 
-    /// The output of a session with an agent that echoes lines and closes the connection at `bye`.
-    fn talk(input: &'static str, linger: Duration) -> (String, anyhow::Result<ExitCode>) {
+    /// Runs a session with an agent that echoes lines and closes the connection on `bye`, and returns the
+    /// output.
+    fn run_session(input: &'static str, linger: Duration) -> (String, anyhow::Result<ExitCode>) {
         let control = fake::start(|line| match line {
             "attach a" => Some("attached a\n".to_owned()),
             "bye" => None,
@@ -131,20 +133,21 @@ mod tests {
         let attached = attach(&configuration(control), &"a".parse().expect("an id")).expect("attached");
         let mut shown = Vec::new();
         let stream = attached.into_stream().expect("a stream");
-        let ended = pipe::talk(stream, input.as_bytes(), &mut shown, linger);
+        let ended = pipe::run_session(stream, input.as_bytes(), &mut shown, linger);
         (String::from_utf8(shown).expect("UTF-8"), ended)
     }
 
     #[test]
     fn lines_are_sent_and_answers_are_printed() {
-        // The last line has no newline. Either end can be noticed first: that of the input or that of the connection.
-        let (shown, _) = talk("one\ntwo\nbye", Duration::from_secs(60));
+        // The last line has no newline. The end of the input races with the close of the connection, so the
+        // result is not checked.
+        let (shown, _) = run_session("one\ntwo\nbye", Duration::from_secs(60));
         assert_eq!(shown, "<one>\n<two>\n");
     }
 
     #[test]
     fn the_session_with_a_silent_agent_ends_after_the_time_limit() {
-        let (shown, ended) = talk("", Duration::ZERO);
-        assert_eq!((shown.as_str(), ended.expect("in order")), ("", ExitCode::SUCCESS));
+        let (shown, ended) = run_session("", Duration::ZERO);
+        assert_eq!((shown.as_str(), ended.expect("a clean exit")), ("", ExitCode::SUCCESS));
     }
 }

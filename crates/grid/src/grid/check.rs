@@ -1,4 +1,5 @@
-//! `ovid grid check`: prints all mistakes in a configuration, or the grid that it describes, as text or as a picture.
+//! `ovid grid check`: prints all errors in a configuration or, if it is valid, describes the grid as text or
+//! as a picture.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -48,7 +49,7 @@ fn write(path: &Path, text: &str) -> anyhow::Result<()> {
     std::fs::write(path, text).with_context(|| format!("cannot write the picture {}", path.display()))
 }
 
-/// The grid as text, box by box.
+/// Describes the grid as text, box by box.
 fn describe(configuration: &Configuration) -> Vec<String> {
     let boxes = configuration.agents_by_box();
     let mut lines = vec![format!(
@@ -81,7 +82,8 @@ fn describe(configuration: &Configuration) -> Vec<String> {
     lines
 }
 
-/// The services that consist of several agents: for each shard its voters, first the one that should lead.
+/// Describes the services that consist of several agents. Lists each shard's voters, with the preferred
+/// leader first.
 fn services(configuration: &Configuration) -> Vec<String> {
     let mut lines = Vec::new();
     for (service, shards) in configuration.services() {
@@ -96,7 +98,7 @@ fn services(configuration: &Configuration) -> Vec<String> {
             let names: Vec<&str> = members.iter().map(|(id, _)| id.as_str()).collect();
             let log = match members.first().map(|(_, entry)| &entry.log) {
                 Some(LogChoice::Replicated(log)) => {
-                    format!("{} of {} have to agree", log.voters.len() / 2 + 1, log.voters.len())
+                    format!("quorum {} of {}", log.voters.len() / 2 + 1, log.voters.len())
                 }
                 _ => "not replicated".to_owned(),
             };
@@ -108,7 +110,8 @@ fn services(configuration: &Configuration) -> Vec<String> {
     lines
 }
 
-/// Whether a route belongs to a replicated log or to a front, whose targets are listed in one line.
+/// Whether a route belongs to a replicated log or a front. Such routes are summarized in one line instead of
+/// being listed.
 fn is_implied(entry: &Entry, route: &str) -> bool {
     entry.is_replicated() && route == LOG_ROUTE || entry.part().is_some_and(|part| part.shard.is_none())
 }
@@ -132,19 +135,19 @@ fn row(id: &AgentId, entry: &Entry) -> Vec<String> {
     vec![id.to_string(), entry.kind.clone(), attrs.collect::<Vec<_>>().join(" ")]
 }
 
-/// The settings of a box, with network faults only if they are set.
+/// Describes a box's settings. Injected network faults appear only if they are set.
 fn settings(settings: &BoxSettings, on: BoxAddress) -> String {
     let control = settings.control.map_or("none".to_owned(), |control| control.to_string());
     let page = settings.page_of(on).map_or_else(String::new, |page| format!("status page {page}, "));
     let mut text = format!("control {control}, {page}data in {:?}", settings.data);
     let plain = BoxSettings::default_of(on);
-    let experiments = [
+    let faults = [
         (settings.loss != plain.loss).then(|| format!("loss {}", settings.loss)),
         (settings.duplicate != plain.duplicate).then(|| format!("duplicate {}", settings.duplicate)),
         (settings.delay != plain.delay).then(|| format!("delay up to {} ms", settings.delay.as_millis())),
         settings.seed.map(|seed| format!("seed {seed}")),
     ];
-    for experiment in experiments.into_iter().flatten() {
+    for experiment in faults.into_iter().flatten() {
         text.push_str(", ");
         text.push_str(&experiment);
     }
@@ -170,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_is_shown_with_its_shards_and_who_has_to_agree() {
+    fn a_service_is_shown_with_its_shards_and_quorums() {
         let text =
             r#"{"s": {"type": "kvs", "replicas": 2, "shards": 2, "boxes": ["127.0.0.1:1", "127.0.0.1:2"]}}"#;
         let configuration = read(text, Format::Json, &ovid::agent::Registry::builtin()).expect("right");
@@ -181,8 +184,8 @@ mod tests {
                 "2 boxes, 6 agents",
                 "",
                 "s: kvs in 2 shards",
-                "  shard 1: s-1, s-2; 2 of 2 have to agree",
-                "  shard 2: s-2.s2, s-1.s2; 2 of 2 have to agree",
+                "  shard 1: s-1, s-2; quorum 2 of 2",
+                "  shard 2: s-2.s2, s-1.s2; quorum 2 of 2",
                 "",
                 "box 127.0.0.1:1: control 127.0.0.1:10001, data in \"ovid-data\"",
                 "  s-1     kvs        shard 1 of s",

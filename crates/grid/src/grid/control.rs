@@ -1,4 +1,4 @@
-//! A client of a box's control port, which speaks lines of text.
+//! A client for the line-based text protocol of a box's control port.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read as _, Write as _};
@@ -12,43 +12,41 @@ use ovid_server::config::{Configuration, Reported};
 use serde::Deserialize;
 use thiserror::Error;
 
-/// The time limit for connecting to a box.
-const CONNECT_LIMIT: Duration = Duration::from_secs(1);
-/// The time limit for an answer.
-const ANSWER_LIMIT: Duration = Duration::from_secs(5);
-/// The maximum length of an answer, in bytes.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum length of a response.
 const LINE_BYTES_MAX: u64 = 16 << 20;
 
-/// Why a box gave no usable answer.
+/// Why a request to a box's control port failed.
 #[derive(Debug, Error)]
 pub enum ControlError {
     /// The configuration gives the box no control port.
     #[error("has no control port")]
     NoPort,
-    /// No process listens there, or this machine cannot reach it.
+    /// No process listens at the address, or this machine cannot reach it.
     #[error("cannot be reached at {0}: {1}")]
     Unreachable(SocketAddr, io::Error),
-    /// The box accepted the connection but sent no answer in time, or closed the connection.
+    /// The box accepted the connection, but then timed out or closed the connection.
     #[error("does not answer at {0}: {1}")]
     Silent(SocketAddr, io::Error),
-    /// The box answered with an error.
+    /// The box responded with an error.
     #[error("refused: {0}")]
     Refused(String),
-    /// The process that listens there is not this box.
-    #[error("{0} gives an answer that is not understood: {1}")]
+    /// The response was malformed or came from a different box.
+    #[error("{0} sent an unexpected response: {1}")]
     Nonsense(SocketAddr, String),
 }
 
-/// The status of a box, as it reports it.
+/// The status that a box reports.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct Status {
     /// The address of the box.
     #[serde(rename = "box")]
     pub(crate) on: BoxAddress,
-    /// The time since its start, in milliseconds.
+    /// The time since the box started.
     pub(crate) uptime_ms: u64,
     pub agents: Vec<AgentStatus>,
-    /// The other boxes that it knows.
+    /// The other boxes that this box knows.
     pub(crate) boxes: Vec<PeerStatus>,
     /// The bytes in the send queues to other boxes.
     #[serde(default)]
@@ -59,7 +57,7 @@ pub struct Status {
     /// Frames that were dropped by a configured network fault.
     #[serde(default)]
     pub(crate) frames_lost_on_purpose: u64,
-    /// Whether it may use unencrypted connections to other machines.
+    /// Whether the box may use unencrypted connections to other machines.
     #[serde(default)]
     pub plain: bool,
 }
@@ -78,7 +76,7 @@ pub struct AgentStatus {
     pub(crate) log: Option<LogStatus>,
 }
 
-/// The state of another box, as a box sees it.
+/// One box's view of another box.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub(crate) struct PeerStatus {
     pub(crate) address: BoxAddress,
@@ -87,7 +85,7 @@ pub(crate) struct PeerStatus {
 }
 
 impl Status {
-    /// How many of the other boxes are alive, as `alive/all`.
+    /// How many of the other boxes are alive, formatted as `alive/total`.
     pub(crate) fn seen(&self) -> String {
         let alive = self.boxes.iter().filter(|peer| peer.state == "alive").count();
         format!("{alive}/{}", self.boxes.len())
@@ -112,11 +110,11 @@ impl Control {
     pub fn connect(configuration: &Configuration, on: BoxAddress) -> Result<Self, ControlError> {
         let address = configuration.settings_of(on).control_of(on).ok_or(ControlError::NoPort)?;
         let open = |ip| {
-            let stream = TcpStream::connect_timeout(&SocketAddr::new(ip, address.port()), CONNECT_LIMIT)?;
+            let stream = TcpStream::connect_timeout(&SocketAddr::new(ip, address.port()), CONNECT_TIMEOUT)?;
             stream.set_nodelay(true)?;
-            stream.set_read_timeout(Some(ANSWER_LIMIT))?;
-            stream.set_write_timeout(Some(ANSWER_LIMIT))?;
-            // A connection to an unused port of this machine can connect to itself.
+            stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
+            stream.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
+            // A TCP connection to an unused local port can connect to itself.
             if stream.local_addr()? == stream.peer_addr()? {
                 return Err(io::ErrorKind::ConnectionRefused.into());
             }
@@ -132,7 +130,7 @@ impl Control {
         Err(ControlError::Unreachable(address, why))
     }
 
-    /// Sends a line and waits for the answer, which is one line too.
+    /// Sends a one-line request and waits for the one-line response.
     pub fn ask(&mut self, line: &str) -> Result<String, ControlError> {
         self.send(line).map_err(|error| self.silent(error))?;
         let answer = self.line()?;
@@ -155,14 +153,15 @@ impl Control {
         }
     }
 
-    /// The connection itself, with all bytes that were read ahead, for a session that is not a series of requests and answers.
+    /// Returns the underlying stream, including any buffered bytes, for a session that is not
+    /// request-response.
     pub fn into_stream(self) -> io::Result<BufReader<TcpStream>> {
         self.stream.get_ref().set_read_timeout(None)?;
         Ok(self.stream)
     }
 
     fn send(&self, line: &str) -> io::Result<()> {
-        // One write, so that the line is sent as a whole.
+        // Use a single write so that the line is sent whole.
         let mut stream = self.stream.get_ref();
         stream.write_all(format!("{line}\n").as_bytes())
     }
@@ -172,7 +171,7 @@ impl Control {
         let read = (&mut self.stream).take(LINE_BYTES_MAX).read_until(b'\n', &mut bytes);
         match read {
             Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut) => {
-                let what = format!("nothing for {} s", ANSWER_LIMIT.as_secs());
+                let what = format!("timed out after {} s", RESPONSE_TIMEOUT.as_secs());
                 return Err(self.silent(io::Error::new(io::ErrorKind::TimedOut, what)));
             }
             Err(error) => return Err(self.silent(error)),
@@ -190,7 +189,7 @@ impl Control {
     }
 }
 
-/// The beginning of a long text, for an error message.
+/// Quotes the start of a long text for an error message.
 fn short(text: &str) -> String {
     let begin: String = text.chars().take(60).collect();
     if begin.len() < text.len() { format!("{begin:?}...") } else { format!("{begin:?}") }
@@ -202,11 +201,14 @@ pub fn ask_all(configuration: &Configuration) -> Vec<(BoxAddress, Result<Status,
     std::thread::scope(|scope| {
         let asked: Vec<_> =
             configuration.boxes().into_iter().map(|on| (on, scope.spawn(move || ask(on)))).collect();
-        asked.into_iter().map(|(on, asked)| (on, asked.join().expect("asking does not panic"))).collect()
+        asked
+            .into_iter()
+            .map(|(on, asked)| (on, asked.join().expect("a status request does not panic")))
+            .collect()
     })
 }
 
-/// The agents of the boxes that have answered, by their ids.
+/// The status reports of the agents on the boxes that responded, by agent id.
 pub(super) fn reports(asked: &[(BoxAddress, Result<Status, ControlError>)]) -> BTreeMap<&str, Reported<'_>> {
     let agents = asked.iter().flat_map(|(_, status)| status).flat_map(|status| &status.agents);
     let reports = agents
@@ -216,14 +218,15 @@ pub(super) fn reports(asked: &[(BoxAddress, Result<Status, ControlError>)]) -> B
 
 #[cfg(test)]
 pub(crate) mod fake {
-    //! A box whose answers a test defines.
+    //! A fake box whose responses the test defines.
 
     use std::net::TcpListener;
     use std::thread;
 
     use super::*;
 
-    /// Answers each line with the result of `answer`, one connection at a time; `None` closes the connection.
+    /// Serves one connection at a time and responds to each line with the result of `answer`. `None` closes
+    /// the connection.
     pub(in crate::grid) fn start(
         mut answer: impl FnMut(&str) -> Option<String> + Send + 'static,
     ) -> SocketAddr {
@@ -247,7 +250,7 @@ pub(crate) mod fake {
         address
     }
 
-    /// A configuration of boxes without agents, from addresses and control ports.
+    /// Builds a configuration without agents from box addresses and control ports.
     pub(in crate::grid) fn configuration(boxes: &[(&str, Option<SocketAddr>)]) -> Configuration {
         let mut configuration = Configuration::default();
         for (on, control) in boxes {
@@ -259,7 +262,7 @@ pub(crate) mod fake {
         configuration
     }
 
-    /// The answer of a healthy box to `status`.
+    /// A healthy box's response to `status`.
     pub(in crate::grid) fn status(on: &str, others: &[&str]) -> String {
         let boxes: Vec<_> = others
             .iter()

@@ -1,12 +1,13 @@
-//! Finds the data folder of a box.
+//! Locates the data folder of a box.
 //!
-//! Data belongs to the identity of a box, not to its address. A box that has moved, or has been given a name, takes over the logs of its agents from
-//! its old folder, and leaves those of other boxes alone.
+//! Data belongs to a box's identity, not to its address. A box that has moved or has been given a name adopts
+//! its agents' logs from its old folder, and leaves the logs of other boxes alone.
 //!
-//! A box with a name keeps its logs in a folder of that name, other boxes in a folder named after their address. A file in the folder names its owner.
-//! Older releases always named folders after addresses and wrote no such file.
+//! A named box keeps its logs in a folder with that name. An unnamed box uses a folder named after its
+//! address. A file in the folder records the owner. Older releases always named folders after addresses and
+//! wrote no owner file.
 
-mod growing;
+mod migration;
 
 use std::fs;
 use std::io::{self, ErrorKind, Write as _};
@@ -19,21 +20,21 @@ use ovid_server::config::{Configuration, file_name_of};
 use ovid_store::{Folder, make_folder};
 use serde::{Deserialize, Serialize};
 
-/// The file that names the owner of a folder. The folder of a log never has this name.
+/// The file that records a folder's owner. No log folder can have this name.
 const OWNER: &str = "owner.json";
 
-/// The contents of that file.
+/// The contents of the owner file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Owner {
     /// The name of the box, if it has one.
     #[serde(default)]
     name: Option<String>,
-    /// The address at its last start.
+    /// The box's address when it last started.
     #[serde(rename = "box")]
     at: String,
 }
 
-/// The folder of one box, below the data folder.
+/// One box's subfolder of the data folder.
 #[derive(Debug)]
 struct DataFolder {
     path: PathBuf,
@@ -41,17 +42,17 @@ struct DataFolder {
     on: BoxAddress,
 }
 
-/// Another folder with a log of the same agent.
+/// Another folder that contains a log of the same agent.
 #[derive(Debug)]
 struct Found {
     path: PathBuf,
     owner: Option<Owner>,
-    /// Whether its owner had the same port.
+    /// Whether the folder's owner had the same port as this box.
     same_port: bool,
 }
 
-/// Prepares the folder of the box `on` below `data`, and moves logs there that this box has written under another address. Fails if the folder belongs
-/// to another box.
+/// Prepares the folder of the box `on` under `data`, and moves into it the logs that this box wrote under
+/// another address. Fails if the folder belongs to another box.
 pub(super) fn prepare(data: &Path, configuration: &Configuration, on: BoxAddress) -> anyhow::Result<()> {
     let logs: Vec<String> =
         configuration.agents_on(on).filter_map(|(id, entry)| entry.log_folder(id)).collect();
@@ -62,7 +63,7 @@ pub(super) fn prepare(data: &Path, configuration: &Configuration, on: BoxAddress
         on,
     };
     if logs.is_empty() {
-        return growing::take_over(&folder.path, configuration, on);
+        return migration::migrate_local_logs(&folder.path, configuration, on);
     }
     folder.check()?;
     for log in &logs {
@@ -71,9 +72,9 @@ pub(super) fn prepare(data: &Path, configuration: &Configuration, on: BoxAddress
         }
     }
     folder.check_no_local_log_is_left(data, configuration)?;
-    growing::take_over(&folder.path, configuration, on)?;
+    migration::migrate_local_logs(&folder.path, configuration, on)?;
     if let Err(error) = folder.write_owner() {
-        // The logs themselves report a full disk.
+        // Only warn: if the disk is full, the logs will report it.
         warn!(
             "server: cannot write the owner of the data folder path={} why=\"{error:#}\"",
             folder.path.display()
@@ -93,26 +94,27 @@ impl DataFolder {
         let (folder, file) = (self.path.display(), self.path.join(OWNER));
         bail!(
             "the data in {folder} belongs to {other}, and this is {own}: choose another folder with --data; or, if {other} is gone for good \
-             and {own} is to go on with its data, remove {}",
+             and {own} should take over its data, remove {}",
             file.display()
         )
     }
 
-    /// Fails if this box has a local log under its former address or name, and a service would begin without it. It is not moved: several boxes
-    /// of the service may take it for their own.
+    /// Fails if this box has a local log under its former address or name, and a service would start without
+    /// those records. The log is not moved automatically, because several boxes of the service might claim
+    /// it.
     fn check_no_local_log_is_left(&self, data: &Path, configuration: &Configuration) -> anyhow::Result<()> {
         let folder_of = |on| data.join(configuration.settings_of(on).folder_of(on));
         let in_use: Vec<PathBuf> = configuration.boxes().into_iter().map(folder_of).collect();
         let former = data.join(file_name_of(&self.on.to_string()));
         for (id, entry) in configuration.agents_on(self.on) {
-            for agent in growing::predecessors(id, entry) {
+            for agent in migration::predecessors(id, entry) {
                 let log = format!("{}.local", file_name_of(&agent));
                 let mut found = self.others_with(&log, data).into_iter();
                 if let Some(left) =
                     found.find(|found| self.is_own(found, &former) && !in_use.contains(&found.path))
                 {
                     bail!(
-                        "{} has records of {agent}: move it into {} to go on with them, or out of {} to begin without them",
+                        "{} has records of {agent}: move it into {} to keep them, or out of {} to start without them",
                         left.path.join(log).display(),
                         self.path.display(),
                         data.display()
@@ -123,7 +125,8 @@ impl DataFolder {
         Ok(())
     }
 
-    /// Takes over a log that this box has written under another address. Logs a warning if it may have missed one.
+    /// Adopts a log that this box wrote under another address. Warns about any log that might belong to this
+    /// box but was not adopted.
     fn adopt(&self, log: &str, data: &Path) -> anyhow::Result<()> {
         let found = self.others_with(log, data);
         let former = data.join(file_name_of(&self.on.to_string()));
@@ -135,7 +138,7 @@ impl DataFolder {
             Some(_) => {
                 let folders: Vec<String> = own.iter().map(|found| found.path.display().to_string()).collect();
                 bail!(
-                    "several folders have a log {log}, and nothing says which one belongs to this server: {}; move that one to {}, and the others to another place",
+                    "several folders have a log {log}, and it is unclear which belongs to this server: {}; move the right one to {}, and the others elsewhere",
                     folders.join(", "),
                     self.path.display()
                 )
@@ -154,7 +157,7 @@ impl DataFolder {
         }
     }
 
-    /// The other folders below `data` that contain such a log.
+    /// The other folders under `data` that contain `log`.
     fn others_with(&self, log: &str, data: &Path) -> Vec<Found> {
         let Ok(entries) = fs::read_dir(data) else { return Vec::new() };
         let mut found: Vec<Found> = entries
@@ -176,7 +179,8 @@ impl DataFolder {
         found
     }
 
-    /// Whether this box has written it. A folder without a name belongs to this box if the port is the same.
+    /// Whether this box wrote the folder. A folder with no owner name belongs to this box if the port
+    /// matches.
     fn is_own(&self, found: &Found, former: &Path) -> bool {
         match found.owner.as_ref().and_then(|owner| owner.name.as_ref()) {
             Some(name) => self.owner.name.as_ref() == Some(name),
@@ -184,11 +188,12 @@ impl DataFolder {
         }
     }
 
-    /// Moves a log, and the files of its older format, into this box's folder. The log itself is moved last, so that the next start resumes after a crash.
+    /// Moves a log and its old-format files into this box's folder. The log itself is moved last, so that the
+    /// next start can resume the move after a crash.
     fn take(&self, log: &str, from: &Path) -> anyhow::Result<()> {
         if let Err(error) = Folder::open(&from.join(log)) {
             bail!(
-                "this server's data is to be moved from {} to {}: {error}",
+                "cannot move this server's data from {} to {}: {error}",
                 from.display(),
                 self.path.display()
             );
@@ -208,7 +213,7 @@ impl DataFolder {
         let (old, new) = (from.join(log), self.path.join(log));
         moved().with_context(|| format!("cannot move {} to {}", old.display(), new.display()))?;
         info!("server: took over a log from={} to={}", old.display(), new.display());
-        // A folder that is empty now belonged to this server alone.
+        // If the old folder is now empty, no other server was using it, so remove it.
         if fs::read_dir(from).is_ok_and(|left| left.flatten().all(|entry| entry.file_name() == OWNER)) {
             let _ = fs::remove_file(from.join(OWNER));
             let _ = fs::remove_dir(from);
@@ -216,7 +221,7 @@ impl DataFolder {
         Ok(())
     }
 
-    /// Writes the owner of the folder.
+    /// Writes the owner file.
     fn write_owner(&self) -> anyhow::Result<()> {
         if owner_of(&self.path).as_ref() == Some(&self.owner) {
             return Ok(());
@@ -232,16 +237,18 @@ impl DataFolder {
     }
 }
 
-/// The owner of a folder, if it names one.
+/// Reads a folder's owner file, if there is one.
 fn owner_of(folder: &Path) -> Option<Owner> {
     let path = folder.join(OWNER);
     match fs::read(&path) {
         Ok(text) => serde_json::from_slice(&text)
-            .inspect_err(|error| warn!("server: cannot be read path={} why=\"{error}\"", path.display()))
+            .inspect_err(|error| {
+                warn!("server: cannot read the owner file path={} why=\"{error}\"", path.display())
+            })
             .ok(),
         Err(error) if error.kind() == ErrorKind::NotFound => None,
         Err(error) => {
-            warn!("server: cannot be read path={} why=\"{error}\"", path.display());
+            warn!("server: cannot read the owner file path={} why=\"{error}\"", path.display());
             None
         }
     }
@@ -261,7 +268,7 @@ mod tests {
 
     const LOG: &str = r#""log": {"members": ["chat-1"]}"#;
 
-    /// Writes a log, as an older release or the current version does.
+    /// Writes a stub log without an owner file.
     fn write(folder: &Path, log: &str, text: &str) {
         fs::create_dir_all(folder.join(log)).expect("a folder");
         fs::write(folder.join(log).join("segment"), text).expect("written");
@@ -289,7 +296,11 @@ mod tests {
         assert_eq!(prepared(&data, "10.0.0.2:4101", None).as_deref(), Ok("old"));
         assert!(!data.join("10.0.0.1-4101").exists());
         assert_eq!(prepared(&data, "10.0.0.3:4101", Some("east-1")).as_deref(), Ok("old"));
-        assert_eq!(prepared(&data, "[::1]:4105", Some("east-1")).as_deref(), Ok("old"), "wherever it is");
+        assert_eq!(
+            prepared(&data, "[::1]:4105", Some("east-1")).as_deref(),
+            Ok("old"),
+            "the name identifies the box"
+        );
     }
 
     #[test]
@@ -348,6 +359,6 @@ mod tests {
         drop(lock);
         write(&data.join("10.0.0.2-4101"), "chat-1.store", "other");
         let which = prepared(data, "10.0.0.3:4101", None).expect_err("refused");
-        assert!(which.contains("10.0.0.1-4101, ") && which.contains("nothing says which"), "{which}");
+        assert!(which.contains("10.0.0.1-4101, ") && which.contains("it is unclear which"), "{which}");
     }
 }

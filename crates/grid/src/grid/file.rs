@@ -10,35 +10,35 @@ use thiserror::Error;
 
 use crate::nodes::{ServeOptions, configuration_of};
 
-/// The maximum size of a file, in bytes. A larger file cannot be a configuration.
+/// The maximum size of a configuration file.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
-/// Why a configuration file cannot be used. The file or its name is wrong.
+/// Why a configuration file cannot be used.
 #[derive(Debug, Error)]
 pub enum FileError {
-    /// It cannot be read, or is not text.
+    /// The file cannot be read, or is not text.
     #[error("cannot read the configuration {}: {why}", path.display())]
     Unreadable { path: PathBuf, why: String },
-    /// It contains mistakes.
-    #[error("the configuration {} has mistakes\n{}", path.display(), lines(path, findings).join("\n"))]
+    /// The configuration is invalid.
+    #[error("the configuration {} is invalid\n{}", path.display(), lines(path, findings).join("\n"))]
     Mistakes {
         path: PathBuf,
-        /// The mistakes, in the order of the text.
+        /// The errors, in file order.
         findings: Vec<Finding>,
     },
 }
 
-/// The mistakes, one per line, as `FILE:line:column: field: what`.
+/// Formats the errors one per line, as `FILE:line:column: field: message`.
 pub(super) fn lines(path: &Path, findings: &[Finding]) -> Vec<String> {
     findings.iter().map(|finding| format!("{}:{finding}", path.display())).collect()
 }
 
-/// Reads and checks the configuration in the file `path`.
+/// Reads and validates the configuration in `path`.
 pub(super) fn read(path: &Path, registry: &Registry) -> Result<Configuration, FileError> {
     read_as(path, |text, format| config::read(text, format, registry))
 }
 
-/// Reads and checks the configuration of running boxes. It can also be the nodes file of a chat.
+/// Reads and validates the configuration of running boxes. Also accepts the nodes file of a chat.
 pub fn read_running(path: &Path, registry: &Registry) -> anyhow::Result<Configuration> {
     let as_grid = match read(path, registry) {
         Ok(configuration) => return Ok(configuration),

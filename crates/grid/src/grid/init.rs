@@ -12,7 +12,7 @@ use super::{shell_word, show};
 
 #[derive(Debug, Args)]
 pub(super) struct InitArgs {
-    /// The file to write; an existing file is not replaced
+    /// The file to write; an existing file is never overwritten
     #[arg(value_name = "FILE", default_value = "grid.json")]
     path: PathBuf,
     /// The service to run on the grid
@@ -34,7 +34,7 @@ enum Example {
     Store,
     /// A key-value store that is replicated on three boxes
     Replicated,
-    /// Three users on three boxes who write to each other
+    /// A chat between three users on three boxes
     Chat,
 }
 
@@ -60,7 +60,7 @@ pub(super) fn run(args: &InitArgs, examples: &Examples) -> anyhow::Result<ExitCo
     let path = args.path.display();
     let mut file = match OpenOptions::new().write(true).create_new(true).open(&args.path) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-            bail!("{path} exists already, and stays as it is: name another file")
+            bail!("{path} already exists: choose another file name")
         }
         opened => opened.with_context(|| format!("cannot write {path}"))?,
     };

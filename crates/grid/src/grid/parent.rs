@@ -1,4 +1,4 @@
-//! Ends a child process when its parent has ended, even if the parent was killed.
+//! Terminates a child process when its parent exits, even if the parent was killed.
 
 use std::io::{self, Read};
 use std::thread;
@@ -7,33 +7,37 @@ use std::time::Duration;
 use anyhow::Context;
 use rustix::process::{Signal, getpid, kill_process};
 
-/// The time limit for an orderly shutdown.
-const STOP_LIMIT: Duration = Duration::from_secs(3);
+/// How long a graceful shutdown may take.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Ends this process when standard input is closed, with SIGTERM first and SIGKILL after [`STOP_LIMIT`]. Standard input has to be a pipe whose other end
-/// only the parent holds: the kernel closes it, even if the parent was killed. If this process is stopped at that moment, Linux resumes it; on other
-/// systems it ends once it is resumed.
+/// Terminates this process when standard input is closed, with SIGTERM first and SIGKILL after
+/// [`SHUTDOWN_TIMEOUT`]. Standard input must be a pipe whose write end only the parent holds, because the kernel
+/// closes that end even if the parent is killed. If this process is suspended at that moment, Linux resumes
+/// it; on other systems it exits once it is resumed.
 pub fn die_with_parent() -> anyhow::Result<()> {
     #[cfg(target_os = "linux")]
     rustix::process::set_parent_process_death_signal(Some(Signal::CONT))
-        .context("cannot ask to be resumed when the parent has ended")?;
-    thread::Builder::new().name("parent".to_owned()).spawn(wait_and_end).context("cannot start a thread")?;
+        .context("cannot set the parent-death signal")?;
+    thread::Builder::new()
+        .name("parent".to_owned())
+        .spawn(wait_for_parent_exit)
+        .context("cannot start a thread")?;
     Ok(())
 }
 
-fn wait_and_end() {
+fn wait_for_parent_exit() {
     let mut scrap = [0; 64];
     let mut stdin = io::stdin().lock();
     loop {
         match stdin.read(&mut scrap) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            // After a read error, the end of the parent could no longer be noticed.
+            // Treat a read error like end of file, since the parent's exit could no longer be detected.
             Ok(0) | Err(_) => break,
             Ok(_) => {}
         }
     }
-    log::info!("ending, since the parent process has ended");
+    log::info!("exiting because the parent process has exited");
     let _ = kill_process(getpid(), Signal::TERM);
-    let _ = crossbeam_channel::after(STOP_LIMIT).recv();
+    let _ = crossbeam_channel::after(SHUTDOWN_TIMEOUT).recv();
     let _ = kill_process(getpid(), Signal::KILL);
 }

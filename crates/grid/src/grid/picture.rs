@@ -1,4 +1,4 @@
-//! A grid as a picture: boxes with their agents, and an arrow for each target of each route.
+//! Draws a grid: boxes with their agents, and an arrow for each target of each route.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -15,13 +15,14 @@ struct Arrow<'a> {
 
 fn arrows(configuration: &Configuration) -> Vec<Arrow<'_>> {
     let mut arrows = Vec::new();
-    // Each front leads to all members of its service, which would hide everything else.
+    // Omit the routes of fronts. Each front routes to all members of its service, which would clutter the
+    // picture.
     let is_front = |entry: &Entry| entry.part().is_some_and(|part| part.shard.is_none());
     for (from, entry) in configuration.agents.iter().filter(|(_, entry)| !is_front(entry)) {
         for (name, targets) in &entry.routes {
             for (to, port) in &targets.0 {
                 let label = match *port {
-                    // One arrow for both directions, without the port: the name says what it is for.
+                    // Draw one arrow for both directions, and omit the port, since the route name is enough.
                     Port::LOG if to < from => continue,
                     Port::LOG if entry.is_standby(from) || entry.is_standby(to) => continue,
                     Port::LOG => format!("<-{name}->"),
@@ -36,7 +37,8 @@ fn arrows(configuration: &Configuration) -> Vec<Arrow<'_>> {
 
 /// The grid as a Graphviz graph.
 pub(super) fn dot(configuration: &Configuration) -> String {
-    // Graphviz quotes and escapes names like Rust, except for characters that ids and addresses never contain.
+    // Graphviz quotes and escapes names like Rust, except for characters that ids and addresses never
+    // contain.
     let mut text = String::from("digraph grid {\n  rankdir=LR;\n  node [shape=box, style=rounded];\n");
     for (number, (on, agents)) in configuration.agents_by_box().into_iter().enumerate() {
         let _ = writeln!(text, "  subgraph cluster_{number} {{\n    label=\"{on}\";");
@@ -52,32 +54,33 @@ pub(super) fn dot(configuration: &Configuration) -> String {
     text
 }
 
-/// The grid as an SVG picture. The boxes form a circle, so that no arrow between two boxes crosses a third one.
+/// Draws the grid as SVG. The boxes are arranged in a circle so that no arrow between two boxes crosses a
+/// third.
 pub(super) fn svg(configuration: &Configuration) -> String {
-    let plan = Plan::of(configuration);
-    let (width, height) = plan.size;
+    let layout = Layout::of(configuration);
+    let (width, height) = layout.size;
     let mut text = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width:.0} {height:.0}\" width=\"{width:.0}\" \
          height=\"{height:.0}\" font-family=\"sans-serif\" font-size=\"13\">\n{STYLE}<rect class=\"paper\" \
          width=\"{width:.0}\" height=\"{height:.0}\"/>\n"
     );
-    for (_, frame) in &plan.boxes {
+    for (_, frame) in &layout.boxes {
         let _ = writeln!(text, "{}", frame.rect("box"));
     }
-    for frame in plan.agents.values() {
+    for frame in layout.agents.values() {
         let _ = writeln!(text, "{}", frame.rect("agent"));
     }
     let arrows = arrows(configuration);
     for arrow in &arrows {
-        let path = plan.curve(arrow).path();
+        let path = layout.curve(arrow).path();
         let _ = writeln!(text, "<path class=\"route\" marker-end=\"url(#head)\" d=\"{path}\"/>");
     }
     // Text is drawn last, so that nothing covers it.
-    for (title, frame) in &plan.boxes {
+    for (title, frame) in &layout.boxes {
         let (x, y) = (frame.x + PAD, frame.y + 22.0);
         let _ = writeln!(text, "<text class=\"title\" x=\"{x:.0}\" y=\"{y:.0}\">{title}</text>");
     }
-    for (id, frame) in &plan.agents {
+    for (id, frame) in &layout.agents {
         let (x, y) = (frame.x + 10.0, frame.y + 23.0);
         let kind = escaped(&configuration.agents[*id].kind);
         let _ = writeln!(
@@ -85,9 +88,9 @@ pub(super) fn svg(configuration: &Configuration) -> String {
             "<text x=\"{x:.0}\" y=\"{y:.0}\">{id} <tspan class=\"kind\">{kind}</tspan></text>"
         );
     }
-    let mut taken = Taken::default();
+    let mut occupied = Occupied::default();
     for arrow in &arrows {
-        let (x, y) = taken.free_place(plan.curve(arrow).label(), &arrow.label);
+        let (x, y) = occupied.place_label(layout.curve(arrow).label(), &arrow.label);
         let label = escaped(&arrow.label);
         let _ = writeln!(text, "<text class=\"name\" x=\"{x:.0}\" y=\"{y:.0}\">{label}</text>");
     }
@@ -138,7 +141,7 @@ impl Frame {
         (self.x + self.width / 2.0, self.y + self.height / 2.0)
     }
 
-    /// The point where the line from the middle to `point` leaves the rectangle.
+    /// The point where the line from the centre to `point` leaves the rectangle.
     fn border_towards(&self, point: (f64, f64)) -> (f64, f64) {
         let (x, y) = self.middle();
         let (dx, dy) = (point.0 - x, point.1 - y);
@@ -157,15 +160,15 @@ impl Frame {
 }
 
 /// The positions of all boxes and agents.
-struct Plan<'a> {
+struct Layout<'a> {
     size: (f64, f64),
     boxes: Vec<(String, Frame)>,
     agents: BTreeMap<&'a AgentId, Frame>,
     /// The index of each agent's box.
-    homes: BTreeMap<&'a AgentId, usize>,
+    box_of: BTreeMap<&'a AgentId, usize>,
 }
 
-impl<'a> Plan<'a> {
+impl<'a> Layout<'a> {
     fn of(configuration: &'a Configuration) -> Self {
         let boxes = configuration.agents_by_box();
         let letters =
@@ -180,29 +183,33 @@ impl<'a> Plan<'a> {
         let middles = circle(boxes.len(), width.hypot(tallest) + GAP);
         let (left, top) =
             middles.iter().fold((0.0, 0.0), |(x, y): (f64, f64), middle| (x.min(middle.0), y.min(middle.1)));
-        let (agents, homes) = (BTreeMap::new(), BTreeMap::new());
-        let mut plan = Self { size: (0.0, 0.0), boxes: Vec::new(), agents, homes };
+        let (agents, box_of) = (BTreeMap::new(), BTreeMap::new());
+        let mut layout = Self { size: (0.0, 0.0), boxes: Vec::new(), agents, box_of };
         for ((on, agents), (x, y)) in boxes.into_iter().zip(middles) {
             let frame = Frame { x: x - left + MARGIN, y: y - top + PAD, width, height: height(agents.len()) };
             for ((id, _), number) in agents.into_iter().zip(0_u32..) {
                 let y = frame.y + TITLE + f64::from(number) * AGENT_STEP;
-                plan.agents
+                layout
+                    .agents
                     .insert(id, Frame { x: frame.x + PAD, y, width: agent_width, height: AGENT_HEIGHT });
-                plan.homes.insert(id, plan.boxes.len());
+                layout.box_of.insert(id, layout.boxes.len());
             }
-            plan.size =
-                (plan.size.0.max(frame.x + width + MARGIN), plan.size.1.max(frame.y + frame.height + PAD));
-            plan.boxes.push((on.to_string(), frame));
+            layout.size = (
+                layout.size.0.max(frame.x + width + MARGIN),
+                layout.size.1.max(frame.y + frame.height + PAD),
+            );
+            layout.boxes.push((on.to_string(), frame));
         }
-        plan
+        layout
     }
 
-    /// The curve of an arrow: within a box it passes on the right of the agents, between boxes it is slightly bent.
+    /// The curve of an arrow. Within a box it loops to the right of the agents; between boxes it is slightly
+    /// bent.
     fn curve(&self, arrow: &Arrow<'_>) -> Curve {
         let (from, to) = (self.agents[arrow.from], self.agents[arrow.to]);
-        if self.homes[arrow.from] == self.homes[arrow.to] {
+        if self.box_of[arrow.from] == self.box_of[arrow.to] {
             let right = from.x + from.width;
-            // Outgoing and incoming arrows keep a distance.
+            // Offset outgoing and incoming arrows so that they do not overlap.
             let (begin, end) = ((right, from.middle().1 - 6.0), (right, to.middle().1 + 6.0));
             let out = right + 45.0 + (begin.1 - end.1).abs() / 6.0;
             return Curve { begin, out: (out, begin.1), back: (out, end.1), end };
@@ -217,7 +224,8 @@ impl<'a> Plan<'a> {
     }
 }
 
-/// `count` points on a circle, with the distance `apart` between neighbours. Two points are side by side.
+/// Places `count` points on a circle, with neighbours `apart` from each other. With only two points, they are
+/// side by side.
 fn circle(count: usize, apart: f64) -> Vec<(f64, f64)> {
     let parts: f64 = (0..count).map(|_| 1.0).sum();
     let turn = std::f64::consts::TAU / parts;
@@ -232,23 +240,23 @@ fn circle(count: usize, apart: f64) -> Vec<(f64, f64)> {
         .collect()
 }
 
-/// The space that labels occupy: for each column of the picture the occupied intervals, from top to bottom. Adjacent intervals are merged, so that a new
-/// label skips many others in one step.
+/// The space occupied by labels: for each column of the picture, the occupied intervals from top to bottom.
+/// Adjacent intervals are merged, so that a new label can skip many others in one step.
 #[derive(Default)]
-struct Taken {
+struct Occupied {
     columns: BTreeMap<i64, Vec<(f64, f64)>>,
 }
 
-/// The width of such a column.
+/// The width of a column in [`Occupied`].
 const COLUMN: f64 = 8.0;
 
-impl Taken {
-    /// The position for a label that is closest to the wanted one: directly below the labels that are already there.
-    fn free_place(&mut self, wanted: (f64, f64), name: &str) -> (f64, f64) {
+impl Occupied {
+    /// Reserves a position for a label: the wanted position, or the first free one below it.
+    fn place_label(&mut self, wanted: (f64, f64), name: &str) -> (f64, f64) {
         let half = length(name) * NAME_LETTER / 2.0;
         let columns = column(wanted.0 - half)..=column(wanted.0 + half);
         let mut top = wanted.1 - NAME_HEIGHT / 2.0;
-        while let Some(end) = columns.clone().find_map(|column| self.end_of_taken(column, top)) {
+        while let Some(end) = columns.clone().find_map(|column| self.end_of_overlap(column, top)) {
             top = end;
         }
         for column in columns {
@@ -258,19 +266,19 @@ impl Taken {
     }
 
     /// The end of the interval that overlaps a label at `top` in this column.
-    fn end_of_taken(&self, column: i64, top: f64) -> Option<f64> {
-        let taken = self.columns.get(&column)?;
-        let (begin, end) = taken.get(taken.partition_point(|(_, end)| *end <= top))?;
+    fn end_of_overlap(&self, column: i64, top: f64) -> Option<f64> {
+        let occupied = self.columns.get(&column)?;
+        let (begin, end) = occupied.get(occupied.partition_point(|(_, end)| *end <= top))?;
         (*begin < top + NAME_HEIGHT).then_some(*end)
     }
 
     fn take(&mut self, column: i64, top: f64) {
-        let taken = self.columns.entry(column).or_default();
-        let first = taken.partition_point(|(_, end)| *end < top);
-        let last = taken.partition_point(|(begin, _)| *begin <= top + NAME_HEIGHT);
-        let begin = taken[first..last].first().map_or(top, |(begin, _)| begin.min(top));
-        let end = taken[first..last].last().map_or(top, |(_, end)| *end).max(top + NAME_HEIGHT);
-        taken.splice(first..last, [(begin, end)]);
+        let occupied = self.columns.entry(column).or_default();
+        let first = occupied.partition_point(|(_, end)| *end < top);
+        let last = occupied.partition_point(|(begin, _)| *begin <= top + NAME_HEIGHT);
+        let begin = occupied[first..last].first().map_or(top, |(begin, _)| begin.min(top));
+        let end = occupied[first..last].last().map_or(top, |(_, end)| *end).max(top + NAME_HEIGHT);
+        occupied.splice(first..last, [(begin, end)]);
     }
 }
 
@@ -279,7 +287,7 @@ fn column(x: f64) -> i64 {
     (x / COLUMN).floor() as i64
 }
 
-/// A cubic curve.
+/// A cubic Bézier curve.
 struct Curve {
     begin: (f64, f64),
     out: (f64, f64),
@@ -296,9 +304,10 @@ impl Curve {
         )
     }
 
-    /// The position of the label: after a third of the curve, so that it does not cover the label of the arrow in the other direction.
+    /// The position of the label: a third of the way along the curve, so that it does not cover the label of
+    /// the opposite arrow.
     fn label(&self) -> (f64, f64) {
-        // The weights of a cubic curve at one third, in 27ths.
+        // The Bézier weights at t = 1/3 are 8, 12, 6 and 1, divided by 27.
         let at =
             |begin: f64, out: f64, back: f64, end: f64| (8.0 * begin + 12.0 * out + 6.0 * back + end) / 27.0;
         let x = at(self.begin.0, self.out.0, self.back.0, self.end.0);
@@ -354,12 +363,12 @@ mod tests {
         assert_eq!(svg.matches("class=\"box\"").count(), 2);
         assert_eq!(svg.matches("class=\"agent\"").count(), 3);
         assert_eq!(svg.matches("class=\"route\"").count(), 3);
-        let plan = Plan::of(&grid);
-        for agent in plan.agents.values() {
+        let layout = Layout::of(&grid);
+        for agent in layout.agents.values() {
             assert!(agent.x > 0.0 && agent.y > 0.0);
-            assert!(agent.x + agent.width < plan.size.0 && agent.y + agent.height < plan.size.1);
+            assert!(agent.x + agent.width < layout.size.0 && agent.y + agent.height < layout.size.1);
         }
-        assert!(!plan.boxes[0].1.overlaps(&plan.boxes[1].1));
+        assert!(!layout.boxes[0].1.overlaps(&layout.boxes[1].1));
     }
 
     #[test]
@@ -376,13 +385,14 @@ mod tests {
     }
 
     #[test]
-    fn names_do_not_cover_each_other() {
-        let mut taken = Taken::default();
-        let places: Vec<f64> = (0..3).map(|_| taken.free_place((50.0, 50.0), "name:1").1).collect();
+    fn labels_do_not_overlap() {
+        let mut occupied = Occupied::default();
+        let places: Vec<f64> = (0..3).map(|_| occupied.place_label((50.0, 50.0), "name:1").1).collect();
         assert!(places.windows(2).all(|pair| pair[1] - pair[0] >= NAME_HEIGHT), "{places:?}");
-        // There is room beside them. A label that does not fit between two others moves below both.
+        // There is room next to the first labels. A label that does not fit between two others moves below
+        // both.
         let near = [(150.0, 50.0), (50.0, 50.0), (150.0, 70.0), (150.0, 60.0)];
-        let lower = near.map(|place| format!("{:.0}", taken.free_place(place, "name:1").1 - places[0]));
+        let lower = near.map(|place| format!("{:.0}", occupied.place_label(place, "name:1").1 - places[0]));
         assert_eq!(lower, ["0", "42", "20", "34"]);
     }
 

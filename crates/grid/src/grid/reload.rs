@@ -19,36 +19,40 @@ use super::{file, show};
 pub(super) struct ReloadArgs {
     /// The changed configuration, in JSON or TOML
     file: PathBuf,
-    /// Show how data moves to other shards and boxes, and end when all has moved. It moves without this, too
+    /// Wait until all data has moved to its new shards and boxes, and show the progress; the data also moves
+    /// without this option
     #[arg(long)]
     wait: bool,
 }
 
 pub(super) fn run(args: &ReloadArgs, registry: &Registry) -> anyhow::Result<ExitCode> {
     let configuration = file::read(&args.file, registry)?;
-    let (lines, all_well) = reload(&configuration, &args.file.display().to_string());
+    let (lines, all_ok) = reload(&configuration, &args.file.display().to_string());
     show(&lines)?;
-    if args.wait && all_well {
+    if args.wait && all_ok {
         wait(&configuration)?;
     }
-    Ok(if all_well { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if all_ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Prints each new line about what still has to move, until there is none.
+/// Polls the boxes and prints each new pending move, until none is left.
 #[expect(clippy::disallowed_methods, reason = "the boxes move their data in real time")]
 fn wait(configuration: &Configuration) -> anyhow::Result<()> {
     let mut shown = Vec::new();
     loop {
         std::thread::sleep(Duration::from_secs(1));
-        let asked = control::ask_all(configuration);
-        let answered = asked.iter().filter(|(_, status)| status.is_ok()).count();
+        let responses = control::ask_all(configuration);
+        let answered = responses.iter().filter(|(_, status)| status.is_ok()).count();
         ensure!(answered > 0, "no box answers");
-        let reports = control::reports(&asked);
+        let reports = control::reports(&responses);
         let pending = configuration.pending_moves(&reports);
         if pending.is_empty() {
             let mut lines = configuration.unseen_shards(&reports);
             let which = if lines.is_empty() { "all data" } else { "all other data" };
-            lines.push(format!("{which} is in its place, say {answered} of {} boxes", asked.len()));
+            lines.push(format!(
+                "{which} is in its place, according to {answered} of {} boxes",
+                responses.len()
+            ));
             return show(&lines);
         }
         show(&pending.iter().filter(|line| !shown.contains(*line)).cloned().collect::<Vec<_>>())?;
@@ -56,38 +60,41 @@ fn wait(configuration: &Configuration) -> anyhow::Result<()> {
     }
 }
 
-/// Sends the configuration to every box that can be reached. Returns one line of results per box, and whether all boxes that should run were reached.
+/// Sends the configuration to every reachable box. Returns one result line per box, and whether every box
+/// that should be running was reloaded.
 fn reload(configuration: &Configuration, file: &str) -> (Vec<String>, bool) {
-    let (mut lines, mut all_well) = (Vec::new(), true);
-    let asked = control::ask_all(configuration);
-    // The running boxes know the old configuration. This distinguishes a new box from one that should run and does not.
-    let known: BTreeSet<BoxAddress> = asked
+    let (mut lines, mut all_ok) = (Vec::new(), true);
+    let responses = control::ask_all(configuration);
+    // The running boxes still have the old configuration, which tells a new box apart from one that should be
+    // running but is down.
+    let known: BTreeSet<BoxAddress> = responses
         .iter()
-        .filter_map(|(_, asked)| asked.as_ref().ok())
+        .filter_map(|(_, response)| response.as_ref().ok())
         .flat_map(|status| status.boxes.iter().map(|peer| peer.address).chain([status.on]))
         .collect();
     let line = configuration.to_line();
-    let running = asked.iter().filter(|(_, status)| status.is_ok());
+    let running = responses.iter().filter(|(_, status)| status.is_ok());
     let mut refusals: Vec<String> =
         running.filter_map(|(on, _)| refusal(configuration, *on, &line)).collect();
     if !refusals.is_empty() {
         refusals.push("no box was changed".to_owned());
         return (refusals, false);
     }
-    for (on, asked) in asked {
-        let answer = asked.and_then(|_| {
+    for (on, response) in responses {
+        let answer = response.and_then(|_| {
             let mut control = Control::connect(configuration, on)?;
             control.ask(&format!("reload {line}"))
         });
         lines.push(match answer {
             Ok(answer) => format!("{on} {answer}"),
-            // Something has changed since the check. The other boxes may not know it, and would accept the file.
+            // The box's state has changed since the check. Stop here, because the remaining boxes may be
+            // unaware of the change and would accept the file.
             Err(error @ ControlError::Refused(_)) if !configuration.services().is_empty() => {
                 lines.push(format!("{on} {error}"));
                 return (lines, false);
             }
             Err(ControlError::NoPort) => {
-                format!("{on} has no control port; it keeps what it has until it is started again")
+                format!("{on} has no control port; it keeps its old configuration until it is restarted")
             }
             Err(ControlError::Unreachable(..)) if !known.is_empty() && !known.contains(&on) => {
                 format!("{on} is new; start it with: ovid grid run {file} {on}")
@@ -95,10 +102,10 @@ fn reload(configuration: &Configuration, file: &str) -> (Vec<String>, bool) {
             Err(ControlError::Unreachable(port, _) | ControlError::Nonsense(port, _))
                 if !known.is_empty() && port.ip().is_loopback() && !is_host_here(on.ip()) =>
             {
-                format!("{on} is on another machine, and its control port on loopback; reload there too")
+                format!("{on} is on another machine, and its control port is on loopback; reload there too")
             }
             Err(error) => {
-                all_well = false;
+                all_ok = false;
                 format!("{on} {error}")
             }
         });
@@ -106,13 +113,14 @@ fn reload(configuration: &Configuration, file: &str) -> (Vec<String>, bool) {
     let boxes = configuration.boxes();
     for on in known.iter().filter(|on| !boxes.contains(on)) {
         lines.push(format!(
-            "{on} is not in the file any more; if it runs, it goes on as it is until it is stopped"
+            "{on} is no longer in the file; if it is running, it continues unchanged until it is stopped"
         ));
     }
-    (lines, all_well)
+    (lines, all_ok)
 }
 
-/// Why the box `on` would refuse the configuration. Older boxes cannot be asked before.
+/// Asks the box `on` whether it would reject the configuration, and returns the reason. Older boxes do not
+/// support this check.
 fn refusal(configuration: &Configuration, on: BoxAddress, line: &str) -> Option<String> {
     match Control::connect(configuration, on).and_then(|mut control| control.ask(&format!("check {line}"))) {
         Err(ControlError::Refused(why)) if why.starts_with("unknown command") => None,
@@ -138,7 +146,8 @@ mod tests {
     /// The control port of a box, and the reloads that it has received.
     type Running = (SocketAddr, Arc<Mutex<Vec<String>>>);
 
-    /// Starts a box `ONE` of a version without `check`. It knows `others` and answers `reload` with `answer`.
+    /// Starts a fake box `ONE` that predates the `check` command. It knows `others` and responds to `reload`
+    /// with `answer`.
     fn running(others: &'static [&str], answer: &'static str) -> Running {
         checking(ONE, others, r#"error unknown command "check"; known are status"#, answer)
     }
@@ -172,9 +181,9 @@ mod tests {
     fn running_boxes_get_the_whole_configuration() {
         let (control, sent) = running(&[], "reloaded added=b removed= rerouted=a restarted=");
         let configuration = fake::configuration(&[(ONE, Some(control))]);
-        let (lines, all_well) = reload(&configuration, "f");
+        let (lines, all_ok) = reload(&configuration, "f");
         assert_eq!(lines, ["127.0.0.1:4000 reloaded added=b removed= rerouted=a restarted="]);
-        assert!(all_well);
+        assert!(all_ok);
         let sent = sent.lock().unwrap();
         let text = sent[0].strip_prefix("reload ").expect("the command");
         assert_eq!(read(text, Format::Json, &ovid::agent::Registry::builtin()), Ok(configuration));
@@ -184,49 +193,49 @@ mod tests {
     fn no_box_changes_if_the_last_one_would_refuse() {
         let (one, first) = checking(ONE, &[TWO], "acceptable", "reloaded");
         let (two, second) = checking(TWO, &[ONE], "error its data would stay", "reloaded");
-        let (lines, all_well) = reload(&fake::configuration(&[(ONE, Some(one)), (TWO, Some(two))]), "f");
+        let (lines, all_ok) = reload(&fake::configuration(&[(ONE, Some(one)), (TWO, Some(two))]), "f");
         assert_eq!(lines, ["127.0.0.1:4001 refused: its data would stay", "no box was changed"]);
-        assert!(!all_well && first.lock().unwrap().is_empty() && second.lock().unwrap().is_empty());
+        assert!(!all_ok && first.lock().unwrap().is_empty() && second.lock().unwrap().is_empty());
     }
 
     #[test]
     fn a_new_box_is_distinguished_from_a_missing_one() {
         let (control, _) = running(&[GONE], "reloaded added= removed= rerouted= restarted=");
         let configuration = fake::configuration(&[(ONE, Some(control)), (TWO, Some(unused_port()))]);
-        let (lines, all_well) = reload(&configuration, "f");
+        let (lines, all_ok) = reload(&configuration, "f");
         assert_eq!(lines[1], "127.0.0.1:4001 is new; start it with: ovid grid run f 127.0.0.1:4001");
         assert_eq!(
             lines[2],
-            "127.0.0.1:4002 is not in the file any more; if it runs, it goes on as it is until it is stopped"
+            "127.0.0.1:4002 is no longer in the file; if it is running, it continues unchanged until it is stopped"
         );
-        assert!(all_well);
+        assert!(all_ok);
         let (control, _) = running(&[TWO], "reloaded added= removed= rerouted= restarted=");
         let configuration = fake::configuration(&[(ONE, Some(control)), (TWO, Some(unused_port()))]);
-        let (lines, all_well) = reload(&configuration, "f");
+        let (lines, all_ok) = reload(&configuration, "f");
         assert!(lines[1].starts_with("127.0.0.1:4001 cannot be reached at "), "{lines:?}");
-        assert!(!all_well);
+        assert!(!all_ok);
     }
 
     #[test]
     fn a_box_of_another_machine_is_left_to_a_reload_there() {
-        // An address for documentation. Only its control port on loopback is dialled.
+        // This address is reserved for documentation. Only its control port on loopback is dialled.
         const FAR: &str = "192.0.2.1:4000";
         let (control, _) = running(&[FAR], "reloaded added= removed= rerouted= restarted=");
         let configuration = fake::configuration(&[(ONE, Some(control)), (FAR, Some(unused_port()))]);
-        let (lines, all_well) = reload(&configuration, "f");
-        assert!(all_well && lines[1].ends_with("reload there too"), "{lines:?}");
+        let (lines, all_ok) = reload(&configuration, "f");
+        assert!(all_ok && lines[1].ends_with("reload there too"), "{lines:?}");
     }
 
     #[test]
     fn an_error_of_a_box_is_printed() {
         let (control, _) = running(&[], "error 1:1: a: wrong");
         let configuration = fake::configuration(&[(ONE, Some(control)), (TWO, None)]);
-        let (lines, all_well) = reload(&configuration, "f");
+        let (lines, all_ok) = reload(&configuration, "f");
         assert_eq!(lines[0], "127.0.0.1:4000 refused: 1:1: a: wrong");
         assert_eq!(
             lines[1],
-            "127.0.0.1:4001 has no control port; it keeps what it has until it is started again"
+            "127.0.0.1:4001 has no control port; it keeps its old configuration until it is restarted"
         );
-        assert!(!all_well);
+        assert!(!all_ok);
     }
 }

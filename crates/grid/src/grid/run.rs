@@ -18,7 +18,7 @@ use ovid_server::config::{AgentId, BoxSettings, Configuration};
 use ovid_server::reactor::{Credentials, ListenAddresses, Reactor};
 use ovid_server::server::{BoxSetup, LinkSettings, ReplyFraming, Roster, Server, Settings};
 
-use super::experiments::Experiments;
+use super::faults::FaultArgs;
 
 #[derive(Debug, Args)]
 pub struct RunArgs {
@@ -28,20 +28,22 @@ pub struct RunArgs {
     #[arg(value_name = "BOX", value_parser = BoxAddress::read)]
     pub(super) on: BoxAddress,
     #[command(flatten)]
-    pub(super) experiments: Experiments,
+    pub(super) faults: FaultArgs,
     /// The folder for persistent data, instead of the configured one
     #[arg(long, value_name = "DIR")]
     pub data: Option<String>,
     /// The address of the control port, instead of the configured one
     #[arg(long, value_name = "ADDRESS")]
     pub(super) control: Option<SocketAddr>,
-    /// Send standard input to this agent [default: in a terminal, the box's agent of type `tty` if there is exactly one]
+    /// Send standard input to this agent [default: in a terminal, the box's agent of type `tty` if there is
+    /// exactly one]
     #[arg(long, value_name = "AGENT")]
     pub(super) attach: Option<AgentId>,
     /// Write a trace to this file, for `ovid trace`
     #[arg(long, value_name = "FILE")]
     pub(super) trace: Option<PathBuf>,
-    /// Log more to standard error: -v agents and boxes, -vv each message, -vvv bytes; `RUST_LOG` overrides it
+    /// Log more to standard error: -v for agents and boxes, -vv for each message, -vvv for bytes; `RUST_LOG`
+    /// overrides this
     #[arg(short, long, action = clap::ArgAction::Count)]
     pub(super) verbose: u8,
     /// Exit when standard input, a pipe from the parent process, is closed
@@ -50,12 +52,12 @@ pub struct RunArgs {
 }
 
 impl RunArgs {
-    /// Runs the box `on` of `file`, with all other options at their defaults.
+    /// The arguments for running the box `on` of `file` with default options.
     pub fn plain(file: PathBuf, on: BoxAddress) -> Self {
         Self {
             file,
             on,
-            experiments: Experiments::default(),
+            faults: FaultArgs::default(),
             data: None,
             control: None,
             attach: None,
@@ -79,22 +81,22 @@ pub fn run_box(
 ) -> anyhow::Result<ExitCode> {
     if !configuration.boxes().contains(&args.on) {
         let known: Vec<String> = configuration.boxes().iter().map(ToString::to_string).collect();
-        bail!("{} names no box {}; it names {}", args.file.display(), args.on, known.join(", "));
+        bail!("{} has no box {}; it has {}", args.file.display(), args.on, known.join(", "));
     }
     let console = console(args, &configuration)?;
     let mut own = configuration.settings_of(args.on);
-    args.experiments.apply(&mut own);
+    args.faults.apply(&mut own);
     let seed = own.seed.unwrap_or_else(by_chance);
     let data = PathBuf::from(args.data.clone().unwrap_or_else(|| own.data.clone()));
     let control = args.control.or(own.control);
-    let experiment = args.experiments.setup();
+    let experiment = args.faults.setup();
     configuration.settings.insert(args.on, own);
     let place = own_place(args.on.socket());
     let settings = settings(args, place, &configuration)?;
     crate::backup::check_start(&data, &configuration, args.on)?;
 
     let mut reactor = Reactor::new(&ListenAddresses { links: place, masters: control })?;
-    // This process holds the box's port now, so no other process can be the same box.
+    // This process now holds the box's port, so no other process can be running the same box.
     super::data::prepare(&data, &configuration, args.on)?;
     reactor.keep_logs_in(data);
     if let Some(credentials) =
@@ -125,7 +127,7 @@ pub fn run_box(
     ovid_server::cli::run_server(&mut reactor, &mut server)
 }
 
-/// Tells the user where the status page is. `ovid grid up` shows this line, too.
+/// Prints the URL of the status page. `ovid grid up` relays this line.
 #[expect(clippy::print_stderr, reason = "standard output belongs to the agent that is attached")]
 fn print_page(page: &str) {
     eprintln!("status page: {page}");
@@ -151,7 +153,7 @@ fn console(args: &RunArgs, configuration: &Configuration) -> anyhow::Result<Opti
     Ok(only.map(|(id, _)| id.clone()))
 }
 
-/// The calendar time at which the reactor's clock was zero, given that it shows `now`.
+/// The Unix time, in milliseconds, at which the reactor's clock was zero, given its current reading `now`.
 fn unix_ms_at(now: Time) -> u64 {
     let began = ovid_server::cli::since_1970().saturating_sub(now.since(Time::ZERO));
     u64::try_from(began.as_millis()).unwrap_or(u64::MAX)
@@ -192,7 +194,7 @@ fn settings(args: &RunArgs, place: SocketAddr, configuration: &Configuration) ->
             silence_max: SILENCE_MAX,
             line_bytes_max: FRAME_BYTES_MAX,
             queue_bytes_max: QUEUE_BYTES_MAX,
-            strangers_max: STRANGERS_MAX.max(configuration.boxes().len()),
+            strangers_max: UNIDENTIFIED_MAX.max(configuration.boxes().len()),
         },
         reply_framing: ReplyFraming::Newline,
         masters_max: SESSIONS_MAX,
@@ -202,20 +204,24 @@ fn settings(args: &RunArgs, place: SocketAddr, configuration: &Configuration) ->
     ovid_server::cli::files::fit_limit(settings, configuration.boxes().len())
 }
 
-/// The secret from which keys are derived. It is random even if a seed is given, since the log contains the seed.
+/// Generates the secret from which keys are derived. It never depends on the seed, because the seed appears
+/// in the log output.
 fn secret() -> anyhow::Result<Secret> {
     Ok(Secret(random_bytes()?.to_vec().into()))
 }
 
-/// Bytes that nobody can guess.
+/// Returns cryptographically secure random bytes.
 pub fn random_bytes() -> anyhow::Result<[u8; 32]> {
     let mut bytes = [0; 32];
-    let chance = rustls::crypto::ring::default_provider().secure_random;
-    chance.fill(&mut bytes).map_err(|_| anyhow!("the system provides no random bytes for keys"))?;
+    let source = rustls::crypto::ring::default_provider().secure_random;
+    source
+        .fill(&mut bytes)
+        .map_err(|_| anyhow!("cannot get random bytes for keys from the operating system"))?;
     Ok(bytes)
 }
 
-/// A random seed, from the source that the standard library uses for its hash maps. It is logged, so that a run can be repeated.
+/// Returns a random seed, taken from the source that the standard library uses for hash maps. Callers log it
+/// so that a run can be repeated.
 pub fn by_chance() -> u64 {
     RandomState::new().build_hasher().finish()
 }
@@ -224,12 +230,13 @@ pub fn by_chance() -> u64 {
 const HEARTBEAT: Duration = Duration::from_millis(240);
 /// The time without traffic after which a box is suspected to have failed.
 const SILENCE_MAX: Duration = Duration::from_millis(800);
-/// The maximum length of a frame's body and of a session's line, in bytes. A configuration with thousands of agents is one line.
+/// The maximum length of a frame's body or a session's line. It is large because a configuration with
+/// thousands of agents is sent as one line.
 const FRAME_BYTES_MAX: usize = 4 << 20;
-/// The maximum size of the send queue to one box, in bytes; a link whose queue is full is closed.
+/// The maximum size of the send queue to one box. A link whose queue is full is closed.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
-/// The maximum number of unidentified connections, in a grid with fewer boxes than that.
-const STRANGERS_MAX: usize = 256;
+/// The maximum number of unidentified connections. A grid with more boxes than this allows one per box.
+const UNIDENTIFIED_MAX: usize = 256;
 /// The maximum number of control and agent sessions.
 const SESSIONS_MAX: usize = 256;
 /// The maximum number of connections between agents and other programs.

@@ -18,24 +18,24 @@ pub(super) struct StatusArgs {
 
 pub(super) fn run(args: &StatusArgs, registry: &Registry) -> anyhow::Result<ExitCode> {
     let configuration = file::read_running(&args.file, registry)?;
-    let asked = control::ask_all(&configuration);
-    show(&describe(&asked))?;
-    let pending = configuration.pending_moves(&control::reports(&asked));
+    let responses = control::ask_all(&configuration);
+    show(&describe(&responses))?;
+    let pending = configuration.pending_moves(&control::reports(&responses));
     if !pending.is_empty() {
         show(&[String::new(), pending.join("\n")])?;
     }
-    let all_well = asked.iter().all(|(_, asked)| matches!(asked, Ok(_) | Err(ControlError::NoPort)));
-    Ok(if all_well { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let all_ok = responses.iter().all(|(_, response)| matches!(response, Ok(_) | Err(ControlError::NoPort)));
+    Ok(if all_ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn describe(asked: &[(BoxAddress, Result<Status, ControlError>)]) -> Vec<String> {
+fn describe(responses: &[(BoxAddress, Result<Status, ControlError>)]) -> Vec<String> {
     let head = |cells: &[&str]| cells.iter().map(|cell| (*cell).to_owned()).collect::<Vec<_>>();
     let mut boxes = vec![head(&["box", "up for", "sees", "queued", "dropped", "lost on purpose"])];
     let mut agents = vec![head(&["agent", "type", "box", "counters"])];
     let mut about = vec![head(&["agent", "says"])];
-    for (on, asked) in asked {
+    for (on, response) in responses {
         let mut row = vec![on.to_string()];
-        match asked {
+        match response {
             Ok(status) => {
                 let queued = format!("{} bytes", status.bytes_queued);
                 let dropped = format!("{} frames", status.frames_dropped);
@@ -53,7 +53,7 @@ fn describe(asked: &[(BoxAddress, Result<Status, ControlError>)]) -> Vec<String>
                     ]);
                 }
             }
-            // The error is not a cell of its own, so that a long one does not widen its column.
+            // Keep the error out of the table, so that a long message does not widen a column.
             Err(error) => row[0] = format!("{on}  {error}"),
         }
         boxes.push(row);
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn boxes_and_agents_stand_in_tables() {
+    fn boxes_and_agents_are_listed_in_tables() {
         let (one, other) = ("127.0.0.1:4000", "127.0.0.1:4001");
         let up = fake::start(move |_| Some(fake::status(one, &[other])));
         let configuration = fake::configuration(&[(one, Some(up)), (other, None)]);

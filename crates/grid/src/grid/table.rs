@@ -1,8 +1,9 @@
-//! Text tables, and durations in readable form.
+//! Formats text tables and durations.
 
 use ovid_agent::text::printable;
 
-/// The lines of a table with aligned columns. Control characters are escaped, since cells contain text from boxes.
+/// Formats a table with aligned columns. Control characters are escaped, since cells contain text received
+/// from boxes.
 pub fn lines(rows: &[Vec<String>]) -> Vec<String> {
     let safe = |row: &Vec<String>| row.iter().map(|cell| printable(cell, "").into_owned()).collect();
     let rows: Vec<Vec<String>> = rows.iter().map(safe).collect();
@@ -16,7 +17,7 @@ pub fn lines(rows: &[Vec<String>]) -> Vec<String> {
     };
     let widths: Vec<usize> = (0..columns).map(width).collect();
     let line = |row: &Vec<String>| {
-        // The last cell is not padded: one long cell would make all lines long.
+        // Do not pad the last cell, or one long cell would lengthen every line.
         let cell = |(column, cell): (usize, &String)| {
             let width = if column + 1 == row.len() { 0 } else { widths[column] };
             format!("{cell}{}", " ".repeat(width.saturating_sub(cell.chars().count())))
@@ -26,7 +27,7 @@ pub fn lines(rows: &[Vec<String>]) -> Vec<String> {
     rows.iter().map(line).collect()
 }
 
-/// A duration in its two largest units.
+/// Formats a duration using its two largest units.
 pub(crate) fn duration(ms: u64) -> String {
     let s = ms / 1000;
     match s {
@@ -54,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_short() {
+    fn durations_use_at_most_two_units() {
         assert_eq!(["0 s", "59 s"], [duration(999), duration(59_999)]);
         assert_eq!(["1 min 1 s", "1 h 1 min"], [duration(61_000), duration(3_660_000)]);
         assert_eq!(duration(90_000_000), "1 d 1 h");

@@ -1,7 +1,8 @@
-//! `ovid grid up`: runs all boxes of a configuration that belong to this machine, as child processes.
+//! `ovid grid up`: runs this machine's boxes of a configuration as child processes.
 //!
-//! One thread makes all decisions. Other threads send it events through a bounded channel: signals, output of the boxes, and their answers to `status`.
-//! A box that died is reported with its exit status, and is not restarted.
+//! The main thread makes all decisions. Other threads send it events through a bounded channel: signals, the
+//! boxes' output, and their responses to `status`. A box that dies is reported with its exit status and is
+//! not restarted.
 
 mod board;
 mod events;
@@ -23,27 +24,27 @@ use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM};
 use self::board::Board;
 use self::events::{BoxEvent, EventSource};
 use self::process::Process;
-use super::experiments::Experiments;
+use super::faults::FaultArgs;
 use super::file;
 
-/// The time limit for an orderly shutdown, after which boxes are killed.
-const STOP_LIMIT: Duration = Duration::from_secs(5);
-/// How long to wait for the remaining output of boxes that have ended.
-const LAST_OUTPUT_LIMIT: Duration = Duration::from_millis(500);
+/// How long a graceful shutdown may take before the boxes are killed.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for the remaining output of boxes that have exited.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 pub(super) struct UpArgs {
     /// The configuration, in JSON or TOML
     file: PathBuf,
     #[command(flatten)]
-    experiments: Experiments,
+    faults: FaultArgs,
     /// The folder for persistent data, instead of the configured one
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
     /// Write a trace of each box to a file in this folder, for `ovid trace`
     #[arg(long, value_name = "DIR")]
     trace: Option<PathBuf>,
-    /// Log more to standard error: -v agents and boxes, -vv each message, -vvv bytes
+    /// Log more to standard error: -v for agents and boxes, -vv for each message, -vvv for bytes
     #[arg(short, long, action = clap::ArgAction::Count)]
     verbose: u8,
 }
@@ -57,9 +58,9 @@ pub(super) fn run(args: &UpArgs, registry: &Registry) -> anyhow::Result<ExitCode
     }
     if let Some(folder) = &args.trace {
         std::fs::create_dir_all(folder)
-            .with_context(|| format!("cannot make the folder {}", folder.display()))?;
+            .with_context(|| format!("cannot create the folder {}", folder.display()))?;
     }
-    let program = std::env::current_exe().context("cannot find the program that this is")?;
+    let program = std::env::current_exe().context("cannot find the path of this executable")?;
     let launches: Vec<Launch> = (0..)
         .zip(&local)
         .map(|(number, on)| Launch {
@@ -90,7 +91,7 @@ fn arguments(args: &UpArgs, on: BoxAddress, number: u64) -> Vec<OsString> {
     let mut arguments: Vec<OsString> =
         vec!["grid".into(), "run".into(), args.file.clone().into(), on.to_string().into()];
     arguments.push("--die-with-parent".into());
-    arguments.extend(args.experiments.arguments(number));
+    arguments.extend(args.faults.arguments(number));
     let mut option = |name: &str, value: Option<PathBuf>| {
         if let Some(value) = value {
             arguments.extend([name.into(), value.into()]);
@@ -114,10 +115,11 @@ fn is_local(on: BoxAddress) -> bool {
 /// The processes of all boxes, and the progress of their shutdown.
 struct Fleet {
     processes: Vec<Process>,
-    /// The number of output streams that are still open. Each process has two, which its own children can keep open.
+    /// The number of output streams that are still open. Each process has two, which its own children can
+    /// keep open.
     streams: usize,
     stop: Stop,
-    /// Whether a box failed: it ended by itself, with an error, or had to be killed.
+    /// Whether any box exited unexpectedly, exited with an error, or had to be killed.
     has_failed: bool,
 }
 
@@ -125,7 +127,7 @@ struct Fleet {
 enum Stop {
     /// No shutdown has been requested.
     No,
-    /// All boxes have to end by then.
+    /// A shutdown is in progress, with this deadline.
     Requested(Instant),
     /// The remaining boxes were killed.
     Killed,
@@ -144,7 +146,7 @@ impl Fleet {
         Ok(fleet)
     }
 
-    /// Handles events until all boxes have ended.
+    /// Handles events until all boxes have exited.
     fn run(&mut self, events: &Receiver<BoxEvent>, board: &mut Board) -> anyhow::Result<ExitCode> {
         loop {
             match self.next(events) {
@@ -154,16 +156,16 @@ impl Fleet {
                     self.stop_all(board);
                 }
                 Ok(BoxEvent::Signal(_)) | Err(RecvTimeoutError::Timeout) => self.kill_all(board),
-                // Boxes that are shutting down need not answer any more.
+                // A box that is shutting down is expected to stop responding.
                 Ok(BoxEvent::Status { status: Err(_), .. }) if self.stop != Stop::No => {}
                 Ok(BoxEvent::Status { on, status }) => board.status(on, status),
                 Ok(event) => self.print(event, board),
-                Err(RecvTimeoutError::Disconnected) => bail!("the threads that send events have ended"),
+                Err(RecvTimeoutError::Disconnected) => bail!("the event threads have exited"),
             }
-            if self.processes.iter().all(|process| !process.runs()) {
+            if self.processes.iter().all(|process| !process.is_running()) {
                 // The last output of a box often says why it died.
                 while self.streams > 0
-                    && let Ok(event) = events.recv_timeout(LAST_OUTPUT_LIMIT)
+                    && let Ok(event) = events.recv_timeout(DRAIN_TIMEOUT)
                 {
                     self.print(event, board);
                 }
@@ -192,7 +194,7 @@ impl Fleet {
         }
     }
 
-    /// Collects the exit statuses of processes that have ended.
+    /// Collects the exit statuses of the processes that have exited.
     fn reap(&mut self, board: &mut Board) -> anyhow::Result<()> {
         for process in &mut self.processes {
             if let Some(status) = process.reap()? {
@@ -206,17 +208,17 @@ impl Fleet {
 
     #[expect(clippy::disallowed_methods, reason = "the shutdown of real processes has a time limit")]
     fn stop_all(&mut self, board: &mut Board) {
-        for process in self.processes.iter().filter(|process| process.runs()) {
+        for process in self.processes.iter().filter(|process| process.is_running()) {
             if let Err(error) = process.terminate() {
                 board.say(&format!("{} cannot be stopped: {error}", process.on()));
             }
         }
-        self.stop = Stop::Requested(Instant::now() + STOP_LIMIT);
+        self.stop = Stop::Requested(Instant::now() + SHUTDOWN_TIMEOUT);
     }
 
     fn kill_all(&mut self, board: &mut Board) {
-        for process in self.processes.iter().filter(|process| process.runs()) {
-            board.say(&format!("{} does not end; it is killed", process.on()));
+        for process in self.processes.iter().filter(|process| process.is_running()) {
+            board.say(&format!("{} did not exit; killing it", process.on()));
             if let Err(error) = process.kill() {
                 board.say(&format!("{} cannot be killed: {error}", process.on()));
             }

@@ -1,4 +1,4 @@
-//! Sessions of scripts: lines are passed through unchanged.
+//! Non-interactive sessions, which pass lines through unchanged.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use crossbeam_channel::{RecvTimeoutError, Sender, bounded};
 
-/// The number of lines that can wait for output before reading from the box pauses.
+/// How many lines may be queued for output before reading from the box pauses.
 const LINES_MAX: usize = 256;
 
 enum SessionEvent {
@@ -18,9 +18,9 @@ enum SessionEvent {
     Closed,
 }
 
-/// Copies `input` to the box and its answers to `output`. Returns when the box closes the connection, or when it has sent nothing for `linger` after
-/// the end of the input.
-pub(super) fn talk(
+/// Copies `input` to the box and the box's responses to `output`. Returns when the box closes the connection,
+/// or when the input has ended and the box has been silent for `linger`.
+pub(super) fn run_session(
     stream: BufReader<TcpStream>,
     input: impl Read + Send + 'static,
     output: &mut impl Write,
@@ -44,7 +44,7 @@ pub(super) fn talk(
         match received {
             Ok(SessionEvent::Line(line)) => match output.write_all(&line).and_then(|()| output.flush()) {
                 Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(ExitCode::SUCCESS),
-                written => written.context("cannot write the answer of the box")?,
+                written => written.context("cannot write the box's response")?,
             },
             Ok(SessionEvent::InputEnded) => limit = Some(linger),
             Ok(SessionEvent::Closed) if limit.is_none() => bail!("the box has closed the connection"),
@@ -53,7 +53,7 @@ pub(super) fn talk(
     }
 }
 
-/// Copies bytes as they arrive. Adds a newline to a last line without one.
+/// Copies bytes as they arrive, and terminates the last line if it has no newline.
 fn copy_input(input: impl Read, mut to: TcpStream) -> io::Result<()> {
     let mut input = BufReader::new(input);
     let mut last = b'\n';

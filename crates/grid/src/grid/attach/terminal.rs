@@ -1,4 +1,4 @@
-//! Sessions at a terminal: lines can be edited while output arrives, and the history is kept between sessions.
+//! Interactive sessions, with line editing while output arrives and a history that persists between sessions.
 
 use std::io::{BufRead, BufReader, Write as _};
 use std::net::TcpStream;
@@ -15,7 +15,7 @@ use rustyline::error::ReadlineError;
 use rustyline::history::DefaultHistory;
 use rustyline::{Config, Editor, ExternalPrinter};
 
-/// The number of lines in the history.
+/// The maximum number of lines in the history.
 const HISTORY_LINES_MAX: usize = 1000;
 
 /// A terminal with line editing.
@@ -26,7 +26,7 @@ pub(super) struct Terminal {
 }
 
 impl Terminal {
-    /// `None` if this terminal does not support line editing. It is then used like a pipe.
+    /// Returns `None` if the terminal does not support line editing. The caller then treats it as a pipe.
     pub(super) fn open() -> Option<Self> {
         let config =
             Config::builder().max_history_size(HISTORY_LINES_MAX).ok()?.auto_add_history(true).build();
@@ -34,14 +34,18 @@ impl Terminal {
         let printer = Box::new(editor.create_external_printer().ok()?);
         let history = history_file();
         if let Some(history) = &history {
-            // The first time, there is no history file.
+            // The history file does not exist on first use.
             let _ = editor.load_history(history);
         }
         Some(Self { editor, printer, history })
     }
 
     /// Runs a session with `agent` until Ctrl-D or Ctrl-C, or until the box closes the connection.
-    pub(super) fn talk(mut self, stream: BufReader<TcpStream>, agent: &AgentId) -> anyhow::Result<ExitCode> {
+    pub(super) fn run_session(
+        mut self,
+        stream: BufReader<TcpStream>,
+        agent: &AgentId,
+    ) -> anyhow::Result<ExitCode> {
         let mut to_box = stream.get_ref().try_clone().context("cannot use the connection")?;
         let closed = Arc::new(AtomicBool::new(false));
         let (is_closed, printer) = (Arc::clone(&closed), self.printer);
@@ -85,7 +89,7 @@ fn show_lines(
         }
     }
     closed.store(true, Ordering::Relaxed);
-    let _ = printer.print("the box has closed the connection; Enter leaves\n".to_owned());
+    let _ = printer.print("the box has closed the connection; press Enter to exit\n".to_owned());
 }
 
 /// The history file, in the user's XDG state folder.

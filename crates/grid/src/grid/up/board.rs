@@ -23,10 +23,10 @@ pub(super) struct Board {
 enum State {
     Waiting,
     Started(u32),
-    /// Runs, but has no control port to query.
+    /// The box is running but has no control port to query.
     NoControlPort(u32),
     Up(Status),
-    /// Was up, and no longer answers.
+    /// The box was up but no longer responds.
     Silent(String),
     Ended(String),
 }
@@ -37,13 +37,13 @@ enum Screen {
 }
 
 impl Board {
-    /// A board for `boxes` on standard output.
+    /// Creates a board for `boxes` on standard output.
     pub(super) fn open(boxes: &[BoxAddress]) -> Self {
         let screen = if io::stdout().is_terminal() {
             let all = MultiProgress::with_draw_target(ProgressDrawTarget::stdout());
-            let style = ProgressStyle::with_template("{msg}").expect("a template without mistakes");
+            let style = ProgressStyle::with_template("{msg}").expect("the template is valid");
             let row = |on: &BoxAddress| {
-                // The row stays visible after the box has ended.
+                // Keep the row visible after the box exits.
                 let row =
                     ProgressBar::new_spinner().with_style(style.clone()).with_finish(ProgressFinish::Abandon);
                 let row = all.add(row);
@@ -67,7 +67,7 @@ impl Board {
     pub(super) fn say(&mut self, line: &str) {
         let line = printable(line, "\t");
         match &mut self.screen {
-            // The boxes go on if the terminal or the reader of standard output is gone.
+            // Ignore write errors: the boxes keep running even if the terminal or pipe is gone.
             Screen::Table { all, .. } => drop(all.println(line)),
             Screen::Lines(stdout) => drop(writeln!(stdout, "{line}").and_then(|()| stdout.flush())),
         }
@@ -82,11 +82,11 @@ impl Board {
         self.set(on, State::Started(pid));
     }
 
-    /// Handles a box's answer to a status request.
+    /// Handles the result of a status request.
     pub(super) fn status(&mut self, on: BoxAddress, status: Result<Status, ControlError>) {
         let Some(before) = self.boxes.get(&on) else { return };
         let state = match (status, before) {
-            // A late answer of a box that has ended.
+            // Ignore a late response from a box that has exited.
             (_, State::Ended(_)) => return,
             (Ok(status), _) => State::Up(status),
             (Err(ControlError::NoPort), State::Started(pid)) => State::NoControlPort(*pid),
@@ -104,7 +104,8 @@ impl Board {
         }
     }
 
-    /// Whether a box is ready: it runs and is connected to all other boxes on this machine. A box without a control port counts as ready.
+    /// Whether a box is running and connected to all other boxes on this machine. A box without a control
+    /// port always counts as ready.
     fn is_up(&self, on: BoxAddress, state: &State) -> bool {
         match state {
             State::NoControlPort(_) => true,
@@ -118,7 +119,7 @@ impl Board {
         }
     }
 
-    /// A box has ended. `was_stopped` is false if it ended by itself.
+    /// Records that a box has exited. `was_stopped` is false if the exit was unexpected.
     pub(super) fn ended(&mut self, on: BoxAddress, status: ExitStatus, was_stopped: bool) {
         let how = match (status.code(), status.signal()) {
             (Some(code), _) => format!("exit status {code}"),
@@ -161,7 +162,7 @@ impl State {
         match self {
             Self::Waiting => Vec::new(),
             Self::Started(pid) => vec!["starting".to_owned(), format!("pid {pid}")],
-            Self::NoControlPort(pid) => vec!["runs".to_owned(), format!("pid {pid}, no control port")],
+            Self::NoControlPort(pid) => vec!["running".to_owned(), format!("pid {pid}, no control port")],
             Self::Up(status) => vec![
                 "up".to_owned(),
                 table::duration(status.uptime_ms),
@@ -173,11 +174,11 @@ impl State {
         }
     }
 
-    /// The line that describes the change from `before`, if it is worth a line.
+    /// Describes the change from `before`, or returns `None` if it is not worth reporting.
     fn line(&self, before: &Self) -> Option<String> {
         match (before, self) {
             (_, Self::Started(pid)) => Some(format!("started pid={pid}")),
-            (_, Self::NoControlPort(_)) => Some("runs; it has no control port to ask it".to_owned()),
+            (_, Self::NoControlPort(_)) => Some("running; it has no control port to query".to_owned()),
             (Self::Up(before), Self::Up(now)) if before.seen() == now.seen() && before.ids() == now.ids() => {
                 None
             }
@@ -195,7 +196,7 @@ pub(super) mod fake {
 
     use super::*;
 
-    /// The output of a board.
+    /// The captured output of a board.
     #[derive(Clone, Default)]
     pub(in crate::grid::up) struct Shown(Arc<Mutex<Vec<u8>>>);
 
@@ -260,7 +261,7 @@ mod tests {
                 "127.0.0.1:1 started pid=7",
                 "127.0.0.1:2 started pid=8",
                 "127.0.0.1:1 up, sees 0/1, agents: a",
-                "127.0.0.1:2 runs; it has no control port to ask it",
+                "127.0.0.1:2 running; it has no control port to query",
                 "127.0.0.1:1 up, sees 1/1, agents: a",
                 "all 2 boxes are up; Ctrl-C stops them",
                 "127.0.0.1:1 SILENT: refused: no",

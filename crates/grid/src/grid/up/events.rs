@@ -17,9 +17,10 @@ use crate::grid::control::{Control, ControlError, Status};
 const EVENTS_MAX: usize = 1024;
 /// The maximum length of an output line, in bytes. Longer ones are split.
 const LINE_BYTES_MAX: u64 = 64 * 1024;
-/// The interval of status requests to a box that is up, and before that: the user waits for the start.
-const ASK_PAUSE: Duration = Duration::from_millis(500);
-const ASK_PAUSE_FIRST: Duration = Duration::from_millis(50);
+/// The interval between status requests once a box is up. Polling is faster during startup, when the user is
+/// waiting.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) enum BoxEvent {
     /// A signal to this process.
@@ -37,17 +38,17 @@ pub(super) enum BoxEvent {
 /// Starts the threads that send events.
 pub(super) struct EventSource {
     sender: Sender<BoxEvent>,
-    /// The threads that request statuses stop when this is closed.
+    /// The status threads stop when this channel is closed.
     closed: Receiver<()>,
     _open: Sender<()>,
 }
 
 impl EventSource {
-    /// Handles `signals` from now on, instead of their default actions.
+    /// Installs handlers for `signals`, replacing their default actions.
     pub(super) fn open(signals: &[i32]) -> anyhow::Result<(Self, Receiver<BoxEvent>)> {
         let (sender, receiver) = bounded(EVENTS_MAX);
         let (open, closed) = bounded(0);
-        let mut signals = Signals::new(signals).context("cannot take signals")?;
+        let mut signals = Signals::new(signals).context("cannot install signal handlers")?;
         let signal_sender = sender.clone();
         spawn("signals", move || {
             for signal in signals.forever() {
@@ -65,7 +66,7 @@ impl EventSource {
         self.sender.send(BoxEvent::Signal(signal)).expect("a receiver");
     }
 
-    /// Sends the output of a box as events.
+    /// Forwards a box's output as events.
     pub(super) fn listen(&self, on: BoxAddress, streams: Streams) -> anyhow::Result<()> {
         if let Some(stdout) = streams.stdout {
             let sender = self.sender.clone();
@@ -94,7 +95,8 @@ fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Reads lines as fast as they arrive. If the queue is full, lines are counted instead of sent: a box that waits to write its log would stop working.
+/// Reads lines as fast as they arrive. If the queue is full, lines are counted and dropped, because a box
+/// that blocks on its log output would stop working.
 fn read_lines(on: BoxAddress, stream: impl Read, sender: &Sender<BoxEvent>) {
     let mut stream = BufReader::new(stream);
     let mut skipped = 0;
@@ -120,7 +122,7 @@ fn read_lines(on: BoxAddress, stream: impl Read, sender: &Sender<BoxEvent>) {
     let _ = sender.send(BoxEvent::StreamClosed);
 }
 
-/// Requests the status of one box periodically, and reuses the connection.
+/// Polls the status of one box, reusing the connection.
 fn poll_status(
     configuration: &Configuration,
     on: BoxAddress,
@@ -144,7 +146,7 @@ fn poll_status(
         if let Err(TrySendError::Disconnected(_)) = sender.try_send(BoxEvent::Status { on, status }) {
             return;
         }
-        let pause = if was_up { ASK_PAUSE } else { ASK_PAUSE_FIRST };
+        let pause = if was_up { POLL_INTERVAL } else { STARTUP_POLL_INTERVAL };
         if has_no_port || closed.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
             return;
         }

@@ -16,13 +16,14 @@ pub(super) struct Streams {
     pub(super) stderr: Option<ChildStderr>,
 }
 
-/// A process in its own process group, so that Ctrl-C reaches only this process, which then stops it. Its standard input is a pipe whose end tells it that
-/// this process has ended. Dropping it kills the whole group.
+/// A child process. It has its own process group, so Ctrl-C reaches only the parent, which then stops the
+/// child. Its standard input is a pipe that closes when the parent exits. Dropping this value kills the whole
+/// group.
 #[derive(Debug)]
 pub(super) struct Process {
     on: BoxAddress,
     child: Child,
-    runs: bool,
+    is_running: bool,
 }
 
 impl Process {
@@ -40,7 +41,7 @@ impl Process {
             .spawn()
             .with_context(|| format!("cannot start the box {on} with {}", program.display()))?;
         let streams = Streams { stdout: child.stdout.take(), stderr: child.stderr.take() };
-        Ok((Self { on, child, runs: true }, streams))
+        Ok((Self { on, child, is_running: true }, streams))
     }
 
     pub(super) fn on(&self) -> BoxAddress {
@@ -51,24 +52,24 @@ impl Process {
         self.child.id()
     }
 
-    /// Whether its exit status has not been collected yet. Only until then is the process id certain to be its own.
-    pub(super) fn runs(&self) -> bool {
-        self.runs
+    /// Whether the child has not yet been reaped. Afterwards, its process id may be reused.
+    pub(super) fn is_running(&self) -> bool {
+        self.is_running
     }
 
-    /// The exit status, once, if it has ended.
+    /// Returns the exit status if the child has exited. Later calls return `None`.
     pub(super) fn reap(&mut self) -> anyhow::Result<Option<ExitStatus>> {
-        if !self.runs {
+        if !self.is_running {
             return Ok(None);
         }
         let ended = self.child.try_wait().with_context(|| format!("cannot wait for the box {}", self.on))?;
-        self.runs = ended.is_none();
+        self.is_running = ended.is_none();
         Ok(ended)
     }
 
     pub(super) fn terminate(&self) -> io::Result<()> {
         self.signal(Signal::TERM)?;
-        // A process that is stopped handles SIGTERM only after SIGCONT.
+        // A suspended process handles SIGTERM only after SIGCONT.
         self.signal(Signal::CONT)
     }
 
@@ -85,7 +86,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        if self.runs {
+        if self.is_running {
             let _ = self.kill();
             let _ = self.child.wait();
         }

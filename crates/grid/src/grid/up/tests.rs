@@ -1,14 +1,14 @@
-//! Tests with shell scripts instead of boxes.
+//! Tests that use shell scripts in place of boxes.
 
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
 use super::board::fake;
 use super::*;
 
-/// The time limit of each wait, generous for a busy machine.
-const LIMIT: Duration = Duration::from_secs(20);
+/// The timeout of each wait, generous enough for a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Boxes that are shell scripts.
+/// Builds one fake box per shell script.
 fn launches(scripts: &[&str]) -> Vec<Launch> {
     (1..)
         .zip(scripts)
@@ -24,7 +24,7 @@ fn start(scripts: &[&str]) -> (Fleet, Receiver<BoxEvent>, EventSource, Board, fa
     let launches = launches(scripts);
     let boxes: Vec<BoxAddress> = launches.iter().map(|launch| launch.on).collect();
     let (mut board, shown) = fake::board(&boxes);
-    // SIGINT keeps its default action, so that Ctrl-C ends the tests.
+    // SIGINT keeps its default action, so that Ctrl-C still stops the tests.
     let (source, events) = EventSource::open(&[SIGCHLD]).expect("events");
     let fleet = Fleet::start(&launches, &source, &mut board).expect("started");
     (fleet, events, source, board, shown)
@@ -37,7 +37,7 @@ fn pid(fleet: &Fleet, number: usize) -> Pid {
 /// Handles events until a box has printed `line`.
 fn until(line: &str, fleet: &mut Fleet, events: &Receiver<BoxEvent>, board: &mut Board) {
     loop {
-        match events.recv_timeout(LIMIT).expect("the line in time") {
+        match events.recv_timeout(TIMEOUT).expect("the line in time") {
             BoxEvent::Output { line: printed, .. } if printed == line => return,
             BoxEvent::Signal(SIGCHLD) => fleet.reap(board).expect("reaped"),
             event => fleet.print(event, board),
@@ -48,32 +48,33 @@ fn until(line: &str, fleet: &mut Fleet, events: &Receiver<BoxEvent>, board: &mut
 #[test]
 fn the_last_output_of_the_last_box_is_printed() {
     let (mut fleet, events, _source, mut board, shown) = start(&["echo why >&2; exit 2"]);
-    let code = fleet.run(&events, &mut board).expect("attended");
+    let code = fleet.run(&events, &mut board).expect("the event loop succeeds");
     assert_eq!(code, ExitCode::FAILURE);
     let mut lines = shown.lines().split_off(1);
-    // The end may be reported before the output.
+    // The exit may be reported before the output.
     lines.sort();
     assert_eq!(lines, ["127.0.0.1:1 DIED: exit status 2", "127.0.0.1:1 | why"]);
 }
 
-/// Reads standard input to its end, as a box that ends with its parent does, and exits with status 0 on SIGTERM.
-const POLITE: &str = "trap 'exit 0' TERM; echo ready; while read -r line; do :; done";
+/// A script that behaves like a box: it reads standard input until end of file, and exits with status 0 on
+/// SIGTERM.
+const GRACEFUL: &str = "trap 'exit 0' TERM; echo ready; while read -r line; do :; done";
 
 #[test]
-fn the_exit_status_of_a_dead_box_is_printed_and_the_others_go_on() {
-    let (mut fleet, events, _source, mut board, shown) = start(&["echo out; echo err >&2; exit 3", POLITE]);
+fn the_exit_status_of_a_dead_box_is_printed_and_the_others_keep_running() {
+    let (mut fleet, events, _source, mut board, shown) = start(&["echo out; echo err >&2; exit 3", GRACEFUL]);
     until("ready", &mut fleet, &events, &mut board);
     let second = pid(&fleet, 1);
-    // Wait until the end of the first box is reported.
-    while fleet.processes[0].runs() {
-        match events.recv_timeout(LIMIT).expect("its end in time") {
+    // Wait until the first box's exit is reported.
+    while fleet.processes[0].is_running() {
+        match events.recv_timeout(TIMEOUT).expect("the box exits in time") {
             BoxEvent::Signal(SIGCHLD) => fleet.reap(&mut board).expect("reaped"),
             event => fleet.print(event, &mut board),
         }
     }
-    assert!(fleet.processes[1].runs());
+    assert!(fleet.processes[1].is_running());
     kill_process(second, Signal::KILL).expect("killed");
-    let code = fleet.run(&events, &mut board).expect("attended");
+    let code = fleet.run(&events, &mut board).expect("the event loop succeeds");
     assert_eq!(code, ExitCode::FAILURE);
     let lines = shown.lines();
     assert!(lines.contains(&"127.0.0.1:1 DIED: exit status 3".to_owned()), "{lines:?}");
@@ -81,13 +82,13 @@ fn the_exit_status_of_a_dead_box_is_printed_and_the_others_go_on() {
 }
 
 #[test]
-fn a_signal_stops_all_boxes_in_order() {
-    let (mut fleet, events, source, mut board, shown) = start(&[POLITE, POLITE]);
+fn a_signal_stops_all_boxes_gracefully() {
+    let (mut fleet, events, source, mut board, shown) = start(&[GRACEFUL, GRACEFUL]);
     for _ in 0..2 {
         until("ready", &mut fleet, &events, &mut board);
     }
     source.simulate_signal(SIGTERM);
-    let code = fleet.run(&events, &mut board).expect("attended");
+    let code = fleet.run(&events, &mut board).expect("the event loop succeeds");
     assert_eq!(code, ExitCode::SUCCESS);
     let lines = shown.lines();
     assert!(
@@ -101,21 +102,21 @@ fn a_signal_stops_all_boxes_in_order() {
 }
 
 #[test]
-fn a_box_that_does_not_end_is_killed_at_the_second_signal() {
+fn a_box_that_does_not_exit_is_killed_at_the_second_signal() {
     let (mut fleet, events, source, mut board, shown) =
         start(&["trap '' TERM; echo ready; while :; do read -r line || :; done"]);
     until("ready", &mut fleet, &events, &mut board);
     source.simulate_signal(SIGINT);
     source.simulate_signal(SIGINT);
-    let code = fleet.run(&events, &mut board).expect("attended");
+    let code = fleet.run(&events, &mut board).expect("the event loop succeeds");
     assert_eq!(code, ExitCode::FAILURE);
     let lines = shown.lines();
-    assert_eq!(lines[2..], ["127.0.0.1:1 does not end; it is killed", "127.0.0.1:1 ended: signal 9"]);
+    assert_eq!(lines[2..], ["127.0.0.1:1 did not exit; killing it", "127.0.0.1:1 ended: signal 9"]);
 }
 
 #[test]
 fn dropping_a_fleet_kills_its_processes() {
-    let (mut fleet, events, _source, mut board, _) = start(&[POLITE]);
+    let (mut fleet, events, _source, mut board, _) = start(&[GRACEFUL]);
     until("ready", &mut fleet, &events, &mut board);
     let process = pid(&fleet, 0);
     assert!(test_kill_process(process).is_ok());

@@ -1,4 +1,4 @@
-//! Checks that the shards of a service fit together as they are restored.
+//! Checks that the restored shards of a service are consistent with each other.
 
 use anyhow::bail;
 use ovid_agent::{OwnFronts, RestoredShard, Write};
@@ -7,33 +7,35 @@ use ovid_log::shard::{Misfit, MoveHistory};
 use ovid_server::backup::Moment;
 use ovid_server::config::Entry;
 
-/// What the restore of one log shows about the other shards.
+/// The information collected while restoring one shard, for checking it against the other shards.
 pub(super) struct ShardFacts {
-    /// `None` for a local log, whose entries are its records.
+    /// Decodes entries into records. `None` for a local log, where each entry is a record.
     reader: Option<RecordReader>,
     contents: Contents,
-    /// Whether the rows so far are those of a whole snapshot. A damaged one is given up in the middle.
+    /// Whether the rows (key-value pairs) seen so far form a complete snapshot. The restore abandons a
+    /// damaged snapshot partway through.
     is_installed: bool,
 }
 
 enum Contents {
     Keys(MoveHistory),
-    /// The state of a service with its own fronts, and how to make an empty one.
+    /// The state of a service that has its own fronts, and a constructor for an empty state.
     Own(Box<dyn RestoredShard>, fn() -> Box<dyn RestoredShard>),
 }
 
 impl ShardFacts {
-    /// `None` if the agent is no shard.
+    /// Returns `None` if the agent is not a shard.
     pub(super) fn of(entry: &Entry, own_fronts: Option<OwnFronts>) -> Option<Self> {
         let contents = match own_fronts {
-            // A service without shards may have had some at that moment.
+            // A service that has no shards now may have had some at the restore point.
             Some(OwnFronts { restored, .. }) => Contents::Own(restored(), restored),
             None => entry.part().map(|_| Contents::Keys(MoveHistory::default()))?,
         };
         Some(Self { reader: entry.is_replicated().then(RecordReader::default), contents, is_installed: true })
     }
 
-    /// Follows the restore. What cannot be decoded is skipped, as the servers will do.
+    /// Observes one write of the restore. Data that cannot be decoded is skipped, as the servers will skip
+    /// it.
     pub(super) fn observe(&mut self, write: &Write) {
         match write {
             Write::Receive { part, rows } => {
@@ -84,7 +86,7 @@ impl ShardFacts {
     }
 }
 
-/// Fails if the shards of `service`, restored to the moment `at`, would lose keys or could not start.
+/// Fails if the shards of `service`, restored to the time `at`, would lose keys or be unable to start.
 pub(super) fn check(service: &str, at: Moment, shards: Vec<ShardFacts>) -> anyhow::Result<()> {
     let (mut histories, mut states) = (Vec::new(), Vec::new());
     for shard in shards {
@@ -109,10 +111,10 @@ pub(super) fn check(service: &str, at: Moment, shards: Vec<ShardFacts>) -> anyho
         }
     };
     let advice = match at {
-        Moment::END => "leave out --at end".to_owned(),
-        Moment(ms) => format!("try an earlier one, such as --at {}", Moment(ms.saturating_sub(1000))),
+        Moment::END => "omit --at end".to_owned(),
+        Moment(ms) => format!("try an earlier time, such as --at {}", Moment(ms.saturating_sub(1000))),
     };
     bail!(
-        "the shards of {service} do not fit together at this moment: {why}; {advice}, with the \"shards\" of that moment"
+        "the shards of {service} are inconsistent at this time: {why}; {advice}, and use the \"shards\" setting of that time"
     )
 }

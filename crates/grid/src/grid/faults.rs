@@ -8,25 +8,27 @@ use ovid_agent::rng::Probability;
 use ovid_server::config::BoxSettings;
 use ovid_server::server::ExperimentSetup;
 
-// These options override the configuration. (A `///` comment here would replace the description of the command that uses them.)
+// These options override the configuration. (A `///` comment here would replace the description of the
+// command that uses them.)
 #[derive(Debug, Clone, Default, Args)]
-pub(super) struct Experiments {
+pub(super) struct FaultArgs {
     /// The probability that a frame to another box is dropped, from 0 to 1 [default: as configured, or 0]
     #[arg(long, value_name = "P")]
     loss: Option<Probability>,
-    /// The maximum random delay of a frame to another box, in milliseconds; frames can overtake each other [default: as configured, or 0]
+    /// The maximum random delay of a frame to another box, in milliseconds; frames may be reordered [default:
+    /// as configured, or 0]
     #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(0..=3_600_000))]
     delay: Option<u64>,
     /// The probability that a frame to another box is sent twice, from 0 to 1 [default: as configured, or 0]
     #[arg(long, value_name = "P")]
     duplicate: Option<Probability>,
-    /// The seed of all random decisions [default: as configured, or random]
+    /// The seed for all random decisions [default: as configured, or random]
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
 }
 
-impl Experiments {
-    /// Overrides the settings of the configuration with the given options.
+impl FaultArgs {
+    /// Overrides the configured settings with the options that were given.
     pub(super) fn apply(&self, settings: &mut BoxSettings) {
         settings.loss = self.loss.unwrap_or(settings.loss);
         settings.delay = self.delay.map_or(settings.delay, Duration::from_millis);
@@ -34,7 +36,7 @@ impl Experiments {
         settings.seed = self.seed.or(settings.seed);
     }
 
-    /// The given options, which a box keeps when its configuration changes.
+    /// The options that were given. They stay in effect when the box reloads its configuration.
     pub(super) fn setup(&self) -> ExperimentSetup {
         ExperimentSetup {
             loss: self.loss,
@@ -43,7 +45,8 @@ impl Experiments {
         }
     }
 
-    /// The same options for box `number` of several. Each box gets its own seed: with the same one, all would drop the same frames.
+    /// The command-line arguments that pass these options on to box `number`. Each box gets a different seed,
+    /// or all boxes would drop the same frames.
     pub(super) fn arguments(&self, number: u64) -> Vec<OsString> {
         let seed = self.seed.map(|seed| seed.wrapping_add(number));
         let options = [
@@ -65,17 +68,17 @@ mod tests {
     #[derive(Parser)]
     struct Cli {
         #[command(flatten)]
-        experiments: Experiments,
+        faults: FaultArgs,
     }
 
     #[test]
     fn a_box_gets_the_given_options() {
         let options =
             ["x", "--loss", "0.25", "--delay", "7", "--duplicate=1", "--seed", "18446744073709551615"];
-        let asked = Cli::parse_from(options).experiments;
+        let asked = Cli::parse_from(options).faults;
         let passed = std::iter::once(OsString::from("x")).chain(asked.arguments(2));
         let mut settings = BoxSettings::default_of("127.0.0.1:1".parse().expect("an address"));
-        Cli::parse_from(passed).experiments.apply(&mut settings);
+        Cli::parse_from(passed).faults.apply(&mut settings);
         assert_eq!((settings.loss, settings.duplicate), (Probability::percent(25), Probability::ALWAYS));
         assert_eq!((settings.delay, settings.seed), (Duration::from_millis(7), Some(1)));
     }
@@ -85,8 +88,8 @@ mod tests {
         let mut settings = BoxSettings::default_of("127.0.0.1:1".parse().expect("an address"));
         settings.loss = Probability::percent(1);
         let before = settings.clone();
-        Experiments::default().apply(&mut settings);
+        FaultArgs::default().apply(&mut settings);
         assert_eq!(settings, before);
-        assert!(Experiments::default().arguments(1).is_empty());
+        assert!(FaultArgs::default().arguments(1).is_empty());
     }
 }

@@ -1,13 +1,16 @@
-//! Gives a local log to the service that its agent has become, before the box starts.
+//! Migrates a local log when its agent has become a sharded or replicated service. Runs before the box
+//! starts.
 //!
-//! The log is copied into that of the member on the same box, which becomes the only voter. The other replicas then join as in any change of
-//! `replicas`. They cannot begin an empty log meanwhile, since that needs all boxes of the service.
+//! The local log is copied into the log of the service's member on the same box, which becomes the only
+//! voter. The other replicas then join as in any change of `replicas`. They cannot bootstrap an empty log in
+//! the meantime, because that requires all boxes of the service.
 //!
-//! Only the box at the shard's place in `boxes` takes a log over: the first one for the first shard, and so on. Shards with local logs are
-//! there. Otherwise two boxes could each begin the shard with their own records.
+//! Only the box at the shard's position in `boxes` migrates a log: the first box for the first shard, and so
+//! on. This is also where shards with local logs are placed. Without this rule, two boxes could each start
+//! the shard with their own records.
 //!
-//! The copy is written to `<log>.growing`. Then the local log is renamed to `<log>.taken`, and then the copy gets its name. So a copy is complete
-//! only beside a log that is taken.
+//! The copy is written to `<log>.growing`. The local log is then renamed to `<log>.taken`, and finally the
+//! copy gets its real name. A copy is therefore known to be complete only if the `.taken` log exists.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,14 +26,19 @@ use ovid_store::{LogStore, Opened};
 use super::sync;
 use crate::grid::run::by_chance;
 
-/// Takes over the local logs in the data folder of the box `on`. Fails if a service would begin without the records of one.
-pub(super) fn take_over(folder: &Path, configuration: &Configuration, on: BoxAddress) -> anyhow::Result<()> {
+/// Migrates the local logs in the data folder of the box `on`. Fails if a service would start without the
+/// records of one of them.
+pub(super) fn migrate_local_logs(
+    folder: &Path,
+    configuration: &Configuration,
+    on: BoxAddress,
+) -> anyhow::Result<()> {
     let services = configuration.services();
     for (service, shards) in &services {
         for (shard, members) in shards {
             let heir = heir(service, *shard);
             for (id, entry) in members.iter().filter(|(id, entry)| id.as_str() == heir && entry.on == on) {
-                give(folder, id, entry)?;
+                migrate(folder, id, entry)?;
             }
         }
     }
@@ -45,22 +53,23 @@ pub(super) fn take_over(folder: &Path, configuration: &Configuration, on: BoxAdd
         };
         let may_be_taken =
             [service, &heir(service, shard)].map(|id| file_name_of(id)).contains(&agent.to_owned());
-        let cure = format!("give {on} place {shard} in \"boxes\" and that shard a log on a disk, or ");
+        let remedy = format!("give {on} place {shard} in \"boxes\" and that shard a log on a disk, or ");
         bail!(
             "{} has records of {service} that no agent would get: {}move them away",
             file.path().display(),
-            if may_be_taken { &cure } else { "" }
+            if may_be_taken { &remedy } else { "" }
         );
     }
     Ok(())
 }
 
-/// The only member that may take a local log over for a shard.
+/// The only member that may inherit a local log for `shard`.
 fn heir(service: &str, shard: u32) -> String {
     member_name(service, shard as usize, shard as usize)
 }
 
-/// The shard that has the records of an agent, if that is `service` or one of its members. `agent` is as in a file name.
+/// The shard that inherits the records of `agent`, if `agent` is `service` or one of its members. `agent` is
+/// in file-name form.
 fn shard_of(agent: &str, service: &str) -> Option<u32> {
     let member = agent.strip_prefix(&file_name_of(service))?;
     if member.is_empty() {
@@ -71,36 +80,38 @@ fn shard_of(agent: &str, service: &str) -> Option<u32> {
     place.parse::<u32>().and(shard.parse()).ok()
 }
 
-/// The agents whose local log the member of a shard may take over: itself before it got replicas, and the whole service.
+/// The agents whose local log a shard's member may inherit: the member itself before it was replicated, and
+/// the unsharded service.
 pub(super) fn predecessors(id: &AgentId, entry: &Entry) -> Vec<String> {
     let Some(Part { service, shard: Some(shard), .. }) = entry.part() else { return Vec::new() };
     let own = entry.is_replicated().then(|| id.to_string());
     own.into_iter().chain((shard == 1).then_some(service)).collect()
 }
 
-/// Gives a member the log of its first predecessor that has one, or finishes what an earlier start has begun.
-fn give(folder: &Path, id: &AgentId, entry: &Entry) -> anyhow::Result<()> {
+/// Migrates the first existing predecessor log to a member, or completes a migration that an earlier start
+/// began.
+fn migrate(folder: &Path, id: &AgentId, entry: &Entry) -> anyhow::Result<()> {
     let Some(target) = entry.log_folder(id).map(|name| folder.join(name)) else { return Ok(()) };
     let sources: Vec<_> = predecessors(id, entry).iter().map(|agent| LocalLog::of(folder, agent)).collect();
-    let copy = with_end(&target, "growing");
+    let copy = with_suffix(&target, "growing");
     let Some(source) = sources.iter().find(|source| source.exists()) else {
         let is_complete =
-            copy.exists() && sources.iter().any(|source| with_end(&source.path, "taken").exists());
+            copy.exists() && sources.iter().any(|source| with_suffix(&source.path, "taken").exists());
         return if is_complete { rename(&copy, &target) } else { Ok(()) };
     };
-    let (from, to, taken) = (source.path.display(), target.display(), with_end(&source.path, "taken"));
+    let (from, to, taken) = (source.path.display(), target.display(), with_suffix(&source.path, "taken"));
     for other in [&target, &taken] {
         ensure!(
             !other.exists(),
-            "{from} is to become {to}, but {} exists: move one of the two away",
+            "cannot migrate {from} to {to} because {} exists: move one of the two away",
             other.display()
         );
     }
     ensure!(
         !entry.is_on_jetstream(),
-        "the records of {from} cannot move to JetStream: move that folder away to begin without them"
+        "the records of {from} cannot move to JetStream: move that folder away to start without them"
     );
-    // It stays locked until it is renamed.
+    // The local log stays locked until it is renamed.
     let Opened { mut store, recovered, .. } = LogStore::open_importing_old_log(&source.path, &source.former)?;
     if !entry.is_replicated() {
         return rename(&source.path, &target);
@@ -114,12 +125,12 @@ fn give(folder: &Path, id: &AgentId, entry: &Entry) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes the replicated log to `path`; durable when this returns.
+/// Writes the replicated log to `path` and syncs it.
 fn replicate(local: &mut LogStore, recovered: &Recovered, member: &str, path: &Path) -> anyhow::Result<()> {
     let (covered, last) = (recovered.applied.index, recovered.last);
     ensure!(
         recovered.damaged.is_empty() && recovered.first.0 <= covered.0 + 1,
-        "records are lost, and `ovid log verify` says which; restore the folder from a copy"
+        "records are lost (`ovid log verify` lists them); restore the folder from a copy"
     );
     if path.exists() {
         fs::remove_dir_all(path)?;
@@ -152,7 +163,7 @@ fn replicate(local: &mut LogStore, recovered: &Recovered, member: &str, path: &P
     Ok(())
 }
 
-/// The folder of a local log, and the file that older versions had instead.
+/// The folder of a local log, and the single file that older versions used instead.
 struct LocalLog {
     path: PathBuf,
     former: PathBuf,
@@ -161,7 +172,7 @@ struct LocalLog {
 impl LocalLog {
     fn of(folder: &Path, agent: &str) -> Self {
         let name = folder.join(file_name_of(agent));
-        Self { path: with_end(&name, "local"), former: with_end(&name, "log") }
+        Self { path: with_suffix(&name, "local"), former: with_suffix(&name, "log") }
     }
 
     fn exists(&self) -> bool {
@@ -169,7 +180,7 @@ impl LocalLog {
     }
 }
 
-fn with_end(path: &Path, end: &str) -> PathBuf {
+fn with_suffix(path: &Path, end: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(format!(".{end}"));
     name.into()
@@ -200,7 +211,7 @@ mod tests {
         Row { key: Bytes::from_static(b"key"), value: Some(Bytes::from_static(b"value")) }
     }
 
-    /// A local log with the records 1 to 5, of which the rows cover some.
+    /// Writes a local log with records 1 to 5 and a snapshot of the first `covered` records.
     fn write_local(path: &Path, covered: u64) {
         let mut store = LogStore::open(path).expect("opened").store;
         for index in 1..=5 {
@@ -219,7 +230,7 @@ mod tests {
         let text =
             format!(r#"{{"store": {{"type": "kvs", {fields}, "boxes": ["127.0.0.1:1", "127.0.0.1:2"]}}}}"#);
         let configuration = read(&text, Format::Json, &ovid::agent::Registry::builtin()).expect("right");
-        take_over(folder, &configuration, on.parse().expect("an address"))
+        migrate_local_logs(folder, &configuration, on.parse().expect("an address"))
             .map_err(|error| format!("{error:#}"))
     }
 
@@ -250,24 +261,24 @@ mod tests {
     }
 
     #[test]
-    fn a_start_that_was_killed_is_finished_by_the_next_one() {
+    fn an_interrupted_migration_resumes_at_the_next_start() {
         let scratch = tempfile::tempdir().expect("a folder");
         let (folder, copy) = (scratch.path(), scratch.path().join("store-1.store.growing"));
         write_local(&copy, 1);
         assert_eq!(start(folder, REPLICAS, "127.0.0.1:1"), Ok(()));
-        assert!(!folder.join("store-1.store").exists(), "half a copy is no log, even without its source");
+        assert!(!folder.join("store-1.store").exists(), "a partial copy is never used");
         write_local(&folder.join("store.local"), 3);
         assert_eq!(start(folder, REPLICAS, "127.0.0.1:1"), Ok(()), "killed while it copied");
         assert_replicated(folder, 3);
         fs::rename(folder.join("store-1.store"), &copy).expect("renamed");
-        assert_eq!(start(folder, REPLICAS, "127.0.0.1:1"), Ok(()), "killed between the renamings");
+        assert_eq!(start(folder, REPLICAS, "127.0.0.1:1"), Ok(()), "killed between the renames");
         assert_replicated(folder, 3);
     }
 
     #[test]
-    fn only_the_box_at_the_place_of_a_shard_takes_its_log_over() {
+    fn only_the_box_at_a_shards_position_migrates_its_log() {
         let fields = r#""replicas": 2, "shards": 2"#;
-        for (name, on, cure) in [
+        for (name, on, remedy) in [
             ("store", 2, "get: give 127.0.0.1:2 place 1"),
             ("store-1", 2, "get: give 127.0.0.1:2 place 1"),
             ("store-2", 2, "get: move them away"),
@@ -276,7 +287,7 @@ mod tests {
             let folder = tempfile::tempdir().expect("a folder");
             write_local(&folder.path().join(format!("{name}.local")), 3);
             let refused = start(folder.path(), fields, &format!("127.0.0.1:{on}")).expect_err("refused");
-            assert!(refused.contains(cure), "{refused}");
+            assert!(refused.contains(remedy), "{refused}");
             assert_eq!(fs::read_dir(folder.path()).expect("listed").count(), 1, "{name}");
         }
         let folder = tempfile::tempdir().expect("a folder");
@@ -288,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn records_that_no_log_can_take_stop_the_start_and_stay() {
+    fn records_that_cannot_be_migrated_prevent_startup_and_are_kept() {
         let scratch = tempfile::tempdir().expect("a folder");
         let (folder, local) = (scratch.path(), scratch.path().join("store.local"));
         write_local(&local, 3);

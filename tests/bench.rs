@@ -173,7 +173,7 @@ fn impossible_options_are_rejected() {
         ("log --bytes 5", "--bytes"),
         ("log --peer etcd,nats --peer-bin /bin/true", "etcd=/bin/true"),
         ("log --systems echo --data /nowhere", "--data"),
-        ("idle --process 'unclosed", "a quote is not closed"),
+        ("idle --process 'unclosed", "unterminated quote"),
     ] {
         bench(words, bases).run().fails(2, &[part]);
     }
@@ -217,7 +217,7 @@ fn a_wrong_order_is_an_error() {
         free_ports(PORTS),
     );
     command.arg("--process").arg(format!("python3 '{}'", script.display()));
-    command.run().fails(1, &["wrong log of server 0", "number 1 of server 0"]);
+    command.run().fails(1, &["incorrect message log on server 0", "number 1 of server 0"]);
 }
 
 #[test]

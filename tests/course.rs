@@ -199,7 +199,7 @@ fn example_configurations_are_valid() {
         let agent = attach.split_whitespace().nth(1).expect("an agent");
         assert!(checked.contains(&format!("  {agent} ")), "{agent}: {checked}");
     }
-    scratch.refuses(&["grid", "init", "chat.json"], &["chat.json exists already"]);
+    scratch.refuses(&["grid", "init", "chat.json"], &["chat.json already exists"]);
 }
 
 #[test]

@@ -74,7 +74,7 @@ fn certificates_are_never_overwritten_and_their_keys_are_private() {
         assert_eq!(found & 0o777, mode, "{name}");
     }
     let key = fs::read(folder.path().join("key.pem")).expect("it was made");
-    make(folder.path(), &[]).fails(2, &["exists already"]);
+    make(folder.path(), &[]).fails(2, &["already exists"]);
     assert_eq!(fs::read(folder.path().join("key.pem")).expect("it is there"), key);
     let elsewhere = temp_dir();
     let wrong = make(elsewhere.path(), &["--name", "no name"]);

@@ -1,11 +1,11 @@
-//! Measures grids from outside: the load generator, the baselines and the tables.
+//! Black-box benchmarks of grids: the load generator, the baselines and the result tables.
 //!
-//! Every bench uses the lab's contract alone: it starts processes in process groups of their own, speaks to their
-//! master ports, and ends every group on every exit path. So our servers, the two baselines (the [`bare`] and the
-//! [`naive`] grid) and any other implementation are measured in the same way, in turns within one run. On a shared
-//! machine only the ratio of two such figures is meaningful.
+//! Every benchmark relies only on the lab's contract. It starts each server in its own process group, talks
+//! to the master ports, and kills every group on every exit path. Our servers, the two baselines (the
+//! [`bare`] and the [`naive`] grid) and any other implementation are therefore measured in the same way,
+//! interleaved within one run. On a shared machine, only the ratio of two such figures is meaningful.
 //!
-//! This module knows nothing of the server's internals and never uses its modules: it measures what users see.
+//! This module never uses the server's internals: it measures what users see.
 
 #![expect(clippy::disallowed_methods, reason = "measurements need a clock and sleeps")]
 
@@ -41,53 +41,54 @@ use std::time::{Duration, Instant};
 
 use system::{Ports, System};
 
-/// The options do not allow a measurement. Nothing has been started.
+/// The options are invalid. Nothing has been started.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct BadOption(String);
 
-/// Returns an error about the options unless the condition holds.
+/// Fails with a [`BadOption`] unless `is_met` is true.
 pub fn require(is_met: bool, message: impl Into<String>) -> anyhow::Result<()> {
     if is_met { Ok(()) } else { Err(BadOption(message.into()).into()) }
 }
 
-/// Polls `holds` with a `pause` in between. Fails if it is still false after `limit`; the error names `what`.
+/// Polls `holds` every `interval` until it is true. Fails after `timeout` with an error that names `what`.
 pub fn wait_for(
     what: &str,
-    limit: Duration,
-    pause: Duration,
+    timeout: Duration,
+    interval: Duration,
     mut holds: impl FnMut() -> anyhow::Result<bool>,
 ) -> anyhow::Result<()> {
     let begun = Instant::now();
     while !holds()? {
-        anyhow::ensure!(begun.elapsed() <= limit, "waited for {what} for {limit:?}");
-        std::thread::sleep(pause);
+        anyhow::ensure!(begun.elapsed() <= timeout, "timed out after {timeout:?} waiting for {what}");
+        std::thread::sleep(interval);
     }
     Ok(())
 }
 
-/// The options that all benches share.
+/// The options that all benchmarks share.
 #[derive(Debug, Clone)]
 pub struct Setup {
-    /// The systems to measure side by side; ratios are the first one's to each other one's.
+    /// The systems to measure side by side. Each ratio compares the first system to another.
     pub systems: Vec<System>,
-    /// How many servers each measured grid has.
+    /// The grid sizes to measure.
     pub servers: Vec<usize>,
-    /// How often everything is measured; the systems take turns within one repeat.
+    /// How many times everything is measured. The systems are interleaved within each repeat.
     pub repeats: usize,
     /// The ports of the servers.
     pub ports: Ports,
 }
 
 impl Setup {
-    /// The systems in the order of one repeat. Each repeat begins with another one, so that none is always first.
+    /// The systems in the order for one repeat. The order rotates, so that no system always runs first.
     fn turn(&self, repeat: usize) -> impl Iterator<Item = (usize, &System)> {
         let count = self.systems.len();
         (0..count).map(move |place| (place + repeat) % count).map(|index| (index, &self.systems[index]))
     }
 
-    /// A table's cell: the ratios of the first system's samples to another's, pair by pair within one repeat. Both
-    /// samples of a pair were taken within seconds, so other load on the machine affected both.
+    /// Formats a table cell with the ratios of the first system's samples to those of system `index`. Samples
+    /// are paired by repeat: both were taken within seconds, so other load on the machine affected them
+    /// alike.
     fn ratio_cell(&self, index: usize, samples: &[Vec<f64>]) -> String {
         if index == 0 {
             return if self.systems.len() == 1 { "-".to_owned() } else { "1".to_owned() };

@@ -1,10 +1,11 @@
-//! The *bare grid*: the hot path of a server and nothing else, as fast as it can be made without tricks. It is the
-//! yardstick: whatever a real server adds (heartbeats, failure detection, limits, checks) is what it costs beyond this.
+//! The *bare grid*: only the hot path of a server, as fast as it can be made without tricks. It is the
+//! baseline for the cost of everything that a real server adds: heartbeats, failure detection, limits and
+//! validation.
 //!
-//! One thread, edge-triggered readiness, no lock. All lines of one read are cut at once, framed once into one
-//! reference-counted buffer, and one reference goes to each link, whose socket is tried at once; a queue only holds
-//! what a socket did not take. The log is kept ready for `get`, joined with commas. Contents are not checked in any
-//! way.
+//! It uses one thread, edge-triggered readiness and no locks. All lines of one read are framed into one
+//! reference-counted buffer, and each link gets a reference. Each socket is written immediately, and only the
+//! unwritten remainder is queued. The message log is stored comma-separated, ready for `get`. Input is not
+//! validated.
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
@@ -19,16 +20,17 @@ use mio::{Events, Interest, Poll, Token};
 
 use super::node::Node;
 
-/// How much one read takes: large enough to make the system call cheap, small enough for the second-level cache.
+/// The read buffer size: large enough to amortize the system call, small enough to fit in the L2 cache.
 pub(super) const READ_BYTES: usize = 64 * 1024;
-/// Above this many queued bytes on any link the masters are not read: what waits in a queue falls out of the cache.
+/// Reading from masters pauses while any link has more than this queued, because queued data falls out of the
+/// CPU cache.
 const QUEUE_BYTES_HIGH: usize = 1024 * 1024;
 const DIAL_RETRY: Duration = Duration::from_millis(5);
 const MASTERS: Token = Token(0);
 const LINKS: Token = Token(1);
 const FIRST_CONNECTION: usize = 2;
 
-/// Serves until the process is ended.
+/// Serves until the process is killed.
 pub(super) fn run(node: &Node) -> anyhow::Result<()> {
     let mut bare = Bare::new(node)?;
     let mut events = Events::with_capacity(1024);
@@ -42,19 +44,20 @@ struct Bare {
     poll: Poll,
     masters: TcpListener,
     links: TcpListener,
-    /// By token. Tokens are never reused, so a late event of a closed connection finds none.
+    /// Indexed by token. Tokens are never reused, so a late event for a closed connection finds `None`.
     connections: Vec<Option<Connection>>,
-    /// The connections to known peers, the receivers of every broadcast.
+    /// The connections to identified peers, which receive every broadcast.
     peers: Vec<usize>,
-    /// Connections that may have more to read, and masters that wait for the queues to shrink.
+    /// `ready` lists the connections that may have more to read, and `paused` the masters held back by
+    /// backpressure.
     ready: Vec<usize>,
     paused: Vec<usize>,
     undialled: Vec<SocketAddr>,
     dial_at: Instant,
-    /// Every message followed by a comma.
+    /// The message log, with a comma after every message.
     log: Vec<u8>,
     messages: u64,
-    /// `msg <id> `, what turns a message into a line for the peers.
+    /// The prefix `msg <id> ` of every message sent to peers.
     prefix: Vec<u8>,
     frames: BytesMut,
 }
@@ -72,8 +75,8 @@ struct Connection {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Role {
     Master,
-    /// A link whose first line has not come yet.
-    Stranger,
+    /// A link whose first line has not yet arrived.
+    Unidentified,
     Peer(usize),
 }
 
@@ -104,7 +107,7 @@ impl Bare {
         })
     }
 
-    /// One round of the loop: what became ready, then one read of each connection that has more.
+    /// One iteration of the event loop: polls, then reads once from each ready connection.
     fn turn(&mut self, events: &mut Events) -> anyhow::Result<()> {
         let timeout = match (self.ready.is_empty(), self.undialled.is_empty()) {
             (false, _) => Some(Duration::ZERO),
@@ -118,7 +121,7 @@ impl Bare {
         for event in events.iter() {
             match event.token() {
                 MASTERS => while self.accept(Role::Master)? {},
-                LINKS => while self.accept(Role::Stranger)? {},
+                LINKS => while self.accept(Role::Unidentified)? {},
                 Token(token) => self.wake(token - FIRST_CONNECTION),
             }
         }
@@ -143,12 +146,12 @@ impl Bare {
         }
     }
 
-    /// Dials every smaller id that is not linked yet. On loopback a connect is over at once, one way or the other.
+    /// Dials every lower id that is not yet linked. On loopback, a connect succeeds or fails immediately.
     fn dial(&mut self) -> anyhow::Result<()> {
         for address in std::mem::take(&mut self.undialled) {
             if let Ok(stream) = BlockingStream::connect(address) {
                 stream.set_nonblocking(true)?;
-                self.adopt(TcpStream::from_std(stream), Role::Stranger)?;
+                self.adopt(TcpStream::from_std(stream), Role::Unidentified)?;
             } else {
                 self.undialled.push(address);
             }
@@ -171,7 +174,7 @@ impl Bare {
             role,
             is_ready: false,
         };
-        if role == Role::Stranger {
+        if role == Role::Unidentified {
             connection.send(&Bytes::from(format!("ping {}\n", self.id)));
         }
         self.connections.push(Some(connection));
@@ -195,7 +198,7 @@ impl Bare {
             .any(|peer| peer.queued_bytes > QUEUE_BYTES_HIGH)
     }
 
-    /// Reads once, and carries out all complete lines.
+    /// Reads once and handles all complete lines.
     fn read_once(&mut self, index: usize) {
         let Some(mut connection) = self.connections[index].take() else { return };
         if connection.role == Role::Master && self.is_backlogged() {
@@ -219,7 +222,7 @@ impl Bare {
         }
     }
 
-    /// Handles the complete lines of an inbox and keeps the incomplete one for the next read.
+    /// Handles the complete lines in the inbox, and keeps any partial line for the next read.
     fn take_lines(&mut self, index: usize, connection: &mut Connection, filled: usize) {
         let start = connection.filled;
         connection.filled = filled;
@@ -233,7 +236,7 @@ impl Bare {
         let lines = &inbox[..=start + last];
         match connection.role {
             Role::Master => self.on_commands(connection, lines),
-            Role::Stranger => {
+            Role::Unidentified => {
                 connection.role = Role::Peer(first_sender(lines));
                 self.peers.push(index);
                 self.on_peer_lines(lines);
@@ -246,7 +249,8 @@ impl Bare {
         connection.filled = filled - used;
     }
 
-    /// The lines of a master: all broadcasts of the read leave as one buffer, before any later command is answered.
+    /// Handles a master's lines. All broadcasts of one read are sent as one buffer, before any command of a
+    /// later read is answered.
     fn on_commands(&mut self, master: &mut Connection, lines: &[u8]) {
         self.frames.reserve(lines.len());
         let mut start = 0;
@@ -291,7 +295,7 @@ impl Bare {
         }
     }
 
-    /// The lines of a peer: each message goes to the log with its newline turned into a comma.
+    /// Appends the messages in a peer's lines to the message log.
     fn on_peer_lines(&mut self, lines: &[u8]) {
         let mut start = 0;
         for end in memchr_iter(b'\n', lines) {
@@ -303,7 +307,7 @@ impl Bare {
         }
     }
 
-    /// Appends one message that still has its newline.
+    /// Appends one newline-terminated message, replacing the newline with a comma.
     fn append(&mut self, text: &[u8]) {
         self.log.extend_from_slice(text);
         if let Some(newline) = self.log.last_mut() {
@@ -318,7 +322,7 @@ impl Connection {
         if let Role::Peer(id) = self.role { Some(id) } else { None }
     }
 
-    /// Writes at once what the socket takes and queues a reference to the rest.
+    /// Writes as much as the socket accepts, and queues a reference to the rest.
     fn send(&mut self, bytes: &Bytes) {
         let mut written = 0;
         while self.queue.is_empty() && written < bytes.len() {
@@ -355,7 +359,7 @@ impl Connection {
     }
 }
 
-/// The sender in the first line of a peer, `ping <sender>` or `msg <sender> <contents>`.
+/// Parses the sender's id from a peer's first line, `ping <sender>` or `msg <sender> <contents>`.
 fn first_sender(lines: &[u8]) -> usize {
     let word = lines.split(u8::is_ascii_whitespace).nth(1).unwrap_or_default();
     str::from_utf8(word).ok().and_then(|word| word.parse().ok()).unwrap_or(usize::MAX)

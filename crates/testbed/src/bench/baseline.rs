@@ -1,5 +1,5 @@
-//! The baselines as processes of their own: hidden subcommands of the executable that speak just enough of the lab's
-//! contract to be driven like any server. Each lives in one file, small enough to be read in one sitting.
+//! The baseline servers. Each is a hidden subcommand that implements just enough of the lab's contract to be
+//! driven like any other server, and each fits in one short file.
 
 use std::io;
 use std::net::TcpListener;
@@ -12,17 +12,17 @@ use super::{bare, naive};
 /// The baselines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Kind {
-    /// The hot path alone: ready links, batches, a log in memory.
+    /// Only the hot path: nonblocking links, batching and an in-memory log.
     Bare,
-    /// A thread for each connection and one write for each message.
+    /// One thread per connection and one write per message.
     Naive,
-    /// Reads and discards: calibrates the load generator.
+    /// Discards all input. Used to calibrate the load generator.
     Sink,
-    /// Answers `ok 1` to every line: calibrates the load generator of the log bench.
+    /// Responds to every line with `ok 1`. Used to calibrate the log benchmark's load generator.
     Echo,
 }
 
-/// Runs a baseline until its process is ended from outside.
+/// Runs a baseline until its process is killed.
 pub fn run(kind: Kind, node: &Node) -> anyhow::Result<()> {
     match kind {
         Kind::Bare => bare::run(node),
@@ -32,7 +32,7 @@ pub fn run(kind: Kind, node: &Node) -> anyhow::Result<()> {
     }
 }
 
-/// Reads every connection as fast as possible and keeps nothing.
+/// Reads every connection as fast as possible and discards the data.
 fn sink(node: &Node) -> anyhow::Result<()> {
     let listener = TcpListener::bind(node.master_address()).context("the sink cannot listen")?;
     for stream in listener.incoming() {
@@ -46,9 +46,9 @@ fn sink(node: &Node) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Answers every line of every connection at once.
+/// Responds to every line immediately.
 fn echo(node: &Node) -> anyhow::Result<()> {
-    let listener = TcpListener::bind(node.master_address()).context("the echo cannot listen")?;
+    let listener = TcpListener::bind(node.master_address()).context("the echo server cannot listen")?;
     for stream in listener.incoming() {
         let mut stream = stream?;
         stream.set_nodelay(true)?;

@@ -1,4 +1,4 @@
-//! Builds the configuration file of the boxes that a bench starts.
+//! Builds the configuration file for the boxes that a benchmark starts.
 
 use std::net::SocketAddr;
 use std::path::Path;

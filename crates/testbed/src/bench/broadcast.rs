@@ -1,7 +1,8 @@
-//! Throughput: every server's master pipelines broadcasts, until every server has every message.
+//! The throughput benchmark: every server's master pipelines broadcasts until every server has every message.
 //!
-//! A *delivery* is one message entering one server's log. The clock runs from the first byte written to the first
-//! master until the last server is known to have all messages; then, off the clock, every log is read and checked.
+//! A *delivery* is one message entering one server's message log. The measured time runs from the first byte
+//! written to a master port until the last server is known to have all messages. Afterwards, every log is
+//! read and verified.
 
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
@@ -24,23 +25,24 @@ use super::usage::Usage;
 use super::verify::{Expected, MESSAGE_BYTES_MIN, MESSAGES_MAX, push_message};
 use super::{Setup, nats, require};
 
-/// How long a run should take, where its logs stay within their limit.
+/// The target duration of a run, unless the logs would exceed their size limit first.
 const RUN_SECONDS: f64 = 1.0;
-const STATUS_PAUSE: Duration = Duration::from_millis(2);
+const STATUS_INTERVAL: Duration = Duration::from_millis(2);
 const FIRST_DELIVERIES: u64 = 30_000;
-/// Below this multiple of the grid's own rate, the load generator may be the bottleneck.
+/// The load generator may be the bottleneck if its own maximum rate is less than this multiple of the grid's
+/// rate.
 const HEADROOM_MIN: f64 = 2.0;
 
-/// The options of the bench.
+/// The benchmark's options.
 #[derive(Debug, Clone, Serialize)]
 pub struct Options {
-    /// The lengths of messages to try.
+    /// The message sizes to measure.
     pub bytes: Vec<usize>,
-    /// How many messages each sender sends; calibrated where absent.
+    /// How many messages each sender sends. Calibrated automatically if `None`.
     pub messages: Option<u64>,
-    /// Only server 0's master sends.
+    /// Whether only server 0's master sends.
     pub one_sender: bool,
-    /// How large the logs of all servers together may grow.
+    /// The maximum total size of all servers' message logs.
     pub log_bytes_max: u64,
 }
 
@@ -88,7 +90,7 @@ fn check_options(setup: &Setup, options: &Options) -> anyhow::Result<()> {
     )?;
     require(
         (1..=MESSAGES_MAX).contains(&options.messages.unwrap_or(1)),
-        format!("--messages must lie between 1 and {MESSAGES_MAX}"),
+        format!("--messages must be between 1 and {MESSAGES_MAX}"),
     )?;
     require(
         setup.servers.iter().all(|&n| n >= 1),
@@ -165,8 +167,7 @@ fn tabulate(
         ]);
         if median(&reserves) < HEADROOM_MIN {
             report.note(format!(
-                "WARNING: {} at {} bytes and {} servers: the load generator may be the bottleneck; it feeds a \
-                 reader that discards everything only {:.1} times as fast",
+                "WARNING: {} at {} bytes and {} servers: the load generator may be the bottleneck; it writes only {:.1} times as fast to a sink that discards everything",
                 system.name(),
                 cell.bytes,
                 cell.n,
@@ -175,27 +176,25 @@ fn tabulate(
         }
         if !system.has_status() && matches!(system, System::Process(_)) {
             report.note(format!(
-                "{} is polled by `get`, which costs it; --process-status if it answers `status`",
+                "{} is polled with `get`, which slows it down; pass --process-status if it supports `status`",
                 system.name()
             ));
         }
         if matches!(system, System::Nats(_)) {
             report.note(
-                "nats is core publish/subscribe: it keeps no message, and nothing is read back from it"
+                "nats is core publish/subscribe: it stores no messages, and nothing is read back from it"
                     .to_owned(),
             );
         }
     }
     report.note(format!(
-        "median (smallest..largest) of {}; ratio: {} to the system, repeat by repeat; CPU: of all servers together, \
-         which other work on the machine changes little; load share: of one core, used by the load generator; load \
-         reserve: how many times as fast it feeds a reader that discards everything",
+        "median (smallest..largest) of {}; ratio: {} to this system, paired by repeat; CPU: total of all servers, largely unaffected by other load on the machine; load share: the load generator's use of one core; load reserve: how many times as fast the generator can write to a sink that discards everything",
         setup.repeats,
         setup.systems[0].name()
     ));
 }
 
-/// How many messages each sender has to send for a run of the intended length, within the limit of the logs.
+/// Finds the number of messages per sender that makes a run last [`RUN_SECONDS`], within the log size limit.
 fn calibrate(system: &System, cell: Cell, ports: Ports) -> anyhow::Result<u64> {
     let max = cell.messages_max();
     let mut messages = (FIRST_DELIVERIES / (cell.n * cell.senders) as u64).clamp(1, max);
@@ -205,10 +204,10 @@ fn calibrate(system: &System, cell: Cell, ports: Ports) -> anyhow::Result<u64> {
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
-            reason = "clamped to the limits right here"
+            reason = "the value is clamped first"
         )]
         let wanted = (as_f64(messages) * factor).clamp(1.0, as_f64(max)) as u64;
-        // A short run says little about a long one, so it grows in steps.
+        // A short run is a poor predictor of a long one, so scale up in steps.
         if messages == max || factor < 5.0 {
             return Ok(wanted);
         }
@@ -216,7 +215,7 @@ fn calibrate(system: &System, cell: Cell, ports: Ports) -> anyhow::Result<u64> {
     }
 }
 
-/// One run of one system on a fresh grid.
+/// Measures one run of one system on a fresh grid.
 pub(super) fn measure(system: &System, cell: Cell, messages: u64, ports: Ports) -> anyhow::Result<Run> {
     if let System::Nats(program) = system {
         return nats::measure(program, cell, messages);
@@ -238,15 +237,15 @@ pub(super) fn measure(system: &System, cell: Cell, messages: u64, ports: Ports) 
     let grid_cpu_ns = Usage::cpu_between(usage_before, fleet.usage().ok());
     for (id, master) in masters.iter_mut().enumerate() {
         let log = master.log().map_err(|error| fleet.explain(id, error))?;
-        expected
-            .check(&log)
-            .with_context(|| format!("wrong log of server {id} of {} ({})", cell.n, system.name()))?;
+        expected.check(&log).with_context(|| {
+            format!("incorrect message log on server {id} of {} ({})", cell.n, system.name())
+        })?;
     }
     let load_bytes = loads.iter().map(|load| load.len() as u64).sum();
     Ok(Run { deliveries: expected.total() * cell.n as u64, elapsed, grid_cpu_ns, generator_cpu, load_bytes })
 }
 
-/// The prepared commands of each master.
+/// Pre-encodes the commands that each master sends.
 fn loads(cell: Cell, messages: u64) -> Vec<Vec<u8>> {
     let load = |sender: usize| {
         let count = if sender < cell.senders { messages } else { 0 };
@@ -261,7 +260,8 @@ fn loads(cell: Cell, messages: u64) -> Vec<Vec<u8>> {
     (0..cell.n).map(load).collect()
 }
 
-/// Waits until a server has all messages. It is polled rarely, since every request wakes it and costs it time.
+/// Waits until a server has all messages. Polls infrequently, since every request wakes the server and costs
+/// it time.
 pub(super) fn await_messages(
     master: &mut Master,
     system: &System,
@@ -286,14 +286,18 @@ pub(super) fn await_messages(
         }
         anyhow::ensure!(
             last_progress.elapsed() < ANSWER_LIMIT,
-            "{count} of {total} messages arrived, and none for {} s",
+            "{count} of {total} messages arrived, then none for {} s",
             ANSWER_LIMIT.as_secs()
         );
-        thread::sleep(if system.has_status() { STATUS_PAUSE } else { STATUS_PAUSE.max(2 * asked.elapsed()) });
+        thread::sleep(if system.has_status() {
+            STATUS_INTERVAL
+        } else {
+            STATUS_INTERVAL.max(2 * asked.elapsed())
+        });
     }
 }
 
-/// The rate at which the generator feeds readers that discard everything, in bytes a second.
+/// Measures how fast the generator can write to a sink that discards everything, in bytes per second.
 fn feed_sink(loads: &[Vec<u8>], ports: Ports) -> anyhow::Result<f64> {
     let mut command = Command::new(std::env::current_exe()?);
     let port = ports.master(0)?;
@@ -304,7 +308,7 @@ fn feed_sink(loads: &[Vec<u8>], ports: Ports) -> anyhow::Result<f64> {
         match Master::connect(port) {
             Ok(master) => return Ok(master),
             Err(error) if Instant::now() > deadline || group.leader_end().is_some() => {
-                return Err(error).context("the sink of the calibration does not listen");
+                return Err(error).context("the calibration sink is not listening");
             }
             Err(_) => thread::sleep(Duration::from_millis(1)),
         }

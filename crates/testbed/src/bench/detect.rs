@@ -1,5 +1,5 @@
-//! Failure detection: how long a killed or frozen server stays in the others' `alive`, and how long a woken one stays
-//! out.
+//! The failure detection benchmark: how long the other servers take to drop a killed or frozen server from
+//! `alive`, and to list a resumed server again.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -16,23 +16,24 @@ use super::system::{Ports, System};
 use super::{Setup, require};
 
 const SEED: u64 = 0x07_1d;
-const KILL_PAUSE: Duration = Duration::from_millis(1);
-const STOP_PAUSE: Duration = Duration::from_millis(5);
-/// A change that is not seen within this time counts as missed.
-const CHANGE_LIMIT: Duration = Duration::from_secs(20);
-/// Heartbeats repeat with a period; a random pause of up to this long keeps the repeats out of step with it.
-const PHASE_MS_MAX: u64 = 600;
+const KILL_POLL_INTERVAL: Duration = Duration::from_millis(1);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// A change that is not detected within this time counts as missed.
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(20);
+/// The maximum random delay before each fault, which keeps the faults out of phase with the periodic
+/// heartbeats.
+const JITTER_MS_MAX: u64 = 600;
 
-/// How many servers fail.
+/// How many faults to inject.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// How many servers are killed.
+    /// How many times a server is killed.
     pub kills: usize,
-    /// How many servers are frozen and woken.
+    /// How many times a server is frozen and resumed.
     pub stops: usize,
 }
 
-/// What happened to a server.
+/// The signal sent to a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Event {
     Kill,
@@ -56,11 +57,11 @@ struct Sample {
     event: Event,
     victim: usize,
     took: Duration,
-    /// The time since the round of requests before the last one: the precision of the figure.
+    /// The time since the previous polling round began, which bounds the measurement error.
     resolution: Duration,
 }
 
-/// Measures each system on grids of its own.
+/// Measures each system on its own grids.
 pub fn run(setup: &Setup, options: &Options) -> (Report, anyhow::Result<()>) {
     let head = ["servers", "system", "event", "times", "median ms", "worst ms", "resolution ms"];
     let facts = json!({"kills": options.kills, "stops": options.stops, "seed": SEED});
@@ -74,7 +75,7 @@ fn measure_all(setup: &Setup, options: &Options, report: &mut Report) -> anyhow:
     for &n in &setup.servers {
         require(
             n >= 2,
-            format!("a grid of {n} has no server that could see a failure; --servers must be at least 2"),
+            format!("a grid of {n} has no server that could detect a failure; --servers must be at least 2"),
         )?;
         for system in &setup.systems {
             progress.say(format!("{n} servers, {}", system.name()));
@@ -85,8 +86,7 @@ fn measure_all(setup: &Setup, options: &Options, report: &mut Report) -> anyhow:
         }
     }
     report.note(
-        "from the signal until each other server has answered `alive` correctly, polled one after the other (every 1 ms \
-         for a kill, 5 ms else); resolution: the median time since the round of requests before"
+        "from the signal until each other server has answered `alive` correctly, polled one after the other (every 1 ms after a kill, otherwise every 5 ms); resolution: the median time since the previous polling round"
             .to_owned(),
     );
     Ok(())
@@ -137,7 +137,7 @@ fn measure(
     Ok(samples)
 }
 
-/// A grid whose servers fail one after the other.
+/// A grid in which one server at a time is made to fail.
 struct Grid {
     fleet: Fleet,
     masters: Vec<Master>,
@@ -151,63 +151,64 @@ impl Grid {
         let others = self.all_but(victim);
         let start = Instant::now();
         self.fleet.group(victim)?.signal(Signal::KILL)?;
-        let (took, resolution) = self.await_view(&others, &others, start, KILL_PAUSE)?;
+        let (took, resolution) = self.await_view(&others, &others, start, KILL_POLL_INTERVAL)?;
         self.fleet.kill(victim);
         self.fleet.start(victim)?;
         let all: Vec<usize> = (0..self.fleet.n()).collect();
         let mut restarted = self.fleet.await_alive(&[victim], &all)?;
         self.masters[victim] = restarted.pop().context("the restarted server has a master")?;
-        self.await_view(&all, &all, Instant::now(), STOP_PAUSE)?;
+        self.await_view(&all, &all, Instant::now(), STOP_POLL_INTERVAL)?;
         Ok(Sample { event: Event::Kill, victim, took, resolution })
     }
 
-    /// Freezes a server until all others have noticed, and wakes it until all servers see it again, itself included.
+    /// Freezes a server until all others have noticed. Then resumes it and waits until every server,
+    /// including itself, reports all alive.
     fn stop_and_continue(&mut self, victim: usize) -> anyhow::Result<[Sample; 2]> {
         self.desynchronize();
         let others = self.all_but(victim);
         let start = Instant::now();
         self.fleet.group(victim)?.signal(Signal::STOP)?;
-        let (took, resolution) = self.await_view(&others, &others, start, STOP_PAUSE)?;
+        let (took, resolution) = self.await_view(&others, &others, start, STOP_POLL_INTERVAL)?;
         let stop = Sample { event: Event::Stop, victim, took, resolution };
 
         let all: Vec<usize> = (0..self.fleet.n()).collect();
         let start = Instant::now();
         self.fleet.group(victim)?.signal(Signal::CONT)?;
-        let (took, resolution) = self.await_view(&all, &all, start, STOP_PAUSE)?;
+        let (took, resolution) = self.await_view(&all, &all, start, STOP_POLL_INTERVAL)?;
         Ok([stop, Sample { event: Event::Continue, victim, took, resolution }])
     }
 
-    /// Polls `ids` in rounds until each has answered `expected`, and once more at the end, off the clock: an answer
-    /// that changes back does not count. Returns the time since `start`, and the time since the round before.
+    /// Polls `ids` in rounds until each has reported `expected` alive. An untimed final round confirms that
+    /// no answer has reverted. Returns the time since `start` and the time since the previous round.
     fn await_view(
         &mut self,
         ids: &[usize],
         expected: &[usize],
         start: Instant,
-        pause: Duration,
+        interval: Duration,
     ) -> anyhow::Result<(Duration, Duration)> {
         let mut pending = ids.to_vec();
         let mut last_round = start;
         loop {
             let round = Instant::now();
-            pending = self.ask_round(&pending, expected)?;
+            pending = self.poll_round(&pending, expected)?;
             let (took, resolution) = (start.elapsed(), last_round.elapsed());
             if pending.is_empty() {
-                pending = self.ask_round(ids, expected)?;
+                pending = self.poll_round(ids, expected)?;
             }
             let Some(&id) = pending.first() else { return Ok((took, resolution)) };
-            if took > CHANGE_LIMIT {
+            if took > DETECTION_TIMEOUT {
                 let error =
                     anyhow::anyhow!("it does not report {expected:?} alive, {took:.0?} after the change");
                 return Err(self.fleet.explain(id, error));
             }
             last_round = round;
-            thread::sleep(pause);
+            thread::sleep(interval);
         }
     }
 
-    /// Polls each of `ids` once. Returns those with another answer than `expected`.
-    fn ask_round(&mut self, ids: &[usize], expected: &[usize]) -> anyhow::Result<Vec<usize>> {
+    /// Polls each of `ids` once, and returns the ids whose answer differs from `expected`.
+    fn poll_round(&mut self, ids: &[usize], expected: &[usize]) -> anyhow::Result<Vec<usize>> {
         let mut different = Vec::new();
         for &id in ids {
             let alive = self.masters[id].alive().map_err(|error| self.fleet.explain(id, error))?;
@@ -223,6 +224,6 @@ impl Grid {
     }
 
     fn desynchronize(&mut self) {
-        thread::sleep(Duration::from_millis(self.random.below(PHASE_MS_MAX)));
+        thread::sleep(Duration::from_millis(self.random.below(JITTER_MS_MAX)));
     }
 }

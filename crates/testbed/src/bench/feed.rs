@@ -1,4 +1,5 @@
-//! The load generator: one thread that pushes prepared bytes into many connections, as fast as they take them.
+//! The load generator: one thread that writes pre-encoded bytes to many connections as fast as they accept
+//! them.
 
 use std::io::{self, Write};
 use std::net::TcpStream;
@@ -7,22 +8,22 @@ use std::time::{Duration, Instant};
 use mio::{Events, Interest, Poll, Token};
 use rustix::time::{ClockId, clock_gettime};
 
-/// The most bytes of one write; a socket accepts less than that anyway.
+/// The maximum size of one write. A socket accepts less than this anyway.
 const WRITE_BYTES: usize = 1024 * 1024;
-/// A grid that accepts no byte for this long has hung.
-const STALL_LIMIT: Duration = Duration::from_secs(30);
+/// A grid that accepts no bytes for this long is considered hung.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Why the load could not be delivered, and on which connection.
 #[derive(Debug, thiserror::Error)]
-#[error("it takes no more broadcasts")]
+#[error("the server stopped accepting broadcasts")]
 pub struct FeedError {
     /// The index of the connection.
     pub connection: usize,
     source: io::Error,
 }
 
-/// Writes each load to its connection and returns when the sockets have taken everything. Leaves the connections
-/// non-blocking.
+/// Writes each load to its connection, and returns once the sockets have accepted everything. Leaves the
+/// connections nonblocking.
 pub fn feed(streams: &[&TcpStream], loads: &[Vec<u8>]) -> Result<(), FeedError> {
     let blame = |connection| move |source| FeedError { connection, source };
     let mut poll = Poll::new().map_err(blame(0))?;
@@ -47,13 +48,13 @@ pub fn feed(streams: &[&TcpStream], loads: &[Vec<u8>]) -> Result<(), FeedError> 
             last_progress = Instant::now();
             continue;
         }
-        if last_progress.elapsed() > STALL_LIMIT {
+        if last_progress.elapsed() > STALL_TIMEOUT {
             return Err(blame(slowest)(io::Error::other(format!(
-                "not a byte for {} s",
-                STALL_LIMIT.as_secs()
+                "no bytes accepted for {} s",
+                STALL_TIMEOUT.as_secs()
             ))));
         }
-        poll.poll(&mut events, Some(STALL_LIMIT)).or_else(ignore_interruption).map_err(blame(slowest))?;
+        poll.poll(&mut events, Some(STALL_TIMEOUT)).or_else(ignore_interruption).map_err(blame(slowest))?;
         for event in &events {
             writers[event.token().0].is_writable = true;
         }
@@ -68,7 +69,8 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    /// Writes once, so that all connections progress together. Returns whether the socket took anything.
+    /// Writes only once, so that all connections progress evenly. Returns whether the socket accepted
+    /// anything.
     fn write_once(&mut self) -> io::Result<bool> {
         if self.rest.is_empty() || !self.is_writable {
             return Ok(false);
@@ -91,7 +93,7 @@ fn ignore_interruption(error: io::Error) -> io::Result<()> {
     if error.kind() == io::ErrorKind::Interrupted { Ok(()) } else { Err(error) }
 }
 
-/// How much processor time this process has used, all threads together.
+/// The CPU time used by all threads of this process.
 pub fn own_cpu() -> Duration {
     let time = clock_gettime(ClockId::ProcessCPUTime);
     Duration::new(u64::try_from(time.tv_sec).unwrap_or(0), u32::try_from(time.tv_nsec).unwrap_or(0))

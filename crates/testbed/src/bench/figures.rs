@@ -1,6 +1,6 @@
-//! Figures of several runs, gathered by their names.
+//! Collects measurements from several runs by name.
 
-/// One figure of one run: its name, how exact it is shown, and what was measured, once or several times.
+/// A named metric: its measured values, and the number of decimals to show.
 #[derive(Debug, Clone)]
 pub struct Figure {
     pub name: String,
@@ -8,12 +8,12 @@ pub struct Figure {
     pub values: Vec<f64>,
 }
 
-/// All figures of one engine so far, in the order of the table.
+/// All of one engine's figures, in table order.
 #[derive(Debug, Default)]
 pub struct Figures(pub Vec<Figure>);
 
 impl Figures {
-    /// Adds what one run has measured.
+    /// Records one measurement.
     #[doc(hidden)]
     pub fn add(&mut self, name: impl Into<String>, decimals: usize, value: f64) {
         let name = name.into();
@@ -23,7 +23,7 @@ impl Figures {
         }
     }
 
-    /// All that was measured under a name.
+    /// All values recorded under `name`.
     #[doc(hidden)]
     pub fn values(&self, name: &str) -> Option<&[f64]> {
         self.0.iter().find(|figure| figure.name == name).map(|figure| figure.values.as_slice())

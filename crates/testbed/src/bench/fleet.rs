@@ -1,4 +1,4 @@
-//! A running grid under measurement: its process groups, their standard error, and the connections of its masters.
+//! A running grid under measurement: its process groups, their standard error, and the master connections.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, TcpListener};
@@ -16,19 +16,19 @@ use super::master::Master;
 use super::system::{Ports, System};
 use super::usage::{Memory, Usage, is_stopped};
 
-/// How long a grid may take until all its servers see each other.
-const READY_LIMIT: Duration = Duration::from_secs(20);
-/// The exit of a start script that leaves its server in the background.
-const ENDED_WELL: &str = "exited with status 0";
-const END_LIMIT: Duration = Duration::from_millis(200);
-const PORT_LIMIT: Duration = Duration::from_secs(1);
-const POLL_PAUSE: Duration = Duration::from_millis(1);
+/// How long the servers of a new grid may take to see each other.
+const READY_TIMEOUT: Duration = Duration::from_secs(20);
+/// How a start script exits when it leaves its server running in the background.
+const CLEAN_EXIT: &str = "exited with status 0";
+const EXIT_TIMEOUT: Duration = Duration::from_millis(200);
+const PORT_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 const STDERR_BYTES_SHOWN: usize = 2000;
 
 /// A required port is in use. Nothing has been started.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "port {port}, where server {id} listens for {whom}, is in use; end what holds it (`ss -tlnp`) or choose {option}"
+    "port {port}, where server {id} listens for {whom}, is in use; stop the process that holds it (see `ss -tlnp`) or choose {option}"
 )]
 pub struct PortInUse {
     port: u16,
@@ -37,7 +37,7 @@ pub struct PortInUse {
     option: &'static str,
 }
 
-/// The servers of one grid. Dropping it ends them all.
+/// The servers of one grid. Dropping the fleet kills them all.
 #[derive(Debug)]
 pub struct Fleet {
     system: System,
@@ -55,11 +55,11 @@ pub(super) struct Server {
 
 impl Server {
     pub(super) fn start(command: &mut Command) -> anyhow::Result<Self> {
-        let stderr = scratch_file().context("cannot make a file for the server's standard error")?;
+        let stderr = scratch_file().context("cannot create a file for the server's standard error")?;
         Ok(Self { group: start_quietly(command, stderr.try_clone()?)?, stderr })
     }
 
-    /// The end of its standard error, read without moving the offset that the process shares.
+    /// The tail of the server's standard error, read without moving the file offset that the process shares.
     pub(super) fn tail(&self) -> String {
         let length = self.stderr.metadata().map_or(0, |metadata| metadata.len());
         let offset = length.saturating_sub(STDERR_BYTES_SHOWN as u64);
@@ -70,13 +70,14 @@ impl Server {
 }
 
 impl Fleet {
-    /// A grid of `n` ids without running servers. Checks that all ports are free.
+    /// Creates a grid of `n` servers without starting them. Checks that all ports are free.
     pub fn new(system: &System, n: usize, ports: Ports) -> anyhow::Result<Self> {
         check_ports(n, ports)?;
         Ok(Self { system: system.clone(), n, ports, servers: (0..n).map(|_| None).collect() })
     }
 
-    /// Starts all servers and waits until each reports all alive. Returns their masters, by id.
+    /// Starts all servers and waits until each reports all alive. Returns the master connections, indexed by
+    /// id.
     pub fn launch(system: &System, n: usize, ports: Ports) -> anyhow::Result<(Self, Vec<Master>)> {
         let mut fleet = Self::new(system, n, ports)?;
         for id in 0..n {
@@ -87,7 +88,7 @@ impl Fleet {
         Ok((fleet, masters))
     }
 
-    /// How many ids the grid has.
+    /// The number of servers in the grid, running or not.
     pub fn n(&self) -> usize {
         self.n
     }
@@ -98,14 +99,14 @@ impl Fleet {
         Ok(())
     }
 
-    /// Kills one server, as in a crash, and forgets it.
+    /// Kills one server, simulating a crash.
     pub fn kill(&mut self, id: usize) {
         self.servers[id] = None;
     }
 
     /// The process group of a running server.
     pub fn group(&self, id: usize) -> anyhow::Result<&Group> {
-        Ok(&self.servers[id].as_ref().with_context(|| format!("server {id} does not run"))?.group)
+        Ok(&self.servers[id].as_ref().with_context(|| format!("server {id} is not running"))?.group)
     }
 
     /// The resources used by all running servers, including their child processes.
@@ -122,9 +123,9 @@ impl Fleet {
         self.servers.iter().flatten().map(|server| server.group.pgid()).collect()
     }
 
-    /// Waits until each of `ids` reports exactly `expected` alive, one server after the other.
+    /// Waits for each of `ids` in turn to report exactly `expected` alive.
     pub fn await_alive(&self, ids: &[usize], expected: &[usize]) -> anyhow::Result<Vec<Master>> {
-        let deadline = Instant::now() + READY_LIMIT;
+        let deadline = Instant::now() + READY_TIMEOUT;
         ids.iter()
             .map(|&id| self.await_server(id, expected, deadline).map_err(|e| self.explain(id, e)))
             .collect()
@@ -140,74 +141,75 @@ impl Fleet {
             anyhow::ensure!(
                 Instant::now() < deadline,
                 "it reports {alive:?} alive instead of {expected:?} after {} s",
-                READY_LIMIT.as_secs()
+                READY_TIMEOUT.as_secs()
             );
-            thread::sleep(POLL_PAUSE);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 
-    /// Connects to a server's master port, with retries until it listens.
+    /// Connects to a server's master port, retrying until the server listens.
     pub fn connect(&self, id: usize, deadline: Instant) -> anyhow::Result<Master> {
         loop {
             match Master::connect(self.ports.master(id)?) {
                 Ok(master) => return Ok(master),
                 Err(error) => {
-                    let failed_start = self.end_of(id).filter(|end| end != ENDED_WELL);
+                    let failed_start = self.exit_of(id).filter(|end| end != CLEAN_EXIT);
                     anyhow::ensure!(failed_start.is_none(), "it never listened for its master");
                     anyhow::ensure!(Instant::now() < deadline, "it does not listen for its master: {error}");
                 }
             }
-            thread::sleep(POLL_PAUSE);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 
-    /// Adds the server's name, its exit status and the end of its standard error to an error.
+    /// Adds the server's name, its exit status and the tail of its standard error to an error.
     pub fn explain(&self, id: usize, error: anyhow::Error) -> anyhow::Error {
-        // The connections of a dying process break a moment before its exit can be seen.
-        let deadline = Instant::now() + END_LIMIT;
-        let mut end = self.end_of(id);
+        // A dying process's connections break shortly before its exit becomes visible.
+        let deadline = Instant::now() + EXIT_TIMEOUT;
+        let mut end = self.exit_of(id);
         while end.is_none() && Instant::now() < deadline {
-            thread::sleep(POLL_PAUSE);
-            end = self.end_of(id);
+            thread::sleep(POLL_INTERVAL);
+            end = self.exit_of(id);
         }
         let end = end.map(|end| format!(" {end}")).unwrap_or_default();
         let output = self.servers[id].as_ref().map(Server::tail).unwrap_or_default();
         let output = match output.trim_end() {
             "" => String::new(),
-            output => format!("; the end of its standard error:\n{output}\nand the bench"),
+            output => format!("; the end of its standard error:\n{output}\nbenchmark error"),
         };
         let others = self.describe_other_failures(id);
         error.context(format!("server {id} of {} ({}){end}{others}{output}", self.n, self.system.name()))
     }
 
-    /// Describes the other servers that have ended or are stopped. A server that waits for one of them is not at
-    /// fault.
+    /// Describes the other servers that have exited or are suspended. They may be the real cause if server
+    /// `id` was waiting for them.
     fn describe_other_failures(&self, id: usize) -> String {
         let state = |other: usize| {
             let server = self.servers[other].as_ref()?;
             let stopped = || is_stopped(server.group.pgid()).then(|| "is stopped".to_owned());
-            let state = server.group.leader_end().filter(|end| end != ENDED_WELL).or_else(stopped)?;
+            let state = server.group.leader_end().filter(|end| end != CLEAN_EXIT).or_else(stopped)?;
             Some(format!(", while server {other} {state}"))
         };
         (0..self.n).filter(|&other| other != id).filter_map(state).collect()
     }
 
-    fn end_of(&self, id: usize) -> Option<String> {
+    fn exit_of(&self, id: usize) -> Option<String> {
         self.servers[id].as_ref().and_then(|server| server.group.leader_end())
     }
 }
 
 impl Drop for Fleet {
-    /// Kills all servers before it waits for any. Otherwise the last ones would react to the loss of the others.
+    /// Kills all servers before waiting for any. Otherwise the last ones would react to the loss of the
+    /// others.
     fn drop(&mut self) {
         for server in self.servers.iter().flatten() {
-            // The signal fails if the group has already ended, which is fine.
+            // Signalling fails if the group has already exited, which is fine.
             let _ = server.group.signal(Signal::KILL);
         }
     }
 }
 
-/// An error unless all ports of `n` servers are free.
+/// Fails unless all ports of `n` servers are free.
 pub(super) fn check_ports(n: usize, ports: Ports) -> anyhow::Result<()> {
     for id in 0..n {
         let wanted = [
@@ -223,19 +225,19 @@ pub(super) fn check_ports(n: usize, ports: Ports) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether a port is free, now or within a moment: processes of the last grid may still be exiting.
+/// Whether a port is free or becomes free shortly. The previous grid's processes may still be exiting.
 fn becomes_free(port: u16) -> bool {
-    let deadline = Instant::now() + PORT_LIMIT;
+    let deadline = Instant::now() + PORT_TIMEOUT;
     loop {
         match TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
             Ok(_) => return true,
             Err(_) if Instant::now() > deadline => return false,
-            Err(_) => thread::sleep(POLL_PAUSE),
+            Err(_) => thread::sleep(POLL_INTERVAL),
         }
     }
 }
 
-/// A file without a name, which exists as long as it is open.
+/// Creates an unlinked temporary file, which exists only while it is open.
 fn scratch_file() -> std::io::Result<File> {
     static COUNTER: AtomicU64 = AtomicU64::new(0);
     let number = COUNTER.fetch_add(1, Ordering::Relaxed);

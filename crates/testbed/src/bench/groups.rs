@@ -1,6 +1,6 @@
-//! The process groups that this program started, so that none of them outlives it. A group is registered under the
-//! same lock under which it is started. The signal handler takes that lock, kills all groups, removes their folders
-//! and exits.
+//! Tracks the process groups that this program starts, so that none outlives it. A group is started and
+//! registered under one lock. The signal handler takes that lock, kills all groups, removes the temporary
+//! folders and exits.
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -15,28 +15,29 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 static GROUPS: Mutex<Vec<Pid>> = Mutex::new(Vec::new());
 static FOLDERS: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
-/// Whether a signal is ending everything. Set before the first group is killed.
+/// Whether a signal has triggered the shutdown. Set before the first group is killed.
 static ENDING: AtomicBool = AtomicBool::new(false);
 
-/// Whether a signal is ending all groups and this process. Then the end of a group is not an error.
+/// Whether a signal has triggered the shutdown. If so, the exit of a group is not an error.
 pub fn is_ending() -> bool {
     ENDING.load(Ordering::SeqCst)
 }
 
-/// From now on SIGINT, SIGTERM and SIGHUP end all groups and then this process, with the status that a shell expects.
+/// Installs a handler for SIGINT, SIGTERM and SIGHUP that kills all groups and exits with the conventional
+/// status, 128 plus the signal number.
 pub fn end_on_signals() -> anyhow::Result<()> {
-    let mut signals =
-        signal_hook::iterator::Signals::new([SIGINT, SIGTERM, SIGHUP]).context("cannot watch for signals")?;
+    let mut signals = signal_hook::iterator::Signals::new([SIGINT, SIGTERM, SIGHUP])
+        .context("cannot install signal handlers")?;
     std::thread::spawn(move || {
         if let Some(signal) = signals.forever().next() {
-            // The lock is never released again: nothing can be started between the kill and the exit.
+            // The lock is never released, so nothing can be started between the kill and the exit.
             let groups = locked();
             ENDING.store(true, Ordering::SeqCst);
             for &group in groups.iter() {
                 let _ = kill_process_group(group, Signal::KILL);
             }
-            // Once the processes have ended, nothing writes into their folders any more. An error means that there is
-            // no process left to wait for.
+            // Wait for the processes to exit, so that nothing writes to their folders any more. An error
+            // means that there is no process left to wait for.
             for &group in groups.iter() {
                 let _ = waitid(WaitId::Pid(group), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT);
             }
@@ -50,7 +51,7 @@ pub fn end_on_signals() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A started process that leads a group of its own; dropping it kills the group and waits for the leader.
+/// A child process that leads its own process group. Dropping it kills the group and waits for the leader.
 #[derive(Debug)]
 pub struct Group {
     leader: Child,
@@ -68,7 +69,7 @@ impl Group {
         Ok(Self { leader, pgid })
     }
 
-    /// The number of the group, which is its leader's process id.
+    /// The process group id, which equals the leader's process id.
     pub fn pgid(&self) -> i32 {
         self.pgid.as_raw_nonzero().get()
     }
@@ -78,7 +79,8 @@ impl Group {
         kill_process_group(self.pgid, signal).with_context(|| format!("cannot signal group {}", self.pgid()))
     }
 
-    /// How the leader ended, or `None` while it runs. It is not reaped, so that the group's number stays its own.
+    /// Describes how the leader exited, or returns `None` while it runs. The leader is not reaped, so the
+    /// group id cannot be reused.
     pub fn leader_end(&self) -> Option<String> {
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
         let status = waitid(WaitId::Pid(self.pgid), options).ok()??;
@@ -92,24 +94,25 @@ impl Group {
 
 impl Drop for Group {
     fn drop(&mut self) {
-        // The signal fails if the group has already ended, which is fine.
+        // Signalling fails if the group has already exited, which is fine.
         let _ = kill_process_group(self.pgid, Signal::KILL);
         let _ = self.leader.wait();
         locked().retain(|&group| group != self.pgid);
     }
 }
 
-/// Starts a group without standard input and output.
+/// Starts a group with standard input and output redirected to `/dev/null`.
 pub fn start_quietly(command: &mut Command, stderr: impl Into<Stdio>) -> anyhow::Result<Group> {
     Group::start(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(stderr))
 }
 
-/// A new folder. It is removed with its contents when this is dropped, or when a signal ends the process.
+/// A temporary folder. It is removed with its contents when dropped, or when a signal terminates the process.
 #[derive(Debug)]
 pub struct Folder(PathBuf);
 
 impl Folder {
-    /// Creates a folder inside `parent`, which has to exist. Its name begins with `name` and is unique.
+    /// Creates a folder inside `parent`, which must exist. The folder gets a unique name that starts with
+    /// `name`.
     pub fn create_in(parent: &Path, name: &str) -> anyhow::Result<Self> {
         let mut folders = FOLDERS.lock().unwrap_or_else(PoisonError::into_inner);
         let mut number = 0;
@@ -122,7 +125,8 @@ impl Folder {
                 }
                 Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => number += 1,
                 Err(error) => {
-                    return Err(error).with_context(|| format!("cannot make the folder {}", path.display()));
+                    return Err(error)
+                        .with_context(|| format!("cannot create the folder {}", path.display()));
                 }
             }
         }
@@ -133,7 +137,7 @@ impl Folder {
         &self.0
     }
 
-    /// Keeps the folder with its contents.
+    /// Keeps the folder instead of removing it.
     pub fn keep(self) {
         let mut folders = FOLDERS.lock().unwrap_or_else(PoisonError::into_inner);
         folders.retain(|folder| folder != &self.0);

@@ -1,4 +1,4 @@
-//! The cost of an idle grid: processor time, memory and wake-ups.
+//! The cost of an idle grid: CPU time, memory and wake-ups.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use super::stats::as_f64;
 use super::system::{Ports, System};
 use super::{Setup, require};
 
-/// After the start a grid still settles: first heartbeats, late page faults, freed memory.
+/// How long to let a new grid settle (first heartbeats, late page faults, freed memory) before measuring.
 const SETTLE: Duration = Duration::from_secs(1);
 const KIB_PER_MIB: f64 = 1024.0;
 
@@ -40,7 +40,7 @@ pub fn run(setup: &Setup, seconds: f64) -> (Report, anyhow::Result<()>) {
 }
 
 fn measure_all(setup: &Setup, seconds: f64, report: &mut Report) -> anyhow::Result<()> {
-    require((0.01..=86_400.0).contains(&seconds), "--seconds must lie between 0.01 and 86400")?;
+    require((0.01..=86_400.0).contains(&seconds), "--seconds must be between 0.01 and 86400")?;
     let progress = Progress::new(setup.servers.len() * setup.systems.len() * setup.repeats);
     for &n in &setup.servers {
         let mut samples: Vec<Vec<Sample>> = setup.systems.iter().map(|_| Vec::new()).collect();
@@ -74,14 +74,14 @@ fn measure_all(setup: &Setup, seconds: f64, report: &mut Report) -> anyhow::Resu
     }
     report.note(format!(
         "median (smallest..largest) of {}, over {seconds} s; CPU from schedstat, wake-ups are voluntary context switches, \
-         resident is the mean of VmRSS over the servers (RssAnon and RssFile apart; pages of the program are shared)",
+         resident is the mean of VmRSS over the servers (split into RssAnon and RssFile; the executable's pages are shared)",
         setup.repeats
     ));
     Ok(())
 }
 
 fn measure(system: &System, n: usize, seconds: f64, ports: Ports) -> anyhow::Result<Sample> {
-    // The masters stay connected and silent, as a teacher's would.
+    // The masters stay connected but send nothing, as an instructor's master would.
     let (fleet, _masters) = Fleet::launch(system, n, ports)?;
     thread::sleep(SETTLE);
     let before = fleet.usage()?;

@@ -1,8 +1,9 @@
-//! Latency: single broadcasts at a steady rate, from the master of server 0 to an observing member.
+//! The latency benchmark: single broadcasts at a steady rate, from server 0's master to an observing member.
 //!
-//! The load is open: message `k` is due at `start + k / rate`, whatever happened to those before it. The latency counts
-//! from that due time, so that a stall shows in every message that it delayed and not only in the one that met it (the
-//! correction for *coordinated omission*). The time from just before the write is kept too, in the JSON.
+//! The load is open-loop: message `k` is due at `start + k / rate`, regardless of earlier messages. Latency
+//! is measured from that due time, so a stall shows up in every message that it delays and not only in the
+//! first. This corrects for *coordinated omission*. The JSON output also has the latency measured from just
+//! before the write.
 
 use std::sync::atomic::Ordering;
 use std::thread;
@@ -21,29 +22,29 @@ use super::verify::push_message;
 use super::{Setup, require};
 
 const MESSAGE_BYTES: usize = 32;
-/// The first part of a run is not counted: buffers and caches are cold.
+/// The start of a run is discarded, because buffers and caches are cold.
 const WARM_UP: Duration = Duration::from_millis(300);
-/// A sleep ends late by up to this much, so the rest of the time is a busy wait.
+/// A sleep may overshoot by this much, so the last part of each wait is a busy loop.
 const SPIN: Duration = Duration::from_micros(60);
-const ARRIVAL_LIMIT: Duration = Duration::from_secs(10);
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(10);
 const PERCENTS: [f64; 4] = [50.0, 90.0, 99.0, 100.0];
 
-/// The options of the bench.
+/// The benchmark's options.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Broadcasts a second.
+    /// Broadcasts per second.
     pub rate: f64,
-    /// For how long.
+    /// The duration of a run.
     pub seconds: f64,
 }
 
-/// The times of one run, sorted, in microseconds.
+/// The latencies of one run, sorted, in microseconds.
 struct Run {
-    /// From when a message was due until it arrived.
+    /// From a message's due time to its arrival.
     from_due: Vec<f64>,
-    /// From just before its write until it arrived.
+    /// From just before a message's write to its arrival.
     from_write: Vec<f64>,
-    /// From when it was due until just before its write: what the load generator itself adds.
+    /// From a message's due time to just before its write: the delay added by the load generator itself.
     lateness: Vec<f64>,
 }
 
@@ -76,8 +77,8 @@ pub fn run(setup: &Setup, options: &Options) -> (Report, anyhow::Result<()>) {
 }
 
 fn measure_all(setup: &Setup, options: &Options, report: &mut Report) -> anyhow::Result<()> {
-    require((1.0..=1e6).contains(&options.rate), "--rate must lie between 1 and 1000000 a second")?;
-    require((0.01..=86_400.0).contains(&options.seconds), "--seconds must lie between 0.01 and 86400")?;
+    require((1.0..=1e6).contains(&options.rate), "--rate must be between 1 and 1000000 per second")?;
+    require((0.01..=86_400.0).contains(&options.seconds), "--seconds must be between 0.01 and 86400")?;
     require(setup.servers.iter().all(|&n| n >= 2), "--servers must be at least 2, the observer included")?;
     let progress = Progress::new(setup.servers.len() * setup.systems.len() * setup.repeats);
     for &n in &setup.servers {
@@ -94,9 +95,7 @@ fn measure_all(setup: &Setup, options: &Options, report: &mut Report) -> anyhow:
         tabulate(setup, n, &runs, report);
     }
     report.note(format!(
-        "median (smallest..largest) of {}; from when a broadcast was due at {}/s until its line arrived at an observing \
-         member; servers: that member included; ratio: {} to the system, repeat by repeat; generator late: from due to \
-         just before the write, which is other work on the machine and not the system's",
+        "median (smallest..largest) of {}; from a broadcast's due time at {}/s until it arrived at an observing member; servers: including that member; ratio: {} to this system, paired by repeat; generator late: from the due time to just before the write, caused by other load on the machine and not by the system",
         setup.repeats,
         options.rate,
         setup.systems[0].name()
@@ -138,8 +137,9 @@ fn measure(system: &System, n: usize, options: &Options, ports: Ports) -> anyhow
     for id in 0..observer_id {
         fleet.start(id)?;
     }
-    // The error of a server that failed to start is more helpful than that of a missing link.
-    let deadline = Instant::now() + ARRIVAL_LIMIT;
+    // Connect first, because a server's startup error is more helpful than the observer's error about a
+    // missing link.
+    let deadline = Instant::now() + ARRIVAL_TIMEOUT;
     for id in 0..observer_id {
         fleet.connect(id, deadline).map_err(|error| fleet.explain(id, error))?;
     }
@@ -151,7 +151,7 @@ fn measure(system: &System, n: usize, options: &Options, ports: Ports) -> anyhow
         signals.stop.store(true, Ordering::Relaxed);
         let arrivals =
             watching.join().expect("the observer does not panic").map_err(|error| fleet.explain(0, error));
-        // An error of the observer explains why the sender failed.
+        // Report the observer's error first, since it explains why the sender failed.
         arrivals.and_then(|arrivals| Ok((sent?, arrivals)))
     })?;
     let mut run = Run { from_due: Vec::new(), from_write: Vec::new(), lateness: Vec::new() };
@@ -174,7 +174,8 @@ struct Send {
     written: Instant,
 }
 
-/// Waits until all servers see each other and the observer, broadcasts everything, and waits until it has arrived.
+/// Waits until all servers see each other and the observer, sends all broadcasts, and waits for them to
+/// arrive.
 fn broadcast_all(
     fleet: &Fleet,
     observer_id: usize,
@@ -185,14 +186,14 @@ fn broadcast_all(
     let all: Vec<usize> = (0..=observer_id).collect();
     let mut masters = fleet.await_alive(&servers, &all)?;
     let sent = send_paced(&mut masters[0], options).map_err(|error| fleet.explain(0, error))?;
-    let deadline = Instant::now() + ARRIVAL_LIMIT;
+    let deadline = Instant::now() + ARRIVAL_TIMEOUT;
     while signals.arrived.load(Ordering::Relaxed) < sent.len() as u64 {
         anyhow::ensure!(
             Instant::now() < deadline,
             "{} of {} messages arrived within {} s of the last",
             signals.arrived.load(Ordering::Relaxed),
             sent.len(),
-            ARRIVAL_LIMIT.as_secs()
+            ARRIVAL_TIMEOUT.as_secs()
         );
         thread::sleep(Duration::from_millis(1));
     }
@@ -202,7 +203,7 @@ fn broadcast_all(
 fn send_paced(master: &mut Master, options: &Options) -> anyhow::Result<Vec<Send>> {
     let period = Duration::from_secs_f64(1.0 / options.rate);
     let length = WARM_UP + Duration::from_secs_f64(options.seconds);
-    sleep_exactly();
+    disable_timer_slack();
     let start = Instant::now() + period;
     let mut sent = Vec::new();
     let mut due = start;
@@ -221,15 +222,15 @@ fn send_paced(master: &mut Master, options: &Options) -> anyhow::Result<Vec<Send
     Ok(sent)
 }
 
-/// Asks the kernel not to delay this thread's sleeps by the usual 50 microseconds. If it cannot, sleeps end later,
-/// and the figures of the generator's lateness show it.
-pub(super) fn sleep_exactly() {
+/// Removes this thread's timer slack, which is usually 50 microseconds. If that fails, sleeps overshoot more,
+/// which shows up in the generator's lateness.
+pub(super) fn disable_timer_slack() {
     #[cfg(target_os = "linux")]
     let _ = rustix::thread::set_current_timer_slack(std::num::NonZeroU64::new(1));
 }
 
-/// Sleeps until shortly before `due`, and waits busily for the rest. A timer's interrupt and the wake-up take some
-/// tens of microseconds, which would be added to every figure.
+/// Sleeps until shortly before `due`, then spins. The timer interrupt and the wake-up take tens of
+/// microseconds, which would otherwise be added to every sample.
 pub(super) fn sleep_until(due: Instant) {
     let wait = due.saturating_duration_since(Instant::now());
     if wait > SPIN {

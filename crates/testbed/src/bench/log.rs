@@ -1,9 +1,10 @@
 //! Compares replicated logs: ours, an installed etcd, and an installed nats-server with `JetStream`.
 //!
-//! One run takes a fresh cluster through all phases: records one at a time, many in flight to the leader, many in
-//! flight spread over all servers, and repeated kills and freezes of the leader ([`failover`]). The first runs also
-//! fill a fresh cluster, kill it and restart it ([`restart`]). Engines ([`engine`]) take turns. All get the same load
-//! ([`load`]); only the protocol on the connection differs ([`wire`]).
+//! Each run takes a fresh cluster through these phases: one record at a time, many records in flight to the
+//! leader, many in flight spread over all servers, and repeated kills and freezes of the leader
+//! ([`failover`]). The first runs also fill a fresh cluster, kill it and restart it ([`restart`]). The runs
+//! of the engines ([`engine`]) are interleaved. All engines get the same load ([`load`]); only the client
+//! protocol differs ([`wire`]).
 
 mod attempts;
 pub mod cluster;
@@ -41,27 +42,27 @@ use super::system::Ports;
 use super::verify::MESSAGE_BYTES_MIN;
 use super::{Setup, require};
 
-/// How many records are in flight while a log is filled.
+/// How many records are in flight while a log is filled for the restart phase.
 const FILL_IN_FLIGHT: usize = 1024;
-/// The longest record: it fits into one frame of any engine, and into one record of ours.
+/// The maximum record size, which fits in one frame of every engine and in one record of ours.
 const RECORD_BYTES_MAX: usize = 8192;
 const PROBES: usize = 200;
-/// The election timeout, where it can be set: the default of etcd, for all engines. Each member waits for a random
-/// time between this and twice this.
+/// The election timeout for every engine that lets us set it; this is etcd's default. Each member waits a
+/// random time between one and two timeouts.
 const ELECTION_MS: u32 = 1000;
-/// The heartbeat interval of a leader, where it can be set.
+/// The leader's heartbeat interval for every engine that lets us set it.
 const HEARTBEAT_MS: u32 = 100;
 
-/// The options of the bench.
+/// The benchmark's options.
 #[derive(Debug, Clone, Serialize)]
 pub struct Options {
-    /// How many servers each cluster has.
+    /// The cluster sizes to measure.
     pub servers: Vec<usize>,
-    /// How often everything is measured; engines take turns.
+    /// How many times everything is measured. The engines are interleaved.
     pub repeats: usize,
-    /// The length of each record.
+    /// The size of each record.
     pub bytes: usize,
-    /// How many records are in flight, one phase for each number.
+    /// The numbers of records in flight, with one phase per number.
     pub in_flight: Vec<usize>,
     /// How many records are in flight in the phase that spreads them over all servers; 0 skips it.
     pub spread: usize,
@@ -69,13 +70,13 @@ pub struct Options {
     pub connections: usize,
     /// How long each phase takes, in seconds.
     pub seconds: f64,
-    /// How often the leader is killed, over all repeats together.
+    /// How many times the leader is killed, in total over all repeats.
     pub failovers: usize,
-    /// How often the leader is frozen, over all repeats together.
+    /// How many times the leader is frozen, in total over all repeats.
     pub freezes: usize,
     /// How many records the log has in the restart phase; 0 skips it.
     pub records: u64,
-    /// How often a restart is measured.
+    /// How many times a restart is measured.
     pub restarts: usize,
     /// The folder for the servers' data.
     pub data: PathBuf,
@@ -104,20 +105,20 @@ fn check(engines: &[Engine], options: &Options) -> anyhow::Result<()> {
     require(!engines.is_empty() && options.repeats > 0, "nothing to measure: no system or no repeat")?;
     require(
         options.servers.iter().all(|servers| (1..=9).contains(servers)),
-        "--servers must lie between 1 and 9",
+        "--servers must be between 1 and 9",
     )?;
     require(
         (MESSAGE_BYTES_MIN..=RECORD_BYTES_MAX).contains(&options.bytes),
-        format!("--bytes must lie between {MESSAGE_BYTES_MIN} and {RECORD_BYTES_MAX}"),
+        format!("--bytes must be between {MESSAGE_BYTES_MIN} and {RECORD_BYTES_MAX}"),
     )?;
     require(
         options.in_flight.iter().chain([&options.connections]).all(|count| (1..=100_000).contains(count)),
-        "--in-flight and --connections must lie between 1 and 100000",
+        "--in-flight and --connections must be between 1 and 100000",
     )?;
-    require((0.01..=3600.0).contains(&options.seconds), "--seconds must lie between 0.01 and 3600")?;
+    require((0.01..=3600.0).contains(&options.seconds), "--seconds must be between 0.01 and 3600")?;
     require(
         options.data.is_dir(),
-        format!("--data must be a folder, and {} is none", options.data.display()),
+        format!("--data must be a folder, but {} is not", options.data.display()),
     )?;
     require(options.records <= 100_000_000, "--records must be at most 100000000")?;
     require(
@@ -137,8 +138,7 @@ fn measure_all(
     }
     if options.failovers + options.freezes > 0 {
         report.note(format!(
-            "elections begin {ELECTION_MS} to {} ms after the last heartbeat of a leader, which sends one every {HEARTBEAT_MS} ms; the times of nats-server \
-             cannot be set: 4 to 9 s, and 1 s",
+            "elections begin {ELECTION_MS} to {} ms after the last heartbeat of a leader, which sends one every {HEARTBEAT_MS} ms; nats-server's timeouts are fixed at 4 to 9 s and 1 s",
             2 * ELECTION_MS
         ));
     }
@@ -147,7 +147,7 @@ fn measure_all(
     for &n in &options.servers {
         let mut figures: Vec<Figures> = engines.iter().map(|_| Figures::default()).collect();
         let outcome = (0..options.repeats).try_for_each(|repeat| {
-            // Each repeat begins with another engine, so that none always comes first.
+            // Rotate the order, so that no engine always runs first.
             for place in 0..engines.len() {
                 let index = (place + repeat) % engines.len();
                 let run = Run { engine: &engines[index], n, repeat, options, ports };
@@ -158,12 +158,12 @@ fn measure_all(
             }
             anyhow::Ok(())
         });
-        // The results from before an error are shown, too.
+        // Tabulate before checking for an error, so that partial results are shown.
         tabulate(n, &figures, report);
         outcome?;
     }
     report.note(format!(
-        "median (smallest..largest) of {} runs; {}-byte records; each phase {} s after {} s that do not count; ratio: {} to the system, medians; load and \
+        "median (smallest..largest) of {} runs; {}-byte records; each phase {} s after {} s of warm-up; ratio: {} to the system, medians; load and \
          servers on this machine",
         options.repeats,
         options.bytes,
@@ -250,7 +250,7 @@ impl Run<'_> {
         Cluster::start(self.engine, self.n, self.ports, &self.options.data)
     }
 
-    /// Keeps records in flight over one connection for each of `lanes`.
+    /// Runs one load phase, with one connection to each server in `lanes`.
     fn phase(
         &self,
         cluster: &Cluster,
@@ -291,7 +291,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// How many of `all` repetitions belong to this repeat.
+    /// This repeat's share of `all` repetitions.
     fn share(&self, all: usize) -> usize {
         let repeats = self.options.repeats;
         all / repeats + usize::from(self.repeat < all % repeats)
@@ -299,7 +299,7 @@ impl Run<'_> {
 
     fn restart(&self, figures: &mut Figures, say: &dyn Fn(&str)) -> anyhow::Result<()> {
         let mut cluster = self.start(say)?;
-        say("fill, kill all, start again");
+        say("fill, kill all, restart");
         let flow = Flow {
             in_flight: FILL_IN_FLIGHT,
             bytes: self.options.bytes,
@@ -317,10 +317,9 @@ impl Run<'_> {
     }
 }
 
-/// Measures the disk's fdatasync, without which the figures cannot be judged.
+/// Measures the disk's fdatasync latency, which is needed to interpret the results.
 fn disk_note(data: &Path) -> anyhow::Result<String> {
-    let folder =
-        Folder::create_in(data, "ovid-bench-data").context("--data must be a folder that can be written")?;
+    let folder = Folder::create_in(data, "ovid-bench-data").context("--data must be a writable folder")?;
     let mut file = std::fs::File::create(folder.path().join("probe"))?;
     let mut times = Vec::new();
     for _ in 0..PROBES {

@@ -1,10 +1,10 @@
-//! The machine on which a figure was measured.
+//! Describes the machine on which a benchmark ran.
 
 use std::fs;
 
 use serde_json::{Value, json};
 
-/// Cores, kernel, processor model, load and the command line: without them a figure means nothing.
+/// The core count, CPU model, kernel, load average and build, which are needed to interpret any result.
 pub fn facts() -> Value {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let cpus = read("/proc/cpuinfo");
@@ -21,10 +21,11 @@ pub fn facts() -> Value {
     })
 }
 
-/// The machine in one line, for the foot of a table.
+/// Summarizes the machine in one line, for a table's footer.
 pub fn summary(facts: &Value) -> String {
     let text = |key: &str| facts[key].as_str().unwrap_or_default().to_owned();
-    let build = if facts["optimized"] == true { "" } else { "; UNOPTIMIZED BUILD, the figures mean nothing" };
+    let build =
+        if facts["optimized"] == true { "" } else { "; UNOPTIMIZED BUILD, the figures are meaningless" };
     format!(
         "{} cores, {}, {}, load {} before the run{build}",
         facts["cores"],

@@ -1,4 +1,4 @@
-//! A master's connection to one server: sends commands and reads answers, one line each.
+//! A master's connection to one server. Commands and responses are one line each.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use memchr::memchr;
 
-/// How long a server may take to answer one command before it counts as hung.
+/// How long a server may take to respond before it is considered hung.
 pub const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 const READ_BYTES: usize = 256 * 1024;
 
@@ -19,12 +19,12 @@ pub struct Master {
 }
 
 impl Master {
-    /// Connects once; a server that does not listen yet is an error to retry.
+    /// Makes one connection attempt. The caller should retry if the server is not yet listening.
     pub fn connect(port: u16) -> io::Result<Self> {
         Self::connect_to((Ipv4Addr::LOCALHOST, port).into())
     }
 
-    /// As [`Master::connect`], for a server that listens elsewhere.
+    /// Like [`Master::connect`], for any address.
     pub fn connect_to(address: SocketAddr) -> io::Result<Self> {
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
@@ -38,18 +38,18 @@ impl Master {
         &self.stream
     }
 
-    /// The received bytes that belong to no answer.
+    /// Returns the received bytes that have not been consumed as a response.
     pub(super) fn into_unread(self) -> Vec<u8> {
         self.inbox
     }
 
-    /// Sends a command and waits for its one line.
+    /// Sends a command and waits for its one-line response.
     pub fn ask(&mut self, command: &str) -> anyhow::Result<Vec<u8>> {
         self.send(command)?;
         self.answer(ANSWER_LIMIT).with_context(|| format!("no answer to `{command}`"))
     }
 
-    /// Sends a command that has no answer.
+    /// Sends a command without waiting for a response.
     pub fn send(&mut self, command: &str) -> anyhow::Result<()> {
         let line = [command.as_bytes(), b"\n"].concat();
         self.write(&line).with_context(|| format!("cannot send `{command}`"))
@@ -57,12 +57,12 @@ impl Master {
 
     /// Sends whole lines.
     pub fn write(&mut self, lines: &[u8]) -> anyhow::Result<()> {
-        self.stream.write_all(lines).context("the server does not take the master's commands")
+        self.stream.write_all(lines).context("the server does not accept the master's commands")
     }
 
-    /// The next line, without its newline. The limit counts from the last received byte, so that a long answer may
-    /// take its time and a hung server is still noticed.
-    pub fn answer(&mut self, limit: Duration) -> anyhow::Result<Vec<u8>> {
+    /// Reads the next line, without its newline. The timeout restarts with every received byte, so a long
+    /// response can complete while a hung server is still detected.
+    pub fn answer(&mut self, timeout: Duration) -> anyhow::Result<Vec<u8>> {
         let mut searched = 0;
         let mut last_byte = Instant::now();
         loop {
@@ -80,7 +80,11 @@ impl Master {
                 Ok(0) => anyhow::bail!("the server closed the master's connection"),
                 Ok(_) => last_byte = Instant::now(),
                 Err(error) if is_timeout(&error) => {
-                    anyhow::ensure!(last_byte.elapsed() < limit, "nothing came for {} s", limit.as_secs());
+                    anyhow::ensure!(
+                        last_byte.elapsed() < timeout,
+                        "nothing received for {} s",
+                        timeout.as_secs()
+                    );
                 }
                 Err(error) => return Err(error).context("the master's connection broke"),
             }
@@ -94,25 +98,26 @@ impl Master {
         let ids = text.trim_end().strip_prefix("alive ").map(|ids| ids.split(',').map(str::parse).collect());
         match ids {
             Some(Ok(ids)) => Ok(ids),
-            _ => anyhow::bail!("`{text}` is no answer to `alive`"),
+            _ => anyhow::bail!("`{text}` is not a valid response to `alive`"),
         }
     }
 
-    /// How many messages the server has, by `status`.
+    /// The server's message count, from `status`.
     pub fn message_count(&mut self) -> anyhow::Result<u64> {
         let answer = self.ask("status")?;
-        let status: serde_json::Value = serde_json::from_slice(&answer)
-            .with_context(|| format!("`{}` is no answer to `status`", String::from_utf8_lossy(&answer)))?;
-        status["messages"].as_u64().context("the answer to `status` holds no number `messages`")
+        let status: serde_json::Value = serde_json::from_slice(&answer).with_context(|| {
+            format!("`{}` is not a valid response to `status`", String::from_utf8_lossy(&answer))
+        })?;
+        status["messages"].as_u64().context("the response to `status` has no numeric field `messages`")
     }
 
-    /// The messages of the server, joined with commas.
+    /// The server's message log, comma-separated.
     pub fn log(&mut self) -> anyhow::Result<Vec<u8>> {
         let mut answer = self.ask("get")?;
         let head = b"messages ";
         if !answer.starts_with(head) {
             let shown = String::from_utf8_lossy(&answer[..answer.len().min(80)]).into_owned();
-            anyhow::bail!("`{shown}` is no answer to `get`");
+            anyhow::bail!("`{shown}` is not a valid response to `get`");
         }
         answer.drain(..head.len());
         Ok(answer)

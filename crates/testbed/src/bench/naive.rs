@@ -1,6 +1,6 @@
-//! The *naive grid*: a straightforward first implementation. It has a thread for each connection, one write for each
-//! message and each link under that link's lock, and a log of strings under another lock. It shows the value of
-//! batching.
+//! The *naive grid*: a straightforward first implementation, which shows the value of batching. It has one
+//! thread per connection, does one write per message and link under that link's lock, and keeps a log of
+//! strings under another lock.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Write};
@@ -22,7 +22,7 @@ struct Naive {
     links: Mutex<BTreeMap<usize, Arc<Mutex<TcpStream>>>>,
 }
 
-/// Serves until the process is ended.
+/// Serves until the process is killed.
 pub(super) fn run(node: &Node) -> anyhow::Result<()> {
     let naive = Arc::new(Naive { id: node.id, ..Naive::default() });
     let masters = TcpListener::bind(node.master_address()).context("cannot listen for the master")?;
@@ -54,8 +54,8 @@ pub(super) fn run(node: &Node) -> anyhow::Result<()> {
 }
 
 impl Naive {
-    /// Reads the lines of one peer until it closes. The first line identifies it; from then on it receives
-    /// broadcasts.
+    /// Reads a peer's lines until it disconnects. The first line identifies the peer, which then starts
+    /// receiving broadcasts.
     fn serve_link(&self, mut stream: TcpStream) -> io::Result<()> {
         stream.set_nodelay(true)?;
         stream.write_all(format!("ping {}\n", self.id).as_bytes())?;
@@ -117,7 +117,7 @@ impl Naive {
     }
 }
 
-/// A thread that panicked leaves the data usable: each change is a single push, insert or remove.
+/// Locks a mutex, ignoring poisoning. This is safe because each change is a single push, insert or remove.
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,4 +1,5 @@
-//! A private network namespace for a benchmark, in which each member has its own address and all traffic can be counted.
+//! A private network namespace for a benchmark, in which each member has its own address and all traffic can
+//! be counted.
 
 use std::fs;
 use std::os::unix::process::CommandExt as _;
@@ -8,7 +9,7 @@ use anyhow::Context;
 
 use super::require;
 
-/// Continues in a network namespace of its own, unless it is there already.
+/// Re-executes this program in a new network namespace, unless it is already in one.
 pub fn enter_namespace() -> anyhow::Result<()> {
     if std::env::var_os(INSIDE).is_none() {
         let mut command = Command::new("unshare");
@@ -17,9 +18,10 @@ pub fn enter_namespace() -> anyhow::Result<()> {
             command.args(["--user", "--map-root-user"]);
         }
         command.arg(std::env::current_exe()?).args(std::env::args_os().skip(1)).env(INSIDE, "1");
-        return Err(command.exec()).context("unshare (util-linux) makes a network for the members");
+        return Err(command.exec()).context("cannot run unshare (util-linux) to create a network namespace");
     }
-    let status = Command::new("ip").args(["link", "set", "lo", "up"]).status().context("ip (iproute2)")?;
+    let status =
+        Command::new("ip").args(["link", "set", "lo", "up"]).status().context("cannot run ip (iproute2)")?;
     require(status.success(), "the loopback interface of the namespace cannot be used")
 }
 
@@ -27,13 +29,15 @@ pub fn ip_of(member: usize) -> String {
     format!("127.0.0.{}", member + 2)
 }
 
-/// The bytes that were sent on the loopback interface of this namespace, with their IP headers.
+/// The bytes sent on this namespace's loopback interface, including IP headers.
 pub fn bytes_sent() -> anyhow::Result<u64> {
     let interfaces = fs::read_to_string("/proc/net/dev")?;
-    let line =
-        interfaces.lines().find_map(|line| line.trim().strip_prefix("lo:")).context("there is no lo")?;
-    Ok(line.split_whitespace().nth(8).context("/proc/net/dev has other columns")?.parse()?)
+    let line = interfaces
+        .lines()
+        .find_map(|line| line.trim().strip_prefix("lo:"))
+        .context("/proc/net/dev does not list lo")?;
+    Ok(line.split_whitespace().nth(8).context("/proc/net/dev has an unexpected format")?.parse()?)
 }
 
-/// Says that this process is in the namespace.
+/// The environment variable that marks a process as running inside the namespace.
 const INSIDE: &str = "OVID_BENCH_GOSSIP_INSIDE";

@@ -1,8 +1,9 @@
-//! An installed nats-server with the fan-out of a grid: each of `n` clients subscribes to one subject and publishes its
-//! share, so that every client gets every message, its own too.
+//! Measures an installed nats-server with the same fan-out as a grid. Each of `n` clients subscribes to one
+//! subject and publishes its share, so every client receives every message, including its own.
 //!
-//! Core publish/subscribe is the broker at its fastest: it keeps nothing, and a subscriber that comes later has missed
-//! everything, while a grid keeps every message on every server. A delivery is a message frame that reached a client.
+//! Core publish/subscribe is the broker's fastest mode. It stores nothing, so a late subscriber misses all
+//! earlier messages, whereas a grid keeps every message on every server. A delivery is one message frame that
+//! reaches a client.
 
 pub(super) mod client;
 
@@ -27,14 +28,14 @@ use super::verify::push_message;
 const READ_BYTES: usize = 256 * 1024;
 const SUBJECT: &str = "grid";
 
-/// One run: a fresh broker, `n` clients, everything published and everything received.
+/// Measures one run: starts a fresh broker and `n` clients, and waits until every message has been received.
 pub(super) fn measure(program: &Path, cell: Cell, messages: u64) -> anyhow::Result<Run> {
     let broker = Broker::start(program)?;
     let outcome = broker.drive(cell, messages);
     outcome.map_err(|error| {
         let output = broker.server.tail();
         error.context(format!(
-            "{} failed; the end of its standard error:\n{}\nand the bench",
+            "{} failed; the end of its standard error:\n{}\nbenchmark error",
             program.display(),
             output.trim_end()
         ))
@@ -52,7 +53,8 @@ impl Broker {
         // The port was free a moment ago. If another process takes it first, the broker fails with an error.
         let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port();
         let configuration = std::env::temp_dir().join(format!("ovid-bench-{}-nats.conf", std::process::id()));
-        // A slow client must not be disconnected: the bench measures the time until all clients have everything.
+        // Raise the limits so that a slow client is not disconnected, since the run lasts until every client
+        // has every message.
         let text = format!("host: 127.0.0.1\nport: {port}\nmax_pending: 2GB\nwrite_deadline: \"60s\"\n");
         fs::write(&configuration, text)
             .with_context(|| format!("cannot write {}", configuration.display()))?;
@@ -69,7 +71,8 @@ impl Broker {
     fn drive(&self, cell: Cell, messages: u64) -> anyhow::Result<Run> {
         let expected = cell.expected(messages);
         let clients: Vec<TcpStream> = (0..cell.n).map(|_| self.join()).collect::<Result<_, _>>()?;
-        // The broker has read the file. A signal that ends this process would leave it behind.
+        // The broker has read the file. Remove it now, or a signal that kills this process would leave it
+        // behind.
         let _ = fs::remove_file(&self.configuration);
         let loads: Vec<Vec<u8>> = expected
             .counts
@@ -87,7 +90,8 @@ impl Broker {
                 client.set_nonblocking(true)?;
             }
             let receiver = scope.spawn(|| receive_all(&clients, expected.total(), cell.bytes));
-            // The receiver still reads when the last byte is written: the clients stay non-blocking to the end.
+            // The receiver is still reading when the last byte is written, so the clients must stay
+            // nonblocking.
             feed(&streams, &loads)?;
             let end = receiver.join().expect("the receiver does not panic")?;
             anyhow::Ok(end.duration_since(start))
@@ -104,7 +108,7 @@ impl Broker {
         })
     }
 
-    /// Connects a client, subscribes it, and waits until the broker has seen both.
+    /// Connects and subscribes a client, and waits until the broker has processed the subscription.
     fn join(&self) -> anyhow::Result<TcpStream> {
         let deadline = Instant::now() + ANSWER_LIMIT;
         let mut stream = loop {
@@ -135,7 +139,7 @@ impl Drop for Broker {
     }
 }
 
-/// What a client publishes.
+/// Pre-encodes one client's publications.
 fn load(sender: usize, count: u64, bytes: usize) -> io::Result<Vec<u8>> {
     let (mut load, mut message) = (Vec::new(), Vec::new());
     for number in 0..count {
@@ -146,7 +150,8 @@ fn load(sender: usize, count: u64, bytes: usize) -> io::Result<Vec<u8>> {
     Ok(load)
 }
 
-/// Reads all clients in one thread until each has `total` messages. Returns when the last one came.
+/// Reads from all clients on one thread until each has `total` messages. Returns the arrival time of the last
+/// message.
 fn receive_all(clients: &[TcpStream], total: u64, bytes: usize) -> anyhow::Result<Instant> {
     let mut poll = Poll::new()?;
     let mut events = Events::with_capacity(clients.len().max(1));
@@ -184,7 +189,7 @@ fn receive_all(clients: &[TcpStream], total: u64, bytes: usize) -> anyhow::Resul
         }
         anyhow::ensure!(
             last_progress.elapsed() < ANSWER_LIMIT,
-            "no message came for {} s",
+            "no message arrived for {} s",
             ANSWER_LIMIT.as_secs()
         );
         match poll.poll(&mut events, Some(ANSWER_LIMIT)) {
@@ -198,15 +203,16 @@ fn receive_all(clients: &[TcpStream], total: u64, bytes: usize) -> anyhow::Resul
     Ok(Instant::now())
 }
 
-/// Counts the message frames of a stream that comes in pieces, `MSG <subject> <sid> <bytes>\r\n<contents>\r\n`.
+/// Counts the message frames, `MSG <subject> <sid> <bytes>\r\n<contents>\r\n`, in a stream that arrives in
+/// chunks.
 struct Frames {
     count: u64,
-    /// The head that all messages of the run share, so that it need not be parsed.
+    /// The header line that all messages of the run share, matched as a prefix to avoid parsing.
     head: Vec<u8>,
     contents_bytes: usize,
-    /// An incomplete head line.
+    /// An incomplete header line.
     line: Vec<u8>,
-    /// What is left of the contents of the current message, with their end of line.
+    /// The remaining payload bytes of the current message, including the line terminator.
     skip: usize,
 }
 
@@ -247,7 +253,7 @@ impl Frames {
             let bytes: Option<usize> = text.rsplit(' ').next().and_then(|word| word.parse().ok());
             self.skip = bytes.with_context(|| format!("`{text}` has no length"))? + 2;
         } else {
-            // A run is far shorter than the broker's interval of pings, so they need no answer.
+            // A run is far shorter than the broker's ping interval, so pings need no reply.
             client::control_reply(&self.line)?;
         }
         self.line.clear();
@@ -260,7 +266,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_are_counted_however_the_stream_is_cut() {
+    fn frames_are_counted_however_the_stream_is_split() {
         let stream = b"PING\r\nMSG grid 1 5\r\nhello\r\nMSG grid 1 12\r\nMSG grid 1\r\n\r\nMSG grid 1 5\r\nworld\r\n+OK\r\nMSG grid 1 0\r\n\r\n";
         for first in 0..=stream.len() {
             for second in first..=stream.len() {

@@ -7,9 +7,9 @@ use anyhow::Context;
 /// The id and the ports of a baseline server.
 #[derive(Debug, Clone)]
 pub struct Node {
-    /// Its id, 0 to `n` - 1.
+    /// The server's id, from 0 to `n - 1`.
     pub id: usize,
-    /// How many servers the grid has.
+    /// The number of servers in the grid.
     pub n: usize,
     /// The port where it listens for its master.
     pub port: u16,

@@ -1,8 +1,9 @@
-//! A member of the grid that only observes. It speaks `ping` and `msg` like any server, sends no message, and records
-//! when each message arrives.
+//! A passive member of the grid that records when each message arrives. It speaks the servers' `ping` and
+//! `msg` protocol but never broadcasts.
 //!
-//! It has the highest id, so it dials all others and no server has to dial it. Like a server, it sleeps until a
-//! link's socket wakes it. Polling `get` would disturb the servers and delay the observation.
+//! It has the highest id, so it dials all other servers and none has to dial it. Like a server, it sleeps
+//! until a socket is readable. The alternative, polling `get`, would disturb the servers and delay the
+//! observation.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -18,16 +19,16 @@ use mio::{Events, Interest, Poll, Token};
 use super::system::Ports;
 use super::verify;
 
-/// Well below the time after which any implementation suspects a silent peer.
-const PING_PERIOD: Duration = Duration::from_millis(250);
-const DIAL_LIMIT: Duration = Duration::from_secs(20);
-const DIAL_PAUSE: Duration = Duration::from_millis(2);
+/// The ping interval, well below any implementation's failure detection timeout.
+const PING_INTERVAL: Duration = Duration::from_millis(250);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(20);
+const DIAL_RETRY: Duration = Duration::from_millis(2);
 const READ_BYTES: usize = 64 * 1024;
 
-/// The shared state of the observer and the sender.
+/// The state shared by the observer and the sender.
 #[derive(Debug, Default)]
 pub(super) struct Signals {
-    /// Tells the observer to end.
+    /// Tells the observer to stop.
     pub(super) stop: AtomicBool,
     /// How many messages have arrived.
     pub(super) arrived: AtomicU64,
@@ -50,10 +51,11 @@ struct Link {
 }
 
 impl Observer {
-    /// Joins a grid as server `id`: dials all smaller ids, which have been started, and introduces itself.
+    /// Joins a grid as server `id`: dials all lower ids, which must have been started, and sends a ping to
+    /// identify itself.
     pub(super) fn join(id: usize, ports: Ports) -> anyhow::Result<Self> {
         let poll = Poll::new()?;
-        let deadline = Instant::now() + DIAL_LIMIT;
+        let deadline = Instant::now() + DIAL_TIMEOUT;
         let mut links = Vec::new();
         for peer in 0..id {
             let address = SocketAddr::from((Ipv4Addr::LOCALHOST, ports.link(peer)?));
@@ -69,7 +71,7 @@ impl Observer {
         Ok(observer)
     }
 
-    /// Observes until it is stopped. Returns the arrival time of each message of server 0, by its number.
+    /// Observes until stopped. Returns the arrival time of each of server 0's messages, by message number.
     pub(super) fn observe(mut self, signals: &Signals) -> anyhow::Result<BTreeMap<u64, Instant>> {
         let mut events = Events::with_capacity(64);
         let mut buffer = vec![0; READ_BYTES];
@@ -97,7 +99,7 @@ impl Observer {
                 .write_all(&self.ping)
                 .with_context(|| format!("the observer lost its link to server {peer}"))?;
         }
-        self.next_ping = Instant::now() + PING_PERIOD;
+        self.next_ping = Instant::now() + PING_INTERVAL;
         Ok(())
     }
 
@@ -140,7 +142,7 @@ fn dial(address: SocketAddr, deadline: Instant) -> io::Result<std::net::TcpStrea
                 return Ok(stream);
             }
             Err(error) if Instant::now() > deadline => return Err(error),
-            Err(_) => std::thread::sleep(DIAL_PAUSE),
+            Err(_) => std::thread::sleep(DIAL_RETRY),
         }
     }
 }

@@ -1,10 +1,10 @@
-//! Grids whose messages travel along an overlay: from the start through one contact to the survivors of a mass
-//! failure.
+//! Benchmarks grids that broadcast over an overlay, from joining through one contact node to recovering from
+//! a mass failure.
 //!
-//! One run takes one grid through all phases ([`phases`]): it starts, stays idle, gets broadcasts one by one, gets as
-//! many as it accepts, loses a part of its servers at once, and has to recover. Polling all servers for the arrival
-//! of a broadcast would wake them. So the bench subscribes to every server ([`listener`]), which reports each
-//! delivery at once.
+//! Each run takes one grid through all [`phases`]: startup, idle, single broadcasts, pipelined broadcasts,
+//! and the simultaneous loss of many servers. Polling the servers for the arrival of a broadcast would wake
+//! them, so the benchmark subscribes to every server instead ([`listener`]), and each server reports its
+//! deliveries immediately.
 
 mod graph;
 mod listener;
@@ -19,22 +19,22 @@ use super::stats::percentile;
 use super::verify::MESSAGES_MAX;
 use super::{Setup, require};
 
-/// The options of the bench.
+/// The benchmark's options.
 #[derive(Debug, Clone, Serialize)]
 pub struct Options {
     /// How many broadcasts are sent one by one, by all servers in turn.
     pub broadcasts: u64,
     /// The rate of these broadcasts, per second.
     pub rate: f64,
-    /// How many broadcasts each master then sends as fast as its server takes them.
+    /// How many broadcasts each master then sends as fast as its server accepts them.
     pub pipelined: u64,
     /// How long the grid stays idle, in seconds.
     pub seconds: f64,
-    /// How many of a hundred servers are killed at once.
+    /// The percentage of servers that are killed at once.
     pub killed_percent: u8,
 }
 
-/// One row of the table: its name, its number of decimals, and its value for a run.
+/// One row of the table: its name, its number of decimals, and a function that extracts its value from a run.
 struct Figure(&'static str, usize, fn(&Run) -> f64);
 
 const FIGURES: [Figure; 21] = [
@@ -63,7 +63,7 @@ const FIGURES: [Figure; 21] = [
     Figure("after the kill: neighbours a survivor, mean", 2, |run| run.failure.neighbours_mean),
 ];
 
-/// Measures each size of grid, as often as requested.
+/// Measures each grid size the requested number of times.
 pub fn run(setup: &Setup, options: &Options) -> (Report, anyhow::Result<()>) {
     let mut report = Report::new("overlay", setup, json!(options), &["servers", "figure", "median"]);
     let outcome = check(setup, options).and_then(|()| measure_all(setup, options, &mut report));
@@ -72,10 +72,10 @@ pub fn run(setup: &Setup, options: &Options) -> (Report, anyhow::Result<()>) {
 
 fn check(setup: &Setup, options: &Options) -> anyhow::Result<()> {
     require(setup.servers.iter().all(|&n| n >= 2), "--servers must be at least 2")?;
-    require((1..=1_000_000).contains(&options.broadcasts), "--broadcasts must lie between 1 and 1000000")?;
-    require((1.0..=1e6).contains(&options.rate), "--rate must lie between 1 and 1000000 a second")?;
+    require((1..=1_000_000).contains(&options.broadcasts), "--broadcasts must be between 1 and 1000000")?;
+    require((1.0..=1e6).contains(&options.rate), "--rate must be between 1 and 1000000 per second")?;
     require(options.pipelined <= MESSAGES_MAX / 2, "--pipelined is too large for messages to be numbered")?;
-    require((0.01..=86_400.0).contains(&options.seconds), "--seconds must lie between 0.01 and 86400")?;
+    require((0.01..=86_400.0).contains(&options.seconds), "--seconds must be between 0.01 and 86400")?;
     require(options.killed_percent <= 95, "--kill must be at most 95 per cent: some servers have to survive")
 }
 
@@ -102,9 +102,7 @@ fn measure_all(setup: &Setup, options: &Options, report: &mut Report) -> anyhow:
         }
     }
     report.note(format!(
-        "median (smallest..largest) of {} runs; all servers join through server 0 and are started at once; one by one: {} broadcasts at {}/s, by all \
-         servers in turn, from when each was due; pipelined: {} by every master; then {} % are killed by SIGKILL at once, chosen at random, and every \
-         survivor broadcasts at once; every log was checked, before and after",
+        "median (smallest..largest) of {} runs; all servers start at once and join through server 0; one by one: {} broadcasts at {}/s, by all servers in turn, timed from their due times; pipelined: {} by every master; then a random {} % of the servers get SIGKILL and every survivor broadcasts immediately; every log was checked before and after",
         setup.repeats, options.broadcasts, options.rate, options.pipelined, options.killed_percent
     ));
     Ok(())

@@ -1,4 +1,4 @@
-//! The results of a bench: a table for people, all samples for programs, and a progress bar during the run.
+//! Benchmark output: a human-readable table, all samples as JSON, and a progress bar during the run.
 
 use std::fmt::{self, Display, Write as _};
 use std::time::Duration;
@@ -10,21 +10,22 @@ use super::stats::{median, range};
 use super::system::System;
 use super::{Setup, machine};
 
-/// The outcome of a bench.
+/// The results of a benchmark.
 #[derive(Debug)]
 pub struct Report {
     pub bench: &'static str,
-    /// The options that all benches share: systems, servers, repeats.
+    /// The options that all benchmarks share: systems, servers and repeats.
     pub setup: Value,
-    /// The options of this bench.
+    /// This benchmark's own options.
     pub options: Value,
     /// The medians.
     pub table: Table,
-    /// Sentences below the table.
+    /// The notes printed below the table.
     pub notes: Vec<String>,
     /// One object for each measured run.
     pub samples: Vec<Value>,
-    /// Taken before the run, so that the load average is not the bench's own.
+    /// The machine's description, captured before the run so that the load average excludes the benchmark
+    /// itself.
     pub machine: Value,
 }
 
@@ -44,14 +45,14 @@ impl Report {
         }
     }
 
-    /// Adds a sentence below the table, once.
+    /// Adds a note below the table, unless it is already there.
     pub fn note(&mut self, note: String) {
         if !self.notes.contains(&note) {
             self.notes.push(note);
         }
     }
 
-    /// All data, for programs.
+    /// The whole report as JSON.
     pub fn json(&self) -> Value {
         json!({
             "bench": self.bench,
@@ -76,7 +77,7 @@ impl Display for Report {
     }
 }
 
-/// Rows of cells; the first is the head.
+/// A table whose first row is the header.
 #[derive(Debug)]
 pub struct Table {
     rows: Vec<Vec<String>>,
@@ -108,18 +109,18 @@ impl Display for Table {
     }
 }
 
-/// `median (smallest..largest)` of a sample.
+/// Formats samples as `median (smallest..largest)`.
 pub fn spread(samples: &[f64], decimals: usize) -> String {
     let (low, high) = range(samples);
     format!("{:.decimals$} ({low:.decimals$}..{high:.decimals$})", median(samples))
 }
 
-/// A progress bar on standard error if that is a terminal; otherwise nothing.
+/// A progress bar on standard error, shown only if that is a terminal.
 #[derive(Debug)]
 pub struct Progress(ProgressBar);
 
 impl Progress {
-    /// A bar of `steps` runs.
+    /// Creates a bar for `steps` runs.
     pub fn new(steps: usize) -> Self {
         let bar = ProgressBar::with_draw_target(Some(steps as u64), ProgressDrawTarget::stderr_with_hz(4));
         let style = ProgressStyle::with_template("{wide_bar} {pos}/{len} {msg} ({eta} left)")
@@ -133,7 +134,7 @@ impl Progress {
         self.0.set_message(what.into());
     }
 
-    /// Counts one more run.
+    /// Advances the bar by one run.
     pub fn step(&self) {
         self.0.inc(1);
     }

@@ -1,4 +1,4 @@
-//! The parameters and the results of a throughput run: the same for grids and for a broker.
+//! The parameters and results of a throughput run, for both grids and brokers.
 
 use std::time::Duration;
 
@@ -8,30 +8,30 @@ use super::verify::{Expected, MESSAGES_MAX};
 /// One measured run.
 #[derive(Debug, Clone)]
 pub(super) struct Run {
-    /// Messages entering logs, all servers together.
+    /// The total number of messages appended to all servers' logs.
     pub(super) deliveries: u64,
-    /// From the first byte to the last message.
+    /// The time from the first byte sent to the last delivery.
     pub(super) elapsed: Duration,
-    /// The processor time of all servers during the run, where the system provides it.
+    /// The CPU time of all servers during the run, if the OS reports it.
     pub(super) grid_cpu_ns: Option<u64>,
-    /// The processor time of the load generator during the run.
+    /// The CPU time of the load generator during the run.
     pub(super) generator_cpu: Duration,
     /// How many bytes the generator wrote.
     pub(super) load_bytes: u64,
 }
 
 impl Run {
-    /// Deliveries a second.
+    /// Deliveries per second.
     pub(super) fn rate(&self) -> f64 {
         as_f64(self.deliveries) / self.elapsed.as_secs_f64()
     }
 
-    /// The servers' processor time for one delivery, in nanoseconds.
+    /// The servers' CPU time per delivery, in nanoseconds.
     pub(super) fn delivery_ns(&self) -> Option<f64> {
         Some(as_f64(self.grid_cpu_ns?) / as_f64(self.deliveries))
     }
 
-    /// Bytes a second that the generator wrote.
+    /// The bytes per second that the generator wrote.
     pub(super) fn load_rate(&self) -> f64 {
         as_f64(self.load_bytes) / self.elapsed.as_secs_f64()
     }
@@ -47,7 +47,7 @@ pub(super) struct Cell {
 }
 
 impl Cell {
-    /// The most messages that each sender may send.
+    /// The maximum number of messages per sender that keeps the logs within their size limit.
     pub(super) fn messages_max(self) -> u64 {
         let per_message = (self.n * self.senders * (self.bytes + 1)) as u64;
         (self.log_bytes_max / per_message).clamp(1, MESSAGES_MAX)

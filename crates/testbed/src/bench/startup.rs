@@ -1,4 +1,4 @@
-//! Start-up: from the last `exec` until every server has answered `alive` with all ids.
+//! The startup benchmark: the time from the last `exec` until every server reports all ids `alive`.
 
 use std::time::{Duration, Instant};
 
@@ -12,12 +12,12 @@ use super::system::{Ports, System};
 
 const SEED: u64 = 0x07_1d;
 
-/// In which order the servers of a grid are started.
+/// The order in which a grid's servers are started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Order {
     /// Each server only dials servers that already listen.
     Ascending,
-    /// Some dial servers that do not listen yet, and have to try again.
+    /// Some servers dial servers that are not yet listening, and must retry.
     Shuffled,
 }
 
@@ -31,7 +31,7 @@ impl Order {
         }
     }
 
-    /// The same order for every system in the same repeat.
+    /// The ids in start order. Within one repeat, every system gets the same order.
     fn ids(self, n: usize, repeat: usize) -> Vec<usize> {
         let mut ids: Vec<usize> = (0..n).collect();
         if self == Self::Shuffled {
@@ -76,7 +76,7 @@ fn measure_all(setup: &Setup, report: &mut Report) -> anyhow::Result<()> {
     }
     report.note(format!(
         "median (smallest..largest) of {}; from just before the last exec until the last server has answered `alive` with \
-         all ids, asked one after the other every millisecond",
+         all ids, polled one after the other every millisecond",
         setup.repeats
     ));
     Ok(())

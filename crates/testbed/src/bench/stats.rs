@@ -2,7 +2,7 @@
 
 use ovid_agent::hash::{GOLDEN_RATIO, scramble};
 
-/// The middle of a sample, the mean of the two middle ones where their number is even. `NaN` for none.
+/// The median, or `NaN` if there are no samples. For an even count, it is the mean of the two middle samples.
 pub fn median(samples: &[f64]) -> f64 {
     let sorted = sorted(samples);
     let middle = sorted.len() / 2;
@@ -13,9 +13,9 @@ pub fn median(samples: &[f64]) -> f64 {
     }
 }
 
-/// The smallest sample that at least `percent` of all samples do not exceed (nearest rank). `NaN` for none.
+/// The nearest-rank percentile of sorted samples, or `NaN` if there are none.
 pub fn percentile(sorted: &[f64], percent: f64) -> f64 {
-    // 99.9 % of 1000 must not become 999.0000000001.
+    // Subtract an epsilon so that 99.9 % of 1000, computed as 999.0000000001, is not rounded up to 1000.
     let rank = (percent / 100.0 * as_f64(sorted.len() as u64) - 1e-6).ceil();
     #[expect(
         clippy::cast_possible_truncation,
@@ -45,27 +45,27 @@ pub fn as_f64(count: u64) -> f64 {
     count as f64
 }
 
-/// A small seeded source of random numbers (`SplitMix64`), so that every run of a bench does the same.
+/// A small seeded random number generator (`SplitMix64`) that makes benchmark runs repeatable.
 #[derive(Debug)]
 pub struct Shuffle(u64);
 
 impl Shuffle {
-    /// A source that gives the same numbers for the same seed.
+    /// Creates a generator from a seed.
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// A number below `limit`, which must not be zero.
+    /// A random number below `limit`, which must not be zero.
     pub fn below(&mut self, limit: u64) -> u64 {
         self.0 = self.0.wrapping_add(GOLDEN_RATIO);
         scramble(self.0) % limit
     }
 
-    /// Puts the items into a random order.
+    /// Shuffles the items in place.
     pub fn shuffle<T>(&mut self, items: &mut [T]) {
-        for place in (1..items.len()).rev() {
-            let other = usize::try_from(self.below(place as u64 + 1)).expect("a place in the slice");
-            items.swap(place, other);
+        for index in (1..items.len()).rev() {
+            let other = usize::try_from(self.below(index as u64 + 1)).expect("an index fits in usize");
+            items.swap(index, other);
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The systems that can be measured: our servers, a baseline, any other implementation, or a broker with the same
-//! fan-out.
+//! The systems that can be measured: our servers, a baseline, any other implementation, or a broker with the
+//! same fan-out.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -40,11 +40,11 @@ fn offset(base: u16, id: usize) -> anyhow::Result<u16> {
 pub enum System {
     /// `ovid server`, from this executable.
     Ours,
-    /// `ovid server --overlay`, from this executable: all join through server 0.
+    /// `ovid server --overlay`, from this executable. All servers join through server 0.
     Overlay,
     /// The baseline with the hot path only.
     Bare,
-    /// The baseline with a thread for each connection.
+    /// The baseline with one thread per connection.
     Naive,
     /// A command line given by the user, already split into words.
     Process(ProcessSpec),
@@ -55,7 +55,7 @@ pub enum System {
 /// Another implementation's command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProcessSpec {
-    /// The name in tables, `process`, `process2`, ...
+    /// The name in tables: `process`, `process2` and so on.
     pub name: String,
     /// Program and arguments; `{id}`, `{n}`, `{port}` and `{link_base}` are replaced in each word.
     pub words: Vec<String>,
@@ -64,9 +64,9 @@ pub struct ProcessSpec {
 }
 
 impl ProcessSpec {
-    /// Splits the command line at `place` among several; the three arguments of the contract are appended where no
-    /// placeholder asks for them.
-    pub fn parse(line: &str, place: usize, has_status: bool) -> anyhow::Result<Self> {
+    /// Parses the command line of the implementation at position `index` in the list. If it has no `{id}`
+    /// placeholder, the contract's three arguments are appended.
+    pub fn parse(line: &str, index: usize, has_status: bool) -> anyhow::Result<Self> {
         let mut words = split_words(line)?;
         anyhow::ensure!(
             !words.is_empty(),
@@ -75,7 +75,7 @@ impl ProcessSpec {
         if !words.iter().any(|word| word.contains("{id}")) {
             words.extend(["{id}", "{n}", "{port}"].map(str::to_owned));
         }
-        let name = if place == 0 { "process".to_owned() } else { format!("process{}", place + 1) };
+        let name = if index == 0 { "process".to_owned() } else { format!("process{}", index + 1) };
         Ok(Self { name, words, has_status })
     }
 }
@@ -93,7 +93,8 @@ impl System {
         }
     }
 
-    /// Whether the end of a run can be found by polling `status`; otherwise `get` is polled, which costs the server.
+    /// Whether the end of a run can be detected by polling `status`. Otherwise `get` is polled, which slows
+    /// the server down.
     pub fn has_status(&self) -> bool {
         match self {
             Self::Ours | Self::Overlay | Self::Bare | Self::Naive => true,
@@ -134,13 +135,13 @@ impl System {
                 Ok(command)
             }
             Self::Nats(_) => {
-                anyhow::bail!("a broker is not a grid of servers; it can be measured by `broadcast` alone")
+                anyhow::bail!("a broker is not a grid of servers; only `broadcast` can measure it")
             }
         }
     }
 }
 
-/// Splits a line into words as a shell does: blanks separate, quotes and backslashes keep.
+/// Splits a line into words as a shell does, honouring quotes and backslashes.
 pub fn split_words(line: &str) -> anyhow::Result<Vec<String>> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
@@ -155,7 +156,7 @@ pub fn split_words(line: &str) -> anyhow::Result<Vec<String>> {
             }
             (None | Some('"'), '\\') => {
                 let escaped = letters.next().with_context(|| format!("`{line}` ends in a backslash"))?;
-                // Between double quotes a shell keeps the backslash before an ordinary letter.
+                // Inside double quotes, a shell keeps a backslash that precedes an ordinary character.
                 if quote.is_some() && !matches!(escaped, '"' | '\\' | '$' | '`') {
                     word.get_or_insert_default().push(letter);
                 }
@@ -165,7 +166,7 @@ pub fn split_words(line: &str) -> anyhow::Result<Vec<String>> {
             _ => word.get_or_insert_default().push(letter),
         }
     }
-    anyhow::ensure!(quote.is_none(), "a quote is not closed in `{line}`");
+    anyhow::ensure!(quote.is_none(), "unterminated quote in `{line}`");
     words.extend(word);
     Ok(words)
 }

@@ -1,7 +1,8 @@
-//! The resources used by a grid: every process of every server's group, with all its threads.
+//! Measures the resources that a grid uses, summed over all threads of all processes in the servers' groups.
 //!
-//! Processor time is `/proc/<pid>/task/*/schedstat`, in nanoseconds: the ticks of `/proc/<pid>/stat` are far too
-//! coarse for servers that run for microseconds. The time of threads that have ended is not included.
+//! CPU time comes from `/proc/<pid>/task/*/schedstat`, in nanoseconds, because the ticks in
+//! `/proc/<pid>/stat` are far too coarse for servers that run for microseconds. Threads that have exited are
+//! not counted.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,29 +12,29 @@ use anyhow::Context;
 /// The resources used by a group of processes.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Usage {
-    /// Time on a processor.
+    /// CPU time.
     pub cpu_ns: u64,
-    /// How often a thread went to sleep and had to be woken.
+    /// The number of voluntary context switches: how often a thread slept and had to be woken.
     pub voluntary_switches: u64,
-    /// Resident memory, and its two parts.
+    /// Resident memory, which consists of the next two fields.
     pub resident_kib: u64,
-    /// Memory that belongs to the process alone.
+    /// Anonymous memory, which is private to the process.
     pub anonymous_kib: u64,
-    /// Pages of files, mostly of the program, which processes share.
+    /// File-backed memory, mostly the executable, which processes share.
     pub file_kib: u64,
 }
 
 impl Usage {
-    /// The processor time between two readings, in nanoseconds, where both could be taken.
+    /// The CPU time between two readings, in nanoseconds, if both are available.
     pub fn cpu_between(before: Option<Self>, after: Option<Self>) -> Option<u64> {
         Some(after?.cpu_ns.saturating_sub(before?.cpu_ns))
     }
 
-    /// Adds up all processes of the given groups.
+    /// Sums the usage of all processes in the given groups.
     pub fn of_groups(groups: &[i32]) -> anyhow::Result<Self> {
         let mut total = Self::default();
         for (_, process) in processes_of(groups)? {
-            // A process that ends while it is being read has nothing left to count.
+            // Ignore a process that exits while it is being read.
             let _ = total.add_process(&process);
         }
         anyhow::ensure!(total.resident_kib > 0, "no process of the grid is left to be measured");
@@ -58,10 +59,10 @@ impl Usage {
 /// The memory of one group of processes.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Memory {
-    /// Resident memory; shared pages count in full.
+    /// Resident set size (RSS), in which shared pages count in full.
     pub resident_kib: u64,
-    /// Resident memory; shared pages are divided among their processes. So the sum over all processes is what they
-    /// really take.
+    /// Proportional set size (PSS), in which shared pages are divided among their processes. The sum over all
+    /// processes is their real footprint.
     pub proportional_kib: u64,
 }
 
@@ -88,7 +89,7 @@ pub fn resident_kib_max(group: i32) -> Option<u64> {
     Some(field(&status, "VmHWM")).filter(|&kib| kib > 0)
 }
 
-/// The processes of the given groups: the index of the group, and the folder of the process in `/proc`.
+/// Lists the processes of the given groups, each as its group's index and its folder in `/proc`.
 fn processes_of(groups: &[i32]) -> anyhow::Result<Vec<(usize, PathBuf)>> {
     let processes =
         fs::read_dir("/proc").context("usage is read from /proc, which this system does not have")?;
@@ -106,13 +107,14 @@ pub fn is_stopped(pid: i32) -> bool {
     stat.rsplit_once(')').is_some_and(|(_, fields)| fields.trim_start().starts_with('T'))
 }
 
-/// The process group in the text of `/proc/<pid>/stat`; the name before it may hold blanks and parentheses.
+/// Parses the process group from `/proc/<pid>/stat`. The command name before it may contain spaces and
+/// parentheses.
 fn process_group(stat: &str) -> Option<i32> {
     let (_, fields) = stat.rsplit_once(')')?;
     fields.split_ascii_whitespace().nth(2)?.parse().ok()
 }
 
-/// The number of a line `name: number ...` in a status file.
+/// Parses the number from the line `name: number ...` of a status file.
 fn field(status: &str, name: &str) -> u64 {
     let line = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     line.and_then(|rest| rest.split_ascii_whitespace().next()?.parse().ok()).unwrap_or(0)
@@ -123,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_group_is_found_behind_any_name() {
+    fn the_group_is_found_after_any_name() {
         assert_eq!(process_group("42 (a) (b 7) S 1 77 77 0 -1"), Some(77));
         assert_eq!(process_group("gone"), None);
     }

@@ -1,16 +1,17 @@
-//! The numbered messages of a run, and the check that a log holds each of them once, in order.
+//! Generates numbered messages, and checks that a message log has each of them exactly once and in order.
 
 use anyhow::Context;
 
-/// Digits of the sender and of the number, each followed by a dot; the rest of a message is filler.
+/// A message is the sender's id and a sequence number, each zero-padded and followed by a dot, and then
+/// filler.
 const SENDER_DIGITS: usize = 4;
 const NUMBER_DIGITS: usize = 8;
-/// The shortest message that can be distinguished from all others.
+/// The smallest size at which every message is unique.
 pub const MESSAGE_BYTES_MIN: usize = SENDER_DIGITS + NUMBER_DIGITS + 2;
-/// The largest number of messages of one sender.
+/// The maximum number of messages per sender.
 pub const MESSAGES_MAX: u64 = 100_000_000;
 
-/// Message `number` of `sender`, of exactly `bytes` bytes, appended to `to`.
+/// Appends message `number` of `sender` to `to`, padded to exactly `bytes` bytes.
 pub fn push_message(to: &mut Vec<u8>, sender: usize, number: u64, bytes: usize) {
     let end = to.len() + bytes;
     push_decimal(to, sender as u64, SENDER_DIGITS);
@@ -20,7 +21,7 @@ pub fn push_message(to: &mut Vec<u8>, sender: usize, number: u64, bytes: usize) 
     to.resize(end, b'x');
 }
 
-/// Formatting with the standard library would take longer than the run itself.
+/// Appends a zero-padded decimal. The standard library's formatting would take longer than the run itself.
 fn push_decimal(to: &mut Vec<u8>, value: u64, digits: usize) {
     let end = to.len() + digits;
     to.resize(end, b'0');
@@ -41,17 +42,18 @@ pub struct Expected {
 }
 
 impl Expected {
-    /// The messages of all senders together.
+    /// The total number of messages from all senders.
     pub fn total(&self) -> u64 {
         self.counts.iter().sum()
     }
 
-    /// The length of a log joined with commas that holds `count` messages.
+    /// The length of a comma-separated log of `count` messages.
     pub fn log_bytes(&self, count: u64) -> u64 {
         (count * (self.bytes as u64 + 1)).saturating_sub(1)
     }
 
-    /// Checks a log: every message of every sender, in the order it was sent, none lost, none twice, nothing else.
+    /// Checks that a log has every sender's messages in the order sent, with no losses, duplicates or extra
+    /// messages.
     pub fn check(&self, log: &[u8]) -> anyhow::Result<()> {
         let mut next = vec![0; self.counts.len()];
         let messages = if log.is_empty() { None } else { Some(log.split(|&byte| byte == b',')) };
@@ -64,27 +66,27 @@ impl Expected {
             let due = next[sender];
             anyhow::ensure!(
                 number == due,
-                "message {place} of the log is number {number} of server {sender}, but number {due} is due: {}",
-                if number < due { "it came twice or too late" } else { "one was lost or overtaken" }
+                "message {place} of the log is number {number} of server {sender}, but number {due} was expected: {}",
+                if number < due { "a duplicate or late message" } else { "a lost or reordered message" }
             );
             next[sender] += 1;
         }
-        for (sender, (&came, &sent)) in next.iter().zip(&self.counts).enumerate() {
+        for (sender, (&arrived, &sent)) in next.iter().zip(&self.counts).enumerate() {
             anyhow::ensure!(
-                came == sent,
-                "{came} messages of server {sender} are in the log instead of {sent}"
+                arrived == sent,
+                "{arrived} messages of server {sender} are in the log instead of {sent}"
             );
         }
         Ok(())
     }
 }
 
-/// The number of a complete message of any sender.
+/// Parses the sequence number of a complete message.
 pub fn number_of(message: &[u8]) -> Option<u64> {
     sender_and_number(message).map(|(_, number)| number)
 }
 
-/// The sender and the number of a whole message.
+/// Parses the sender and the sequence number of a complete message.
 pub fn sender_and_number(message: &[u8]) -> Option<(usize, u64)> {
     let (sender, rest) = message.split_at_checked(SENDER_DIGITS)?;
     let (number, filler) = rest.strip_prefix(b".")?.split_at_checked(NUMBER_DIGITS)?;
@@ -140,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_doubled_message_is_caught_wherever_it_is() {
+    fn a_duplicate_message_is_caught_wherever_it_is() {
         for (first, second) in (0..GOOD.len()).flat_map(|a| (0..=GOOD.len()).map(move |b| (a, b))) {
             let mut messages = GOOD.to_vec();
             messages.insert(second, GOOD[first]);
@@ -158,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_never_sent_is_caught() {
+    fn a_corrupt_message_is_caught() {
         let good = log(&GOOD);
         for place in 0..good.len() {
             let mut damaged = good.clone();

@@ -1,5 +1,6 @@
-//! Sends a new record to several servers every few milliseconds, regardless of earlier ones. Shows when a server
-//! first acknowledges one, and whether two servers ever acknowledged different records for one place of the log.
+//! Probes several servers with a new record every few milliseconds, without waiting for responses. This shows
+//! when a server first acknowledges a record, and whether two servers ever acknowledge different records at
+//! the same log index.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -9,33 +10,33 @@ use super::load::Client;
 use super::wire::Answer;
 
 /// How often a record is sent to every server.
-const ATTEMPT_EVERY: Duration = Duration::from_millis(5);
-/// How many records are sent to a frozen server. It processes them when it continues, and they must not fill its
-/// connection.
+const ATTEMPT_INTERVAL: Duration = Duration::from_millis(5);
+/// The maximum number of unanswered records sent to a frozen server. It processes them when it resumes, and
+/// they must not fill its socket buffer.
 const FROZEN_RECORDS_MAX: usize = 64;
-const NAP: Duration = Duration::from_micros(200);
+const POLL_INTERVAL: Duration = Duration::from_micros(200);
 
 /// Clients that keep sending records.
 pub(super) struct Attempts {
     lanes: Vec<Lane>,
-    limit: Duration,
+    timeout: Duration,
     record: Vec<u8>,
     buffer: Vec<u8>,
     number: u32,
-    places: Places,
+    indexes: Indexes,
 }
 
-/// Which server acknowledged a record for which place of the log, if the engine names places.
+/// The server that acknowledged a record at each log index, for engines that report indexes.
 #[derive(Debug, Default)]
-struct Places(BTreeMap<u64, usize>);
+struct Indexes(BTreeMap<u64, usize>);
 
-impl Places {
-    /// Records an acknowledgement of server `id`. Returns an error if there was another one for this place.
-    fn note(&mut self, place: u64, id: usize) -> anyhow::Result<()> {
-        match self.0.insert(place, id) {
+impl Indexes {
+    /// Records an acknowledgement from server `id`. Fails if this index was already acknowledged.
+    fn record(&mut self, index: u64, id: usize) -> anyhow::Result<()> {
+        match self.0.insert(index, id) {
             None => Ok(()),
             Some(other) => anyhow::bail!(
-                "two records were acknowledged for place {place} of the log, by servers {other} and {id}"
+                "two records were acknowledged at log index {index}, by servers {other} and {id}"
             ),
         }
     }
@@ -44,68 +45,68 @@ impl Places {
 struct Lane {
     id: usize,
     client: Client,
-    /// Whether its acknowledgements count.
+    /// Whether this server's acknowledgements end the wait.
     counts: bool,
     out: Vec<u8>,
     unanswered: usize,
 }
 
 impl Attempts {
-    /// No clients yet. Each record has `bytes` bytes, and `limit` is the longest wait.
-    pub(super) fn new(bytes: usize, limit: Duration) -> Self {
+    /// Creates a prober without clients. Each record has `bytes` bytes, and `timeout` bounds each wait.
+    pub(super) fn new(bytes: usize, timeout: Duration) -> Self {
         Self {
             lanes: Vec::new(),
-            limit,
+            timeout,
             record: vec![b'x'; bytes],
             buffer: vec![0; 65_536],
             number: 0,
-            places: Places::default(),
+            indexes: Indexes::default(),
         }
     }
 
-    /// Adds a client of server `id`. `counts` tells whether its acknowledgements end the wait.
+    /// Adds a client of server `id`. If `counts` is true, its acknowledgements end the wait.
     pub(super) fn add(&mut self, id: usize, mut client: Client, counts: bool) -> anyhow::Result<()> {
-        client.keep_places();
+        client.collect_indexes();
         client.set_nonblocking()?;
         self.lanes.push(Lane { id, client, counts, out: Vec::new(), unanswered: 0 });
         Ok(())
     }
 
-    /// Sends records until the first one is acknowledged, and returns the time since `begin`. Every record is new and
-    /// does not wait for earlier answers, so that records lost with the old leader do not hide the new one.
+    /// Sends records until one is acknowledged, and returns the time since `begin`. New records are sent
+    /// without waiting for responses, so records lost with the old leader do not delay detecting the new one.
     pub(super) fn first_acknowledged(&mut self, begin: Instant) -> anyhow::Result<Duration> {
         let mut next_attempt = Instant::now();
         loop {
             anyhow::ensure!(
-                begin.elapsed() < self.limit,
+                begin.elapsed() < self.timeout,
                 "no record was acknowledged within {} s",
-                self.limit.as_secs()
+                self.timeout.as_secs()
             );
             if Instant::now() >= next_attempt {
                 self.send()?;
-                next_attempt += ATTEMPT_EVERY;
+                next_attempt += ATTEMPT_INTERVAL;
             }
             if self.exchange()? {
                 return Ok(begin.elapsed());
             }
-            thread::sleep(NAP);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 
-    /// Waits until all records are answered. Returns an error if two records were acknowledged for one place, which
-    /// means that two servers were leaders.
+    /// Waits until all records are answered. Fails if two records were acknowledged at one index, which means
+    /// that there were two leaders.
     pub(super) fn settle(&mut self) -> anyhow::Result<()> {
         let begin = Instant::now();
         while self.lanes.iter().any(|lane| lane.unanswered > 0) {
             let waiting = || self.lanes.iter().filter(|lane| lane.unanswered > 0).map(|lane| lane.id);
             anyhow::ensure!(
-                begin.elapsed() < self.limit,
+                begin.elapsed() < self.timeout,
                 "servers {:?} have not answered everything within {} s",
                 waiting().collect::<Vec<_>>(),
-                self.limit.as_secs()
+                self.timeout.as_secs()
             );
             self.exchange()?;
-            thread::sleep(NAP);
+            thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }
@@ -120,7 +121,7 @@ impl Attempts {
         Ok(())
     }
 
-    /// Writes and reads as much as possible. Returns whether a record was acknowledged that counts.
+    /// Writes and reads as much as possible. Returns whether a server that counts has acknowledged a record.
     fn exchange(&mut self) -> anyhow::Result<bool> {
         let mut found = false;
         let mut answers: Vec<Answer> = Vec::new();
@@ -128,8 +129,8 @@ impl Attempts {
             lane.client.exchange(&mut lane.out, &mut self.buffer, &mut answers)?;
             lane.unanswered = lane.unanswered.saturating_sub(answers.len());
             found |= answers.drain(..).any(|answer| answer.refusal.is_none()) && lane.counts;
-            for place in lane.client.places() {
-                self.places.note(place, lane.id)?;
+            for index in lane.client.indexes() {
+                self.indexes.record(index, lane.id)?;
             }
         }
         Ok(found)
@@ -141,12 +142,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_records_at_one_place_are_an_error_that_names_both_servers() {
-        let mut places = Places::default();
-        for (place, id) in [(7, 0), (8, 0), (9, 1)] {
-            places.note(place, id).expect("each place once");
+    fn two_records_at_one_index_are_an_error_that_names_both_servers() {
+        let mut indexes = Indexes::default();
+        for (index, id) in [(7, 0), (8, 0), (9, 1)] {
+            indexes.record(index, id).expect("the indexes are distinct");
         }
-        let error = places.note(8, 2).expect_err("server 0 had one there").to_string();
-        assert!(error.contains("place 8") && error.contains("servers 0 and 2"), "{error}");
+        let error = indexes.record(8, 2).expect_err("server 0 already acknowledged index 8").to_string();
+        assert!(error.contains("index 8") && error.contains("servers 0 and 2"), "{error}");
     }
 }

@@ -1,5 +1,5 @@
-//! The running servers of one engine. They can be killed and restarted. At the end of the run they are killed and
-//! their data is removed.
+//! The running servers of one engine, which can be killed and restarted. At the end of the run they are
+//! killed and their data is removed.
 
 use std::fmt::Write as _;
 use std::net::Ipv4Addr;
@@ -19,11 +19,11 @@ use crate::bench::groups::{Folder, Group};
 use crate::bench::system::Ports;
 use crate::bench::usage::{Usage, resident_kib_max};
 
-/// How long servers may take until one of them leads and accepts records.
-const READY_LIMIT: Duration = Duration::from_secs(60);
-/// How long they may take until all of them have applied everything.
-const APPLIED_LIMIT: Duration = Duration::from_secs(120);
-const POLL_PAUSE: Duration = Duration::from_millis(5);
+/// How long the servers may take to elect a leader that accepts records.
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the servers may take to apply all records.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The servers of one engine. Dropping it kills them and removes their data.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ pub struct Cluster {
     engine: Engine,
     places: Vec<Place>,
     servers: Vec<Option<Server>>,
-    /// The servers that keep the log, if the others do not.
+    /// The nats-servers that store the log, if the engine keeps its log on JetStream.
     nats: Option<NatsCluster>,
     connections: std::cell::Cell<u64>,
     folder: Folder,
@@ -43,7 +43,7 @@ impl Cluster {
         Self::start_with(engine, n, ports, data, &[])
     }
 
-    /// The same with further attributes for the servers of a chat.
+    /// Like [`Cluster::start`], with additional attributes for chat servers.
     pub fn start_with(
         engine: &Engine,
         n: usize,
@@ -75,11 +75,11 @@ impl Cluster {
         for id in 0..count {
             cluster.start_server(id)?;
         }
-        cluster.await_leader(READY_LIMIT)?;
+        cluster.await_leader(READY_TIMEOUT)?;
         Ok(cluster)
     }
 
-    /// How many servers there are.
+    /// The number of servers.
     pub fn size(&self) -> usize {
         self.places.len()
     }
@@ -93,7 +93,7 @@ impl Cluster {
         &self.places
     }
 
-    /// Starts one server, after its previous process has ended.
+    /// Starts one server, after waiting for its previous process to exit.
     pub(in crate::bench) fn start_server(&mut self, id: usize) -> anyhow::Result<()> {
         self.servers[id] = None;
         self.servers[id] =
@@ -101,7 +101,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Sends SIGKILL to one server and does not wait for its end. Returns the time just before the signal.
+    /// Sends SIGKILL to one server without waiting for it to exit. Returns the time just before the signal.
     pub(in crate::bench) fn kill(&self, id: usize) -> anyhow::Result<Instant> {
         self.signal(id, Signal::KILL)
     }
@@ -117,7 +117,7 @@ impl Cluster {
     }
 
     fn signal(&self, id: usize, signal: Signal) -> anyhow::Result<Instant> {
-        let server = self.servers[id].as_ref().with_context(|| format!("server {id} does not run"))?;
+        let server = self.servers[id].as_ref().with_context(|| format!("server {id} is not running"))?;
         let begin = Instant::now();
         server.group.signal(signal)?;
         Ok(begin)
@@ -126,7 +126,7 @@ impl Cluster {
     /// Kills all servers at once, like a power failure that spares the disks.
     pub(in crate::bench) fn kill_all(&mut self) {
         for server in self.servers.iter().flatten() {
-            // The signal fails if the group has already ended, which is fine.
+            // Signalling fails if the group has already exited, which is fine.
             let _ = server.group.signal(Signal::KILL);
         }
         self.servers.iter_mut().for_each(|server| *server = None);
@@ -137,9 +137,9 @@ impl Cluster {
         self.engine.states(&self.places)
     }
 
-    /// Waits until exactly one server leads and accepts a record. Returns its id.
-    pub fn await_leader(&self, limit: Duration) -> anyhow::Result<usize> {
-        let deadline = Instant::now() + limit;
+    /// Waits until a leader accepts a record, and returns its id.
+    pub fn await_leader(&self, timeout: Duration) -> anyhow::Result<usize> {
+        let deadline = Instant::now() + timeout;
         loop {
             let leader = self.accepting_leader();
             if let Ok(leader) = leader {
@@ -149,11 +149,11 @@ impl Cluster {
             if Instant::now() > deadline {
                 return leader.map_err(|error| {
                     self.explain(
-                        error.context(format!("no server took a record within {} s", limit.as_secs())),
+                        error.context(format!("no server accepted a record within {} s", timeout.as_secs())),
                     )
                 });
             }
-            thread::sleep(POLL_PAUSE);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -161,15 +161,16 @@ impl Cluster {
         self.engine.complete(&self.places)?;
         let states = self.states();
         let leads = |state: &Option<LogState>| state.is_some_and(|state| state.is_leader);
-        let leader = states.iter().position(leads).context("no server leads")?;
+        let leader = states.iter().position(leads).context("there is no leader")?;
         let mut client = self.client(leader)?;
-        client.append_once(READY_LIMIT / 10)?;
+        client.append_once(READY_TIMEOUT / 10)?;
         Ok(leader)
     }
 
-    /// Waits until all servers have applied as much as the most advanced one has now.
+    /// Waits until every server has caught up with the most advanced one and has applied at least `at_least`
+    /// records.
     pub(in crate::bench) fn await_all_applied(&self, at_least: u64) -> anyhow::Result<()> {
-        let deadline = Instant::now() + APPLIED_LIMIT;
+        let deadline = Instant::now() + APPLY_TIMEOUT;
         loop {
             let states = self.states();
             let furthest = states.iter().flatten().map(|state| state.applied).max().unwrap_or(0);
@@ -179,10 +180,10 @@ impl Cluster {
             }
             self.check_alive()?;
             if Instant::now() > deadline {
-                let error = anyhow::anyhow!("after {} s: {states:?}", APPLIED_LIMIT.as_secs());
-                return Err(self.explain(error.context("not all servers have everything")));
+                let error = anyhow::anyhow!("after {} s: {states:?}", APPLY_TIMEOUT.as_secs());
+                return Err(self.explain(error.context("not all servers have applied all records")));
             }
-            thread::sleep(POLL_PAUSE);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -200,7 +201,7 @@ impl Cluster {
         Usage::of_groups(&self.groups()).ok()
     }
 
-    /// The peak memory of any server since its start, in MiB.
+    /// The highest peak memory of any server since its start, in MiB.
     pub fn resident_mib_max(&self) -> f64 {
         let kib = self.groups().into_iter().filter_map(resident_kib_max).max();
         kib.map_or(f64::NAN, |kib| crate::bench::stats::as_f64(kib) / 1024.0)
@@ -225,7 +226,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Adds the last output of the servers to an error.
+    /// Adds the tail of each server's standard error to an error.
     pub fn explain(&self, error: anyhow::Error) -> anyhow::Error {
         let mut output = String::new();
         for (id, server) in self.servers.iter().enumerate() {
@@ -236,7 +237,7 @@ impl Cluster {
                 let _ = write!(output, "\nserver {id} {end}; the end of its standard error:\n{text}");
             }
         }
-        error.context(format!("{} failed{output}\nand the bench", self.engine.name()))
+        error.context(format!("{} failed{output}\nbenchmark error", self.engine.name()))
     }
 }
 
@@ -246,7 +247,7 @@ impl Drop for Cluster {
     }
 }
 
-/// The disk space of the files below a folder. Files that vanish meanwhile do not count.
+/// The disk space used by the files under a folder. Files that are deleted during the scan are skipped.
 fn allocated_bytes(folder: &Path) -> u64 {
     use std::os::unix::fs::MetadataExt;
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();

@@ -1,5 +1,5 @@
-//! The engines that can be measured: ours, or an installed peer. An engine knows how to start its servers, which of
-//! them leads, and how to append records.
+//! The engines that can be measured: ours, or another installed system. An engine knows how to start its
+//! servers, find the leader and append records.
 
 use std::fmt::Debug;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ pub trait Service: Debug + Send + Sync {
     /// The name in tables.
     fn name(&self) -> &'static str;
 
-    /// What the service is, and what a record means to it.
+    /// Describes the service and how it interprets a record.
     fn describe(&self) -> String;
 
     /// Writes the configuration of all boxes, with `attrs` as additional attributes.
@@ -43,11 +43,12 @@ pub trait Service: Debug + Send + Sync {
 pub enum Engine {
     /// Boxes of this executable whose log is replicated.
     Ours,
-    /// The same, but the service keeps each record as a row, so that the log can be compacted.
+    /// Like `Ours`, but the service stores each record as a row (a key-value pair of its snapshot), so that
+    /// the log can be compacted.
     Rows,
-    /// One box of this executable with a local log: the path without consensus.
+    /// One box of this executable with a local log, which bypasses consensus.
     Local,
-    /// A server that answers every line at once and keeps nothing: it shows the limit of the load generator.
+    /// A server that responds immediately and stores nothing, which shows the load generator's own limit.
     Echo,
     /// Boxes of this executable with a service on a replicated log.
     Service(Arc<dyn Service>),
@@ -55,7 +56,7 @@ pub enum Engine {
     Etcd(PathBuf),
     /// An installed nats-server with `JetStream`.
     Nats(PathBuf),
-    /// As [`Engine::Rows`], with the log on three servers of an installed nats-server.
+    /// Like [`Engine::Rows`], but with the log stored on three instances of an installed nats-server.
     OnJetStream(PathBuf),
 }
 
@@ -74,7 +75,7 @@ impl Engine {
         }
     }
 
-    /// The title of its column: its name and, for a program, its version if known.
+    /// The column title: the engine's name and, if known, its version.
     pub(super) fn title(&self) -> String {
         let ours = env!("CARGO_PKG_VERSION");
         let versioned = |program: &Path| {
@@ -105,16 +106,16 @@ impl Engine {
         !matches!(self, Self::Echo)
     }
 
-    /// Its version, and when it makes records durable.
+    /// Describes the engine's version and durability guarantee.
     pub(in crate::bench) fn describe(&self) -> anyhow::Result<String> {
         Ok(match self {
-            Self::Ours => "ovid, log alone: acknowledges after the fdatasync of a majority; its service keeps no records, which stores do"
+            Self::Ours => "ovid, log alone: acknowledges after the fdatasync of a majority; unlike a store, its service keeps no records"
                 .to_owned(),
             Self::Rows => "ovid, with rows: acknowledges after the fdatasync of a majority; its service keeps each record in a database, as stores do"
                 .to_owned(),
             Self::Service(service) => service.describe(),
             Self::Local => "local: one box of ovid, acknowledges after its own fdatasync".to_owned(),
-            Self::Echo => "echo: answers at once, keeps nothing, claims nothing".to_owned(),
+            Self::Echo => "echo: responds immediately, stores nothing, guarantees nothing".to_owned(),
             Self::OnJetStream(program) => {
                 let nats = Self::Nats(program.clone()).describe()?;
                 format!("on-jetstream: ovid with rows, whose log is on three more servers, which count for CPU, memory and disk and get no faults; {nats}")
@@ -126,7 +127,7 @@ impl Engine {
             }
             Self::Nats(program) => {
                 let version = output_of(program, "--version", "nats-server")?;
-                format!("{}, JetStream: {}", version.trim(), Syncing::of(&version).describe())
+                format!("{}, JetStream: {}", version.trim(), SyncPolicy::of(&version).describe())
             }
         })
     }
@@ -171,12 +172,12 @@ impl Engine {
             Self::Etcd(program) => Ok(etcd::command(program, places, id)),
             Self::Nats(program) => {
                 let version = output_of(program, "--version", "nats-server")?;
-                jetstream::command(program, places, id, Syncing::of(&version) != Syncing::Seldom)
+                jetstream::command(program, places, id, SyncPolicy::of(&version) != SyncPolicy::Periodic)
             }
         }
     }
 
-    /// Completes the setup once the servers run. An error means that it has to be tried again.
+    /// Completes the setup once the servers are running. Retry on error.
     pub(in crate::bench) fn complete(&self, places: &[Place]) -> anyhow::Result<()> {
         match self {
             Self::Nats(_) => jetstream::create_stream(&places[0], places.len()),
@@ -192,7 +193,7 @@ impl Engine {
         match self {
             Self::Ours | Self::Rows | Self::OnJetStream(_) => each(&|id, place| ours::role(place, id)),
             Self::Service(service) => each(&|id, place| service.state(place, id)),
-            // A single server leads as soon as it accepts a connection.
+            // A single server counts as the leader as soon as it accepts a connection.
             Self::Local | Self::Echo => each(&|_, place| {
                 place.connect().ok().map(|_| LogState { is_leader: true, term: None, applied: 0 })
             }),
@@ -207,7 +208,7 @@ impl Engine {
         }
     }
 
-    /// The protocol for a client of server `id`; `connection` has to be a unique number among these servers.
+    /// The protocol for a client of server `id`. `connection` must be unique within the cluster.
     pub(in crate::bench) fn wire(&self, place: &Place, id: usize, connection: u64) -> Box<dyn Wire> {
         match self {
             Self::Ours | Self::Rows | Self::Local | Self::OnJetStream(_) => Box::new(LineWire::of_member(id)),
@@ -219,34 +220,34 @@ impl Engine {
     }
 }
 
-/// When a nats-server with `sync_interval: always` syncs.
+/// When a nats-server configured with `sync_interval: always` really syncs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Syncing {
-    /// Every two minutes: it does not know that setting.
-    Seldom,
-    /// The stream's messages before their acknowledgement, but the Raft log of the servers every two minutes.
+enum SyncPolicy {
+    /// Every two minutes, because this version does not support the setting.
+    Periodic,
+    /// The stream's messages are synced before the acknowledgement, but the Raft log only every two minutes.
     Messages,
-    /// Both before the acknowledgement.
+    /// Both the messages and the Raft log are synced before the acknowledgement.
     Always,
 }
 
-impl Syncing {
-    /// The behaviour of a version, from the program's output.
+impl SyncPolicy {
+    /// Determines the behaviour from the output of `--version`.
     fn of(output: &str) -> Self {
         let number = version_in(output).unwrap_or_default();
-        // Only the digits of a part such as `0-RC` count.
+        // Use only the leading digits of a part such as `0-RC`.
         let part = |part: &str| part.split(|letter: char| !letter.is_ascii_digit()).next()?.parse().ok();
         let parts: Vec<u32> = number.split('.').map(|text| part(text).unwrap_or(0)).collect();
         match parts.as_slice() {
             _ if can_sync(number) => Self::Always,
             [major, minor, ..] if (*major, *minor) >= (2, 10) => Self::Messages,
-            _ => Self::Seldom,
+            _ => Self::Periodic,
         }
     }
 
     fn describe(self) -> &'static str {
         match self {
-            Self::Seldom => {
+            Self::Periodic => {
                 "SYNCS EVERY TWO MINUTES, so no acknowledged record is durable; `sync_interval: always` needs 2.10, and 2.10.23 for its Raft log"
             }
             Self::Messages => {
@@ -263,7 +264,7 @@ pub(super) fn version_in(output: &str) -> Option<&str> {
     words.find(|word| word.starts_with(|letter: char| letter.is_ascii_digit()))
 }
 
-/// The output of a program when it is asked for its version.
+/// Runs a program with its version option and returns the output.
 fn output_of(program: &Path, option: &str, package: &str) -> anyhow::Result<String> {
     let output = Command::new(program).arg(option).output().with_context(|| {
         format!(
@@ -281,15 +282,15 @@ mod tests {
     #[test]
     fn only_later_versions_sync_their_raft_log_before_they_acknowledge() {
         for (output, sync) in [
-            ("nats-server: v2.9.10\n", Syncing::Seldom),
-            ("nats-server: v2.10.0\n", Syncing::Messages),
-            ("nats-server: v2.10.22\n", Syncing::Messages),
-            ("nats-server: v2.10.23-RC.1\n", Syncing::Always),
-            ("nats-server: v2.15.1\n", Syncing::Always),
-            ("nats-server: v3.0.0-dev\n", Syncing::Always),
-            ("something else", Syncing::Seldom),
+            ("nats-server: v2.9.10\n", SyncPolicy::Periodic),
+            ("nats-server: v2.10.0\n", SyncPolicy::Messages),
+            ("nats-server: v2.10.22\n", SyncPolicy::Messages),
+            ("nats-server: v2.10.23-RC.1\n", SyncPolicy::Always),
+            ("nats-server: v2.15.1\n", SyncPolicy::Always),
+            ("nats-server: v3.0.0-dev\n", SyncPolicy::Always),
+            ("something else", SyncPolicy::Periodic),
         ] {
-            assert_eq!(Syncing::of(output), sync, "{output}");
+            assert_eq!(SyncPolicy::of(output), sync, "{output}");
         }
     }
 
@@ -298,7 +299,7 @@ mod tests {
         assert_eq!(version_in("etcd Version: 3.5.1\nGit SHA: e8732fb5f\n"), Some("3.5.1"));
         assert_eq!(version_in("nats-server: v2.15.1\n"), Some("2.15.1"));
         assert_eq!(version_in("what?"), None);
-        // The table says so later.
+        // A missing program is reported later, by `describe`.
         assert_eq!(Engine::Nats(PathBuf::from("/nowhere/nats")).title(), "nats");
     }
 

@@ -1,4 +1,5 @@
-//! An installed etcd: each record is a `Put` of a new key over gRPC, as with its own clients.
+//! The driver for an installed etcd. Each record is a gRPC `Put` of a new key, as etcd's own clients would
+//! send it.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -13,7 +14,7 @@ use super::place::{LogState, Place};
 use super::wire::{Answer, Wire};
 use super::{ELECTION_MS, HEARTBEAT_MS};
 
-/// The numbers of fields in etcd's own description of its messages (`rpc.proto`).
+/// Field numbers from etcd's `rpc.proto`.
 const PUT_KEY: u8 = 1;
 const PUT_VALUE: u8 = 2;
 const STATUS_HEADER: u64 = 1;
@@ -21,8 +22,8 @@ const HEADER_MEMBER: u64 = 2;
 const STATUS_LEADER: u64 = 4;
 const STATUS_APPLIED: u64 = 7;
 
-/// The command that starts member `id`. It sets names, addresses, the log level and the times that all engines share;
-/// everything else has its default.
+/// The command that starts member `id`. It sets names, addresses, the log level and the timeouts that all
+/// engines share, and leaves the rest at their defaults.
 pub(super) fn command(program: &Path, places: &[Place], id: usize) -> Command {
     let place = &places[id];
     let client = format!("http://127.0.0.1:{}", place.client_port);
@@ -42,7 +43,7 @@ pub(super) fn command(program: &Path, places: &[Place], id: usize) -> Command {
         .args(["--initial-cluster", &all.join(","), "--initial-cluster-state", "new"])
         .args(["--election-timeout", &ELECTION_MS.to_string()])
         .args(["--heartbeat-interval", &HEARTBEAT_MS.to_string()])
-        // The default limit of two gigabytes must not end a long run.
+        // Raise the default 2 GB quota, which a long run could exceed.
         .args(["--quota-backend-bytes", "8589934592"])
         // On some architectures Debian's build only starts with this variable; elsewhere it has no effect.
         .env("ETCD_UNSUPPORTED_ARCH", std::env::consts::ARCH);
@@ -56,14 +57,14 @@ pub(super) fn role(place: &Place) -> Option<LogState> {
     let own = field(bytes_field(&status, STATUS_HEADER)?, HEADER_MEMBER)?;
     Some(LogState {
         is_leader: field(&status, STATUS_LEADER) == Some(own),
-        // The reported term may be newer than the reported leader: during an election, two servers could seem to lead
-        // in one term.
+        // The reported term may be newer than the reported leader, so during an election two servers could
+        // appear to lead in the same term.
         term: None,
         applied: field(&status, STATUS_APPLIED)?,
     })
 }
 
-/// Calls a method once and waits for its message.
+/// Makes one gRPC call and waits for the response.
 fn ask(stream: &mut TcpStream, path: &'static str, message: &[u8], place: &Place) -> anyhow::Result<Vec<u8>> {
     stream.set_read_timeout(Some(Duration::from_secs(2)))?;
     let mut out = Vec::new();
@@ -88,7 +89,7 @@ fn authority(place: &Place) -> String {
 /// A client that puts records.
 pub(super) struct EtcdWire {
     authority: String,
-    /// Keeps the keys of different connections apart.
+    /// The key prefix that makes this connection's keys unique.
     connection: u64,
     calls: Option<Calls>,
     replies: Vec<Reply>,
@@ -111,7 +112,7 @@ impl Wire for EtcdWire {
     fn open(&mut self, stream: &mut TcpStream) -> anyhow::Result<()> {
         let mut out = Vec::new();
         self.calls = Some(Calls::new("/etcdserverpb.KV/Put", self.authority.clone(), &mut out));
-        stream.write_all(&out).context("the server does not take a new connection")
+        stream.write_all(&out).context("cannot send the HTTP/2 preface")
     }
 
     fn append(&mut self, number: u32, record: &[u8], out: &mut Vec<u8>) -> anyhow::Result<()> {

@@ -1,5 +1,5 @@
-//! Kills or freezes the leader, measures the time until the next acknowledged record, and checks that there were
-//! never two leaders at once.
+//! Kills or freezes the leader, measures the time until the next acknowledged record, and checks that no term
+//! has two leaders.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,13 +11,13 @@ use super::cluster::Cluster;
 use super::engine::Engine;
 use super::place::Place;
 
-/// How often all servers are asked for the leader.
-const ASK_EVERY: Duration = Duration::from_millis(10);
-const FAILOVER_LIMIT: Duration = Duration::from_secs(60);
+/// How often all servers are polled for their role.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a recovered cluster is left alone before the next fault.
 const SETTLE: Duration = Duration::from_millis(500);
 
-/// The faults of a leader.
+/// A fault injected into the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
     /// SIGKILL, followed by a restart.
@@ -36,12 +36,12 @@ impl Fault {
     }
 }
 
-/// The results.
+/// The results of a series of failovers.
 #[derive(Debug, Default)]
 pub(super) struct Failovers {
     /// From the signal to the next acknowledged record, in milliseconds.
     pub(super) milliseconds: Vec<f64>,
-    /// The servers that reported to lead, by term; empty if the engine provides no terms.
+    /// The servers that reported being the leader, by term. Empty if the engine does not report terms.
     pub(super) leaders: BTreeMap<u64, BTreeSet<usize>>,
 }
 
@@ -53,7 +53,7 @@ impl Failovers {
         }
     }
 
-    /// An error if two servers led in the same term.
+    /// Fails if two servers were leaders in the same term.
     pub(super) fn check(&self) -> anyhow::Result<()> {
         let twice = self.leaders.iter().find(|(_, leaders)| leaders.len() > 1);
         match twice {
@@ -84,19 +84,19 @@ pub(super) fn measure(
     Ok(failovers)
 }
 
-/// Injects the fault once, and waits until the cluster has recovered. Returns for how many milliseconds no record was
-/// acknowledged.
+/// Injects the fault once and waits for the cluster to recover. Returns the milliseconds until the next
+/// acknowledged record.
 fn fail_leader(cluster: &mut Cluster, fault: Fault, bytes: usize) -> anyhow::Result<f64> {
-    let leader = cluster.await_leader(FAILOVER_LIMIT)?;
+    let leader = cluster.await_leader(FAILOVER_TIMEOUT)?;
     thread::sleep(SETTLE);
-    let mut attempts = Attempts::new(bytes, FAILOVER_LIMIT);
+    let mut attempts = Attempts::new(bytes, FAILOVER_TIMEOUT);
     for id in (0..cluster.size()).filter(|&id| id != leader) {
         attempts.add(id, cluster.client(id)?, true)?;
     }
-    // The other engines do not name the place of a record in the log. So acknowledgements of a resumed leader could
+    // The other engines do not report a record's log index, so the acknowledgements of a resumed leader could
     // not be checked.
-    let tells_places = matches!(cluster.engine(), Engine::Ours | Engine::Rows);
-    if fault == Fault::Freeze && tells_places {
+    let reports_indexes = matches!(cluster.engine(), Engine::Ours | Engine::Rows);
+    if fault == Fault::Freeze && reports_indexes {
         attempts.add(leader, cluster.client(leader)?, false)?;
     }
     let explain = |cluster: &Cluster, error: anyhow::Error| {
@@ -115,30 +115,31 @@ fn fail_leader(cluster: &mut Cluster, fault: Fault, bytes: usize) -> anyhow::Res
         }
         Fault::Freeze => {
             cluster.thaw(leader)?;
-            if tells_places {
+            if reports_indexes {
                 attempts.settle().map_err(|error| explain(cluster, error))?;
             }
         }
     }
-    cluster.await_leader(FAILOVER_LIMIT)?;
+    cluster.await_leader(FAILOVER_TIMEOUT)?;
     cluster.await_all_applied(0)?;
     Ok(took.as_secs_f64() * 1e3)
 }
 
-/// Asks all servers repeatedly whether they lead.
+/// Polls all servers until `is_over`, and returns the leaders seen in each term.
 fn watch(engine: &Engine, places: &[Place], is_over: &AtomicBool) -> BTreeMap<u64, BTreeSet<usize>> {
     let mut leaders: BTreeMap<u64, BTreeSet<usize>> = BTreeMap::new();
-    // Peers are not asked: their term may not belong to the leader that they name.
-    let mut goes_on = matches!(engine, Engine::Ours | Engine::Rows);
-    while goes_on {
-        // Asks once more at the end, since a frozen server delays the requests to all.
-        goes_on = !is_over.load(Ordering::Relaxed);
+    // Other engines are not polled, because the term they report may not be the term of the leader they
+    // report.
+    let mut keep_polling = matches!(engine, Engine::Ours | Engine::Rows);
+    while keep_polling {
+        // Poll once more after the end, since a frozen server delays a whole round.
+        keep_polling = !is_over.load(Ordering::Relaxed);
         for (id, role) in engine.states(places).into_iter().enumerate() {
             if let Some((true, Some(term))) = role.map(|role| (role.is_leader, role.term)) {
                 leaders.entry(term).or_default().insert(id);
             }
         }
-        thread::sleep(ASK_EVERY);
+        thread::sleep(POLL_INTERVAL);
     }
     leaders
 }

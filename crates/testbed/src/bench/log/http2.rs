@@ -1,26 +1,27 @@
-//! The part of HTTP/2 (RFC 9113) that calls of one gRPC method need: requests of one message each, many in flight on
-//! one connection.
+//! A minimal HTTP/2 client (RFC 9113) for unary calls to one gRPC method, with many calls in flight on one
+//! connection.
 //!
-//! A complete HTTP/2 library would need its own runtime, whose work would be counted as that of the measured server.
-//! Everything unnecessary is left out; header fields are not even decoded. In gRPC, a failed call is recognised by an
-//! answer without a message.
+//! A full HTTP/2 library would need its own runtime, whose overhead would be attributed to the server under
+//! test. This client does not even decode header fields: it recognises a failed call by a response without a
+//! message.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use anyhow::Context;
 use ovid_agent::wire::{put_number, take_number};
 
-/// The first bytes of a client, before any frame.
+/// The connection preface, which a client sends before any frame.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const HEAD_BYTES: usize = 9;
-/// The header of a gRPC message: whether it is compressed, and its length.
+/// The size of a gRPC message header: the compression flag and the length.
 const MESSAGE_HEAD_BYTES: usize = 5;
 /// The initial flow-control window of both sides.
 const WINDOW_BYTES: i64 = 65_535;
-/// The window that we grant the server, and after how many bytes we renew it.
+/// The flow-control window that we grant the server, and the number of received bytes after which we
+/// replenish it.
 const OWN_WINDOW_BYTES: u32 = 1 << 30;
 const OWN_WINDOW_TOP_UP: u32 = 1 << 20;
-/// The default limit for the length of a frame.
+/// The default maximum frame size.
 const FRAME_BYTES_MAX: usize = 16_384;
 
 const DATA: u8 = 0;
@@ -30,16 +31,16 @@ const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 const GOAWAY: u8 = 7;
 const WINDOW_UPDATE: u8 = 8;
-/// On DATA and HEADERS; the same bit means ACK on SETTINGS and PING.
+/// A flag of DATA and HEADERS frames. The same bit means ACK on SETTINGS and PING.
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
 /// The result of one call.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Reply {
-    /// The call, counted from 0.
+    /// The call's number, counted from 0.
     pub(super) call: u32,
-    /// The answer; `None` if the call failed.
+    /// The response, or `None` if the call failed.
     pub(super) message: Option<Vec<u8>>,
 }
 
@@ -48,22 +49,22 @@ pub(super) struct Reply {
 pub(super) struct Calls {
     path: &'static str,
     authority: String,
-    /// How many calls were made.
+    /// The number of calls made so far.
     made: u32,
-    /// The remaining window of the connection.
+    /// The connection's remaining send window.
     window: i64,
-    /// Frames that wait for the window, and how much of it each needs.
+    /// Calls blocked by flow control, each with the window it needs.
     waiting: VecDeque<(Vec<u8>, i64)>,
-    /// Received messages of calls that have not ended.
+    /// The response data of the calls that are still open.
     messages: BTreeMap<u32, Vec<u8>>,
     /// An incomplete frame.
     inbox: Vec<u8>,
-    /// How many bytes were received since the server's window was last renewed.
+    /// The bytes received since our last `WINDOW_UPDATE`.
     taken: u32,
 }
 
 impl Calls {
-    /// Prepares calls of the method at `path`, and appends the first bytes of the connection to `out`.
+    /// Prepares to call the method at `path`, and appends the connection preface to `out`.
     pub(super) fn new(path: &'static str, authority: String, out: &mut Vec<u8>) -> Self {
         out.extend_from_slice(PREFACE);
         frame(out, SETTINGS, 0, 0, &[]);
@@ -84,17 +85,19 @@ impl Calls {
     /// Calls the method with an encoded message.
     pub(super) fn call(&mut self, message: &[u8], out: &mut Vec<u8>) -> anyhow::Result<()> {
         let data_bytes = MESSAGE_HEAD_BYTES + message.len();
-        anyhow::ensure!(data_bytes <= FRAME_BYTES_MAX, "a record must fit into one frame of HTTP/2");
+        anyhow::ensure!(data_bytes <= FRAME_BYTES_MAX, "a record must fit into one HTTP/2 frame");
         let stream = self.made.checked_mul(2).context("too many calls on one connection")? + 1;
         let mut call = Vec::with_capacity(data_bytes + 2 * HEAD_BYTES + 8);
         let fields = self.header_fields();
         frame(&mut call, HEADERS, END_HEADERS, stream, &fields);
         frame_head(&mut call, data_bytes, DATA, END_STREAM, stream);
         call.push(0);
-        call.extend_from_slice(&u32::try_from(message.len()).context("a long message")?.to_be_bytes());
+        call.extend_from_slice(
+            &u32::try_from(message.len()).context("the message is too long")?.to_be_bytes(),
+        );
         call.extend_from_slice(message);
         self.made += 1;
-        self.waiting.push_back((call, i64::try_from(data_bytes).context("a long message")?));
+        self.waiting.push_back((call, i64::try_from(data_bytes).context("the message is too long")?));
         self.send_what_fits(out);
         Ok(())
     }
@@ -109,9 +112,9 @@ impl Calls {
         self.inbox.extend_from_slice(bytes);
         let inbox = std::mem::take(&mut self.inbox);
         let mut rest = inbox.as_slice();
-        while let Some((head, body, behind)) = cut(rest) {
+        while let Some((head, body, after)) = split_frame(rest) {
             self.take_frame(head, body, replies, out)?;
-            rest = behind;
+            rest = after;
         }
         // At most one incomplete frame is left; the buffer is reused.
         let left = rest.len();
@@ -139,7 +142,7 @@ impl Calls {
             PING if head.flags & END_STREAM == 0 => frame(out, PING, END_STREAM, 0, body),
             WINDOW_UPDATE if head.stream == 0 => self.window += i64::from(number(body)?),
             GOAWAY => anyhow::bail!(
-                "the server ends the connection: {}",
+                "the server sent GOAWAY: {}",
                 String::from_utf8_lossy(body.get(8..).unwrap_or_default())
             ),
             RST_STREAM => {
@@ -169,7 +172,7 @@ impl Calls {
     }
 
     fn renew_window(&mut self, bytes: usize, out: &mut Vec<u8>) -> anyhow::Result<()> {
-        self.taken += u32::try_from(bytes).context("a frame's length fits")?;
+        self.taken += u32::try_from(bytes).context("the frame is too long")?;
         if self.taken >= OWN_WINDOW_TOP_UP {
             frame(out, WINDOW_UPDATE, 0, 0, &self.taken.to_be_bytes());
             self.taken = 0;
@@ -177,20 +180,20 @@ impl Calls {
         Ok(())
     }
 
-    /// The header fields of a call (HPACK, RFC 7541). The first call adds those to the server's table that it does
-    /// not have yet. After that each takes one byte.
+    /// Encodes a call's header fields with HPACK (RFC 7541). The first call adds the fields to the server's
+    /// dynamic table, after which each field takes one byte.
     fn header_fields(&self) -> Vec<u8> {
         // :method POST and :scheme http are in the static table.
         let mut fields = vec![0x83, 0x86];
         if self.made > 0 {
-            // Entries 65 down to 62 of the table: the latest one comes first.
+            // Dynamic table entries 65 down to 62. The newest entry has the lowest index.
             fields.extend_from_slice(&[0xc1, 0xc0, 0xbf, 0xbe]);
             return fields;
         }
         // Names in the static table are given by their index: 4, 1 and 31.
         let mut remember = |name: &[u8], value: &str| {
             fields.extend_from_slice(name);
-            fields.push(u8::try_from(value.len()).expect("a short text"));
+            fields.push(u8::try_from(value.len()).expect("header values are short"));
             fields.extend_from_slice(value.as_bytes());
         };
         remember(&[0x44], self.path);
@@ -201,7 +204,7 @@ impl Calls {
     }
 }
 
-/// The first field of the given number of a protobuf message, if it is a plain number.
+/// Returns the first varint field numbered `wanted` in a protobuf message.
 pub(super) fn field(mut message: &[u8], wanted: u64) -> Option<u64> {
     while !message.is_empty() {
         let key = take_number(&mut message).ok()?;
@@ -224,7 +227,7 @@ pub(super) fn field(mut message: &[u8], wanted: u64) -> Option<u64> {
     None
 }
 
-/// The first field of the given number of a protobuf message, if it is bytes, a text or a message.
+/// Returns the first length-delimited field numbered `wanted` in a protobuf message.
 pub(super) fn bytes_field(mut message: &[u8], wanted: u64) -> Option<&[u8]> {
     while !message.is_empty() {
         let key = take_number(&mut message).ok()?;
@@ -245,7 +248,7 @@ pub(super) fn bytes_field(mut message: &[u8], wanted: u64) -> Option<&[u8]> {
     None
 }
 
-/// Appends a field of bytes to a protobuf message.
+/// Appends a length-delimited field to a protobuf message.
 pub(super) fn push_bytes(message: &mut Vec<u8>, field: u8, bytes: &[u8]) {
     message.push((field << 3) | 2);
     put_number(bytes.len() as u64, |byte| message.push(byte));
@@ -259,8 +262,8 @@ struct Head {
     stream: u32,
 }
 
-/// The first complete frame, and the bytes behind it.
-fn cut(bytes: &[u8]) -> Option<(Head, &[u8], &[u8])> {
+/// Splits off the first complete frame, and returns its header, its body and the remaining bytes.
+fn split_frame(bytes: &[u8]) -> Option<(Head, &[u8], &[u8])> {
     let (head, rest) = bytes.split_first_chunk::<HEAD_BYTES>()?;
     let length = u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize;
     let body = rest.get(..length)?;
@@ -280,7 +283,7 @@ fn frame_head(out: &mut Vec<u8>, length: usize, kind: u8, flags: u8, stream: u32
 }
 
 fn number(body: &[u8]) -> anyhow::Result<u32> {
-    let bytes = body.first_chunk::<4>().context("a frame of HTTP/2 is too short")?;
+    let bytes = body.first_chunk::<4>().context("an HTTP/2 frame is too short")?;
     Ok(u32::from_be_bytes(*bytes) & 0x7fff_ffff)
 }
 
@@ -288,7 +291,7 @@ fn number(body: &[u8]) -> anyhow::Result<u32> {
 mod tests {
     use super::*;
 
-    /// An answer as a server of gRPC gives it: fields, a message, fields that end the stream.
+    /// Encodes a response as a gRPC server does: headers, a message, and trailers that end the stream.
     fn answer(stream: u32, message: &[u8]) -> Vec<u8> {
         let mut bytes = Vec::new();
         frame(&mut bytes, HEADERS, END_HEADERS, stream, b"fields");
@@ -299,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_the_same_however_the_stream_is_cut() {
+    fn answers_are_the_same_however_the_stream_is_split() {
         let mut stream = Vec::new();
         frame(&mut stream, SETTINGS, 0, 0, &[]);
         stream.extend(answer(3, b"second"));
@@ -329,8 +332,8 @@ mod tests {
         let heads = |out: &[u8]| {
             let mut rest = out;
             std::iter::from_fn(|| {
-                let (head, _, behind) = cut(rest)?;
-                rest = behind;
+                let (head, _, after) = split_frame(rest)?;
+                rest = after;
                 Some((head.kind, head.stream))
             })
             .filter(|&(kind, _)| kind == DATA)
@@ -346,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_of_messages_are_found_behind_others() {
+    fn fields_of_messages_are_found_after_others() {
         let mut message = vec![0x08, 0x96, 0x01, 0x11, 1, 2, 3, 4, 5, 6, 7, 8];
         push_bytes(&mut message, 3, &[b'v'; 300]);
         message.extend_from_slice(&[0x20, 0x07]);
@@ -354,6 +357,6 @@ mod tests {
         assert_eq!(field(&message, 4), Some(7));
         assert_eq!(field(&message, 9), None);
         assert_eq!(bytes_field(&message, 3).map(<[u8]>::len), Some(300));
-        assert_eq!(field(&[0x08, 0xff], 1), None, "cut off");
+        assert_eq!(field(&[0x08, 0xff], 1), None, "truncated");
     }
 }

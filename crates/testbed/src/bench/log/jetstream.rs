@@ -1,5 +1,5 @@
-//! An installed nats-server with `JetStream`. Each record is published to the subject of one stream, which every
-//! server stores. Its acknowledgement arrives at an inbox.
+//! The driver for an installed nats-server with `JetStream`. Each record is published to one stream that is
+//! replicated on every server, and is acknowledged on an inbox subject.
 
 use std::net::TcpStream;
 use std::path::Path;
@@ -15,19 +15,19 @@ use crate::bench::nats::client;
 
 const STREAM: &str = "LOG";
 const SUBJECT: &str = "log";
-const ANSWER_LIMIT: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Writes a server's configuration and returns the command that starts it.
 pub(super) fn command(
     program: &Path,
     places: &[Place],
     id: usize,
-    knows_sync: bool,
+    supports_sync: bool,
 ) -> anyhow::Result<Command> {
     let place = &places[id];
     let routes: Vec<String> =
         places.iter().map(|place| format!("\"nats://127.0.0.1:{}\"", place.peer_port)).collect();
-    let sync = if knows_sync { "sync_interval: always" } else { "" };
+    let sync = if supports_sync { "sync_interval: always" } else { "" };
     let text = format!(
         "host: 127.0.0.1\nport: {}\nserver_name: m{id}\nmax_pending: 1GB\n\
          jetstream {{\n  store_dir: \"{}\"\n  {sync}\n}}\n\
@@ -45,7 +45,7 @@ pub(super) fn command(
     Ok(command)
 }
 
-/// Creates the stream, or keeps the existing one. Fails while the servers have not found each other yet.
+/// Creates the stream if it does not exist. Fails until the servers have formed a cluster.
 pub(super) fn create_stream(place: &Place, copies: usize) -> anyhow::Result<()> {
     let wanted = json!({
         "name": STREAM, "subjects": [SUBJECT], "retention": "limits", "storage": "file", "discard": "old",
@@ -54,7 +54,7 @@ pub(super) fn create_stream(place: &Place, copies: usize) -> anyhow::Result<()> 
     request(place, &format!("$JS.API.STREAM.CREATE.{STREAM}"), &wanted).map(drop)
 }
 
-/// The states of all servers, as reported by one: which of them leads the stream, and how much each has.
+/// Asks one server for the state of all: which is the stream leader, and how many messages each has.
 pub(super) fn states(place: &Place, count: usize) -> Option<Vec<LogState>> {
     let info = request(place, &format!("$JS.API.STREAM.INFO.{STREAM}"), &json!({})).ok()?;
     let leader = info["cluster"]["leader"].as_str().unwrap_or_default();
@@ -75,10 +75,10 @@ pub(super) fn states(place: &Place, count: usize) -> Option<Vec<LogState>> {
     Some((0..count).map(role).collect())
 }
 
-/// Sends a request to the administration interface, and returns the answer.
+/// Sends a request to the JetStream API and returns the response.
 fn request(place: &Place, subject: &str, body: &Value) -> anyhow::Result<Value> {
     let mut stream = place.connect()?;
-    stream.set_read_timeout(Some(ANSWER_LIMIT))?;
+    stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     let answer: Value =
         serde_json::from_slice(&client::request(&mut stream, subject, body.to_string().as_bytes())?)?;
     anyhow::ensure!(answer["error"].is_null(), "{}", answer["error"]);
@@ -87,12 +87,12 @@ fn request(place: &Place, subject: &str, body: &Value) -> anyhow::Result<Value> 
 
 /// A client that publishes records.
 pub(super) struct JetStreamWire {
-    /// The subject for acknowledgements, to which the number of the record is appended. It has to be unique, since
-    /// acknowledgements of other connections would arrive here, too.
+    /// The subject prefix for acknowledgements, to which the record's number is appended. It must be unique,
+    /// or other connections' acknowledgements would arrive here too.
     inbox: String,
-    /// The subject and the reply subject of a record, without its number.
+    /// The subject and the reply subject of a record, without the record's number.
     subjects: String,
-    /// The beginning of a line that announces an acknowledgement.
+    /// The prefix of the `MSG` line that precedes an acknowledgement.
     head: Vec<u8>,
     lines: Lines,
     /// The record that the next line acknowledges.
@@ -121,7 +121,7 @@ impl Wire for JetStreamWire {
         let (expected, head) = (&mut self.expected, &self.head);
         self.lines.take(bytes, |line| {
             if let Some(number) = expected.take() {
-                // An acknowledgement is one line of JSON that names the stream and the place in it.
+                // An acknowledgement is one line of JSON with the stream's name and the sequence number.
                 let is_taken = memchr::memmem::find(line, b"\"seq\":").is_some()
                     && memchr::memmem::find(line, b"\"error\"").is_none();
                 let refusal = (!is_taken).then(|| String::from_utf8_lossy(line).into_owned());
@@ -129,7 +129,7 @@ impl Wire for JetStreamWire {
             } else if let Some(rest) = line.strip_prefix(head.as_slice()) {
                 let number = rest.split(|&byte| byte == b' ').next().unwrap_or_default();
                 let number = std::str::from_utf8(number).ok().and_then(|number| number.parse().ok());
-                *expected = Some(number.context("an acknowledgement of nothing that was sent")?);
+                *expected = Some(number.context("received an acknowledgement for an unknown record")?);
             } else {
                 out.extend_from_slice(client::control_reply(line)?);
             }
@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn acknowledgements_are_the_same_however_the_stream_is_cut() {
+    fn acknowledgements_are_the_same_however_the_stream_is_split() {
         let ack = "{\"stream\":\"LOG\",\"seq\":9}";
         let refusal = "{\"error\":{\"code\":503},\"seq\":0}";
         let stream = format!(

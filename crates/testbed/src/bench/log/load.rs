@@ -1,9 +1,9 @@
-//! The load generator: one thread that keeps a fixed number of records in flight over one or several connections, and
-//! measures the latency of each.
+//! The load generator: one thread that keeps a fixed number of records in flight over one or more
+//! connections, and measures the latency of each record.
 //!
-//! The loop is closed: a record is sent when another one has been answered. All records that replace those answered
-//! in one read are sent with one write, as a busy client would. The cost of the generator is reported beside the
-//! figures, since it runs on the servers' machine.
+//! The load is closed-loop: a new record is sent whenever one is answered. The replacements for all records
+//! answered in one read are sent in one write, as a busy client would do. The generator's CPU use is reported
+//! with the results, since it shares the machine with the servers.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -17,8 +17,8 @@ use crate::bench::feed::own_cpu;
 use crate::bench::verify::push_message;
 
 const READ_BYTES: usize = 256 * 1024;
-/// After this time without an answer the servers count as hung.
-const ANSWER_LIMIT: Duration = Duration::from_secs(30);
+/// The servers are considered hung after this long without a response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A connection to one server, after the handshake.
 pub(in crate::bench) struct Client {
@@ -29,14 +29,14 @@ pub(in crate::bench) struct Client {
 impl Client {
     /// Performs the handshake.
     pub(in crate::bench) fn open(mut stream: TcpStream, mut wire: Box<dyn Wire>) -> anyhow::Result<Self> {
-        stream.set_read_timeout(Some(ANSWER_LIMIT))?;
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         wire.open(&mut stream)?;
         Ok(Self { stream, wire })
     }
 
     /// Appends one record and waits for its acknowledgement.
-    pub(in crate::bench) fn append_once(&mut self, limit: Duration) -> anyhow::Result<()> {
-        self.stream.set_read_timeout(Some(limit))?;
+    pub(in crate::bench) fn append_once(&mut self, timeout: Duration) -> anyhow::Result<()> {
+        self.stream.set_read_timeout(Some(timeout))?;
         let (mut out, mut answers) = (Vec::new(), Vec::new());
         self.wire.append(0, b"the servers are ready when this is acknowledged", &mut out)?;
         let mut buffer = [0; 4096];
@@ -53,19 +53,19 @@ impl Client {
         }
     }
 
-    /// From now on [`exchange`](Self::exchange) does not block.
+    /// Makes [`exchange`](Self::exchange) nonblocking.
     pub(in crate::bench) fn set_nonblocking(&self) -> io::Result<()> {
         self.stream.set_nonblocking(true)
     }
 
-    /// From now on collects the places of the log that acknowledgements name, if they name any.
-    pub(in crate::bench) fn keep_places(&mut self) {
-        self.wire.keep_places();
+    /// Starts collecting the log indexes that acknowledgements report, if the engine reports any.
+    pub(in crate::bench) fn collect_indexes(&mut self) {
+        self.wire.collect_indexes();
     }
 
-    /// The places collected since the last call.
-    pub(in crate::bench) fn places(&mut self) -> Vec<u64> {
-        self.wire.places()
+    /// Returns the log indexes collected since the last call.
+    pub(in crate::bench) fn indexes(&mut self) -> Vec<u64> {
+        self.wire.indexes()
     }
 
     /// Appends the request for a record to `out`.
@@ -78,7 +78,7 @@ impl Client {
         self.wire.append(number, record, out)
     }
 
-    /// Writes as much as the socket takes, and reads what has arrived.
+    /// Writes as much as the socket accepts, and reads the available responses.
     pub(in crate::bench) fn exchange(
         &mut self,
         out: &mut Vec<u8>,
@@ -103,11 +103,11 @@ impl Client {
 /// The parameters of the load.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::bench) struct Flow {
-    /// How many records are in flight, over all connections together.
+    /// The total number of records in flight over all connections.
     pub(in crate::bench) in_flight: usize,
-    /// The length of each.
+    /// The size of each record.
     pub(in crate::bench) bytes: usize,
-    /// The time at the beginning that does not count.
+    /// The initial period that is not measured.
     pub(in crate::bench) warm_up: Duration,
     /// When the load ends.
     pub(in crate::bench) until: Until,
@@ -116,7 +116,7 @@ pub(in crate::bench) struct Flow {
 /// When the load ends.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::bench) enum Until {
-    /// After this time, without the warm-up.
+    /// After this time, not counting the warm-up.
     Elapsed(Duration),
     /// After this many records.
     Records(u64),
@@ -127,17 +127,17 @@ pub(in crate::bench) enum Until {
 pub(in crate::bench) struct Outcome {
     /// Records acknowledged after the warm-up and before the end.
     pub(in crate::bench) acknowledged: u64,
-    /// The time for these records.
+    /// The length of the measured period.
     pub(in crate::bench) elapsed: Duration,
-    /// The latency of each record, from the output buffer until its acknowledgement was read, in milliseconds,
-    /// ascending.
+    /// Each record's latency, from entering the output buffer until its acknowledgement was read, in
+    /// ascending order.
     pub(in crate::bench) latencies_ms: Vec<f64>,
-    /// The processor time of the load generator meanwhile.
+    /// The load generator's CPU time during the measured period.
     pub(in crate::bench) generator_cpu: Duration,
 }
 
-/// Sends records over all connections, and returns once all of them are acknowledged. A refusal is an error. `begun`
-/// is called at the end of the warm-up, `ended` at the end of the measured time.
+/// Sends records over all connections, and returns once all are acknowledged. A rejected record is an error.
+/// `begun` and `ended` are called at the start and end of the measured period.
 pub(in crate::bench) fn run(
     clients: Vec<Client>,
     flow: &Flow,
@@ -152,18 +152,18 @@ pub(in crate::bench) fn run(
         for index in 0..load.lanes.len() {
             is_quiet &= !load.turn(index)?;
         }
-        if load.is_over && load.lanes.iter().all(|lane| lane.under_way == 0) {
+        if load.is_over && load.lanes.iter().all(|lane| lane.outstanding == 0) {
             return Ok(load.into_outcome());
         }
         if !is_quiet {
             continue;
         }
         anyhow::ensure!(
-            load.last_progress.elapsed() < ANSWER_LIMIT,
+            load.last_progress.elapsed() < RESPONSE_TIMEOUT,
             "no record was acknowledged for {} s",
-            ANSWER_LIMIT.as_secs()
+            RESPONSE_TIMEOUT.as_secs()
         );
-        match load.poll.poll(&mut events, Some(load.patience())) {
+        match load.poll.poll(&mut events, Some(load.poll_timeout())) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             outcome => outcome?,
         }
@@ -173,15 +173,15 @@ pub(in crate::bench) fn run(
     }
 }
 
-/// One connection in use.
+/// One connection of the load generator.
 struct Lane {
     stream: mio::net::TcpStream,
     wire: Box<dyn Wire>,
     /// The bytes to be written.
     out: Vec<u8>,
-    /// How many records may be in flight here.
+    /// The maximum number of records in flight on this connection.
     in_flight: usize,
-    under_way: usize,
+    outstanding: usize,
     /// When each record was put into `out`, by its number.
     sent: Vec<Instant>,
     is_ready: bool,
@@ -192,7 +192,7 @@ struct Load {
     lanes: Vec<Lane>,
     flow: Flow,
     begin: Instant,
-    /// When the warm-up was over.
+    /// When the warm-up ended.
     counted_from: Option<Instant>,
     is_over: bool,
     sent: u64,
@@ -220,7 +220,7 @@ impl Load {
                 wire: client.wire,
                 out: Vec::new(),
                 in_flight,
-                under_way: 0,
+                outstanding: 0,
                 sent: Vec::new(),
                 is_ready: true,
             });
@@ -243,7 +243,7 @@ impl Load {
         })
     }
 
-    /// Starts and ends the measured time.
+    /// Starts or ends the measured period when it is due.
     fn clock(&mut self, begun: &mut dyn FnMut(), ended: &mut dyn FnMut()) {
         let now = Instant::now();
         if self.counted_from.is_none() && now >= self.begin + self.flow.warm_up {
@@ -264,19 +264,19 @@ impl Load {
         }
     }
 
-    /// The longest wait for an event.
-    fn patience(&self) -> Duration {
+    /// How long to wait for the next event.
+    fn poll_timeout(&self) -> Duration {
         let until = match (self.counted_from, self.flow.until) {
             (None, _) => self.begin + self.flow.warm_up,
             (Some(from), Until::Elapsed(length)) => from + length,
-            (Some(_), Until::Records(_)) => return ANSWER_LIMIT,
+            (Some(_), Until::Records(_)) => return RESPONSE_TIMEOUT,
         };
         let left = until.saturating_duration_since(Instant::now());
-        if left.is_zero() { ANSWER_LIMIT } else { left }
+        if left.is_zero() { RESPONSE_TIMEOUT } else { left }
     }
 
-    /// Fills up the records in flight on one connection, then writes and reads once. Returns whether there was any
-    /// progress.
+    /// Tops up the records in flight on one connection, then writes and reads once. Returns whether there was
+    /// any progress.
     fn turn(&mut self, index: usize) -> anyhow::Result<bool> {
         let lane = &mut self.lanes[index];
         if !lane.is_ready {
@@ -287,7 +287,7 @@ impl Load {
             Until::Elapsed(_) if self.is_over => 0,
             Until::Elapsed(_) => usize::MAX,
         };
-        let room = lane.in_flight.saturating_sub(lane.under_way).min(quota);
+        let room = lane.in_flight.saturating_sub(lane.outstanding).min(quota);
         let now = Instant::now();
         for _ in 0..room {
             let number = u32::try_from(lane.sent.len()).context("too many records on one connection")?;
@@ -296,7 +296,7 @@ impl Load {
             lane.wire.append(number, &self.record, &mut lane.out)?;
             lane.sent.push(now);
         }
-        lane.under_way += room;
+        lane.outstanding += room;
         self.sent += room as u64;
         let has_written = lane.write()?;
         let has_read = self.read(index)?;
@@ -324,8 +324,8 @@ impl Load {
             if let Some(refusal) = answer.refusal {
                 anyhow::bail!("a record was refused: {refusal}");
             }
-            lane.under_way = lane.under_way.checked_sub(1).context("more answers than records")?;
-            let sent = lane.sent.get(answer.number as usize).context("an answer to nothing that was sent")?;
+            lane.outstanding = lane.outstanding.checked_sub(1).context("more answers than records")?;
+            let sent = lane.sent.get(answer.number as usize).context("a response for an unknown record")?;
             if !self.is_over && self.counted_from.is_some() {
                 self.outcome.acknowledged += 1;
                 self.outcome.latencies_ms.push(now.duration_since(*sent).as_secs_f64() * 1e3);
@@ -342,7 +342,7 @@ impl Load {
 }
 
 impl Lane {
-    /// Writes the buffered bytes, as far as the socket takes them. Returns whether it took any.
+    /// Writes as many buffered bytes as the socket accepts. Returns whether it accepted any.
     fn write(&mut self) -> anyhow::Result<bool> {
         if self.out.is_empty() {
             return Ok(false);

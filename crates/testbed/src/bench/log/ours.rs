@@ -1,5 +1,5 @@
-//! Our own servers: boxes with a replicated `ledger` agent each. Records are lines of a session at a box's control
-//! port.
+//! The driver for our own servers: boxes that each host a replicated `ledger` agent. Records are sent as
+//! lines to a box's control port.
 
 use std::collections::VecDeque;
 use std::io::Write;
@@ -18,7 +18,7 @@ use crate::bench::boxes::BoxesFile;
 use crate::bench::master::Master;
 
 /// How long a member may take to report its state.
-const STATE_LIMIT: Duration = Duration::from_secs(2);
+const STATE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Writes the configuration of all boxes.
 pub(super) fn write_configuration(
@@ -58,12 +58,12 @@ pub(super) fn role(place: &Place, id: usize) -> Option<LogState> {
     state_at(place.client_port, &name(id))
 }
 
-/// The state of the member with the agent `name`, from the control port of its box.
+/// Queries the state of the agent `name` through its box's control port.
 pub fn state_at(control_port: u16, name: &str) -> Option<LogState> {
     let mut session = Master::connect(control_port).ok()?;
     let mut ask = |command: &str| {
         session.send(command).ok()?;
-        String::from_utf8(session.answer(STATE_LIMIT).ok()?).ok()
+        String::from_utf8(session.answer(STATE_TIMEOUT).ok()?).ok()
     };
     ask(&format!("attach {name}")).filter(|answer| answer.starts_with("attached"))?;
     state_of(&ask("log status")?)
@@ -74,7 +74,7 @@ fn name(id: usize) -> String {
     format!("ledger-{id}")
 }
 
-/// Parses the answer to `log status`: words, of which the relevant ones are `name=value`.
+/// Parses the response to `log status`, whose relevant words have the form `name=value`.
 fn state_of(line: &str) -> Option<LogState> {
     let value = |name: &str| {
         line.split_ascii_whitespace().find_map(|word| word.strip_prefix(name)?.strip_prefix('='))
@@ -89,13 +89,13 @@ fn state_of(line: &str) -> Option<LogState> {
 /// A client's session with a member.
 #[derive(Debug, Default)]
 pub(super) struct LineWire {
-    /// The agent to attach to; `None` if the server accepts lines at once.
+    /// The agent to attach to, or `None` if the server needs no `attach`.
     agent: Option<String>,
     lines: Lines,
-    /// The records without an answer yet; answers arrive in the order of the lines.
+    /// The unanswered records. Responses arrive in request order.
     unanswered: VecDeque<u32>,
-    /// The places that acknowledgements have named, if they are collected.
-    places: Option<Vec<u64>>,
+    /// The log indexes from acknowledgements, if they are being collected.
+    indexes: Option<Vec<u64>>,
 }
 
 impl LineWire {
@@ -108,9 +108,9 @@ impl LineWire {
 impl Wire for LineWire {
     fn open(&mut self, stream: &mut TcpStream) -> anyhow::Result<()> {
         let Some(agent) = &self.agent else { return Ok(()) };
-        stream.write_all(format!("attach {agent}\n").as_bytes()).context("cannot ask for the agent")?;
-        let answer = read_line(stream).context("the box does not say whether the agent is there")?;
-        anyhow::ensure!(answer == format!("attached {agent}"), "the box says `{answer}`");
+        stream.write_all(format!("attach {agent}\n").as_bytes()).context("cannot send `attach`")?;
+        let answer = read_line(stream).context("no response to `attach`")?;
+        anyhow::ensure!(answer == format!("attached {agent}"), "unexpected response to `attach`: `{answer}`");
         Ok(())
     }
 
@@ -123,17 +123,17 @@ impl Wire for LineWire {
     }
 
     fn take(&mut self, bytes: &[u8], answers: &mut Vec<Answer>, _: &mut Vec<u8>) -> anyhow::Result<()> {
-        let (unanswered, places) = (&mut self.unanswered, &mut self.places);
+        let (unanswered, indexes) = (&mut self.unanswered, &mut self.indexes);
         self.lines.take(bytes, |line| {
             let number = unanswered.pop_front().with_context(|| {
-                format!("`{}` came, and nothing was asked", String::from_utf8_lossy(line))
+                format!("received `{}` with no request outstanding", String::from_utf8_lossy(line))
             })?;
-            let place = line.strip_prefix(b"ok ");
-            let refusal = place.is_none().then(|| String::from_utf8_lossy(line).into_owned());
-            if let (Some(place), Some(places)) = (place, places.as_mut()) {
-                let place = std::str::from_utf8(place).ok().and_then(|place| place.parse().ok());
-                places.push(
-                    place.with_context(|| format!("`{}` names no place", String::from_utf8_lossy(line)))?,
+            let index = line.strip_prefix(b"ok ");
+            let refusal = index.is_none().then(|| String::from_utf8_lossy(line).into_owned());
+            if let (Some(index), Some(indexes)) = (index, indexes.as_mut()) {
+                let index = std::str::from_utf8(index).ok().and_then(|index| index.parse().ok());
+                indexes.push(
+                    index.with_context(|| format!("`{}` has no log index", String::from_utf8_lossy(line)))?,
                 );
             }
             answers.push(Answer { number, refusal });
@@ -141,12 +141,12 @@ impl Wire for LineWire {
         })
     }
 
-    fn keep_places(&mut self) {
-        self.places = Some(Vec::new());
+    fn collect_indexes(&mut self) {
+        self.indexes = Some(Vec::new());
     }
 
-    fn places(&mut self) -> Vec<u64> {
-        self.places.as_mut().map(std::mem::take).unwrap_or_default()
+    fn indexes(&mut self) -> Vec<u64> {
+        self.indexes.as_mut().map(std::mem::take).unwrap_or_default()
     }
 }
 
@@ -167,9 +167,9 @@ mod tests {
         wire.take(b"\n", &mut answers, &mut out).unwrap();
         let refusal = Some("error full".to_owned());
         assert_eq!(answers, [Answer { number: 0, refusal: None }, Answer { number: 1, refusal }]);
-        assert!(wire.places().is_empty(), "nobody has asked for them");
-        wire.keep_places();
-        assert!(wire.take(b"ok 8\nok 9\n", &mut answers, &mut out).is_err(), "an answer to nothing");
-        assert_eq!((wire.places(), wire.places()), (vec![8], vec![]));
+        assert!(wire.indexes().is_empty(), "indexes are not collected by default");
+        wire.collect_indexes();
+        assert!(wire.take(b"ok 8\nok 9\n", &mut answers, &mut out).is_err(), "a response without a request");
+        assert_eq!((wire.indexes(), wire.indexes()), (vec![8], vec![]));
     }
 }

@@ -1,4 +1,5 @@
-//! One phase: a constant load on a cluster, as fast as the cluster accepts it, with its results and its cost.
+//! One load phase: drives a cluster as fast as it accepts records, and measures throughput, latency and CPU
+//! cost.
 
 use std::time::Duration;
 
@@ -8,24 +9,24 @@ use crate::bench::figures::Figures;
 use crate::bench::stats::{as_f64, percentile};
 use crate::bench::usage::Usage;
 
-/// The time at the beginning of a phase that does not count.
+/// The initial period of a phase, which is not measured.
 pub(in crate::bench) const WARM_UP: Duration = Duration::from_millis(500);
 
-/// The results.
+/// The results of a phase.
 #[derive(Debug)]
 pub struct Phase {
     /// Acknowledged records per second.
     pub records_per_s: f64,
     /// The latency of each record, in milliseconds, ascending.
     pub(in crate::bench) latencies_ms: Vec<f64>,
-    /// The processor time of all servers, in microseconds for each record; `None` if it is not known.
+    /// The CPU time of all servers per record, in microseconds, if known.
     pub(in crate::bench) servers_cpu_us: Option<f64>,
-    /// The processor time of the load, in percent of one core.
+    /// The load generator's CPU use, in percent of one core.
     pub(in crate::bench) load_percent: f64,
 }
 
-/// Keeps `in_flight` records of `bytes` bytes each in flight for this many seconds, over one connection to each
-/// server of `lanes`.
+/// Keeps `in_flight` records of `bytes` bytes in flight for `seconds`, with one connection to each server in
+/// `lanes`.
 pub fn measure(
     cluster: &Cluster,
     lanes: &[usize],
@@ -50,14 +51,14 @@ pub fn measure(
 }
 
 impl Phase {
-    /// Adds the cost of each record for the servers, below `name`.
+    /// Adds the servers' CPU time per record to `figures`, prefixed with `name`.
     pub fn add_cost(&self, figures: &mut Figures, name: &str) {
         if let Some(us) = self.servers_cpu_us {
             figures.add(format!("{name}: servers' CPU us a record"), 1, us);
         }
     }
 
-    /// Adds everything, below `name`.
+    /// Adds all results to `figures`, prefixed with `name`.
     pub(in crate::bench) fn add_all(&self, figures: &mut Figures, name: &str) {
         figures.add(format!("{name}: records/s"), 0, self.records_per_s);
         figures.add(format!("{name}: p50 ms"), 3, percentile(&self.latencies_ms, 50.0));

@@ -1,4 +1,4 @@
-//! One server of an engine: where it is, and the state that it reports.
+//! The location of one server of an engine, and the state that it reports.
 
 use std::net::{Ipv4Addr, TcpStream};
 use std::path::PathBuf;
@@ -24,8 +24,8 @@ impl Place {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogState {
     pub(in crate::bench) is_leader: bool,
-    /// Its term, if the engine provides it.
+    /// The server's term, if the engine reports it.
     pub(in crate::bench) term: Option<u64>,
-    /// Its progress: comparable among the servers of one cluster, and never decreasing.
+    /// How much of the log the server has applied. It never decreases, and is comparable within one cluster.
     pub(in crate::bench) applied: u64,
 }

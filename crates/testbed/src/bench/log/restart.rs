@@ -1,4 +1,4 @@
-//! Kills all servers at once with many records in their logs, and restarts them.
+//! Measures recovery: fills the log, kills all servers at once and restarts them.
 
 use std::time::{Duration, Instant};
 
@@ -6,18 +6,18 @@ use super::cluster::Cluster;
 use super::load::{self, Flow, Until};
 use crate::bench::stats::as_f64;
 
-const RESTART_LIMIT: Duration = Duration::from_secs(300);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The results.
+/// The results of a restart.
 #[derive(Debug)]
 pub(super) struct Restart {
     /// From the first exec until a record is acknowledged, in seconds.
     pub(super) acknowledges_s: f64,
-    /// From the first exec until every server has applied everything from before.
+    /// From the first exec until every server has applied all earlier records, in seconds.
     pub(super) applied_s: f64,
-    /// The most memory of any server while the records were written, in MiB.
+    /// The highest peak memory of any server while the log was filled, in MiB.
     pub(super) filled_mib: f64,
-    /// The most memory of any server after the restart.
+    /// The highest peak memory of any server after the restart, in MiB.
     pub(super) resident_mib: f64,
     /// The disk space of each server's files, per record.
     pub(super) disk_bytes_per_record: f64,
@@ -25,7 +25,7 @@ pub(super) struct Restart {
 
 /// Writes the requested number of records, kills all servers and restarts them.
 pub(super) fn measure(cluster: &mut Cluster, records: u64, flow: &Flow) -> anyhow::Result<Restart> {
-    let leader = cluster.await_leader(RESTART_LIMIT)?;
+    let leader = cluster.await_leader(RESTART_TIMEOUT)?;
     let fill = Flow { warm_up: Duration::ZERO, until: Until::Records(records), ..*flow };
     load::run(vec![cluster.client(leader)?], &fill, &mut || (), &mut || ())
         .map_err(|error| cluster.explain(error))?;
@@ -39,7 +39,7 @@ pub(super) fn measure(cluster: &mut Cluster, records: u64, flow: &Flow) -> anyho
     for id in 0..cluster.size() {
         cluster.start_server(id)?;
     }
-    cluster.await_leader(RESTART_LIMIT)?;
+    cluster.await_leader(RESTART_TIMEOUT)?;
     let acknowledges_s = begin.elapsed().as_secs_f64();
     cluster.await_all_applied(before.unwrap_or(0))?;
     let applied_s = begin.elapsed().as_secs_f64();

@@ -1,21 +1,21 @@
-//! The protocol by which a client appends records over one connection: the requests that it writes, and how it parses
-//! the answers. Each engine has its own.
+//! The client protocol for appending records over one connection: encodes requests and parses responses. Each
+//! engine implements its own.
 
 use std::io::Read;
 use std::net::TcpStream;
 
-/// The answer of a server to one record.
+/// A server's response to one record.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Answer {
     /// The number of the record on this connection.
     #[doc(hidden)]
     pub number: u32,
-    /// The server's reason if it refused the record.
+    /// The server's reason, if it rejected the record.
     #[doc(hidden)]
     pub refusal: Option<String>,
 }
 
-/// One client's side of one connection. After the handshake the load generator does all reading and writing.
+/// The client side of one connection. After the handshake, the load generator does all I/O.
 pub trait Wire: Send {
     /// Performs the handshake before the first record.
     fn open(&mut self, stream: &mut TcpStream) -> anyhow::Result<()>;
@@ -23,19 +23,20 @@ pub trait Wire: Send {
     /// Appends the request for `record` to `out`. Numbers ascend from 0 without gaps.
     fn append(&mut self, number: u32, record: &[u8], out: &mut Vec<u8>) -> anyhow::Result<()>;
 
-    /// Parses received bytes, which may be split anywhere. Appends to `out` what has to be written in return.
+    /// Parses received bytes, which may be split anywhere. Appends any protocol replies to `out`.
     fn take(&mut self, bytes: &[u8], answers: &mut Vec<Answer>, out: &mut Vec<u8>) -> anyhow::Result<()>;
 
-    /// From now on collects the places of the log that acknowledgements name, if they name any.
-    fn keep_places(&mut self) {}
+    /// Starts collecting the log indexes that acknowledgements report, if the engine reports any.
+    fn collect_indexes(&mut self) {}
 
-    /// The places collected since the last call.
-    fn places(&mut self) -> Vec<u64> {
+    /// Returns the log indexes collected since the last call.
+    fn indexes(&mut self) -> Vec<u64> {
         Vec::new()
     }
 }
 
-/// Reads the next line, without its end. It reads byte by byte, so that nothing behind the line is consumed.
+/// Reads the next line, without its terminator. Reads byte by byte, so that nothing after the line is
+/// consumed.
 pub(super) fn read_line(stream: &mut TcpStream) -> anyhow::Result<String> {
     let mut received = Vec::new();
     let mut byte = [0];
@@ -46,11 +47,14 @@ pub(super) fn read_line(stream: &mut TcpStream) -> anyhow::Result<String> {
             return Ok(line.trim_end_matches('\r').to_owned());
         }
         received.push(byte[0]);
-        anyhow::ensure!(received.len() < LINE_BYTES_MAX, "a line of more than {LINE_BYTES_MAX} bytes came");
+        anyhow::ensure!(
+            received.len() < LINE_BYTES_MAX,
+            "received a line longer than {LINE_BYTES_MAX} bytes"
+        );
     }
 }
 
-/// Splits a stream that arrives in pieces into lines.
+/// Splits a stream that arrives in chunks into lines.
 #[derive(Debug, Default)]
 pub(in crate::bench) struct Lines {
     incomplete: Vec<u8>,
@@ -73,7 +77,10 @@ impl Lines {
             }
             bytes = &bytes[end + 1..];
         }
-        anyhow::ensure!(self.incomplete.len() + bytes.len() < LINE_BYTES_MAX, "a line without an end came");
+        anyhow::ensure!(
+            self.incomplete.len() + bytes.len() < LINE_BYTES_MAX,
+            "received a line longer than {LINE_BYTES_MAX} bytes"
+        );
         self.incomplete.extend_from_slice(bytes);
         Ok(())
     }
@@ -86,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_the_same_however_the_stream_is_cut() {
+    fn lines_are_the_same_however_the_stream_is_split() {
         let stream = b"ok 1\nok 22\n\nerror why\n";
         for cut in 0..=stream.len() {
             let mut lines = Lines::default();

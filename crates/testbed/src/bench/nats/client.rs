@@ -1,7 +1,8 @@
-//! The blocking NATS client of all benchmarks, built on the parser of the JetStream log.
+//! The blocking NATS client that all benchmarks use, built on the JetStream log's parser.
 //!
-//! That parser allocates for each message, which would slow down the load generators and so favour ovid. They therefore
-//! recognize the messages that they expect themselves, and pass all other lines to [`control_reply`].
+//! That parser allocates for each message, which would slow down the load generators and so favour ovid. The
+//! generators therefore match their expected messages directly, and pass all other lines to
+//! [`control_reply`].
 
 use std::fmt::Display;
 use std::io::{self, Read, Write};
@@ -14,7 +15,7 @@ use ovid_log::jetstream::protocol::{self, Operation};
 /// Logs in, subscribes to `subject` as subscription 1, and waits until the server has processed both.
 pub(in crate::bench) fn subscribe(stream: &mut TcpStream, subject: &str) -> anyhow::Result<()> {
     stream.write_all(format!("{CONNECT}\r\nSUB {subject} 1\r\nPING\r\n").as_bytes())?;
-    // Byte by byte, so that nothing after the PONG is consumed.
+    // Read byte by byte, so that nothing after the PONG is consumed.
     receive(stream, &mut [0]).map(drop)
 }
 
@@ -26,7 +27,8 @@ pub(in crate::bench) fn request(stream: &mut TcpStream, subject: &str, body: &[u
     receive(stream, &mut [0; 4096])
 }
 
-/// Appends a publication to `out`. `subjects` is the subject, optionally followed by a space and the reply subject.
+/// Appends a publication to `out`. `subjects` is the subject, optionally followed by a space and the reply
+/// subject.
 pub(in crate::bench) fn publish(out: &mut Vec<u8>, subjects: impl Display, payload: &[u8]) -> io::Result<()> {
     write!(out, "PUB {subjects} {}\r\n", payload.len())?;
     out.extend_from_slice(payload);
@@ -34,7 +36,8 @@ pub(in crate::bench) fn publish(out: &mut Vec<u8>, subjects: impl Display, paylo
     Ok(())
 }
 
-/// The reply to a line that announces no message; empty if it needs none. Fails if the line is an error or is invalid.
+/// Returns the reply to a control line (any line but `MSG`), which is empty if none is needed. Fails if the
+/// line is an error or is invalid.
 pub(in crate::bench) fn control_reply(line: &[u8]) -> anyhow::Result<&'static [u8]> {
     let line = line.trim_ascii_end();
     match protocol::take(&mut line.iter().chain(b"\r\n").collect()) {
@@ -44,7 +47,7 @@ pub(in crate::bench) fn control_reply(line: &[u8]) -> anyhow::Result<&'static [u
     }
 }
 
-/// Reads through `buffer` until a message or a PONG arrives. Returns its payload.
+/// Reads into `buffer` until a message or a PONG arrives, and returns its payload.
 fn receive(stream: &mut TcpStream, buffer: &mut [u8]) -> anyhow::Result<Bytes> {
     let mut received = BytesMut::new();
     loop {

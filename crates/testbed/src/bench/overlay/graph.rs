@@ -1,4 +1,4 @@
-//! The links between the servers, as they report them, and which servers can still reach each other.
+//! The overlay's topology as the servers report it, and its connected components.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +27,7 @@ impl Graph {
         count(self.0.values().map(BTreeSet::len).sum()) / count(self.0.len())
     }
 
-    /// The groups among `ids` that are connected by links within the group, the largest first. A link counts if both
+    /// The connected components of the subgraph induced by `ids`, largest first. A link counts only if both
     /// ends report it.
     pub(super) fn islands(&self, ids: &BTreeSet<usize>) -> Vec<BTreeSet<usize>> {
         let mut left = ids.clone();
@@ -55,14 +55,15 @@ impl Graph {
     }
 }
 
-/// The ids in an answer to `peers`: each server listens on the base plus its id.
+/// Parses the response to `peers` into ids. Each server listens on `link_base` plus its id.
 fn parse(answer: &str, link_base: u16) -> anyhow::Result<BTreeSet<usize>> {
-    let addresses =
-        answer.strip_prefix("peers").with_context(|| format!("`{answer}` is no answer to `peers`"))?;
+    let addresses = answer
+        .strip_prefix("peers")
+        .with_context(|| format!("`{answer}` is not a valid response to `peers`"))?;
     let id = |address: &str| {
         let port: Option<u16> = address.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
         let id = port.and_then(|port| port.checked_sub(link_base));
-        id.map(usize::from).with_context(|| format!("`{address}` is the address of no server of the grid"))
+        id.map(usize::from).with_context(|| format!("`{address}` is not the address of a server in the grid"))
     };
     addresses.trim().split(',').filter(|address| !address.is_empty()).map(id).collect()
 }

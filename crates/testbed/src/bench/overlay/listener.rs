@@ -1,5 +1,5 @@
-//! Learns from every server when a broadcast arrives there, through a connection with the command `watch broadcasts`.
-//! All connections are served by one thread.
+//! Records when each broadcast arrives at each server, by subscribing with `watch broadcasts`. One thread
+//! serves all connections.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -16,8 +16,8 @@ use crate::bench::system::Ports;
 use crate::bench::verify;
 
 const READ_BYTES: usize = 64 * 1024;
-/// How long a stop signal may go unnoticed.
-const TURN: Duration = Duration::from_millis(20);
+/// The poll timeout, which bounds how long a stop request goes unnoticed.
+const POLL_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// A broadcast: its sender and its number.
 pub(super) type Broadcast = (usize, u64);
@@ -26,10 +26,10 @@ pub(super) type Broadcast = (usize, u64);
 #[derive(Debug, Default)]
 pub(super) struct Arrivals(BTreeMap<Broadcast, BTreeMap<usize, Instant>>);
 
-/// The shared state of the listener and the sender.
+/// The state shared by the listener and the sender.
 #[derive(Debug, Default)]
 pub(super) struct Signals {
-    /// Tells the listener to end.
+    /// Tells the listener to stop.
     pub(super) stop: AtomicBool,
     /// How many deliveries were reported.
     pub(super) deliveries: AtomicU64,
@@ -68,7 +68,7 @@ impl Arrivals {
 }
 
 impl Listener {
-    /// Connects to each of `servers`, which have to run, and subscribes to its broadcasts.
+    /// Connects to each of `servers`, which must be running, and subscribes to its broadcasts.
     pub(super) fn connect(servers: impl Iterator<Item = usize>, ports: Ports) -> anyhow::Result<Self> {
         let poll = Poll::new()?;
         let mut subscriptions = Vec::new();
@@ -87,13 +87,13 @@ impl Listener {
         Ok(Self { poll, subscriptions })
     }
 
-    /// Listens until it is stopped.
+    /// Listens until stopped.
     pub(super) fn listen(mut self, signals: &Signals) -> anyhow::Result<Arrivals> {
         let mut arrivals = Arrivals::default();
         let mut events = Events::with_capacity(256);
         let mut buffer = vec![0; READ_BYTES];
         while !signals.stop.load(Ordering::Relaxed) {
-            match self.poll.poll(&mut events, Some(TURN)) {
+            match self.poll.poll(&mut events, Some(POLL_TIMEOUT)) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 outcome => outcome.context("cannot wait for the reports of the servers")?,
             }
@@ -125,7 +125,7 @@ impl Subscription {
             let mut start = 0;
             while let Some(length) = memchr(b'\n', &self.inbox[start..]) {
                 let line = &self.inbox[start..start + length];
-                // Changes of neighbours are reported as well.
+                // Skip the reports of neighbour changes.
                 if line.starts_with(b"msg ") {
                     arrivals.record(self.server, line, now)?;
                     deliveries += 1;

@@ -1,4 +1,4 @@
-//! The phases of one grid, in this order, and their results.
+//! The phases of the overlay benchmark, in the order in which they run, and their results.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpStream;
@@ -16,7 +16,7 @@ use super::listener::{Arrivals, Broadcast, Listener, Signals};
 use crate::bench::broadcast::await_messages;
 use crate::bench::feed::feed;
 use crate::bench::fleet::Fleet;
-use crate::bench::latency::{sleep_exactly, sleep_until};
+use crate::bench::latency::{disable_timer_slack, sleep_until};
 use crate::bench::master::Master;
 use crate::bench::report::milliseconds;
 use crate::bench::stats::{Shuffle, as_f64, median, percentile, sorted};
@@ -25,17 +25,17 @@ use crate::bench::usage::Usage;
 use crate::bench::verify::{Expected, push_message};
 
 const MESSAGE_BYTES: usize = 32;
-/// After the start a grid still settles: trees, late page faults, freed memory.
+/// How long to let a new grid settle (broadcast trees, late page faults, freed memory) before measuring.
 const SETTLE: Duration = Duration::from_secs(1);
-/// A broadcast that has not arrived by then is lost.
-const ARRIVAL_LIMIT: Duration = Duration::from_secs(20);
-/// How long the survivors' broadcasts right after the kill may take to reach every survivor.
-const HEALING_LIMIT: Duration = Duration::from_secs(5);
-/// How long after the kill `alive` may be wrong.
-const ALIVE_LIMIT: Duration = Duration::from_secs(60);
-const POLL_PAUSE: Duration = Duration::from_millis(1);
-/// How long to wait before asking a survivor again that still reports dead servers alive.
-const ALIVE_PAUSE: Duration = Duration::from_millis(10);
+/// A broadcast that has not arrived within this time counts as lost.
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long the broadcasts sent right after the kill may take to reach every survivor.
+const HEALING_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long `alive` may take to converge after the kill.
+const ALIVE_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// The interval for polling a survivor that still reports dead servers as alive.
+const ALIVE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const KIB_PER_MIB: f64 = 1024.0;
 const SEED: u64 = 0x07_1d;
 
@@ -49,44 +49,44 @@ pub(super) struct Run {
     pub(super) failure: Failure,
 }
 
-/// The results of the start.
+/// The results of the startup phase.
 #[derive(Debug, Serialize)]
 pub(super) struct Start {
     /// From just before the last exec until the last server has answered `alive` with all ids.
     pub(super) all_seen_ms: f64,
-    /// The average number of links of a server then.
+    /// The average number of links per server after startup.
     pub(super) neighbours_mean: f64,
 }
 
 /// The results of the idle phase.
 #[derive(Debug, Serialize)]
 pub(super) struct Idle {
-    /// The processor time of one server, in percent of one core.
+    /// The CPU use per server, in percent of one core.
     pub(super) cpu_percent: f64,
-    /// The wake-ups of one server.
+    /// The wake-up rate per server.
     pub(super) wakeups_per_second: f64,
     /// The memory of the median server, with shared pages counted in full.
     pub(super) resident_mib: f64,
     /// The memory of the median server, with shared pages divided among their processes.
     pub(super) proportional_mib: f64,
-    /// The same for all servers together, which is the memory that they really take.
+    /// The sum of all servers' proportional memory, which is their real footprint.
     pub(super) grid_mib: f64,
 }
 
 /// The results of single broadcasts at a steady rate, by all servers in turn.
 #[derive(Debug)]
 pub(super) struct Single {
-    /// From when each was due until it reached the last server; sorted.
+    /// The latency from each broadcast's due time to its arrival at the last server, sorted.
     pub(super) to_last_ms: Vec<f64>,
-    /// From when each was due until it reached each server; sorted.
+    /// The latency from each broadcast's due time to its arrival at each server, sorted.
     pub(super) to_each_ms: Vec<f64>,
     /// The lateness of the generator itself, 99th percentile.
     pub(super) late_ms: f64,
-    /// The processor time of all servers for one delivery, including their reports to the listener.
+    /// The CPU time of all servers per delivery, including their reports to the listener.
     pub(super) cpu_ns_per_delivery: f64,
 }
 
-/// The results of broadcasts as fast as they are accepted.
+/// The results of broadcasting as fast as the servers accept.
 #[derive(Debug, Serialize)]
 pub(super) struct Burst {
     pub(super) millions_per_second: f64,
@@ -97,19 +97,20 @@ pub(super) struct Burst {
 #[derive(Debug, Serialize)]
 pub(super) struct Failure {
     pub(super) survivors: f64,
-    /// How many groups of survivors had no link to each other right after the kill.
+    /// The number of connected components among the survivors right after the kill.
     pub(super) islands: f64,
-    /// From the first kill until each broadcast had reached all survivors that were still connected to its sender.
+    /// From the first kill until each broadcast had reached all survivors that were still connected to its
+    /// sender.
     pub(super) connected_ms: f64,
     /// From the first kill until each broadcast had reached all survivors.
     pub(super) all_ms: f64,
     /// From the first kill until all survivors report exactly the survivors alive.
     pub(super) alive_ms: f64,
-    /// The average number of links of a survivor at the end.
+    /// The average number of links per survivor at the end.
     pub(super) neighbours_mean: f64,
 }
 
-/// A grid in the course of the phases.
+/// A grid that is going through the phases.
 struct GridRun<'a> {
     n: usize,
     options: &'a Options,
@@ -120,7 +121,7 @@ struct GridRun<'a> {
     sent: Vec<u64>,
 }
 
-/// Runs all phases of one grid; `say` gets the name of each phase.
+/// Runs all phases on one grid, and calls `say` with the name of each.
 pub(super) fn measure(
     n: usize,
     repeat: usize,
@@ -180,14 +181,14 @@ impl<'a> GridRun<'a> {
         })
     }
 
-    /// Measures single broadcasts. Each server first sends one that does not count, so that the trees exist.
+    /// Measures single broadcasts. Each server first sends one unmeasured broadcast to build its tree.
     fn single(&mut self) -> anyhow::Result<Single> {
         let listener = Listener::connect(0..self.n, self.ports)?;
         let usage_before = self.fleet.usage().ok();
         let total = self.n as u64 + self.options.broadcasts;
         let expected = total * (self.n as u64 - 1);
         let (sends, arrivals) =
-            self.collect_arrivals(listener, expected, ARRIVAL_LIMIT, |grid| grid.send_paced(total))?;
+            self.collect_arrivals(listener, expected, ARRIVAL_TIMEOUT, |grid| grid.send_paced(total))?;
         let cpu = Usage::cpu_between(usage_before, self.fleet.usage().ok());
         self.check_logs()?;
         let mut to_last = Vec::new();
@@ -210,7 +211,7 @@ impl<'a> GridRun<'a> {
 
     fn send_paced(&mut self, total: u64) -> anyhow::Result<Vec<Sent>> {
         let period = Duration::from_secs_f64(1.0 / self.options.rate);
-        sleep_exactly();
+        disable_timer_slack();
         let mut due = Instant::now() + period;
         let mut sends = Vec::new();
         for (_, sender) in (0..total).zip((0..self.n).cycle()) {
@@ -222,7 +223,7 @@ impl<'a> GridRun<'a> {
         Ok(sends)
     }
 
-    /// All masters broadcast at once, as fast as their servers take it.
+    /// Makes all masters broadcast at once, as fast as their servers accept.
     fn burst(&mut self) -> anyhow::Result<Burst> {
         let each = self.options.pipelined;
         if each == 0 {
@@ -259,7 +260,7 @@ impl<'a> GridRun<'a> {
         })
     }
 
-    /// Kills a part of the servers, and lets every survivor broadcast at once.
+    /// Kills a fraction of the servers, and makes every survivor broadcast immediately.
     fn failure(&mut self, repeat: usize) -> anyhow::Result<Failure> {
         let mut victims: Vec<usize> = (0..self.n).collect();
         Shuffle::new(SEED + repeat as u64).shuffle(&mut victims);
@@ -269,7 +270,9 @@ impl<'a> GridRun<'a> {
         let listener = Listener::connect(survivors.iter().copied(), self.ports)?;
         let expected = (survivors.len() * (survivors.len() - 1)) as u64;
         let ((start, alive_ms), arrivals) =
-            self.collect_arrivals(listener, expected, HEALING_LIMIT, |grid| grid.kill(&victims, &survivors))?;
+            self.collect_arrivals(listener, expected, HEALING_TIMEOUT, |grid| {
+                grid.kill(&victims, &survivors)
+            })?;
         let broadcasts: Vec<Broadcast> = survivors.iter().map(|&id| (id, self.sent[id] - 1)).collect();
         let mut failure = Failure {
             survivors: as_f64(survivors.len() as u64),
@@ -290,7 +293,7 @@ impl<'a> GridRun<'a> {
             }
         }
         anyhow::ensure!(
-            failure.all_ms <= milliseconds(HEALING_LIMIT),
+            failure.all_ms <= milliseconds(HEALING_TIMEOUT),
             "the survivors' broadcasts right after the kill took {:.0} ms to reach them all",
             failure.all_ms
         );
@@ -299,8 +302,8 @@ impl<'a> GridRun<'a> {
         Ok(failure)
     }
 
-    /// Kills, broadcasts, and asks for `alive` until it is correct. Returns when the killing began and how long all
-    /// this took.
+    /// Kills the victims, makes each survivor broadcast, and polls `alive` until it has converged. Returns
+    /// the time of the first kill and the elapsed milliseconds.
     fn kill(&mut self, victims: &[usize], survivors: &BTreeSet<usize>) -> anyhow::Result<(Instant, f64)> {
         let start = Instant::now();
         for &id in victims {
@@ -314,18 +317,18 @@ impl<'a> GridRun<'a> {
             self.masters.remove(&id);
         }
         for (&id, master) in &mut self.masters {
-            await_alive(master, survivors, start + ALIVE_LIMIT)
+            await_alive(master, survivors, start + ALIVE_TIMEOUT)
                 .map_err(|error| self.fleet.explain(id, error))?;
         }
         Ok((start, milliseconds(start.elapsed())))
     }
 
-    /// Runs `act`, which causes `expected` deliveries, while listening. Then waits for them for at most `limit`.
+    /// Runs `act` while listening, then waits up to `timeout` for the `expected` deliveries that it causes.
     fn collect_arrivals<R>(
         &mut self,
         listener: Listener,
         expected: u64,
-        limit: Duration,
+        timeout: Duration,
         act: impl FnOnce(&mut Self) -> anyhow::Result<R>,
     ) -> anyhow::Result<(R, Arrivals)> {
         let signals = Signals::default();
@@ -336,30 +339,30 @@ impl<'a> GridRun<'a> {
                 arrivals
             });
             let done = act(self);
-            let deadline = Instant::now() + limit;
+            let deadline = Instant::now() + timeout;
             let count = || signals.deliveries.load(Ordering::Relaxed);
             while done.is_ok()
                 && count() < expected
                 && !signals.stop.load(Ordering::Relaxed)
                 && Instant::now() < deadline
             {
-                thread::sleep(POLL_PAUSE);
+                thread::sleep(POLL_INTERVAL);
             }
-            let came = count();
+            let arrived = count();
             signals.stop.store(true, Ordering::Relaxed);
-            // An error of the listener explains why the others failed.
+            // Report the listener's error first, since it explains the other failures.
             let arrivals = listening.join().expect("the listener does not panic")?;
             let done = done?;
             anyhow::ensure!(
-                came >= expected,
-                "{came} of {expected} deliveries came within {} s: broadcasts are lost, or still on their way",
-                limit.as_secs()
+                arrived >= expected,
+                "{arrived} of {expected} deliveries arrived within {} s: broadcasts were lost or are still in flight",
+                timeout.as_secs()
             );
             Ok((done, arrivals))
         })
     }
 
-    /// Lets one server broadcast one message.
+    /// Makes one server broadcast one message.
     fn broadcast(&mut self, sender: usize) -> anyhow::Result<Broadcast> {
         let number = self.sent[sender];
         let mut command = Vec::new();
@@ -379,18 +382,21 @@ impl<'a> GridRun<'a> {
         Expected { counts: self.sent.clone(), bytes: MESSAGE_BYTES }
     }
 
-    /// Reads the log of every server that runs: it must hold everything that was ever sent, in order, once.
+    /// Checks that every running server's message log has each sent message exactly once, in its sender's
+    /// order.
     fn check_logs(&mut self) -> anyhow::Result<()> {
         let expected = self.expected();
         for (&id, master) in &mut self.masters {
             let log = master.log().map_err(|error| self.fleet.explain(id, error))?;
-            expected.check(&log).with_context(|| format!("wrong log of server {id} of {}", self.n))?;
+            expected
+                .check(&log)
+                .with_context(|| format!("incorrect message log on server {id} of {}", self.n))?;
         }
         Ok(())
     }
 }
 
-/// One broadcast of the steady rate.
+/// One paced broadcast.
 struct Sent {
     broadcast: Broadcast,
     due: Instant,
@@ -410,6 +416,6 @@ fn await_alive(master: &mut Master, expected: &BTreeSet<usize>, deadline: Instan
             return Ok(());
         }
         anyhow::ensure!(Instant::now() < deadline, "it reports {alive:?} alive instead of {expected:?}");
-        thread::sleep(ALIVE_PAUSE);
+        thread::sleep(ALIVE_POLL_INTERVAL);
     }
 }

@@ -169,7 +169,7 @@ fn a_restore_of_local_logs_replaces_nothing_and_can_be_repeated_after_a_kill() {
     fs::write(folder.join("a.local.restoring/rows.redb"), "half").expect("written");
     assert_refused(
         &boxes.ovid(&format!("grid run grid.json {}", boxes.address(0))),
-        "the restore of a has not ended",
+        "the restore of a is unfinished",
     );
     boxes.ovid(restore).ok();
     fs::rename(folder.join("b.local"), folder.join("b.local.restoring")).expect("renamed");

@@ -19,7 +19,10 @@ fn chaos(ports: u16, arguments: &str) -> Command {
 fn assert_violation(output: &Finished, parts: &[&str], folder: &Path) {
     assert_eq!(output.code, Some(1), "{output}");
     assert!(parts.iter().all(|part| output.stdout.contains(part)), "{output}");
-    assert!(output.stdout.contains(&format!("what was written is in {}", folder.display())), "{output}");
+    assert!(
+        output.stdout.contains(&format!("the run's logs and data are in {}", folder.display())),
+        "{output}"
+    );
 }
 
 /// The folders of all logs below `folder` that contain records.
@@ -51,7 +54,7 @@ fn lost_writes_of_a_store_are_found() {
     });
     let output = run.finish();
     assert!(lost > 0, "no log was deleted: {output}");
-    assert_violation(&output, &["WRONG: no order of the calls explains that Get of k"], folder.path());
+    assert_violation(&output, &["VIOLATION: no order of the calls explains that Get of k"], folder.path());
 }
 
 #[test]
@@ -65,7 +68,7 @@ fn lost_data_of_a_chat_is_found() {
     let lost = stores.filter(|store| fs::remove_dir_all(store.path()).is_ok()).count();
     let output = run.finish();
     assert!(lost > 0, "no data was deleted: {output}");
-    assert_violation(&output, &["WRONG: ", " cannot log in: "], folder.path());
+    assert_violation(&output, &["VIOLATION: ", " cannot log in: "], folder.path());
 }
 
 #[test]

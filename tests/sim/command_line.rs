@@ -16,7 +16,7 @@ fn a_report_names_the_plan_and_the_speed() {
     assert_eq!(output.stderr, "", "no bar where nobody looks");
     let report = output.ok();
     for part in
-        ["carrier stream", "failure model rst", "seeds 3 to 6", "events/s", "simulated", "nothing went wrong"]
+        ["carrier stream", "failure model rst", "seeds 3 to 6", "events/s", "simulated", "no violations"]
     {
         assert!(report.contains(part), "{part}: {report}");
     }

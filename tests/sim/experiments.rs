@@ -63,7 +63,7 @@ fn mistakes_are_explained() {
             "[possible values: reliability, healing, degree, paths, plumtree, churn, partition",
         ),
         (&["--nodes", "10"], "--experiment <NAME>"),
-        (&["--active-size", "3"], "options of an overlay are for --experiment"),
+        (&["--active-size", "3"], "overlay options need --experiment"),
         (&["--experiment", "degree", "--runs", "3"], "--runs is for scenarios"),
         (&["--experiment", "degree", "--k-active", "9"], "k_active = 9: at most active_size"),
         (&["--experiment", "degree", "--svg", "/dev/null/plots"], "folder for plots /dev/null/plots"),

@@ -1,5 +1,6 @@
-//! What the tests and benchmarks of all systems share: process groups and statistics ([`bench`](mod@bench)), fault injection into
-//! real servers ([`chaos`]), whole servers in simulation ([`sim`]), and the commands for them ([`cli`]).
+//! Test and benchmark infrastructure shared by all systems: process groups and statistics
+//! ([`bench`](mod@bench)), fault injection into real servers ([`chaos`]), simulation of whole servers
+//! ([`sim`]), and their commands ([`cli`]).
 
 pub mod bench;
 pub mod chaos;

@@ -1,4 +1,4 @@
-//! Whole servers in a deterministic simulation, and the chatroom's scenarios.
+//! Deterministic simulation of whole servers, and the chat room's scenarios.
 
 pub mod chatroom;
 pub mod layout;

@@ -243,7 +243,7 @@ fn owner_of(folder: &Path) -> Option<Owner> {
     match fs::read(&path) {
         Ok(text) => serde_json::from_slice(&text)
             .inspect_err(|error| {
-                warn!("server: cannot read the owner file path={} why=\"{error}\"", path.display())
+                warn!("server: cannot read the owner file path={} why=\"{error}\"", path.display());
             })
             .ok(),
         Err(error) if error.kind() == ErrorKind::NotFound => None,

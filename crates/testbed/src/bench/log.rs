@@ -102,7 +102,10 @@ pub fn run(engines: &[Engine], options: &Options, ports: Ports) -> (Report, anyh
 }
 
 fn check(engines: &[Engine], options: &Options) -> anyhow::Result<()> {
-    require(!engines.is_empty() && options.repeats > 0, "nothing to measure: no system or no repeat")?;
+    require(
+        !engines.is_empty() && options.repeats > 0,
+        "nothing to measure: --systems is empty or --repeats is 0",
+    )?;
     require(
         options.servers.iter().all(|servers| (1..=9).contains(servers)),
         "--servers must be between 1 and 9",

@@ -1,5 +1,5 @@
-//! Runs whose logs are on JetStream. Its three servers are killed and frozen by a schedule of their own, while the boxes have
-//! their faults.
+//! Supports runs that keep their logs on JetStream. The three nats-servers are killed and frozen on their own
+//! schedule, concurrently with the faults of the boxes.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -16,7 +16,7 @@ use super::network::Network;
 use super::{Options, Progress};
 use crate::bench::log::NatsCluster;
 
-/// What keeps the logs of a run. The default is the built-in Raft, for which nothing is done here.
+/// The engine that stores a run's logs. The default is the built-in Raft, which needs no setup here.
 #[derive(Debug, Default)]
 pub struct Engine {
     program: Option<PathBuf>,
@@ -25,22 +25,20 @@ pub struct Engine {
 }
 
 impl Engine {
-    /// JetStream, with this nats-server. Starts nothing yet.
+    /// Selects JetStream with the given nats-server executable. Does not start it.
     pub fn jetstream(program: PathBuf) -> Self {
         Self { program: Some(program), ..Self::default() }
     }
 
-    /// Ends the engine's servers, if it has any, and describes their version and their faults.
+    /// Stops the engine's servers, if any, and describes their version and the faults injected into them.
     pub fn finish(self) -> Option<String> {
         let count = |kind| self.faults.get(&kind).copied().unwrap_or(0);
         let (version, kills, freezes) =
             (&self.cluster.as_ref()?.version, count(FaultKind::Kill), count(FaultKind::Freeze));
-        Some(format!(
-            "JetStream on 3 servers, nats-server {version}: {kills} times kill, {freezes} times freeze"
-        ))
+        Some(format!("JetStream on 3 servers, nats-server {version}: {kills} kills, {freezes} freezes"))
     }
 
-    /// Starts the engine's servers, if it has any. The network of the run has to exist.
+    /// Starts the engine's servers, if any. The run's network must already exist.
     pub fn start(&mut self, options: &Options) -> anyhow::Result<Option<&NatsCluster>> {
         let Some(program) = &self.program else { return Ok(None) };
         let host =
@@ -48,7 +46,8 @@ impl Engine {
         Ok(Some(self.cluster.insert(NatsCluster::start(program, host, options.base_port, &options.folder)?)))
     }
 
-    /// Injects faults into the engine's servers for as long as `work` takes. Afterwards all of them run.
+    /// Injects faults into the engine's servers while `work` runs. All of them are running again when this
+    /// returns.
     pub fn inject_faults_during<T>(
         &mut self,
         options: &Options,
@@ -60,7 +59,7 @@ impl Engine {
             let injector = scope.spawn(move || self.inject_until(&ended, options, progress));
             let result = work();
             drop(working);
-            injector.join().map_err(|_| anyhow!("the thread that injects faults has panicked"))??;
+            injector.join().map_err(|_| anyhow!("the fault injection thread panicked"))??;
             result
         })
     }
@@ -77,13 +76,14 @@ impl Engine {
         let mut schedule = FaultSchedule::new(!options.seed, cluster.servers.groups().len(), &kinds);
         let has_ended = || ended.try_recv() == Err(TryRecvError::Disconnected);
         let progress = |at, fault: &str| progress(at, &format!("nats: {fault}"));
-        let counts = cluster.servers.apply(schedule.steps(SLOWER), Duration::MAX, has_ended, &progress);
-        // This error comes first because it quotes the server's log.
+        let counts = cluster.servers.apply(schedule.steps(SLOWDOWN), Duration::MAX, has_ended, &progress);
+        // Check the cluster first, because its error quotes the server's log output.
         cluster.check()?;
         counts?.into_iter().for_each(|(kind, count)| *self.faults.entry(kind).or_default() += count);
         Ok(())
     }
 }
 
-/// Pauses and faults are so much longer than those of boxes, since an election of NATS begins only after 4 to 9 s.
-const SLOWER: u32 = 6;
+/// The factor by which faults and the gaps between them are longer than for boxes, since a NATS election
+/// starts only after 4 to 9 s.
+const SLOWDOWN: u32 = 6;

@@ -1,4 +1,4 @@
-//! The random schedule of faults, which a seed determines.
+//! A random fault schedule, determined by a seed.
 
 use std::fmt;
 use std::time::Duration;
@@ -14,11 +14,13 @@ pub enum FaultKind {
     Kill,
     /// SIGSTOP to one server, and SIGCONT later.
     Freeze,
-    /// The network link of one server is cut, and restored later.
+    /// One server's network link is cut, and later restored.
     Cut,
-    /// SIGKILL to one server, whose data is deleted before it restarts. The data is kept unless all servers have complete data.
+    /// SIGKILL to one server, whose data is deleted before it restarts. The deletion is skipped unless all
+    /// servers have complete data.
     Wipe,
-    /// One server gets another address. Only for gossip: members of a log have fixed addresses.
+    /// One server gets a new address. Only for gossip, since the members of a replicated log have fixed
+    /// addresses.
     Move,
 }
 
@@ -77,7 +79,7 @@ impl fmt::Display for Fault {
 /// A fault and its timing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScheduledFault {
-    /// The time without a fault before it.
+    /// The fault-free time before this fault.
     pub pause: Duration,
     pub fault: Fault,
     /// How long the fault lasts.
@@ -93,7 +95,7 @@ pub struct FaultSchedule {
 }
 
 impl FaultSchedule {
-    /// The schedule for `servers` servers that `seed` determines. `kinds` must not be empty.
+    /// Creates the schedule for `servers` servers from `seed`. `kinds` must not be empty.
     pub fn new(seed: u64, servers: usize, kinds: &[FaultKind]) -> Self {
         Self { rng: Rng::new(seed), servers, kinds: kinds.to_vec() }
     }
@@ -103,7 +105,7 @@ impl FaultSchedule {
         &self.kinds
     }
 
-    /// The next fault.
+    /// Draws the next fault.
     pub fn draw(&mut self) -> ScheduledFault {
         let pause = self.rng.duration(PAUSE_MIN, PAUSE_MAX);
         let kind = self.rng.pick(&self.kinds).copied().unwrap_or(FaultKind::Kill);
@@ -114,19 +116,21 @@ impl FaultSchedule {
             FaultKind::Cut => Fault::Cut(server),
             FaultKind::Wipe => Fault::Wipe(server),
         };
-        // Most faults are short, so that there are many. Some are long enough for an election.
-        let longest = if self.rng.chance(Probability::percent(30)) { DURATION_MAX } else { DURATION_USUAL };
+        // Most faults are short, so that a run has many of them. Some are long enough to trigger an election.
+        let longest =
+            if self.rng.chance(Probability::percent(30)) { DURATION_MAX } else { SHORT_DURATION_MAX };
         ScheduledFault { pause, fault, duration: self.rng.duration(Duration::ZERO, longest) }
     }
 
-    /// The endless sequence of faults, one at a time, with all times multiplied by `slowdown`.
+    /// An endless sequence of non-overlapping faults, with all times multiplied by `slowdown`.
     pub(super) fn steps(&mut self, slowdown: u32) -> impl Iterator<Item = Step<Fault>> {
         std::iter::repeat_with(|| self.draw()).flat_map(move |ScheduledFault { pause, fault, duration }| {
             steps(fault.kind(), &fault, Due::After(pause * slowdown), Due::After(duration * slowdown))
         })
     }
 
-    /// The servers to kill: usually one, sometimes all of them, as in a power failure, or a random subset.
+    /// Picks the servers to kill: usually one, sometimes a random subset, and sometimes all, as in a power
+    /// failure.
     fn servers_to_kill(&mut self, first: usize) -> Vec<usize> {
         let mut all: Vec<usize> = (0..self.servers).collect();
         match self.rng.below(10) {
@@ -143,7 +147,7 @@ impl FaultSchedule {
 
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_millis(1500);
-const DURATION_USUAL: Duration = Duration::from_millis(600);
+const SHORT_DURATION_MAX: Duration = Duration::from_millis(600);
 const DURATION_MAX: Duration = Duration::from_secs(3);
 
 #[cfg(test)]
@@ -168,14 +172,14 @@ mod tests {
                 .iter()
                 .any(|scheduled| matches!(&scheduled.fault, Fault::Kill(servers) if servers.len() == count))
         };
-        assert!(killed(1) && killed(5), "one, and all at once");
+        assert!(killed(1) && killed(5), "both single and total failures occur");
     }
 
     #[test]
     fn only_existing_servers_are_killed() {
         let mut faults = FaultSchedule::new(1, 3, &[FaultKind::Kill]);
         for _ in 0..200 {
-            let Fault::Kill(servers) = faults.draw().fault else { panic!("only kills were asked for") };
+            let Fault::Kill(servers) = faults.draw().fault else { panic!("only kills were requested") };
             assert!(!servers.is_empty() && servers.iter().all(|server| *server < 3), "{servers:?}");
             let mut once = servers.clone();
             once.sort_unstable();

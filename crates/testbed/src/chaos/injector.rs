@@ -1,4 +1,4 @@
-//! The loop that applies a schedule of faults to processes.
+//! The loop that applies a fault schedule to processes (the nemesis, in Jepsen's terms).
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -17,7 +17,7 @@ pub(super) enum Due {
     After(Duration),
 }
 
-/// The beginning or the end of a fault.
+/// The injection or the repair of a fault.
 pub(super) struct Step<F> {
     pub(super) due: Due,
     kind: FaultKind,
@@ -25,7 +25,7 @@ pub(super) struct Step<F> {
     is_repair: bool,
 }
 
-/// The two steps of a fault.
+/// The two steps of a fault: its injection and its repair.
 pub(super) fn steps<F: Clone>(kind: FaultKind, fault: &F, from: Due, until: Due) -> [Step<F>; 2] {
     [(from, false), (until, true)].map(|(due, is_repair)| Step { due, kind, fault: fault.clone(), is_repair })
 }
@@ -43,8 +43,9 @@ pub(super) trait Injector {
 
     /// Applies the steps in order, and counts the faults of each kind.
     ///
-    /// No fault begins after `limit`, or once `is_cancelled` holds; cancelling also brings the next repair forward. Both
-    /// are only for schedules whose faults do not overlap, since the remaining steps are dropped.
+    /// No fault is injected after `limit` or once `is_cancelled` returns true. Cancellation also performs the
+    /// next repair immediately. Use `limit` and cancellation only with schedules whose faults do not overlap,
+    /// since the remaining steps are dropped.
     fn apply(
         &mut self,
         steps: impl IntoIterator<Item = Step<Self::Fault>>,
@@ -61,7 +62,7 @@ pub(super) trait Injector {
             let at = if is_repair { at } else { at.min(limit) };
             self.check_processes()?;
             while begun.elapsed() < at && !is_cancelled() {
-                thread::sleep(at.saturating_sub(begun.elapsed()).min(CHECK_PERIOD));
+                thread::sleep(at.saturating_sub(begun.elapsed()).min(CHECK_INTERVAL));
                 self.check_processes()?;
             }
             if is_repair {
@@ -78,7 +79,7 @@ pub(super) trait Injector {
     }
 }
 
-const CHECK_PERIOD: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 #[cfg(test)]
 mod tests {
@@ -86,7 +87,7 @@ mod tests {
 
     use super::*;
 
-    /// Counts the faults that are not repaired.
+    /// A fake injector that counts the unrepaired faults.
     impl Injector for &Cell<u32> {
         type Fault = u8;
 

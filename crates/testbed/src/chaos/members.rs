@@ -1,6 +1,7 @@
-//! The members of an overlay as processes, each on a host of its own, and the faults that are injected into them.
+//! Runs the members of a peer-to-peer cluster as processes, one per host, and injects faults into them.
 //!
-//! With network namespaces each host has its own network and address. Without them all hosts are this one, and have different ports.
+//! With network namespaces, each host has its own network and address. Without them, all members run on this
+//! machine with different ports.
 
 pub mod faults;
 pub mod hosts;
@@ -26,12 +27,13 @@ use super::servers::{Launch, NetworkLinks, Servers, wipe};
 use super::{Options, Progress};
 use crate::bench::stats;
 
-/// What the members are.
+/// The service that the members run.
 pub trait Service {
-    /// The arguments that start a member. Its data is in the folder `data`, which is empty at first and after a wipe.
+    /// The arguments that start a member. The member keeps its data in the folder `data`, which is empty at
+    /// the first start and after a wipe.
     fn arguments(&self, hosts: &Hosts, member: usize, data: &Path) -> Vec<OsString>;
 
-    /// The data of a member was deleted. It does not run.
+    /// Called after a member's data has been deleted, while the member is down.
     fn wiped(&self, member: usize);
 }
 
@@ -44,16 +46,16 @@ pub struct Members<S> {
     folder: PathBuf,
     network: Option<Arc<Network>>,
     servers: Servers,
-    /// Numbers of addresses that no host has. The one that is free for the longest time is taken first.
+    /// The numbers of the unassigned addresses. The one that has been free longest is reused first.
     free: VecDeque<usize>,
 }
 
-/// How long a member may take to stop in order.
-const STOP_LIMIT: Duration = Duration::from_secs(10);
-const STEP: Duration = Duration::from_millis(10);
+/// How long a member may take to shut down gracefully.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl<S: Service> Members<S> {
-    /// Prepares the hosts. Starts nothing yet.
+    /// Prepares the hosts without starting any member.
     pub fn new(options: &Options, journal: &Arc<Journal>, service: S) -> anyhow::Result<Self> {
         let members = options.servers;
         let has_namespaces = options.kinds.contains(&FaultKind::Cut);
@@ -80,7 +82,7 @@ impl<S: Service> Members<S> {
         &self.hosts
     }
 
-    /// The logs of all members.
+    /// The log files of all members.
     pub fn logs(&self) -> Vec<PathBuf> {
         (0..self.hosts.count()).map(|member| self.servers.log(member)).collect()
     }
@@ -89,12 +91,12 @@ impl<S: Service> Members<S> {
         (0..self.hosts.count()).try_for_each(|member| self.start(member))
     }
 
-    /// Fails if a member has ended by itself.
+    /// Fails if a member has exited unexpectedly.
     pub fn check(&self) -> anyhow::Result<()> {
         self.servers.check()
     }
 
-    /// Injects these faults, and repairs all of them. Returns the number of each kind.
+    /// Injects and repairs all of `faults`. Returns the count of each kind.
     pub fn inject_all(
         &mut self,
         faults: &[PlannedFault],
@@ -129,16 +131,16 @@ impl<S: Service> Members<S> {
         self.servers.kill(member);
     }
 
-    /// Stops a member by SIGTERM, so that it leaves in order.
+    /// Stops a member with SIGTERM, so that it leaves gracefully.
     fn stop(&mut self, member: usize) -> anyhow::Result<()> {
         self.journal.add(What::Down { member, life: self.hosts.life(member) });
         self.servers.signal(member, Signal::TERM)?;
         let begun = Instant::now();
         while self.servers.groups()[member].as_ref().is_some_and(|group| group.leader_end().is_none()) {
-            if begun.elapsed() > STOP_LIMIT {
-                bail!("{} has not ended within {STOP_LIMIT:?} after SIGTERM", name_of(member));
+            if begun.elapsed() > SHUTDOWN_TIMEOUT {
+                bail!("{} did not exit within {SHUTDOWN_TIMEOUT:?} of SIGTERM", name_of(member));
             }
-            thread::sleep(STEP);
+            thread::sleep(POLL_INTERVAL);
         }
         self.servers.kill(member);
         Ok(())
@@ -148,7 +150,7 @@ impl<S: Service> Members<S> {
     fn start(&mut self, member: usize) -> anyhow::Result<()> {
         mark_start(&self.servers.log(member), self.hosts.begin_life(member))?;
         let arguments = self.service.arguments(&self.hosts, member, &self.data(member));
-        // Another log filter would drop the lines that this run reads.
+        // A different log filter could suppress the lines that the checkers read.
         self.servers.start_with(member, |command| command.env_remove("RUST_LOG").args(arguments))
     }
 
@@ -225,7 +227,8 @@ impl<S: Service> Injector for Members<S> {
     }
 }
 
-/// Calls a function for each member, all at the same time. Each call has a thread of its own, which can enter the member's host.
+/// Calls a function for all members concurrently. Each call has its own thread, which can enter the member's
+/// network namespace.
 pub fn on_each<T: Send>(
     members: usize,
     ask: impl Fn(usize) -> anyhow::Result<T> + Sync,
@@ -248,7 +251,7 @@ pub fn member_of(name: &str) -> Option<usize> {
     name.strip_prefix('m')?.parse::<usize>().ok()?.checked_sub(1)
 }
 
-/// The median, the 99th percentile and the maximum of times in seconds.
+/// The median, 99th percentile and maximum of samples that are in seconds.
 pub fn spread(samples: &[f64]) -> [Duration; 3] {
     let sorted = stats::sorted(samples);
     if sorted.is_empty() {
@@ -257,7 +260,7 @@ pub fn spread(samples: &[f64]) -> [Duration; 3] {
     [50.0, 99.0, 100.0].map(|percent| Duration::from_secs_f64(stats::percentile(&sorted, percent)))
 }
 
-/// The part of the network in which only this member is. Parts 0 and 1 are for several.
+/// The network partition that contains only this member. Partitions 0 and 1 are shared by several members.
 fn own_part(member: usize) -> usize {
     2 + member
 }

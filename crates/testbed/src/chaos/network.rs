@@ -1,7 +1,9 @@
-//! A network whose links can be cut: each server has its own network namespace, and a virtual cable (veth) connects it to a bridge.
+//! A network whose links can be cut. Each server has its own network namespace, connected to a bridge by a
+//! veth pair.
 //!
-//! The program creates namespaces for the whole network and runs itself again inside them ([`enter`]). The network is invisible from outside, and the kernel
-//! removes it when the program ends, even after a crash.
+//! The program creates outer namespaces for the whole network and re-executes itself inside them ([`enter`]).
+//! The network is invisible from outside, and the kernel removes it when the program exits, even after a
+//! crash.
 
 use std::ffi::OsString;
 use std::net::{IpAddr, Ipv4Addr};
@@ -22,9 +24,9 @@ impl Network {
     /// The address of the bridge, which the clients use.
     pub const HUB: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 78, 0, 1));
 
-    /// Creates the network for this many servers. This works only inside of [`enter`].
+    /// Creates the network for `servers` servers. This works only inside the namespaces of [`enter`].
     pub fn create(servers: usize) -> anyhow::Result<Self> {
-        // `ip netns` keeps the names of namespaces in /run, which must not be the machine's.
+        // `ip netns` keeps namespace names in /run, so mount a private one over the machine's.
         run("mount", &["-t", "tmpfs", "tmpfs", "/run"])?;
         ip(&["link", "add", "hub", "type", "bridge"])?;
         ip(&["address", "add", &format!("{}/24", Self::HUB), "dev", "hub"])?;
@@ -51,54 +53,55 @@ impl Network {
         IpAddr::V4(Ipv4Addr::new(10, 78, 0, last_byte(server)))
     }
 
-    /// A command that runs `program` in a server's network namespace, without arguments so far.
+    /// A command that runs `program` in a server's network namespace. The caller adds the arguments.
     pub fn command(&self, server: usize, program: &Path) -> Command {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &name_of(server)]).arg(program);
         command
     }
 
-    /// Cuts a server off by disabling its port of the bridge. The server only sees that its link has no carrier.
+    /// Isolates a server by disabling its bridge port. The server sees only that its link has no carrier.
     pub fn cut(&self, server: usize) -> anyhow::Result<()> {
         ip(&["link", "set", &port_of(server), "down"])
     }
 
-    /// Connects the server again.
+    /// Reconnects a server.
     pub fn connect(&self, server: usize) -> anyhow::Result<()> {
         ip(&["link", "set", &port_of(server), "up"])
     }
 }
 
-/// Hosts that move, and networks that are split.
+/// Network partitions and address changes.
 impl Network {
-    /// Adds the other side of a network that is split ([`Network::split_off`]).
+    /// Adds a second bridge, which serves as the other side of a partition ([`Network::split_off`]).
     pub fn add_other_side(&self) -> anyhow::Result<()> {
         ip(&["link", "add", OTHER_SIDE, "type", "bridge"])?;
         ip(&["link", "set", OTHER_SIDE, "up"])
     }
 
-    /// Puts a server on the other side. The servers there still reach each other.
+    /// Moves a server to the other side of the partition. The servers there can still reach each other.
     pub fn split_off(&self, server: usize) -> anyhow::Result<()> {
         ip(&["link", "set", &port_of(server), "master", OTHER_SIDE])
     }
 
-    /// Takes a server back from the other side.
+    /// Moves a server back from the other side of the partition.
     pub fn rejoin(&self, server: usize) -> anyhow::Result<()> {
         ip(&["link", "set", &port_of(server), "master", "hub"])
     }
 
-    /// Gives a server the address `Network::host(number)` instead of its former one, and a route to everywhere.
+    /// Replaces a server's address with `Network::host(number)`, and adds a default route.
     pub fn set_address(&self, server: usize, number: usize) -> anyhow::Result<()> {
         let (name, address) = (name_of(server), Self::host(number));
         ip(&["-n", &name, "address", "flush", "dev", "eth0"])?;
-        // Each address keeps its Ethernet address, so that no host sends to the one that had it before.
+        // Derive the MAC address from the IP address, so that no host sends to the address's previous owner.
         let ethernet = format!("02:00:0a:4e:00:{:02x}", last_byte(number));
         ip(&["-n", &name, "link", "set", "eth0", "address", &ethernet])?;
         ip(&["-n", &name, "address", "add", &format!("{address}/24"), "dev", "eth0"])?;
         ip(&["-n", &name, "route", "replace", "default", "via", &Self::HUB.to_string()])
     }
 
-    /// Moves the calling thread to the network namespace of a server: its sockets are those of a program on that host.
+    /// Moves the calling thread into a server's network namespace, so that its sockets behave like those of a
+    /// program on that host.
     #[cfg(target_os = "linux")]
     pub fn enter_host(server: usize) -> anyhow::Result<()> {
         use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
@@ -116,12 +119,12 @@ impl Network {
     }
 }
 
-/// Fails if this user cannot have such a network.
+/// Fails if this user cannot create network namespaces.
 pub fn check() -> anyhow::Result<()> {
     let mut tried = in_namespaces();
     tried.args(["sh", "-c", "mount -t tmpfs tmpfs /run && ip netns add one && ip link add one type bridge"]);
     let tried = tried.stdin(Stdio::null()).output().context(
-        "networks of its own for each server need Linux with `unshare` and `mount` (Debian: util-linux)",
+        "per-server network namespaces need Linux with `unshare` and `mount` (Debian: util-linux)",
     )?;
     ensure!(
         tried.status.success(),
@@ -131,11 +134,13 @@ pub fn check() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs this program again with `arguments` in new namespaces, and waits for it. Its standard input is closed when this process ends.
+/// Re-executes this program with `arguments` in new namespaces, and waits for it. The child's standard input
+/// is closed when this process exits.
 pub fn enter(arguments: &[OsString]) -> anyhow::Result<ExitCode> {
-    check().context("the network cannot be cut; leave that out with --faults kill,freeze")?;
-    let program = std::env::current_exe().context("cannot find the program that this is")?;
-    // Only this process holds the other end of the pipe, so the run inside notices when this process ends, even if it is killed.
+    check().context("the network cannot be cut; skip that fault with --faults kill,freeze")?;
+    let program = std::env::current_exe().context("cannot find the path of this executable")?;
+    // Only this process holds the write end of the pipe, so the child notices when this process exits, even
+    // if it is killed.
     let run = in_namespaces().arg(program).args(arguments).stdin(Stdio::piped()).spawn();
     let mut run = run.context("cannot run inside namespaces")?;
     let held = run.stdin.take();
@@ -143,7 +148,7 @@ pub fn enter(arguments: &[OsString]) -> anyhow::Result<ExitCode> {
     drop(held);
     match status.code().and_then(|code| u8::try_from(code).ok()) {
         Some(code) => Ok(ExitCode::from(code)),
-        None => bail!("the run inside namespaces was ended: {status}"),
+        None => bail!("the run inside namespaces was terminated: {status}"),
     }
 }
 
@@ -185,7 +190,7 @@ fn port_of(server: usize) -> String {
     format!("port{}", server + 1)
 }
 
-/// The bridge on the other side of a split network.
+/// The name of the bridge on the other side of a partition.
 const OTHER_SIDE: &str = "aside";
 /// The last byte of the first server's address.
 const FIRST_HOST: u8 = 11;

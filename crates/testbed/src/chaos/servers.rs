@@ -1,4 +1,5 @@
-//! Server processes and the faults that are injected into them: they are killed, frozen and cut off, and restart with the data on their disks.
+//! Server processes and the faults injected into them. Servers are killed, frozen or isolated, and restart
+//! with the data on their disks.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -27,7 +28,7 @@ pub struct Launch {
     pub arguments: Vec<OsString>,
 }
 
-/// The data of a server, and the control port that tells whether the data is complete.
+/// A server's data folder, and the control port that reports whether its data is complete.
 #[derive(Clone, Debug)]
 pub struct Disk {
     /// The data folder, which belongs to this server alone.
@@ -35,10 +36,10 @@ pub struct Disk {
     pub control: SocketAddr,
 }
 
-/// All servers of a cluster, which are identified by their index.
+/// The servers of a cluster, identified by index.
 #[derive(Debug)]
 pub struct Servers {
-    /// `None` for this program.
+    /// The executable to run; `None` for the current one.
     program: Option<PathBuf>,
     launches: Vec<Launch>,
     running: Vec<Option<Group>>,
@@ -53,12 +54,12 @@ pub struct Servers {
 #[derive(Clone, Debug)]
 pub struct NetworkLinks {
     pub network: Arc<Network>,
-    /// The number of the first server in the network. Those of the others follow.
+    /// The first server's number in the network. The other servers are numbered consecutively.
     pub first: usize,
 }
 
 impl Servers {
-    /// Servers that are not started yet.
+    /// Creates the servers without starting them.
     pub fn new(folder: &Path, launches: Vec<Launch>, network_links: Option<NetworkLinks>) -> Self {
         let running = launches.iter().map(|_| None).collect();
         Self { program: None, launches, running, folder: folder.to_owned(), network_links, disks: Vec::new() }
@@ -71,7 +72,7 @@ impl Servers {
         self
     }
 
-    /// Runs `program` instead of this program.
+    /// Runs `program` instead of the current executable.
     pub(crate) fn with_program(self, program: &Path) -> Self {
         Self { program: Some(program.to_owned()), ..self }
     }
@@ -80,7 +81,7 @@ impl Servers {
         (0..self.launches.len()).try_for_each(|server| self.start(server))
     }
 
-    /// Fails if a server has ended by itself.
+    /// Fails if a server has exited unexpectedly.
     pub fn check(&self) -> anyhow::Result<()> {
         for (launch, group) in self.launches.iter().zip(&self.running) {
             check(group.as_ref(), &launch.name, &self.folder)?;
@@ -88,7 +89,8 @@ impl Servers {
         Ok(())
     }
 
-    /// Injects faults for this long. Afterwards all servers run. `ending` stops the faults early; an error here sets it, to stop those of other clusters.
+    /// Injects faults for `duration`. All servers are running again when this returns. Setting `ending` stops
+    /// the faults early. An error here also sets it, which stops the faults in other clusters.
     pub fn inject_faults(
         &mut self,
         faults: &mut FaultSchedule,
@@ -101,7 +103,7 @@ impl Servers {
         Ok(faults.kinds().iter().map(|kind| (*kind, counts.get(kind).copied().unwrap_or(0))).collect())
     }
 
-    /// The process group of each server, or `None` while it is killed.
+    /// Each server's process group, or `None` while the server is down.
     pub(crate) fn groups(&self) -> &[Option<Group>] {
         &self.running
     }
@@ -114,7 +116,7 @@ impl Servers {
         self.start_with(server, |command| command)
     }
 
-    /// Starts a server with the data on its disk, after `amend` has changed its command.
+    /// Starts a server with the data on its disk. `amend` may modify the command first.
     pub(super) fn start_with(
         &mut self,
         server: usize,
@@ -135,10 +137,10 @@ impl Servers {
     }
 
     pub(super) fn signal(&self, server: usize, signal: Signal) -> anyhow::Result<()> {
-        self.running[server].as_ref().context("the server does not run")?.signal(signal)
+        self.running[server].as_ref().context("the server is not running")?.signal(signal)
     }
 
-    /// Changes the network link of a server, for example by [`Network::cut`].
+    /// Applies a change such as [`Network::cut`] to a server's network link.
     pub(super) fn change_link(
         &self,
         server: usize,
@@ -183,11 +185,12 @@ impl Injector for Servers {
 }
 
 impl Disk {
-    /// Whether the server is an active member of each of its logs, or a standby. It then has all records that it ever acknowledged.
+    /// Whether the server is an active member or a standby in each of its logs. If so, it has every record
+    /// that it ever acknowledged.
     fn is_complete(&self) -> bool {
         let ask = || {
-            let stream = TcpStream::connect_timeout(&self.control, ANSWER_LIMIT)?;
-            stream.set_read_timeout(Some(ANSWER_LIMIT))?;
+            let stream = TcpStream::connect_timeout(&self.control, STATUS_TIMEOUT)?;
+            stream.set_read_timeout(Some(STATUS_TIMEOUT))?;
             (&stream).write_all(b"status\n")?;
             let mut line = String::new();
             BufReader::new(stream).read_line(&mut line)?;
@@ -201,7 +204,7 @@ impl Disk {
     }
 }
 
-/// Deletes a data folder, if the server has created it yet.
+/// Deletes a data folder if it exists.
 pub(super) fn wipe(folder: &Path) -> anyhow::Result<()> {
     match fs::remove_dir_all(folder) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
@@ -211,7 +214,7 @@ pub(super) fn wipe(folder: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// Starts a process that ends with this one, and appends its standard error to its log file.
+/// Starts a process that exits when this one does, and appends its standard error to its log file.
 pub fn launch(command: &mut Command, name: &str, folder: &Path) -> anyhow::Result<Group> {
     let path = log_path(folder, name);
     let log = File::options().create(true).append(true).open(&path);
@@ -219,22 +222,22 @@ pub fn launch(command: &mut Command, name: &str, folder: &Path) -> anyhow::Resul
     Group::start(command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log))
 }
 
-/// Fails if a process has ended by itself.
+/// Fails if a process has exited unexpectedly.
 pub fn check(group: Option<&Group>, name: &str, folder: &Path) -> anyhow::Result<()> {
     match group.and_then(Group::leader_end) {
         None => Ok(()),
-        Some(end) => bail!("the box of {name} {end} by itself; see {}", log_path(folder, name).display()),
+        Some(end) => bail!("the box of {name} {end} unexpectedly; see {}", log_path(folder, name).display()),
     }
 }
 
-/// The path of this program.
+/// The path of the current executable.
 pub fn own_program() -> anyhow::Result<PathBuf> {
-    std::env::current_exe().context("cannot find the program that this is")
+    std::env::current_exe().context("cannot find the path of this executable")
 }
 
 fn log_path(folder: &Path, name: &str) -> PathBuf {
     folder.join(format!("{name}.log"))
 }
 
-/// The time limit for a status request.
-const ANSWER_LIMIT: Duration = Duration::from_secs(2);
+/// The timeout of a status request.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,4 +1,4 @@
-//! The threads that use a service during a run.
+//! The client threads that generate the workload of a run.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,7 +6,7 @@ use std::thread::{self, JoinHandle};
 
 use anyhow::{Context, anyhow};
 
-/// Threads that work until they are told to stop.
+/// Threads that run until they are told to stop.
 #[derive(Debug, Default)]
 pub struct Workers {
     ending: Arc<AtomicBool>,
@@ -14,7 +14,7 @@ pub struct Workers {
 }
 
 impl Workers {
-    /// Starts a thread. `work` has to return once its flag is set.
+    /// Starts a thread. `work` must return once the stop flag that it receives is set.
     pub fn spawn(
         &mut self,
         name: &str,
@@ -26,7 +26,7 @@ impl Workers {
         Ok(())
     }
 
-    /// Sets the flag and waits for all threads, even if one has failed. Returns the first error.
+    /// Sets the stop flag and joins all threads, even if one has failed. Returns the first error.
     pub fn finish(self) -> anyhow::Result<()> {
         self.ending.store(true, Ordering::Relaxed);
         let ends: Vec<_> = self.threads.into_iter().map(JoinHandle::join).collect();

@@ -1,4 +1,5 @@
-//! `ovid bench`: the benchmarks of lab servers and overlays, and the output options that all benchmarks share.
+//! `ovid bench`: the benchmarks of lab servers and overlays, and the output options that all benchmarks
+//! share.
 
 use std::fs;
 use std::path::PathBuf;
@@ -16,7 +17,7 @@ use crate::bench::{BadOption, Setup, baseline, broadcast, detect, idle, latency,
 /// The exit status of a benchmark whose grid failed: a server died or hung, or a message was lost.
 const EXIT_FAILED: u8 = 1;
 
-/// The baselines of throughput and latency. No baseline does the same work as the other benchmarks.
+/// The baselines for the throughput and latency benchmarks. The other benchmarks have no comparable baseline.
 const BASELINES: [SystemName; 2] = [SystemName::Bare, SystemName::Naive];
 
 #[derive(Debug, Args)]
@@ -32,33 +33,37 @@ pub struct NodeArgs {
 /// The arguments that most benchmarks share.
 #[derive(Debug, Args)]
 struct CommonArgs {
-    /// Measure the server that this shell-quoted command starts, not ovid; `{link_base}` is a placeholder too, and without any `<id> <n> <port>` are
-    /// appended. Repeated, the next command is called `process2` and so on, to compare two builds.
+    /// Measure the server that this shell-quoted command starts, instead of ovid. `{link_base}` is also a
+    /// placeholder. Without placeholders, `<id> <n> <port>` are appended. Repeat the option to compare
+    /// builds; the later commands are named `process2` and so on.
     #[arg(long, value_name = "CMD {id} {n} {port}")]
     process: Vec<String>,
     /// The servers of --process answer `status` with one line of JSON that contains `"messages":<count>`.
     #[arg(long, requires = "process")]
     process_status: bool,
-    /// The systems to compare; ratios are those of the first system to each other one [default: ovid or --process, and the baselines].
+    /// The systems to compare; each ratio compares the first system to another [default: ovid or --process,
+    /// and the baselines].
     #[arg(long, value_delimiter = ',', value_name = "LIST")]
     systems: Option<Vec<SystemName>>,
-    /// The numbers of servers to measure with.
+    /// The grid sizes to measure, in servers.
     #[arg(long, value_delimiter = ',', default_values_t = [3, 5, 16], value_name = "LIST")]
     servers: Vec<usize>,
     #[command(flatten)]
     output: OutputArgs,
 }
 
-/// The ports of the servers and the output of the results.
+/// The options for the servers' ports and for the output.
 #[derive(Debug, Args)]
 pub struct OutputArgs {
     /// The port that masters connect to on server 0; server i uses this port + i.
     #[arg(long, default_value_t = 10000, value_name = "PORT")]
     master_base: u16,
-    /// The port that server 0 listens on for other servers; server i uses this port + i. Implementations with fixed ports need 3000.
+    /// The port that server 0 listens on for other servers; server i uses this port + i. Implementations with
+    /// fixed ports need 3000.
     #[arg(long, default_value_t = 3000, value_name = "PORT")]
     link_base: u16,
-    /// Write every sample, the machine and the command as JSON; `-` writes to standard output instead of the table.
+    /// Write all samples, the machine's description and the command line as JSON; `-` prints the JSON instead
+    /// of the table.
     #[arg(long, value_name = "PATH")]
     json: Option<PathBuf>,
 }
@@ -82,25 +87,25 @@ enum Peer {
 pub struct BroadcastArgs {
     #[command(flatten)]
     common: CommonArgs,
-    /// The lengths of the messages, in bytes.
+    /// The message sizes, in bytes.
     #[arg(long, value_delimiter = ',', default_values_t = [32, 200], value_name = "LIST")]
     bytes: Vec<usize>,
-    /// The number of messages that each master sends [default: as many as take about a second].
+    /// The number of messages that each master sends [default: enough for a run of about one second].
     #[arg(long, value_name = "COUNT")]
     messages: Option<u64>,
-    /// Let only one master send, by default 200,000 messages.
+    /// Send from only one master, by default 200,000 messages.
     #[arg(long)]
     one_sender: bool,
-    /// The maximum size of the logs of all servers together, in MiB.
+    /// The maximum total size of all servers' message logs, in MiB.
     #[arg(long, default_value_t = 400, value_name = "MIB")]
     log_mib_max: u64,
-    /// How often each measurement is repeated.
+    /// How many times each measurement is repeated.
     #[arg(long, default_value_t = 5, value_name = "COUNT")]
     repeats: usize,
     /// Also measure a message broker with the same fan-out.
     #[arg(long)]
     peer: Option<Peer>,
-    /// The program of the broker.
+    /// The broker's executable.
     #[arg(long, default_value = "nats-server", value_name = "PATH")]
     peer_bin: PathBuf,
 }
@@ -115,7 +120,7 @@ pub struct LatencyArgs {
     /// The duration of each run in seconds, after a warm-up of 0.3 s.
     #[arg(long, default_value_t = 3.0, value_name = "SECONDS")]
     seconds: f64,
-    /// How often each measurement is repeated.
+    /// How many times each measurement is repeated.
     #[arg(long, default_value_t = 5, value_name = "COUNT")]
     repeats: usize,
 }
@@ -124,7 +129,7 @@ pub struct LatencyArgs {
 pub struct StartupArgs {
     #[command(flatten)]
     common: CommonArgs,
-    /// How often each measurement is repeated.
+    /// How many times each measurement is repeated.
     #[arg(long, default_value_t = 10, value_name = "COUNT")]
     repeats: usize,
 }
@@ -143,7 +148,7 @@ pub struct DetectArgs {
 
 #[derive(Debug, Args)]
 pub struct OverlayArgs {
-    /// The numbers of servers to measure with.
+    /// The grid sizes to measure, in servers.
     #[arg(long, value_delimiter = ',', default_values_t = [64], value_name = "LIST")]
     servers: Vec<usize>,
     /// The number of broadcasts that all servers send in turn, one by one.
@@ -161,7 +166,7 @@ pub struct OverlayArgs {
     /// How long each grid is measured while idle, in seconds, after one second to settle.
     #[arg(long, default_value_t = 10.0, value_name = "SECONDS")]
     seconds: f64,
-    /// How often each measurement is repeated.
+    /// How many times each measurement is repeated.
     #[arg(long, default_value_t = 3, value_name = "COUNT")]
     repeats: usize,
     #[command(flatten)]
@@ -175,7 +180,7 @@ pub struct IdleArgs {
     /// How long each grid is measured, in seconds, after one second to settle.
     #[arg(long, default_value_t = 10.0, value_name = "SECONDS")]
     seconds: f64,
-    /// How often each measurement is repeated.
+    /// How many times each measurement is repeated.
     #[arg(long, default_value_t = 3, value_name = "COUNT")]
     repeats: usize,
 }
@@ -230,7 +235,7 @@ impl BroadcastArgs {
 
 impl OverlayArgs {
     pub fn run(self) -> anyhow::Result<ExitCode> {
-        anyhow::ensure!(self.repeats > 0, "nothing to measure: no repeat");
+        anyhow::ensure!(self.repeats > 0, "nothing to measure: --repeats is 0");
         let setup = Setup {
             systems: vec![System::Overlay],
             servers: self.servers,
@@ -249,15 +254,16 @@ impl OverlayArgs {
 }
 
 impl CommonArgs {
-    /// The systems to measure. Without `--systems`: ovid or the servers of `--process`, then the benchmark's baselines.
+    /// Selects the systems to measure. The default is ovid or the `--process` servers, followed by the
+    /// benchmark's baselines.
     fn setup(
         &self,
         baselines: &[SystemName],
         peer: Option<&PathBuf>,
         repeats: usize,
     ) -> anyhow::Result<Setup> {
-        let parse = |(place, line): (usize, &String)| {
-            ProcessSpec::parse(line, place, self.process_status).map(System::Process)
+        let parse = |(index, line): (usize, &String)| {
+            ProcessSpec::parse(line, index, self.process_status).map(System::Process)
         };
         let processes = self.process.iter().enumerate().map(parse).collect::<anyhow::Result<Vec<_>>>()?;
         let names = self.systems.clone().unwrap_or_else(|| {
@@ -281,12 +287,15 @@ impl CommonArgs {
                 }
             }
         }
-        anyhow::ensure!(!systems.is_empty() && repeats > 0, "nothing to measure: no system or no repeat");
+        anyhow::ensure!(
+            !systems.is_empty() && repeats > 0,
+            "nothing to measure: --systems is empty or --repeats is 0"
+        );
         Ok(Setup { systems, servers: self.servers.clone(), repeats, ports: self.output.ports() })
     }
 }
 
-/// Runs a benchmark once for each of `sizes` in a network namespace of its own, and prints its report.
+/// Runs a benchmark once for each of `sizes` in a private network namespace, and prints its report.
 pub fn run_in_namespace(
     sizes: &[usize],
     json: Option<PathBuf>,
@@ -303,8 +312,8 @@ impl OutputArgs {
         Ports { master_base: self.master_base, link_base: self.link_base }
     }
 
-    /// Prints the table and writes the JSON. Results of a run that failed half-way are kept. A failed grid exits with [`EXIT_FAILED`], not with the
-    /// status of invalid arguments.
+    /// Prints the table and writes the JSON, including the partial results of a failed run. A grid failure
+    /// exits with [`EXIT_FAILED`], which differs from the status for invalid arguments.
     pub fn finish(&self, (mut report, outcome): (Report, anyhow::Result<()>)) -> anyhow::Result<ExitCode> {
         if outcome.is_err() {
             report.note("INCOMPLETE: the run failed, see the error".to_owned());

@@ -23,27 +23,32 @@ const EXIT_FAILED: u8 = 1;
 
 #[derive(Debug, Args)]
 pub struct ChaosArgs {
-    /// The number of servers, for a chat in each cluster; a single server uses a local log [default: 3, for gossip 20, for herd 12]
+    /// The number of servers (for a chat, per cluster); a single server uses a local log [default: 3, for
+    /// gossip 20, for herd 12]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=100))]
     servers: Option<u8>,
-    /// Divide the service among so many shards. A store begins with one and grows during the faults, while its replicas move between 4 servers, or --servers
+    /// Split the service into this many shards. A store starts with one shard and grows under fault
+    /// injection, while its replicas move among the servers (4 unless --servers is given)
     #[arg(long, value_name = "COUNT", conflicts_with = "engine", value_parser = clap::value_parser!(u32).range(1..=32))]
     shards: Option<u32>,
-    /// The number of clients, at least 4 for a chat; each gossip daemon and each node of herd has one [default: 8, for a chat 16]
+    /// The number of clients (at least 4 for a chat); gossip and herd have one client per daemon or node
+    /// [default: 8, for a chat 16]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=64))]
     pub clients: Option<u8>,
     /// How long faults are injected, in seconds
     #[arg(long, default_value_t = 60)]
     seconds: u64,
-    /// The seed of all random choices: which servers fail and when, and what clients request
+    /// The seed for all random choices: which servers fail and when, and what the clients request
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// The faults to inject: kill (SIGKILL, sometimes to all servers), freeze (SIGSTOP), cut (disconnect; needs network namespaces), wipe (kill
-    /// and delete the data; needs at least 3 servers) and move (change the address; only for gossip) [default: kill,freeze, for gossip and herd all that are
-    /// possible]
+    /// The faults to inject: kill (SIGKILL, sometimes to all servers), freeze (SIGSTOP), cut (network
+    /// partition; needs network namespaces), wipe (kill and delete the data; needs at least 3 servers) and
+    /// move (change the address; only for gossip) [default: kill,freeze; for gossip and herd, all that are
+    /// available]
     #[arg(long, value_delimiter = ',', value_name = "LIST")]
     faults: Option<Vec<FaultKind>>,
-    /// The maximum number of operations per client and second, for a chat, gossip and herd the average number [default: 100, for a chat 10, for gossip and herd 1]
+    /// The maximum operations per second for each client (the average for a chat, gossip and herd) [default:
+    /// 100, for a chat 10, for gossip and herd 1]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub rate: Option<u32>,
     #[command(flatten)]
@@ -51,7 +56,8 @@ pub struct ChaosArgs {
     /// The first port to use; control ports are 10,000 higher
     #[arg(long, default_value_t = 4500)]
     pub base_port: u16,
-    /// An empty folder for configuration, logs and data [default: a temporary folder, which is removed if the run finds no violation]
+    /// An empty folder for configuration, logs and data [default: a temporary folder, which is removed if the
+    /// run finds no violation]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     /// Print the result as one line of JSON
@@ -81,10 +87,10 @@ pub trait Target {
         vec![FaultKind::Kill, FaultKind::Freeze]
     }
 
-    /// Fails if the service cannot be tested in this way.
+    /// Fails if the service cannot be tested with these options.
     fn check(servers: usize, args: &ChaosArgs, kinds: &[FaultKind]) -> anyhow::Result<()>;
 
-    /// Runs the service under faults. An error means that the run has no result.
+    /// Runs the service under fault injection. An error means that the run produced no verdict.
     fn run(
         engine: &mut Engine,
         shards: Option<u32>,
@@ -100,7 +106,7 @@ pub struct Outcome {
     pub is_clean: bool,
     /// The number of injected faults of each kind.
     pub faults: Vec<(FaultKind, u64)>,
-    /// The service's own figures, as a JSON object.
+    /// Service-specific statistics, as a JSON object.
     pub figures: Value,
     /// The report as text.
     pub lines: Vec<String>,
@@ -124,23 +130,23 @@ impl Outcome {
 pub fn check_replicas(servers: usize, kinds: &[FaultKind]) -> anyhow::Result<()> {
     ensure!(
         servers > 2 || !kinds.contains(&FaultKind::Wipe),
-        "--faults wipe: with fewer than 3 servers everything would be lost; take --servers 3 or more"
+        "--faults wipe: with fewer than 3 servers, data would be lost; use --servers 3 or more"
     );
     ensure!(servers <= 9, "--servers {servers}: expected at most 9, except for gossip and herd");
     ensure!(
         !kinds.contains(&FaultKind::Move),
-        "--faults move: only the members of a gossip overlay can move to other addresses"
+        "--faults move: only the members of a gossip cluster can move to other addresses"
     );
     Ok(())
 }
 
 /// All kinds of faults that this user can inject.
-#[expect(clippy::print_stderr, reason = "the user learns what is left out before a long run")]
+#[expect(clippy::print_stderr, reason = "warns about skipped faults before a long run")]
 pub fn possible_faults(args: &ChaosArgs) -> Vec<FaultKind> {
     let mut kinds = vec![FaultKind::Kill, FaultKind::Freeze, FaultKind::Wipe, FaultKind::Move];
     match if args.inside { Ok(()) } else { network::check() } {
         Ok(()) => kinds.push(FaultKind::Cut),
-        Err(error) => eprintln!("the network is not cut in this run: {error:#}"),
+        Err(error) => eprintln!("skipping network partitions in this run: {error:#}"),
     }
     kinds
 }
@@ -153,7 +159,7 @@ pub fn run<T: Target>(args: &ChaosArgs) -> anyhow::Result<ExitCode> {
     kinds.sort_unstable();
     kinds.dedup();
     ensure!(!kinds.is_empty(), "--faults is empty: expected kill, freeze, cut, wipe or several of them");
-    ensure!(args.shards.is_none() || T::HAS_LOG, "--shards: this service has none");
+    ensure!(args.shards.is_none() || T::HAS_LOG, "--shards: this service has no shards");
     T::check(usize::from(servers), args, &kinds)?;
     let mut engine = args.engine.engine(T::HAS_LOG)?;
     if kinds.contains(&FaultKind::Cut) && !args.inside {
@@ -165,7 +171,7 @@ pub fn run<T: Target>(args: &ChaosArgs) -> anyhow::Result<ExitCode> {
         ovid_grid::grid::parent::die_with_parent()?;
     }
     groups::end_on_signals()?;
-    let place = Place::of(args.dir.as_deref())?;
+    let run_folder = RunFolder::of(args.dir.as_deref())?;
     let options = Options {
         servers: usize::from(servers),
         clients: usize::from(args.clients.unwrap_or(defaults.clients)),
@@ -173,11 +179,14 @@ pub fn run<T: Target>(args: &ChaosArgs) -> anyhow::Result<ExitCode> {
         seed: args.seed,
         kinds,
         rate: args.rate.unwrap_or(defaults.rate),
-        folder: place.path().to_owned(),
+        folder: run_folder.path().to_owned(),
         base_port: args.base_port,
     };
     let bar = ProgressBar::new(args.seconds);
-    bar.set_style(ProgressStyle::with_template("{bar:30} {pos}/{len} s {msg}").context("a progress bar")?);
+    bar.set_style(
+        ProgressStyle::with_template("{bar:30} {pos}/{len} s {msg}")
+            .context("invalid progress bar template")?,
+    );
     let progress = |at: Duration, what: &str| {
         bar.set_position(at.as_secs());
         bar.set_message(what.to_owned());
@@ -189,8 +198,8 @@ pub fn run<T: Target>(args: &ChaosArgs) -> anyhow::Result<ExitCode> {
     let outcome = match outcome {
         Ok(outcome) => outcome,
         Err(error) => {
-            place.keep();
-            return Err(error.context(format!("what was written is in {folder}")));
+            run_folder.keep();
+            return Err(error.context(format!("the run's logs and data are in {folder}")));
         }
     };
     if args.json {
@@ -201,27 +210,27 @@ pub fn run<T: Target>(args: &ChaosArgs) -> anyhow::Result<ExitCode> {
     if outcome.is_clean {
         return Ok(ExitCode::SUCCESS);
     }
-    place.keep();
-    println!("what was written is in {folder}");
+    run_folder.keep();
+    println!("the run's logs and data are in {folder}");
     Ok(ExitCode::from(EXIT_FAILED))
 }
 
-/// The folder of a run's files.
-enum Place {
-    /// The folder of `--dir`.
+/// The folder that holds a run's files.
+enum RunFolder {
+    /// The folder given with `--dir`.
     Given(PathBuf),
     /// A temporary folder, which is removed unless it is kept.
     Temporary(Folder),
 }
 
-impl Place {
+impl RunFolder {
     fn of(given: Option<&Path>) -> anyhow::Result<Self> {
         let Some(folder) = given else {
             return Ok(Self::Temporary(Folder::create_in(&std::env::temp_dir(), "ovid-chaos")?));
         };
         ensure!(
             !is_used(folder),
-            "{} is not empty: choose another folder, the servers would go on with what is there",
+            "{} is not empty: choose another folder, or the servers would start with the old data",
             folder.display()
         );
         Ok(Self::Given(folder.to_owned()))

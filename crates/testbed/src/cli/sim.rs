@@ -1,4 +1,5 @@
-//! `ovid sim`: runs services in a simulation, looks for violations, and shrinks the runs that have one.
+//! `ovid sim`: deterministic simulation testing. Runs a scenario, checks for violations, and shrinks a
+//! failing run.
 
 mod batch;
 pub mod experiments;
@@ -36,7 +37,7 @@ use self::serve::ServeArgs;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
     /// No violation was found.
-    Right,
+    Passed,
     /// A violation was found.
     Violated,
     /// No violation was found, but not everything could be checked.
@@ -46,9 +47,9 @@ enum Verdict {
 impl From<Verdict> for ExitCode {
     fn from(verdict: Verdict) -> Self {
         match verdict {
-            Verdict::Right => Self::SUCCESS,
+            Verdict::Passed => Self::SUCCESS,
             Verdict::Violated => Self::from(1),
-            // 2 is the status of invalid arguments.
+            // Status 2 is reserved for invalid arguments.
             Verdict::Undecided => Self::from(3),
         }
     }
@@ -56,21 +57,23 @@ impl From<Verdict> for ExitCode {
 
 #[derive(Debug, Args)]
 pub struct SimArgs {
-    /// The scenario to run, or `list` to print all with their faults.
+    /// The scenario to run, or `list` to print all scenarios and their faults.
     pub scenario: String,
     /// The number of servers or agents [default: the scenario's].
     #[arg(long, value_name = "COUNT")]
     servers: Option<u32>,
-    /// The seed of all random choices, for several runs the first one.
+    /// The seed for all random choices; with --runs, the first seed.
     #[arg(long, default_value_t = 1, value_name = "NUMBER")]
     pub seed: u64,
-    /// The faults to inject: names separated by commas, `none` or `all` [default: all that the scenario tolerates].
+    /// The faults to inject: names separated by commas, `none` or `all` [default: all that the scenario
+    /// tolerates].
     #[arg(long, value_name = "LIST")]
     faults: Option<String>,
-    /// The number of steps of a run, which are commands and faults; then all faults end, and the service has to make progress [default: the scenario's].
+    /// The number of steps (commands and faults) per run; afterwards all faults are healed and the service
+    /// must make progress [default: the scenario's].
     #[arg(long, value_name = "COUNT")]
     steps: Option<u64>,
-    /// The number of runs, each with the next seed.
+    /// The number of runs, with consecutive seeds.
     #[arg(long, default_value_t = 1, value_name = "COUNT")]
     runs: u64,
     /// The number of parallel runs [default: one per processor].
@@ -79,13 +82,14 @@ pub struct SimArgs {
     /// How messages are transported [default: the scenario's].
     #[arg(long, value_name = "NAME")]
     carrier: Option<CarrierName>,
-    /// When neighbours notice the crash of a server: all at once (rst), or each at its next send (send) [default: the scenario's, for experiments rst].
+    /// When neighbours detect a server's crash: immediately (rst), or at their next send (send) [default: the
+    /// scenario's, for experiments rst].
     #[arg(long, value_name = "NAME")]
     failure_model: Option<FailureModelName>,
     /// Encode and decode every message.
     #[arg(long)]
     wire: bool,
-    /// Write a trace of the shrunk failed run, or of a single run, to this file.
+    /// Write a trace of the shrunk failing run, or of a single run, to this file.
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
     /// Print the report as one line of JSON.
@@ -121,12 +125,12 @@ pub fn run(args: &SimArgs, scenarios: Vec<Box<dyn Scenario>>, suites: &[Suite]) 
     run_one_of(&program(), &known, args, &mut text::stdout()).map(ExitCode::from)
 }
 
-/// All scenarios. The overlay scenario comes with its option, if that was given.
+/// Returns all scenarios, with `--optimise-period-ms` applied to the overlay scenario if it was given.
 fn known(args: &SimArgs, mut known: Vec<Box<dyn Scenario>>) -> anyhow::Result<Vec<Box<dyn Scenario>>> {
     let optimise_period = args.experiments.only_optimise_period();
     let optimise_period = optimise_period.filter(|period| period.is_zero() || args.scenario == "overlay");
     let optimise_period = optimise_period.context(
-        "options of an overlay are for --experiment; of scenarios only overlay takes one, --optimise-period-ms",
+        "overlay options need --experiment, except --optimise-period-ms with the scenario overlay",
     )?;
     if !optimise_period.is_zero() {
         known.insert(0, Box::new(OverlayScenario { optimise_period }));
@@ -134,7 +138,8 @@ fn known(args: &SimArgs, mut known: Vec<Box<dyn Scenario>>) -> anyhow::Result<Ve
     Ok(known)
 }
 
-/// The name of this program in a replay command. A program that uses ovid as a library can have scenarios that `ovid` lacks.
+/// The program name for replay commands. A program that uses ovid as a library may have scenarios that `ovid`
+/// lacks.
 fn program() -> String {
     let path = std::env::args_os().next().map(PathBuf::from).unwrap_or_default();
     let is_ovid = path.file_stem().is_none_or(|name| name == "ovid");
@@ -150,14 +155,14 @@ fn run_one_of(
 ) -> anyhow::Result<Verdict> {
     if args.scenario == "list" {
         report::list(scenarios, out)?;
-        return Ok(Verdict::Right);
+        return Ok(Verdict::Passed);
     }
     let scenario = find(scenarios, &args.scenario)?;
     if args.explore.explore {
         return explore::run(scenario, args, out);
     }
     if let Some(at) = args.serve.serve {
-        return serve::run(scenarios, scenario, args, at, out).map(|()| Verdict::Right);
+        return serve::run(scenarios, scenario, args, at, out).map(|()| Verdict::Passed);
     }
     let plan = args.plan(scenario)?;
     ensure!(args.runs > 0, "--runs 0: nothing to run");
@@ -178,7 +183,7 @@ fn run_one_of(
     Ok(match (failure, batch.undecided) {
         (Some(_), _) => Verdict::Violated,
         (None, Some(_)) => Verdict::Undecided,
-        (None, None) => Verdict::Right,
+        (None, None) => Verdict::Passed,
     })
 }
 
@@ -191,7 +196,7 @@ fn find<'a>(scenarios: &'a [Box<dyn Scenario>], name: &str) -> Result<&'a dyn Sc
 }
 
 impl SimArgs {
-    /// A given option that applies only to scenarios.
+    /// The name of a given option that applies only to scenarios, if there is one.
     pub fn of_scenarios(&self) -> Option<&'static str> {
         let given = [
             ("--servers", self.servers.is_some()),
@@ -205,7 +210,7 @@ impl SimArgs {
         given.into_iter().find_map(|(option, given)| given.then_some(option))
     }
 
-    /// The scenario's default plan with the given options.
+    /// The scenario's default plan, overridden by the given options.
     fn plan(&self, scenario: &dyn Scenario) -> Result<Plan, PlanError> {
         let default = scenario.default_plan();
         let carrier = self.carrier.map_or(default.carrier, |name| match name {
@@ -247,7 +252,7 @@ fn create(path: &Path) -> anyhow::Result<File> {
 }
 
 fn shrink_failure(scenario: &dyn Scenario, failing: Plan, violation: &Violation) -> Failure {
-    let bar = batch::bar("making it small: {spinner} {pos} runs", None);
+    let bar = batch::bar("shrinking: {spinner} {pos} runs", None);
     let shrunk = batch::quietly(|| {
         shrink(
             &failing,
@@ -263,7 +268,8 @@ fn shrink_failure(scenario: &dyn Scenario, failing: Plan, violation: &Violation)
     Failure { plan: failing, violation: violation.clone(), shrunk }
 }
 
-/// Writes the trace of the shrunk failed run, or of a single run. Returns the number of events, which is 0 if there is no such run.
+/// Writes the trace of the shrunk failing run, or of a single run. Returns the number of events, which is 0
+/// if there is no such run.
 fn write_trace(
     file: File,
     scenario: &dyn Scenario,
@@ -278,7 +284,7 @@ fn write_trace(
     };
     let mut events: Vec<Event> = Vec::new();
     let outcome = batch::quietly(|| run_safely(scenario, plan, Some(&mut events)));
-    // The violation is an event of a separate timeline beside those of the servers.
+    // The violation gets its own timeline, next to the servers' timelines.
     if let Some(Violation { checker, at_ns, what, .. }) = outcome.violation {
         let what = What::Note { text: format!("{checker}: {what}") };
         events.push(Event { at_ns, server: "checkers".to_owned(), what });
@@ -298,7 +304,8 @@ mod tests {
 
     use super::*;
 
-    /// Fails at step 37 with seeds from 5 on, if there are pauses and at least three servers. The result of seed 3 is undecided.
+    /// A stub scenario that fails at step 37 for seeds 5 and above, given pauses and at least three servers.
+    /// Seed 3 is undecided.
     struct Known;
 
     impl Scenario for Known {
@@ -307,7 +314,7 @@ mod tests {
         }
 
         fn about(&self) -> &'static str {
-            "what is known to fail"
+            "a stub with known failures"
         }
 
         fn default_plan(&self) -> Plan {
@@ -333,10 +340,10 @@ mod tests {
                 checker: "oracle",
                 step: 37,
                 at_ns: 1_500_000,
-                what: "it is written".to_owned(),
+                what: "an injected violation".to_owned(),
             });
             if plan.seed == 3 {
-                let (step, what) = (plan.steps, "oracle: nobody can tell".to_owned());
+                let (step, what) = (plan.steps, "oracle: too hard to check".to_owned());
                 violation = Some(Violation { checker: UNDECIDED, step, at_ns: 2_000_000, what });
             }
             if let Some(trace) = trace {
@@ -353,9 +360,9 @@ mod tests {
         sim: SimArgs,
     }
 
-    /// The verdict and the report.
+    /// Runs the stub scenario and returns the verdict and the report.
     fn reported(line: &[&str]) -> (Verdict, String) {
-        let line = Line::try_parse_from(["sim", "known"].iter().chain(line)).expect("a right command line");
+        let line = Line::try_parse_from(["sim", "known"].iter().chain(line)).expect("a valid command line");
         let mut out = Vec::new();
         let verdict = run_one_of("ovid", &[Box::new(Known)], &line.sim, &mut out).expect("it runs");
         (verdict, String::from_utf8(out).expect("UTF-8"))
@@ -368,9 +375,9 @@ mod tests {
         let (verdict, report) = reported(&["--seed", "2", "--runs", "100", "--jobs", "3", "--trace", path]);
         assert_eq!(verdict, Verdict::Violated);
         for line in [
-            "run 4 of 100 went wrong",
+            "run 4 of 100 failed",
             "VIOLATION with seed 5",
-            "  step 37, 0.001500 s: oracle: it is written",
+            "  step 37, 0.001500 s: oracle: an injected violation",
             "1000 -> 38 steps, 20 -> 3 servers, faults pause,crash -> pause",
         ] {
             assert!(report.contains(line), "{line}: {report}");
@@ -402,14 +409,14 @@ mod tests {
         let (verdict, report) = reported(&["--runs", "4"]);
         assert_eq!(verdict, Verdict::Undecided);
         for line in [
-            "4 of 4 runs done, nothing that was found went wrong, and 1 could not be judged as a whole",
+            "4 of 4 runs done, no violations found, but 1 could not be fully checked",
             "UNDECIDED with seed 3",
-            "  after all 1000 steps, 0.002000 s: oracle: nobody can tell",
+            "  after all 1000 steps, 0.002000 s: oracle: too hard to check",
             "replay: ovid sim known --servers 20 --seed 3 ",
         ] {
             assert!(report.contains(line), "{line}: {report}");
         }
-        assert!(!report.contains("VIOLATION") && !report.contains("made small"), "{report}");
+        assert!(!report.contains("VIOLATION") && !report.contains("shrunk in"), "{report}");
         let (_, report) = reported(&["--runs", "4", "--json"]);
         let report: serde_json::Value = serde_json::from_str(&report).expect("JSON");
         assert_eq!(
@@ -417,21 +424,21 @@ mod tests {
             (&serde_json::Value::Null, &1.into())
         );
         assert_eq!(report["undecided"]["first"]["seed"], 3);
-        // A violation has priority, and the search for one goes on after an undecided run.
+        // A violation takes priority, and the search for one continues after an undecided run.
         assert_eq!(reported(&["--runs", "50"]).0, Verdict::Violated);
-        assert_eq!(reported(&["--runs", "2"]).0, Verdict::Right);
+        assert_eq!(reported(&["--runs", "2"]).0, Verdict::Passed);
     }
 
     #[test]
     fn scenarios_reject_overlay_options_that_they_do_not_support() {
         let parsed = |scenario: &str, option: &str| {
-            Line::try_parse_from(["sim", scenario, option, "500"]).expect("a right command line").sim
+            Line::try_parse_from(["sim", scenario, option, "500"]).expect("a valid command line").sim
         };
         for (scenario, option) in [("kvs", "--optimise-period-ms"), ("overlay", "--shuffle-period-ms")] {
             assert!(known(&parsed(scenario, option), Vec::new()).is_err(), "{scenario} {option}");
         }
         let args = parsed("overlay", "--optimise-period-ms");
-        let known = known(&args, Vec::new()).expect("it takes that one");
+        let known = known(&args, Vec::new()).expect("the option is accepted");
         let overlay = find(&known, "overlay").expect("it is known");
         let plan = args.plan(overlay).expect("a plan");
         let replay = replay_command("ovid", overlay, &plan);
@@ -443,6 +450,6 @@ mod tests {
         let trace = tempfile::NamedTempFile::new().expect("a file");
         let path = trace.path().to_str().expect("UTF-8");
         let (verdict, report) = reported(&["--runs", "2", "--trace", path]);
-        assert!(verdict == Verdict::Right && report.contains("since no run failed"), "{report}");
+        assert!(verdict == Verdict::Passed && report.contains("since no run failed"), "{report}");
     }
 }

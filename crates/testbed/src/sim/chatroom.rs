@@ -1,14 +1,14 @@
-//! The scenarios for the lab's chatroom: whole servers with their links, masters that send commands, and
-//! faults of networks and processes. `checker.rs` describes the safety rules of the logs. After all faults
-//! have ended, two liveness rules hold:
+//! The scenarios for the chat room lab: whole servers with their links, masters that send commands, and
+//! network and process faults. `checker.rs` describes the safety properties of the message logs. After all
+//! faults are healed, two liveness properties must hold:
 //!
-//! - *alive*: within 8 s of simulated time every server reports exactly the running servers as alive, and
-//!   keeps doing so. The limit covers three delays. A blocked stream continues within another period as long
-//!   as the outage (3 s). A dial without an answer is abandoned after 3 s. A refused server dials again
-//!   within 1 s, and a silent one is suspected after 0.8 s.
-//! - *reach*: then a broadcast of each server is in every log within 5 s.
+//! - *alive*: within 8 s of simulated time, every server reports exactly the running servers as alive, and
+//!   keeps doing so. The limit covers these delays: a blocked stream resumes within the length of the outage
+//!   (3 s), an unanswered dial is abandoned after 3 s, a refused server redials within 1 s, and a silent
+//!   server is suspected after 0.8 s.
+//! - *reach*: a broadcast that each server then sends reaches every log within 5 s.
 //!
-//! For servers on an overlay the two limits are 30 s and 15 s.
+//! For servers on an overlay, the two limits are 30 s and 15 s.
 
 mod checker;
 mod masters;
@@ -30,56 +30,56 @@ use crate::sim::servers::{
     Happening, Maker, Saboteur, Seen, ServerFaults, ServerWorld, Streams, lab, lab_addresses, overlay_lab,
 };
 
-/// How long all servers must report the right servers as alive. This is longer than the silence after which a
-/// server is suspected.
+/// How long all servers must keep reporting the correct membership. This is longer than the failure detection
+/// timeout.
 const STABLE_FOR: Duration = Duration::from_millis(1500);
 /// The interval between checks after healing.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The time between two steps.
 const PACE: Delay = Delay::LongTailed { shortest: Duration::ZERO, usual_excess: Duration::from_millis(4) };
-/// The period at the beginning in which the servers start, each at a random time.
+/// Each server starts at a random time within this initial period.
 const STARTS_WITHIN: Duration = Duration::from_millis(300);
 
-/// The scenario: servers with links to all others.
+/// The scenario `chatroom`: servers connected in a full mesh.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Chatroom;
 
-/// The same rules for servers that communicate through an overlay, except *gap*: message loss there does not
-/// depend on a single link.
+/// The scenario `overlay-chatroom`: servers that communicate through an overlay. It checks the same
+/// properties except *gap*, because message loss on an overlay does not depend on a single link.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OverlayChatroom;
 
 /// How the servers of a run are connected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Graph {
+enum Topology {
     Complete,
     Overlay,
 }
 
-impl Graph {
-    /// How soon after healing every server must report the right servers as alive.
-    fn alive_limit(self) -> Duration {
+impl Topology {
+    /// How soon after healing every server must report the correct membership.
+    fn alive_timeout(self) -> Duration {
         match self {
             Self::Complete => Duration::from_secs(8),
-            // A server that all others have forgotten is known again with its next refresh. A server whose
+            // A server that all others have forgotten is rediscovered at its next refresh. A server whose
             // death was not announced is forgotten after three refreshes.
             Self::Overlay => Duration::from_secs(30),
         }
     }
 
-    /// How soon after that broadcasts must be in all logs.
-    fn reach_limit(self) -> Duration {
+    /// How soon the final broadcasts must reach all logs.
+    fn reach_timeout(self) -> Duration {
         match self {
             Self::Complete => Duration::from_secs(5),
-            // Messages behind a gap that cannot be filled wait until it is skipped, and several gaps may
-            // follow each other.
+            // Messages after a gap that cannot be filled wait until the gap is skipped, and there may be
+            // several gaps in a row.
             Self::Overlay => Duration::from_secs(15),
         }
     }
 
     fn maker(self, n: u16) -> Maker {
-        // Short-lived masters count against the limit until a paused server learns that they have left. No
-        // master should be disconnected for that.
+        // Short-lived masters count against the limit until a paused server learns that they have left. Raise
+        // the limit so that this never disconnects a master.
         const MASTERS_MAX: usize = 10_000;
         match self {
             Self::Complete => lab(n, |settings| settings.server.masters_max = MASTERS_MAX),
@@ -100,7 +100,7 @@ impl Scenario for Chatroom {
     }
 
     fn about(&self) -> &'static str {
-        "whole chatroom servers over byte streams: order, no repeats, no loss while a link is up, who is alive"
+        "whole chatroom servers over byte streams: FIFO order, no duplicates, no loss while a link is up, failure detection"
     }
 
     fn carriers(&self) -> &'static [Carrier] {
@@ -108,7 +108,7 @@ impl Scenario for Chatroom {
     }
 
     fn faults(&self, carrier: Carrier) -> BTreeSet<Fault> {
-        // Servers of a lab have no disk, so there are no torn writes.
+        // Lab servers have no disk, so there are no torn writes.
         carrier.faults().into_iter().filter(|fault| *fault != Fault::Torn).collect()
     }
 
@@ -117,7 +117,7 @@ impl Scenario for Chatroom {
     }
 
     fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
-        Run::new(plan, Graph::Complete, trace, None).run()
+        Run::new(plan, Topology::Complete, trace, None).run()
     }
 }
 
@@ -127,7 +127,7 @@ impl Scenario for OverlayChatroom {
     }
 
     fn about(&self) -> &'static str {
-        "whole chatroom servers on an overlay: order, no repeats, who is alive, and broadcasts that reach all servers in the end"
+        "whole chatroom servers on an overlay: FIFO order, no duplicates, failure detection, eventual delivery"
     }
 
     fn default_plan(&self) -> Plan {
@@ -147,14 +147,14 @@ impl Scenario for OverlayChatroom {
     }
 
     fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
-        Run::new(plan, Graph::Overlay, trace, None).run()
+        Run::new(plan, Topology::Overlay, trace, None).run()
     }
 }
 
-/// One run.
+/// The state of one simulation run.
 struct Run<'a> {
     plan: &'a Plan,
-    graph: Graph,
+    topology: Topology,
     n: u16,
     world: ServerWorld,
     checker: Checker,
@@ -170,14 +170,14 @@ struct Run<'a> {
 impl<'a> Run<'a> {
     fn new(
         plan: &'a Plan,
-        graph: Graph,
+        topology: Topology,
         trace: Option<&'a mut Vec<Event>>,
         saboteur: Option<Box<dyn Saboteur>>,
     ) -> Self {
-        let n = u16::try_from(plan.servers).expect("the plan was checked");
+        let n = u16::try_from(plan.servers).expect("the plan was validated");
         let mut rng = Rng::new(plan.seed);
         let streams = streams(&mut rng.fork());
-        let mut world = ServerWorld::new(lab_addresses(n), streams, rng.number(), graph.maker(n));
+        let mut world = ServerWorld::new(lab_addresses(n), streams, rng.number(), topology.maker(n));
         world.watch();
         if let Some(saboteur) = saboteur {
             world.sabotage(saboteur);
@@ -186,8 +186,8 @@ impl<'a> Run<'a> {
         let faults = ServerFaults::new(plan, n, rng.fork());
         let starts =
             (0..n).map(|id| (Time::ZERO + rng.duration(Duration::ZERO, STARTS_WITHIN), id)).collect();
-        let (checker, masters) = (Checker::new(graph == Graph::Complete), Masters::default());
-        Self { plan, graph, n, world, checker, masters, faults, pace, acts, starts, step: 0, trace }
+        let (checker, masters) = (Checker::new(topology == Topology::Complete), Masters::default());
+        Self { plan, topology, n, world, checker, masters, faults, pace, acts, starts, step: 0, trace }
     }
 
     fn run(mut self) -> Outcome {
@@ -213,7 +213,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Ends all faults and checks the liveness rules.
+    /// Heals all faults and checks the liveness properties.
     fn settle(&mut self) -> Result<(), Failure> {
         for (at, _) in &mut self.starts {
             *at = self.world.now();
@@ -222,24 +222,24 @@ impl<'a> Run<'a> {
         self.observe()?;
         self.faults.heal(&mut self.world);
         self.observe()?;
-        let mut right_since = None;
-        let limit = self.graph.alive_limit();
-        let give_up = self.world.now() + limit;
-        while right_since.is_none_or(|since| self.world.now().since(since) < STABLE_FOR) {
+        let mut stable_since = None;
+        let limit = self.topology.alive_timeout();
+        let deadline = self.world.now() + limit;
+        while stable_since.is_none_or(|since| self.world.now().since(since) < STABLE_FOR) {
             self.run_for(CHECK_INTERVAL)?;
             match self.find_wrong_membership() {
-                None => drop(right_since.get_or_insert(self.world.now())),
-                Some(what) if self.world.now() >= give_up => {
+                None => drop(stable_since.get_or_insert(self.world.now())),
+                Some(what) if self.world.now() >= deadline => {
                     return Err(("alive", format!("{what}, {limit:?} after all faults have ended")));
                 }
-                Some(_) => right_since = None,
+                Some(_) => stable_since = None,
             }
         }
         let mut rng = self.acts.fork();
         let messages = self.masters.broadcast_everywhere(&mut self.world, &mut rng);
-        let give_up = self.world.now() + self.graph.reach_limit();
+        let deadline = self.world.now() + self.topology.reach_timeout();
         while let Some(missing) = self.not_reached(&messages) {
-            if self.world.now() >= give_up {
+            if self.world.now() >= deadline {
                 return Err(("reach", missing));
             }
             self.run_for(CHECK_INTERVAL)?;
@@ -247,7 +247,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Advances the time, ends the faults that are due on the way, and checks after every event.
+    /// Advances time, healing faults as they become due, and runs the checker after every event.
     fn run_for(&mut self, duration: Duration) -> Result<(), Failure> {
         let until = self.world.now() + duration;
         loop {
@@ -264,7 +264,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Starts the servers that are due; returns whether there were any.
+    /// Starts the servers that are due, and returns whether there were any.
     fn start_due(&mut self) -> bool {
         let now = self.world.now();
         let due: Vec<u16> = self.starts.iter().filter(|(at, _)| *at <= now).map(|(_, id)| *id).collect();
@@ -349,7 +349,7 @@ impl<'a> Run<'a> {
         Instance { server: id, incarnation: self.world.incarnation(id) }
     }
 
-    /// Describes a server that does not report exactly the running servers as alive.
+    /// Finds a server that does not report exactly the running servers as alive, and describes the mismatch.
     fn find_wrong_membership(&mut self) -> Option<String> {
         let running = self.world.running();
         running.iter().find_map(|id| {
@@ -357,11 +357,11 @@ impl<'a> Run<'a> {
             let reported = alive_ids(answer.trim_ascii_end());
             let instance = self.instance(*id);
             (reported.as_ref() != Some(&running))
-                .then(|| format!("{instance} reports {reported:?} as alive; {running:?} are"))
+                .then(|| format!("{instance} reports {reported:?} as alive, but {running:?} are running"))
         })
     }
 
-    /// Describes a server whose log lacks one of these messages.
+    /// Finds a server whose log lacks one of `messages`, and describes the omission.
     fn not_reached(&self, messages: &[Vec<u8>]) -> Option<String> {
         self.world.running().into_iter().find_map(|id| {
             let instance = self.instance(id);
@@ -371,8 +371,7 @@ impl<'a> Run<'a> {
     }
 }
 
-/// Draws the settings of the streams: mostly as in one building, sometimes as across a continent, sometimes
-/// with very small buffers.
+/// Draws random stream settings: usually LAN delays, sometimes WAN delays, and sometimes very small buffers.
 pub fn streams(rng: &mut Rng) -> Streams {
     let usual = Streams::default();
     let delay = match rng.below(4) {
@@ -383,7 +382,7 @@ pub fn streams(rng: &mut Rng) -> Streams {
         },
         _ => usual.delay,
     };
-    let pipe_bytes = *rng.pick(&[256 * 1024, 256 * 1024, 4096, 400]).expect("there are some");
-    let short_reads = Probability::percent(*rng.pick(&[0, 10, 50]).expect("there are some"));
+    let pipe_bytes = *rng.pick(&[256 * 1024, 256 * 1024, 4096, 400]).expect("the list is not empty");
+    let short_reads = Probability::percent(*rng.pick(&[0, 10, 50]).expect("the list is not empty"));
     Streams { delay, pipe_bytes, short_reads, ..usual }
 }

@@ -1,4 +1,5 @@
-//! The entry of a key-value store on several boxes, as an operator changes it. Simulated and real boxes are tested with it.
+//! The configuration entry of a multi-box key-value store, which tests change as an operator would. Used with
+//! both simulated and real boxes.
 
 use std::net::SocketAddr;
 
@@ -21,7 +22,7 @@ impl Layout {
         json!({"type": "kvs", "replicas": replicas, "shards": shards, "boxes": boxes, "drain": drain, "attrs": attrs})
     }
 
-    /// Draws another number of replicas, and other boxes to drain.
+    /// Draws a new replica count and a new set of boxes to drain.
     pub fn shuffle(&mut self, replicas_min: usize, rng: &mut Rng) {
         self.replicas = replicas_min + rng.index(self.boxes.len() - replicas_min + 1);
         self.drain.clone_from(&self.boxes);
@@ -30,7 +31,7 @@ impl Layout {
     }
 }
 
-/// What still has to move, according to the answers of all boxes to `status`.
+/// Describes the data moves that are still pending, based on all boxes' responses to `status`.
 pub fn pending_moves(configuration: &Configuration, statuses: &[BoxStatus]) -> Vec<String> {
     let agents = statuses.iter().flat_map(|status| &status.agents);
     let reports = agents

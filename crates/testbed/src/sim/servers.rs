@@ -1,14 +1,14 @@
-//! The world of whole servers. It runs sans-io servers with their links and masters over simulated byte
-//! streams, so that dialling, heartbeats, introductions and `alive` work as behind real sockets. There is no
-//! socket, clock or thread; everything is derived from one seed.
+//! A simulated world of whole servers. It runs sans-io servers with their links and masters over simulated
+//! byte streams, so dialling, heartbeats, handshakes and `alive` work as they do over real sockets. It uses
+//! no socket, clock or thread: everything is derived from one seed.
 //!
 //! **Simulated:** processes (start, crash, freeze), machines (which may disappear), and TCP as a process sees
-//! it: reads and writes of any size, full buffers, delays, stalls, resets, connections that are refused or
-//! never answered, and partitions that hold bytes back. Agents of boxes have ports for connections, datagrams
-//! and HTTP, and logs on disks. [`ServerWorld`] explains how to drive it.
+//! it: reads and writes of any size, full buffers, delays, stalls, resets, refused or unanswered connections,
+//! and partitions that hold data back. The agents of boxes can use connections, datagrams, HTTP and on-disk
+//! logs. [`ServerWorld`] explains how to drive the world.
 //!
-//! **Not simulated:** the time that a server takes to handle an input, bandwidth other than the size of
-//! buffers, and encryption: a port for TLS works as if each handshake had succeeded.
+//! **Not simulated:** the time that a server takes to handle an input, bandwidth limits other than buffer
+//! sizes, and encryption. A TLS port behaves as if every handshake succeeded.
 
 mod actions;
 mod boxes;
@@ -56,15 +56,15 @@ use self::ports::Ports;
 /// The settings of the simulated byte streams.
 #[derive(Clone, Copy, Debug)]
 pub struct Streams {
-    /// How long bytes travel. Each direction of each connection has a fixed delay.
+    /// The distribution of the one-way delay. Each direction of each connection draws one fixed delay.
     pub delay: Delay,
     /// The capacity of one direction of a connection in bytes, like that of socket buffers.
     pub pipe_bytes: usize,
     /// The probability that a read returns only a few bytes.
     pub short_reads: Probability,
-    /// The probability that a write fails for lack of room although there is some.
+    /// The probability that a write would block although the buffer has room.
     pub short_writes: Probability,
-    /// How many connections may wait for a server that does not accept them. Further attempts get no answer.
+    /// The size of a server's listen backlog. Further connection attempts get no response.
     pub backlog_max: usize,
 }
 
@@ -83,30 +83,31 @@ impl Default for Streams {
     }
 }
 
-/// Makes a server from its number, its incarnation and the current time. Incarnations count all starts in the
-/// world: 1 for the first server that was started, 2 for the next, and so on.
+/// Creates a server from its number, its incarnation and the current time. Incarnations count all starts in
+/// the world: 1 for the first server that was started, 2 for the next, and so on.
 pub type Maker = Box<dyn FnMut(u16, u32, Time) -> Server>;
 
-/// Changes what servers write before it reaches the network. Tests use it to prove that a checker can fail.
+/// Rewrites the output of servers before it reaches the network. Tests use it to prove that a checker can
+/// fail.
 pub trait Saboteur {
-    /// Called for each line, with its newline, that `server` writes to a connection at `door`. What it
-    /// appends to `out` is sent instead. Connections of agents are left alone.
+    /// Called for each line, including its newline, that `server` writes to a connection of the given port
+    /// kind. The bytes appended to `out` are sent instead. The connections of agents are not affected.
     ///
     /// Connections have the same numbers as in [`Seen`]; 0 stands for queries by [`ServerWorld::ask_inside`].
-    fn line(&mut self, server: u16, door: PortKind, connection: u64, line: &[u8], out: &mut Vec<u8>);
+    fn line(&mut self, server: u16, port_kind: PortKind, connection: u64, line: &[u8], out: &mut Vec<u8>);
 }
 
 /// A simulated network of whole servers.
 ///
-/// Drive it with [`ServerWorld::advance`], one event at a time, or with [`ServerWorld::run_for`]. After
-/// [`ServerWorld::watch`], [`ServerWorld::take_happenings`] returns what the servers did. Methods panic if
-/// the server does not run, unless their documentation says otherwise.
+/// Drive it one event at a time with [`ServerWorld::advance`], or with [`ServerWorld::run_for`]. After
+/// [`ServerWorld::watch`], [`ServerWorld::take_happenings`] returns the recorded events. Methods that take a
+/// server's id panic if that server is not running, unless their documentation says otherwise.
 pub struct ServerWorld {
     now: Time,
     hosts: BTreeMap<u16, Host>,
     network: Network,
     disks: Disks,
-    /// The servers by their ports for links.
+    /// Maps each link address to its server.
     addresses: BTreeMap<SocketAddr, u16>,
     ports: Ports,
     datagrams: DatagramNetwork,
@@ -116,7 +117,7 @@ pub struct ServerWorld {
     happenings: Option<Vec<Happening>>,
     /// The clients that have received data.
     visited: BTreeSet<Visitor>,
-    /// The responses to HTTP requests of clients.
+    /// The responses to clients' HTTP requests.
     replies: BTreeMap<Visitor, Reply>,
     host_work: HostWork<u16>,
     partitions: u64,
@@ -126,8 +127,8 @@ pub struct ServerWorld {
 
 /// Setup and time.
 impl ServerWorld {
-    /// A world in which server 0 listens at the first of `addresses`, server 1 at the second, and so on. No
-    /// server is running yet.
+    /// Creates a world in which server 0 listens at the first of `addresses`, server 1 at the second, and so
+    /// on. No server is running yet.
     pub fn new(
         addresses: impl IntoIterator<Item = SocketAddr>,
         streams: Streams,
@@ -156,13 +157,14 @@ impl ServerWorld {
         }
     }
 
-    /// From now on `saboteur` changes what servers write.
+    /// Installs a saboteur that rewrites the servers' output.
     pub fn sabotage(&mut self, saboteur: Box<dyn Saboteur>) {
         self.saboteur = Some(saboteur);
     }
 
-    /// Decides what the commands of agents do ([`Work::Run`](ovid_agent::Work::Run)): `run` gets the server and its
-    /// command, and returns the result. They take no time. Without this, each exits with status 0 and writes nothing.
+    /// Mocks the external commands that agents run ([`Work::Run`](ovid_agent::Work::Run)). `run` receives the
+    /// server and the command, and returns the result. Commands take no simulated time. By default, every
+    /// command exits with status 0 and no output.
     pub fn run_commands_by(
         &mut self,
         run: impl FnMut(u16, &HostCommand) -> CommandResult + Send + Sync + 'static,
@@ -170,8 +172,9 @@ impl ServerWorld {
         self.host_work.run_by(run);
     }
 
-    /// Decides how HTTP servers answer agents ([`Work::Fetch`](ovid_agent::Work::Fetch)): `answer` gets the server and its request, and returns the
-    /// response, or why there is none. They take no time. Without this, no HTTP server runs.
+    /// Mocks the HTTP servers that agents call ([`Work::Fetch`](ovid_agent::Work::Fetch)). `answer` receives
+    /// the server and the request, and returns the response or an error. Requests take no simulated time. By
+    /// default, no HTTP server is running.
     pub fn answer_fetches_by(
         &mut self,
         answer: impl FnMut(u16, &Fetch) -> Result<HttpResponse, String> + Send + Sync + 'static,
@@ -179,7 +182,7 @@ impl ServerWorld {
         self.host_work.answer_by(answer);
     }
 
-    /// From now on events are recorded for [`ServerWorld::take_happenings`].
+    /// Starts recording events for [`ServerWorld::take_happenings`].
     pub fn watch(&mut self) {
         self.happenings.get_or_insert_default();
     }
@@ -212,7 +215,7 @@ impl ServerWorld {
         while self.advance(until) {}
     }
 
-    /// Advances the time without running anything, as if the simulating machine were suspended. Events that
+    /// Advances time without running anything, as if the simulating machine were suspended. Events that
     /// become due in this period are handled late.
     pub fn skip(&mut self, duration: Duration) {
         self.now = self.now + duration;
@@ -228,7 +231,8 @@ impl ServerWorld {
         self.digest.value()
     }
 
-    /// The outcome of a run that has ended in this step with `result`: an error names the rule and says how it was broken.
+    /// Builds the outcome of a run that ended at `step`. An error in `result` holds the violated property's
+    /// name and a description.
     #[doc(hidden)]
     pub fn outcome(&self, result: Result<(), (&'static str, String)>, step: u64, messages: u64) -> Outcome {
         let simulated_ns = self.now.as_nanos();
@@ -238,7 +242,7 @@ impl ServerWorld {
         Outcome { figures, violation }
     }
 
-    /// The world's own random source.
+    /// The world's random number generator.
     pub fn rng(&mut self) -> &mut Rng {
         &mut self.network.rng
     }
@@ -246,12 +250,12 @@ impl ServerWorld {
 
 /// Processes.
 impl ServerWorld {
-    /// Starts server `id`, which does not run.
+    /// Starts server `id`, which must not be running.
     pub fn start(&mut self, id: u16) {
         self.incarnations += 1;
         let server = (self.maker)(id, self.incarnations, self.now);
         let before = self.hosts.insert(id, Host::new(server, self.incarnations, self.now));
-        assert!(before.is_none(), "server {id} runs already");
+        assert!(before.is_none(), "server {id} is already running");
         let incarnation = self.incarnations;
         self.record(id, || Seen::Started { incarnation });
         self.host_mut(id).traces = self.record_trace(id);
@@ -259,7 +263,7 @@ impl ServerWorld {
         self.turn(id, |_, _| {});
     }
 
-    /// Ends the process of a server. Its machine closes the connections behind the data already sent.
+    /// Kills a server's process. Its machine closes the connections after the data that was already sent.
     pub fn kill(&mut self, id: u16) {
         let holder = self.remove(id);
         for end in self.network.held_by(holder) {
@@ -267,8 +271,8 @@ impl ServerWorld {
         }
     }
 
-    /// Makes the machine of a server disappear. Its peers are not notified, and data in flight is lost. They
-    /// wait in vain until it starts again; then they get a reset.
+    /// Makes a server's machine disappear. Its peers are not notified, and data in flight is lost. The peers
+    /// get no response until the machine restarts, and then get a reset.
     pub fn vanish(&mut self, id: u16) {
         let holder = self.remove(id);
         let mut ends = self.network.held_by(holder);
@@ -283,7 +287,7 @@ impl ServerWorld {
         }
     }
 
-    /// Resumes the process of a server. It receives everything that has arrived meanwhile.
+    /// Resumes a server's process, which then receives everything that arrived while it was frozen.
     pub fn resume(&mut self, id: u16) {
         if std::mem::replace(&mut self.host_mut(id).frozen, false) {
             self.record(id, || Seen::Resumed);
@@ -291,17 +295,17 @@ impl ServerWorld {
         }
     }
 
-    /// Whether server `id` runs. This includes paused servers.
+    /// Whether server `id` is running. This includes paused servers.
     pub fn runs(&self, id: u16) -> bool {
         self.hosts.contains_key(&id)
     }
 
-    /// Whether server `id` is paused; `false` if it does not run.
+    /// Whether server `id` is paused; `false` if it is not running.
     pub fn is_paused(&self, id: u16) -> bool {
         self.hosts.get(&id).is_some_and(|host| host.frozen)
     }
 
-    /// The servers that run and are not paused, in ascending order.
+    /// The servers that are running and not paused, in ascending order.
     pub fn running(&self) -> Vec<u16> {
         self.hosts.iter().filter(|(_, host)| !host.frozen).map(|(id, _)| *id).collect()
     }
@@ -316,19 +320,19 @@ impl ServerWorld {
         self.host(id).server.status(self.now)
     }
 
-    /// Runs a master's command on server `id` and returns the answer in parts, including its newline. The
-    /// query takes no time and does not use the network, and a paused server answers, too. A saboteur also
-    /// changes these answers.
+    /// Runs a master's command on server `id` and returns the response in chunks, including its newline. The
+    /// query takes no time, bypasses the network and works even on a paused server. A saboteur rewrites these
+    /// responses too.
     pub fn ask_inside(&mut self, id: u16, command: &str) -> Vec<bytes::Bytes> {
-        let parts = self.hosts.get_mut(&id).expect("runs").ask(command, self.now);
+        let parts = self.hosts.get_mut(&id).expect("the server is running").ask(command, self.now);
         let Some(saboteur) = &mut self.saboteur else { return parts };
         let (line, mut out) = (parts.concat(), Vec::new());
         saboteur.line(id, PortKind::Masters, 0, &line, &mut out);
         vec![out.into()]
     }
 
-    /// The connections of server `id`: the number of each, and the server at its other end unless that is a
-    /// client.
+    /// The connections of server `id`: each connection's number and the server at its other end, or `None`
+    /// for a client.
     pub fn connections(&self, id: u16) -> impl Iterator<Item = (u64, Option<u16>)> {
         self.host(id).ends.values().map(|end| {
             let other = self.network.end(end.other()).and_then(|other| other.holder.server());
@@ -337,10 +341,10 @@ impl ServerWorld {
     }
 }
 
-/// The network's faults. They concern servers and other machines ([`ServerWorld::add_machine`]) by their numbers.
+/// Network faults. They identify servers and other machines ([`ServerWorld::add_machine`]) by number.
 impl ServerWorld {
-    /// Begins a partition from the servers `from` to the servers `to`, and returns its id. Bytes wait at
-    /// their sender, and attempts to connect get no answer. Datagrams are lost.
+    /// Starts a one-way partition from the servers `from` to the servers `to`, and returns its id. Stream
+    /// data is held at the sender, connection attempts get no response, and datagrams are lost.
     pub fn part(&mut self, from: &[u16], to: &[u16]) -> u64 {
         self.partitions += 1;
         let id = self.partitions;
@@ -351,21 +355,21 @@ impl ServerWorld {
         id
     }
 
-    /// Ends a partition. No effect if it has ended already.
+    /// Heals a partition. Does nothing if it is already healed.
     pub fn heal(&mut self, id: u64) {
         if let Some(first) = self.network.heal(id, self.now) {
             self.record(first, || Seen::Healed { id });
         }
     }
 
-    /// Breaks all connections between two servers. Each side is notified after a delay of its own; later data
-    /// is lost.
+    /// Breaks all connections between two servers. Each side is notified after its own random delay, and
+    /// later data is lost.
     pub fn break_between(&mut self, one: u16, other: u16) {
         self.network.break_between(one, other, self.now);
     }
 
-    /// Stalls all connections between two servers for `duration`. Data that is written meanwhile arrives
-    /// later.
+    /// Stalls all connections between two servers for `duration`. Data written during the stall arrives
+    /// afterwards.
     pub fn stall_between(&mut self, one: u16, other: u16, duration: Duration) {
         self.network.stall_between(one, other, self.now + duration);
     }
@@ -373,15 +377,15 @@ impl ServerWorld {
 
 impl ServerWorld {
     fn host(&self, id: u16) -> &Host {
-        self.hosts.get(&id).unwrap_or_else(|| panic!("server {id} does not run"))
+        self.hosts.get(&id).unwrap_or_else(|| panic!("server {id} is not running"))
     }
 
     fn host_mut(&mut self, id: u16) -> &mut Host {
-        self.hosts.get_mut(&id).unwrap_or_else(|| panic!("server {id} does not run"))
+        self.hosts.get_mut(&id).unwrap_or_else(|| panic!("server {id} is not running"))
     }
 
     fn remove(&mut self, id: u16) -> Holder {
-        let host = self.hosts.remove(&id).unwrap_or_else(|| panic!("server {id} does not run"));
+        let host = self.hosts.remove(&id).unwrap_or_else(|| panic!("server {id} is not running"));
         self.disks.crash(id, &mut self.network.rng);
         self.ports.close_all(id);
         self.record(id, || Seen::Crashed);

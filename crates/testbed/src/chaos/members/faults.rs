@@ -1,4 +1,4 @@
-//! The plan of all faults of a run, which a seed determines. Several members can fail at the same time.
+//! The fault plan of a whole run, determined by a seed. Faults of different members may overlap.
 
 use std::fmt;
 use std::time::Duration;
@@ -10,30 +10,30 @@ use crate::chaos::faults::FaultKind;
 /// A fault and the members that it affects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// SIGKILL. The members restart later, with their data and at their addresses.
+    /// SIGKILL. The members later restart with the same data and addresses.
     Kill(Vec<usize>),
     /// SIGSTOP, and SIGCONT later.
     Freeze(usize),
-    /// The members lose their network. Several of them still reach each other.
+    /// The members are partitioned from the rest, but can still reach each other.
     Cut(Vec<usize>),
     /// SIGKILL to a member, whose data is deleted before it restarts.
     Wipe(usize),
-    /// The host of a member gets another address.
+    /// The member's host gets a new address.
     Move(usize, Moving),
 }
 
-/// What the member on a host does while that gets another address.
+/// What happens to a member while its host changes address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Moving {
-    /// It is killed, and restarts there.
+    /// The member is killed, and restarts at the new address.
     Killed,
-    /// It is stopped by SIGTERM, so it leaves in order, and restarts there.
+    /// The member leaves gracefully on SIGTERM, and restarts at the new address.
     Stopped,
-    /// It runs on. That needs network namespaces; without them it is killed.
+    /// The member keeps running. This needs network namespaces; without them it is killed.
     Running,
 }
 
-/// A fault and its times, from the beginning of the plan on.
+/// A fault with its start and end times, relative to the start of the plan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlannedFault {
     pub from: Duration,
@@ -41,13 +41,14 @@ pub struct PlannedFault {
     pub fault: Fault,
 }
 
-/// The shortest and the longest time between two faults. Each member fails about every 40 s if there are 20.
+/// The range of the time between two faults. With 20 members, each fails about every 40 s.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_millis(3500);
-/// Most faults are short. Others are long enough to be noticed by all, or for members that are cut off to call the others dead.
+/// The distribution of fault durations, as cumulative percentages and upper bounds. Most faults are short.
+/// Others last long enough for all members to notice, or for partitioned members to declare the others dead.
 const DURATIONS: [(u8, Duration); 3] =
     [(50, Duration::from_secs(3)), (85, Duration::from_secs(15)), (100, Duration::from_secs(60))];
-/// So many members never move. All others join through them.
+/// The number of seed members, which never move. All others join through them.
 pub const FIXED: usize = 3;
 
 impl Fault {
@@ -61,7 +62,7 @@ impl Fault {
         }
     }
 
-    /// The members that it affects.
+    /// The members that the fault affects.
     pub fn members(&self) -> &[usize] {
         match self {
             Self::Kill(members) | Self::Cut(members) => members,
@@ -86,7 +87,7 @@ impl fmt::Display for Fault {
     }
 }
 
-/// The faults of a run with so many members, in the order of their beginnings. All of them are over after `duration`.
+/// Plans the faults of a run, ordered by start time. All of them end within `duration`.
 pub fn plan(seed: u64, members: usize, kinds: &[FaultKind], duration: Duration) -> Vec<PlannedFault> {
     let mut rng = Rng::new(seed);
     let mut faults = Vec::new();
@@ -100,7 +101,7 @@ pub fn plan(seed: u64, members: usize, kinds: &[FaultKind], duration: Duration) 
             return faults;
         }
         let mut free: Vec<usize> = (0..members).filter(|&member| free_from[member] <= from).collect();
-        // Half of the members always work, except after a power failure.
+        // Keep half of the members healthy, except in a power failure.
         if free.len() <= members / 2 {
             continue;
         }
@@ -123,7 +124,10 @@ pub fn plan(seed: u64, members: usize, kinds: &[FaultKind], duration: Duration) 
             },
         };
         let percent = rng.below(100);
-        let (_, longest) = DURATIONS.into_iter().find(|(up_to, _)| percent < u64::from(*up_to)).expect("all");
+        let (_, longest) = DURATIONS
+            .into_iter()
+            .find(|(up_to, _)| percent < u64::from(*up_to))
+            .expect("the percentages reach 100");
         let until = match fault {
             Fault::Move(_, Moving::Running) => from,
             _ => (from + rng.duration(Duration::ZERO, longest)).min(duration),
@@ -138,7 +142,7 @@ pub fn plan(seed: u64, members: usize, kinds: &[FaultKind], duration: Duration) 
     }
 }
 
-/// Usually one member, sometimes up to `some` of them, and seldom `most`.
+/// Picks usually one member, sometimes up to `some`, and rarely `most`.
 fn several(rng: &mut Rng, free: &[usize], some: usize, most: usize) -> Vec<usize> {
     let count = match rng.below(20) {
         0..13 => 1,

@@ -1,4 +1,4 @@
-//! The hosts of a run, and where their members are reached.
+//! The hosts of a run and the addresses of their members.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use crate::chaos::check_port_range;
 use crate::chaos::network::Network;
 
-/// Where the hosts are. Their addresses have numbers, and change.
+/// The current address of each host. Addresses are numbered, and a host's address can change.
 #[derive(Debug)]
 pub struct Hosts {
     base_port: u16,
@@ -17,15 +17,15 @@ pub struct Hosts {
 
 #[derive(Debug)]
 struct Host {
-    /// The number of its address.
+    /// The number of the host's current address.
     address: AtomicUsize,
-    /// How often its member has started.
+    /// How many times the host's member has started.
     life: AtomicU32,
 }
 
-/// The ports of a member: for members, HTTP and DNS.
+/// The number of ports per member: one each for peers, HTTP and DNS.
 const PORTS: usize = 3;
-/// So many addresses are free. A host that moves soon has the former address of another one.
+/// The number of spare addresses. It is small, so that moving hosts soon reuse each other's former addresses.
 pub const FREE: usize = 5;
 
 impl Hosts {
@@ -38,39 +38,39 @@ impl Hosts {
         self.hosts.len()
     }
 
-    /// How often the member on a host has started.
+    /// How many times a member has started.
     pub fn life(&self, member: usize) -> u32 {
         self.hosts[member].life.load(Ordering::SeqCst)
     }
 
-    /// Where other members reach a member.
+    /// The address at which other members reach a member.
     pub fn address(&self, member: usize) -> SocketAddr {
         let number = self.hosts[member].address.load(Ordering::SeqCst);
         let ip = if self.has_namespaces { Network::host(number) } else { Ipv4Addr::LOCALHOST.into() };
         SocketAddr::new(ip, self.port(number, 0))
     }
 
-    /// Where programs on the host reach the member.
+    /// The HTTP address at which programs on a member's host reach it.
     pub fn http(&self, member: usize) -> SocketAddr {
         self.local(self.hosts[member].address.load(Ordering::SeqCst), 1)
     }
 
-    /// An address on each host at which nobody listens.
+    /// An address at which nothing listens on any host.
     pub fn closed(&self) -> SocketAddr {
         self.local(self.count() + FREE, 0)
     }
 
-    /// Makes the calling thread one of a program on this host.
+    /// Moves the calling thread into the network namespace of a member's host, if there is one.
     pub fn enter(&self, member: usize) -> anyhow::Result<()> {
         if self.has_namespaces { Network::enter_host(member) } else { Ok(()) }
     }
 
-    /// Gives a host the address with this number. Returns the number of its former one.
+    /// Assigns address `number` to a host, and returns the number of its previous address.
     pub fn set_address(&self, member: usize, number: usize) -> usize {
         self.hosts[member].address.swap(number, Ordering::SeqCst)
     }
 
-    /// Counts a start of the member on a host. Returns how many there were.
+    /// Records a start of a member, and returns the new start count.
     pub fn begin_life(&self, member: usize) -> u32 {
         self.hosts[member].life.fetch_add(1, Ordering::SeqCst) + 1
     }
@@ -80,14 +80,14 @@ impl Hosts {
     }
 
     fn port(&self, number: usize, port: usize) -> u16 {
-        // With namespaces all members have the same ports.
+        // With namespaces, all members use the same ports.
         let is_of_member = number < self.count() + FREE;
         let number = if self.has_namespaces && is_of_member { 0 } else { number };
         self.base_port + u16::try_from(number * PORTS + port).expect("there are few members")
     }
 }
 
-/// Fails if the members need ports above the highest one.
+/// Fails if the members' ports would exceed the valid range.
 pub fn check_ports(members: usize, base_port: u16) -> anyhow::Result<()> {
     check_port_range(base_port, (members + FREE + 1) * PORTS)
 }

@@ -1,4 +1,4 @@
-//! What happens during a run, in order: the faults, and what the members notice.
+//! The history of a run: the injected faults and the members' observations, in time order.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -8,36 +8,38 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 
-/// Something that happened, and when.
+/// A timestamped event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     pub at: Duration,
     pub what: What,
 }
 
-/// What happened. Members are numbers, and each start of its program is a new life of a member.
+/// An event in the history. Members are identified by number. Each start of a member's process begins a new
+/// life, counted by `life`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum What {
-    /// A member begins to start.
+    /// A member's process has been launched.
     Launched {
         member: usize,
         life: u32,
     },
-    /// Its ports are open.
+    /// A member's ports are open.
     Up {
         member: usize,
         life: u32,
     },
-    /// It is about to be ended.
+    /// A member is about to be stopped or killed.
     Down {
         member: usize,
         life: u32,
     },
-    /// Its data was deleted.
+    /// A member's data was deleted.
     Wiped(usize),
     Frozen(usize),
     Resumed(usize),
-    /// A member is in another part of the network now. Those of one part reach each other. All begin in part 0.
+    /// A member has moved to another network partition. Only members in the same partition reach each other.
+    /// All start in partition 0.
     Part {
         member: usize,
         part: usize,
@@ -47,50 +49,50 @@ pub enum What {
         by: usize,
         member: usize,
     },
-    /// The member `by` has called a member dead, or says that it has left.
+    /// The member `by` has declared a member dead, or reports that it has left.
     Dropped {
         by: usize,
         member: usize,
     },
-    /// A member has passed on an event to its users.
+    /// A member has delivered an event to its users.
     Delivered {
         to: usize,
         event: u64,
     },
 }
 
-/// All that has happened so far.
+/// The history recorded so far.
 #[derive(Debug)]
 pub struct Journal {
     begun: Instant,
     records: Mutex<Vec<Record>>,
-    /// Faults and changes of members as text, for those who look for the cause of a violation.
+    /// A human-readable log of faults and member changes, for debugging a violation.
     text: Mutex<File>,
 }
 
-/// The log of all faults, in the folder of the run.
+/// The name of the fault log in the run's folder.
 const FAULT_LOG: &str = "strikes.log";
-/// The line before each start of a member in its log.
+/// The prefix of the line that marks each start in a member's log file.
 pub const START: &str = "--- start ";
 
 impl Journal {
     pub fn create(folder: &Path) -> anyhow::Result<Self> {
-        let text = File::create(folder.join(FAULT_LOG)).context("cannot write the log of faults")?;
+        let text = File::create(folder.join(FAULT_LOG)).context("cannot write the fault log")?;
         Ok(Self { begun: Instant::now(), records: Mutex::default(), text: Mutex::new(text) })
     }
 
-    /// The time since the beginning.
+    /// The time since the start of the run.
     pub fn now(&self) -> Duration {
         self.begun.elapsed()
     }
 
     pub fn add(&self, what: What) {
         let mut records = self.records.lock().unwrap_or_else(PoisonError::into_inner);
-        // With the lock, so that the times are in order.
+        // Read the clock under the lock, so that the timestamps are ordered.
         records.push(Record { at: self.now(), what });
     }
 
-    /// Writes a line into the log of faults.
+    /// Appends a line to the fault log.
     pub fn write(&self, text: &str) {
         let line = format!("{:.3} s: {text}\n", self.now().as_secs_f64());
         // The result does not depend on this file, so errors are ignored.
@@ -102,7 +104,7 @@ impl Journal {
     }
 }
 
-/// Writes a line into the log of a member, which says that its next life begins.
+/// Appends a line to a member's log file that marks the start of its next life.
 pub fn mark_start(path: &Path, life: u32) -> anyhow::Result<()> {
     let log = File::options().create(true).append(true).open(path);
     let written = log.and_then(|mut log| writeln!(log, "{START}{life}"));

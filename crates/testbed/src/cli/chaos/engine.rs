@@ -1,4 +1,4 @@
-//! The options that choose the engine behind the logs of a run.
+//! The options that select the engine that stores a run's logs.
 
 use std::path::PathBuf;
 
@@ -8,19 +8,19 @@ use crate::chaos::engine::Engine;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct EngineArgs {
-    /// What keeps the logs of kvs and chat
+    /// The engine that stores the replicated logs of kvs and chat
     #[arg(long, default_value = "raft")]
     engine: EngineName,
-    /// The program for --engine jetstream [default: nats-server]
+    /// The executable for --engine jetstream [default: nats-server]
     #[arg(long, value_name = "PATH")]
     engine_bin: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum EngineName {
-    /// The servers themselves
+    /// The servers' built-in Raft
     Raft,
-    /// Three nats-servers, 100 ports above the first one, which are killed and frozen too
+    /// Three nats-servers, which are also killed and frozen; their ports start 100 above the base port
     Jetstream,
 }
 

@@ -1,4 +1,4 @@
-//! How the figures of all services are shown.
+//! Formats the parts of a chaos report that all services share.
 
 use std::time::Duration;
 
@@ -11,21 +11,21 @@ pub fn faults(faults: &[(FaultKind, u64)]) -> String {
     faults.join(", ")
 }
 
-/// The lines for the violations in `shown`, which are the first of `total`.
+/// Formats the violations in `shown`, which are the first of `total`.
 pub fn violations(shown: &[String], total: u64) -> impl Iterator<Item = String> {
     let omitted = total.saturating_sub(shown.len() as u64);
-    let lines = shown.iter().map(|what| format!("WRONG: {what}"));
+    let lines = shown.iter().map(|what| format!("VIOLATION: {what}"));
     lines.chain((omitted > 0).then(|| format!("and {omitted} more")))
 }
 
-/// The lines for the first 20 violations. The JSON report has all of them.
+/// Formats the first 20 violations. The JSON report has all of them.
 pub fn first_violations(all: &[String]) -> impl Iterator<Item = String> {
     violations(&all[..all.len().min(20)], all.len() as u64)
 }
 
 pub fn spread(times: [Duration; 3]) -> String {
     let [median, p99, longest] = times.map(ms);
-    format!("{median} ms (median), {p99} ms (99 of 100), {longest} ms (longest)")
+    format!("{median} ms (median), {p99} ms (p99), {longest} ms (max)")
 }
 
 pub fn spread_json(times: [Duration; 3]) -> Value {

@@ -12,19 +12,19 @@ use ovid_sim::{Digest, Outcome, Plan, Scenario, Violation, run_safely};
 
 /// The combined result of many runs.
 pub(super) struct Batch {
-    /// The number of runs, up to the first seed that failed.
+    /// The number of runs, up to and including the first failing seed.
     pub(super) runs: u64,
     pub(super) events: u64,
     pub(super) messages: u64,
     pub(super) simulated_ns: u64,
-    /// The digest of a single run, or of all digests in the order of the seeds.
+    /// The digest of a single run, or the combined digest of all runs in seed order.
     pub(super) digest: u64,
     pub(super) elapsed: Duration,
     /// The smallest seed that failed, with its violation.
     pub(super) failure: Option<(u64, Violation)>,
-    /// The number of runs without a violation in which not everything could be checked.
+    /// The number of runs that found no violation but could not be fully checked.
     pub(super) undecided_runs: u64,
-    /// The smallest seed of those, with what could not be checked.
+    /// The smallest undecided seed, with a description of what could not be checked.
     pub(super) undecided: Option<(u64, Violation)>,
 }
 
@@ -39,7 +39,7 @@ pub(super) fn run(scenario: &dyn Scenario, plan: &Plan, runs: u64, jobs: usize) 
         quietly(|| {
             loop {
                 let number = next.fetch_add(1, Ordering::Relaxed);
-                // Seeds are started in ascending order, so that all runs below the first failure are completed.
+                // Seeds start in ascending order, so every run below the first failure completes.
                 if number >= runs || number > failed_below.load(Ordering::Relaxed) {
                     return;
                 }
@@ -95,7 +95,7 @@ fn combine(seed: u64, outcomes: BTreeMap<u64, Outcome>, elapsed: Duration) -> Ba
             }
             Some(violation) => {
                 batch.failure = Some((seed, violation));
-                // Completed runs of later seeds do not count: which ones there are depends on timing.
+                // Ignore the runs of later seeds, since timing decides which of them completed.
                 break;
             }
         }
@@ -103,8 +103,8 @@ fn combine(seed: u64, outcomes: BTreeMap<u64, Outcome>, elapsed: Duration) -> Ba
     batch
 }
 
-/// Runs `work`, which catches all panics and reports them as violations, without printing them to standard error. Panics in other threads are printed as
-/// usual.
+/// Runs `work` with panic messages suppressed on this thread, because `work` catches its panics and reports
+/// them as violations. Panics on other threads are printed as usual.
 pub(super) fn quietly<T>(work: impl FnOnce() -> T) -> T {
     QUIET_HOOK.call_once(|| {
         let default_hook = panic::take_hook();
@@ -126,7 +126,7 @@ thread_local! {
     static QUIET: Cell<bool> = const { Cell::new(false) };
 }
 
-/// A progress bar, or a spinner without a `len`. Prints nothing if standard error is not a terminal.
+/// A progress bar, or a spinner if `len` is `None`. Prints nothing if standard error is not a terminal.
 pub(super) fn bar(template: &str, len: Option<u64>) -> ProgressBar {
     let bar = len.map_or_else(ProgressBar::new_spinner, ProgressBar::new);
     bar.set_style(ProgressStyle::with_template(template).expect("the templates are valid"));

@@ -1,4 +1,4 @@
-//! The options of all experiments, whichever scenario has them.
+//! The command-line options shared by the experiments of all scenarios.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -16,25 +16,27 @@ use super::units::ALL;
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Experiments of the scenarios overlay, gossip-daemon and dht")]
 pub struct ExperimentArgs {
-    /// Run an experiment with thousands of members instead of a scenario, or `all`. On the overlay they are those of its papers
+    /// Instead of the scenario, run one of its experiments with thousands of members, or `all`. The overlay's
+    /// experiments are those of its papers
     #[arg(long, value_name = "NAME")]
     pub(super) experiment: Option<String>,
-    /// The number of members of a gossip overlay [default: 1000]
+    /// The number of members in a gossip cluster [default: 1000]
     #[arg(long, value_name = "COUNT", requires = "experiment", value_parser = clap::value_parser!(u32).range(3..=100_000))]
     pub members: Option<u32>,
-    /// The number of nodes of an overlay [default: 10000] or of a hash table [default: 1000]
+    /// The number of nodes in an overlay [default: 10000] or in a DHT [default: 1000]
     #[arg(long, value_name = "COUNT", requires = "experiment", value_parser = clap::value_parser!(u32).range(2..))]
     pub nodes: Option<u32>,
-    /// The number of seeds to run each experiment with, from --seed on [default: 5, for dht 1]
+    /// The number of seeds per experiment, starting at --seed [default: 5, for dht 1]
     #[arg(long, value_name = "COUNT", requires = "experiment", value_parser = clap::value_parser!(u64).range(1..))]
     pub seeds: Option<u64>,
     /// The number of broadcasts after a failure [default: 1000]
     #[arg(long, value_name = "COUNT", requires = "experiment", value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) broadcasts: Option<u32>,
-    /// The latency of every message and connection set-up, in microseconds [default: 100, between members of a gossip overlay on average 500]
+    /// The latency of every message and connection setup, in microseconds [default: 100; in a gossip cluster,
+    /// 500 on average]
     #[arg(long, value_name = "MICROSECONDS", requires = "experiment", value_parser = clap::value_parser!(u64).range(1..))]
     pub latency_us: Option<u64>,
-    /// Write plots to this folder, without a value to the current one
+    /// Write plots to this folder, or to the current folder if no value is given
     #[arg(long, value_name = "FOLDER", num_args = 0..=1, default_missing_value = ".", requires = "experiment")]
     pub(super) svg: Option<PathBuf>,
     /// Run one measurement of the experiment `cost` in this process
@@ -50,7 +52,7 @@ impl ExperimentArgs {
         self.options.only_optimise_period()
     }
 
-    /// A given option that only the overlay's experiments have.
+    /// The name of a given option that applies only to the overlay's experiments, if there is one.
     pub fn of_overlays(&self, args: &SimArgs) -> Option<&'static str> {
         let given = [
             ("--nodes", self.nodes.is_some() && args.scenario != "dht"),
@@ -58,7 +60,7 @@ impl ExperimentArgs {
             ("--svg", self.svg.is_some()),
             ("--measure", self.measure.is_some()),
             ("--failure-model", args.failure_model.is_some()),
-            ("an option of overlays", self.only_optimise_period() != Some(Duration::ZERO)),
+            ("an overlay option", self.only_optimise_period() != Some(Duration::ZERO)),
         ];
         given.into_iter().find_map(|(option, given)| given.then_some(option))
     }
@@ -89,7 +91,7 @@ pub(super) fn run(suites: &[Suite], name: &str, args: &SimArgs, out: &mut dyn Wr
     let known = (suite.names)();
     ensure!(
         name == ALL || known.contains(&name),
-        "{} has no experiment {name}, but {}",
+        "{} has no experiment {name}; it has {}",
         args.scenario,
         known.join(", ")
     );

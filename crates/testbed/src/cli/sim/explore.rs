@@ -1,4 +1,5 @@
-//! `ovid sim NAME --explore`: tries all orders of events up to a depth, instead of random ones.
+//! `ovid sim NAME --explore`: bounded model checking. Explores every interleaving of events up to a depth,
+//! instead of random ones.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -13,17 +14,18 @@ use serde_json::json;
 use super::{SimArgs, Verdict, batch, create};
 
 #[derive(Debug, Args)]
-#[command(next_help_heading = "Trying all orders of events (scenarios bayou, commit, paxos and two-phase)")]
+#[command(next_help_heading = "Exhaustive exploration (scenarios bayou, commit, paxos and two-phase)")]
 pub(super) struct ExploreArgs {
-    /// Try all orders of events instead of random ones, and show the shortest one that breaks a rule. Usually with 3 servers and without faults; crash and duplicate are possible.
+    /// Explore every interleaving of events instead of random ones, and show the shortest counterexample.
+    /// Defaults to 3 servers and no faults; the faults crash and duplicate are supported.
     #[arg(long, conflicts_with_all = ["runs", "steps", "jobs", "experiment"])]
     pub(super) explore: bool,
-    /// The number of events up to which all orders are tried
+    /// The maximum number of events in an interleaving
     #[arg(long, value_name = "EVENTS", default_value_t = 10, requires = "explore")]
     depth: u32,
 }
 
-/// Usually more servers have far too many states.
+/// The default number of servers. With more, the state space is usually far too large.
 const SERVERS: u32 = 3;
 
 pub(super) fn run(scenario: &dyn Scenario, args: &SimArgs, out: &mut impl Write) -> anyhow::Result<Verdict> {
@@ -48,7 +50,7 @@ pub(super) fn run(scenario: &dyn Scenario, args: &SimArgs, out: &mut impl Write)
     Ok(match found {
         Exploration { violation: Some(_), .. } => Verdict::Violated,
         Exploration { complete, depth, .. } if !complete && depth < args.explore.depth => Verdict::Undecided,
-        _ => Verdict::Right,
+        _ => Verdict::Passed,
     })
 }
 
@@ -79,9 +81,9 @@ fn print(
             writeln!(out, "  {number}. {step}")?;
         }
     } else if *complete {
-        writeln!(out, "all orders of all events were tried, nothing went wrong")?;
+        writeln!(out, "explored all interleavings, no violations")?;
     } else {
-        writeln!(out, "all orders of up to {depth} events were tried, nothing went wrong")?;
+        writeln!(out, "explored all interleavings of up to {depth} events, no violations")?;
     }
     Ok(())
 }

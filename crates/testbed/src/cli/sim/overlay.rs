@@ -1,4 +1,5 @@
-//! `ovid sim overlay --experiment`: runs the papers' experiments in parallel, and writes their tables and plots.
+//! `ovid sim overlay --experiment`: runs the papers' experiments in parallel, and writes their tables and
+//! plots.
 
 mod cost;
 
@@ -37,7 +38,8 @@ fn run(name: &str, args: &SimArgs, mut out: &mut dyn Write) -> anyhow::Result<()
         return measure.run(&without_keep_alive(args, &setup), &mut out);
     }
     if let Some(folder) = &args.experiments.svg {
-        std::fs::create_dir_all(folder).with_context(|| format!("folder for plots {}", folder.display()))?;
+        std::fs::create_dir_all(folder)
+            .with_context(|| format!("cannot create the folder for plots {}", folder.display()))?;
     }
     for experiment in experiments::all() {
         if [experiment.name(), ALL].contains(&name) {
@@ -70,8 +72,8 @@ fn setup(args: &SimArgs) -> anyhow::Result<Setup> {
     })
 }
 
-/// The setup with keep-alives turned off, unless an option or the experiment itself needs them. In the simulation a reset reports every crash, so they only
-/// cost time.
+/// Disables keep-alives unless an option or the experiment needs them. In the simulation a reset reports
+/// every crash, so keep-alives would only cost time.
 fn for_experiment(experiment: &dyn Experiment, args: &SimArgs, setup: &Setup) -> Setup {
     if experiment.needs_keep_alive() { setup.clone() } else { without_keep_alive(args, setup) }
 }
@@ -104,7 +106,7 @@ fn show(name: &str, args: &SimArgs, setup: &Setup, done: &Done, out: &mut dyn Wr
     done.print(name, args, fields, &model, &footer, out)
 }
 
-/// All parameters that the results depend on.
+/// Describes all parameters on which the results depend.
 fn model(setup: &Setup) -> String {
     let Setup { options, .. } = setup;
     let failures = match setup.failure_model {

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::batch::Batch;
 
-/// A failed run, and the shrunk one.
+/// A failing run and its shrunk version.
 pub(super) struct Failure {
     pub(super) plan: Plan,
     pub(super) violation: Violation,
@@ -31,7 +31,7 @@ pub(super) fn list(scenarios: &[Box<dyn Scenario>], out: &mut impl Write) -> io:
     for scenario in scenarios {
         let plan = scenario.default_plan();
         writeln!(out, "{}: {}", scenario.name(), scenario.about())?;
-        writeln!(out, "    usually {} servers, {} steps", plan.servers, plan.steps)?;
+        writeln!(out, "    by default {} servers, {} steps", plan.servers, plan.steps)?;
         for &carrier in scenario.carriers() {
             writeln!(out, "    faults on {}: {}", carrier.name(), Fault::names(&scenario.faults(carrier)))?;
         }
@@ -40,7 +40,8 @@ pub(super) fn list(scenarios: &[Box<dyn Scenario>], out: &mut impl Write) -> io:
 }
 
 impl Report<'_> {
-    /// Prints the report as text or as one line of JSON. `trace` is the trace file, if there is one, with its number of events.
+    /// Prints the report as text or as one line of JSON. `trace` is the trace file, if any, and its number of
+    /// events.
     pub(super) fn print(
         &self,
         out: &mut impl Write,
@@ -56,14 +57,14 @@ impl Report<'_> {
         } else if let Some((seed, undecided)) = &self.batch.undecided {
             let plan = Plan { seed: *seed, ..self.plan.clone() };
             writeln!(out, "\nUNDECIDED with seed {seed}")?;
-            violated(out, &plan, undecided)?;
+            print_violation(out, &plan, undecided)?;
             writeln!(out, "replay: {}", replay_command(self.program, self.scenario, &plan))?;
         }
         match trace {
             Some((path, 0)) => {
                 writeln!(
                     out,
-                    "trace: nothing in {}, since no run failed; run one seed to see it",
+                    "trace: nothing in {}, since no run failed; run a single seed to trace it",
                     path.display()
                 )
             }
@@ -100,23 +101,23 @@ impl Report<'_> {
             batch.digest,
         )?;
         match (self.failure, batch.undecided_runs) {
-            (None, 0) => writeln!(out, "{} of {} runs done, nothing went wrong", batch.runs, self.runs),
+            (None, 0) => writeln!(out, "{} of {} runs done, no violations", batch.runs, self.runs),
             (None, undecided) => writeln!(
                 out,
-                "{} of {} runs done, nothing that was found went wrong, and {undecided} could not be judged as a whole",
+                "{} of {} runs done, no violations found, but {undecided} could not be fully checked",
                 batch.runs, self.runs
             ),
-            (Some(_), _) => writeln!(out, "run {} of {} went wrong", batch.runs, self.runs),
+            (Some(_), _) => writeln!(out, "run {} of {} failed", batch.runs, self.runs),
         }
     }
 
     fn failure(&self, out: &mut impl Write, failure: &Failure) -> io::Result<()> {
         let Failure { plan, violation, shrunk } = failure;
         writeln!(out, "\nVIOLATION with seed {}", plan.seed)?;
-        violated(out, plan, violation)?;
+        print_violation(out, plan, violation)?;
         writeln!(
             out,
-            "made small in {} runs: {} -> {} steps, {} -> {} servers, faults {} -> {}",
+            "shrunk in {} runs: {} -> {} steps, {} -> {} servers, faults {} -> {}",
             shrunk.runs,
             plan.steps,
             shrunk.plan.steps,
@@ -125,7 +126,7 @@ impl Report<'_> {
             Fault::names(&plan.faults),
             Fault::names(&shrunk.plan.faults),
         )?;
-        violated(out, &shrunk.plan, &shrunk.violation)?;
+        print_violation(out, &shrunk.plan, &shrunk.violation)?;
         writeln!(out, "replay: {}", replay_command(self.program, self.scenario, &shrunk.plan))
     }
 
@@ -168,7 +169,7 @@ impl Report<'_> {
     }
 }
 
-fn violated(out: &mut impl Write, plan: &Plan, violation: &Violation) -> io::Result<()> {
+fn print_violation(out: &mut impl Write, plan: &Plan, violation: &Violation) -> io::Result<()> {
     let Violation { checker, step, at_ns, what } = violation;
     let when = if *step < plan.steps { format!("step {step}") } else { format!("after all {step} steps") };
     let checker = if violation.is_undecided() { String::new() } else { format!("{checker}: ") };

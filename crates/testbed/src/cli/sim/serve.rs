@@ -1,9 +1,11 @@
-//! `ovid sim NAME --serve`: a page on this machine, on which one steps through a run and changes the fate of messages.
+//! `ovid sim NAME --serve`: a local web page for stepping through a run and dropping or delaying its
+//! messages.
 //!
-//! An agent has the HTTP port ([`door`]), as for all pages of this program. The runs are made here, on the main thread, so that a
-//! long one does not stop the port. Each address of the page names a whole run ([`request`]); nothing is kept between two requests.
+//! As with all of ovid's pages, an agent owns the HTTP port ([`frontend`]). Simulations run on the main
+//! thread, so a long one does not block the port. The server is stateless: each URL describes a whole run
+//! ([`request`]).
 
-mod door;
+mod frontend;
 mod page;
 mod request;
 
@@ -17,13 +19,15 @@ use crossbeam_channel::bounded;
 use ovid_server::embed::Embedded;
 use ovid_sim::{Carrier, Fault, Plan, Scenario, validate};
 
-use self::door::{Door, News};
+use self::frontend::{Frontend, FrontendEvent};
 use super::{SimArgs, batch, find};
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Stepping through a run")]
 pub(super) struct ServeArgs {
-    /// Serve a page on which you step through a run, see the state of each server, and drop or delay messages. Usually few servers, few steps and no faults; the address is on loopback [default: 127.0.0.1:8040, or a free port if that is in use].
+    /// Serve a web page for stepping through a run, inspecting each server's state, and dropping or delaying
+    /// messages. Defaults to few servers, few steps and no faults. The address must be on loopback [default:
+    /// 127.0.0.1:8040, or a free port if that is in use].
     #[arg(
         long,
         value_name = "ADDRESS",
@@ -35,9 +39,9 @@ pub(super) struct ServeArgs {
 }
 
 const DEFAULT: &str = "127.0.0.1:8040";
-/// How many steps a run usually has.
+/// The default number of steps.
 const STEPS: u64 = 5;
-/// How many requests may wait for their run.
+/// How many requests may be queued for the main thread.
 const REQUESTS_MAX: usize = 16;
 
 /// Serves the page until the process is stopped.
@@ -54,50 +58,50 @@ pub(super) fn run(
     );
     let plan = plan(scenario, args)?;
     request::check_size(&plan)?;
-    let (news, received) = bounded(REQUESTS_MAX);
-    let may_move = at.to_string() == DEFAULT;
-    let door = Embedded::start(Door::new(at, may_move, news), |_| {})?;
-    for news in received {
-        match news {
-            News::Open(at) => {
-                writeln!(out, "{}: http://{at}/ has the page; Ctrl-C ends it", scenario.name())?;
+    let (events, received) = bounded(REQUESTS_MAX);
+    let may_fall_back = at.to_string() == DEFAULT;
+    let frontend = Embedded::start(Frontend::new(at, may_fall_back, events), |_| {})?;
+    for event in received {
+        match event {
+            FrontendEvent::Open(at) => {
+                writeln!(out, "{}: http://{at}/ serves the page; press Ctrl-C to stop", scenario.name())?;
                 out.flush()?;
             }
-            News::NotOpen(why) => bail!("cannot serve the page at {at}: {why}"),
-            News::Request(exchange, request) => {
+            FrontendEvent::NotOpen(why) => bail!("cannot serve the page at {at}: {why}"),
+            FrontendEvent::Request(exchange, request) => {
                 let response = batch::quietly(|| page::answer(scenarios, (scenario, &plan), &request));
-                if door.call(move |door, _| door.respond(exchange, response)).is_err() {
+                if frontend.call(move |frontend, _| frontend.respond(exchange, response)).is_err() {
                     break;
                 }
             }
         }
     }
-    bail!("the page has ended")
+    bail!("the HTTP server has stopped")
 }
 
-/// The plan of the page without parameters.
+/// The plan for a URL without parameters.
 fn plan(scenario: &dyn Scenario, args: &SimArgs) -> anyhow::Result<Plan> {
-    let usual = usual_plan(scenario);
+    let base = default_page_plan(scenario);
     let given = args.plan(scenario)?;
     let plan = Plan {
-        servers: args.servers.unwrap_or(usual.servers),
-        steps: args.steps.unwrap_or(usual.steps),
-        carrier: if args.carrier.is_some() { given.carrier } else { usual.carrier },
-        faults: if args.faults.is_some() { given.faults.clone() } else { usual.faults },
+        servers: args.servers.unwrap_or(base.servers),
+        steps: args.steps.unwrap_or(base.steps),
+        carrier: if args.carrier.is_some() { given.carrier } else { base.carrier },
+        faults: if args.faults.is_some() { given.faults.clone() } else { base.faults },
         ..given
     };
     validate(scenario, &plan)?;
     Ok(plan)
 }
 
-/// The plan without options: few servers, few steps and no faults, so that all that goes wrong is the user's doing. Datagrams, if
-/// the service takes them: there a single message can get lost.
-fn usual_plan(scenario: &dyn Scenario) -> Plan {
+/// The default plan: few servers, few steps and no faults, so that the user's edits are the only faults. It
+/// uses datagrams if the service supports them, because then a single message can be lost.
+fn default_page_plan(scenario: &dyn Scenario) -> Plan {
     let default = scenario.default_plan();
     let takes_loss = |carrier: Carrier| scenario.faults(carrier).contains(&Fault::Loss);
     let datagrams = scenario.carriers().contains(&Carrier::Datagram) && takes_loss(Carrier::Datagram);
     let carrier = if datagrams { Carrier::Datagram } else { default.carrier };
-    // Scenarios with many servers need some of them for other roles.
+    // Scenarios that default to many servers need some of them for other roles.
     let servers = if default.servers > 5 { 5 } else { default.servers.min(3) };
     Plan { servers, steps: STEPS, faults: BTreeSet::new(), carrier, ..default }
 }
@@ -120,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn options_without_a_meaning_for_the_page_are_refused() {
+    fn options_that_do_not_apply_to_the_page_are_rejected() {
         for option in ["--runs 3", "--jobs 2", "--json", "--trace x", "--explore", "--experiment all"] {
             let error = parse(&format!("paxos --serve {option}")).expect_err(option);
             assert!(error.to_string().contains("cannot be used with"), "{error}");
@@ -130,7 +134,7 @@ mod tests {
         for (line, why) in
             [("paxos --serve 0.0.0.0:0", "loopback"), ("paxos --serve --steps 9999", "too many")]
         {
-            let args = parse(line).expect("a right command line");
+            let args = parse(line).expect("a valid command line");
             let at = args.serve.serve.expect("an address");
             let error = run(&known, paxos, &args, at, &mut Vec::new()).expect_err(line);
             assert!(error.to_string().contains(why), "{error}");
@@ -138,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_shows_a_small_calm_run_unless_options_say_otherwise() {
+    fn a_page_shows_a_small_fault_free_run_unless_options_say_otherwise() {
         let known = scenarios();
         for scenario in &known {
             let plan = plan(&**scenario, &parse("x --serve").expect("right")).expect("a valid plan");

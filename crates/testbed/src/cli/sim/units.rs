@@ -1,4 +1,5 @@
-//! Runs the independent parts of an experiment in parallel. The result does not depend on the number of threads.
+//! Runs the independent parts of an experiment in parallel. The result does not depend on the number of
+//! threads.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -13,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::{SimArgs, batch};
 
-/// Stands for all experiments of a scenario.
+/// The name that selects all experiments of a scenario.
 pub const ALL: &str = "all";
 
 /// The result of an experiment, and its duration.
@@ -24,8 +25,8 @@ pub struct Done {
 }
 
 impl Done {
-    /// Prints the result of the experiment `name`. With `--json` its parameters are the object `fields`. Otherwise they
-    /// are the sentence `model`, and `footer` follows the report.
+    /// Prints the result of the experiment `name`. With `--json`, the object `fields` holds its parameters.
+    /// Otherwise the sentence `model` describes them, and `footer` follows the report.
     pub fn print(
         &self,
         name: &str,
@@ -57,7 +58,7 @@ pub fn measure_experiment(experiment: &dyn Experiment, setup: &Setup, jobs: usiz
     Done { report: experiment.report(setup, &samples), samples, elapsed }
 }
 
-/// Runs all units, `jobs` at a time. Returns their samples in the order of the units, and the time that it took.
+/// Runs all units, `jobs` at a time. Returns their samples in unit order, and the elapsed time.
 #[expect(clippy::disallowed_methods, reason = "the report includes the duration of an experiment")]
 pub fn run(
     experiment: &str,
@@ -74,7 +75,7 @@ pub fn run(
             let number = next.fetch_add(1, Ordering::Relaxed);
             let Some(&unit) = units.get(number) else { return };
             let samples = run(unit);
-            results.lock().expect("no unit panics while it holds this").insert(number, samples);
+            results.lock().expect("no unit panics while it holds the lock").insert(number, samples);
             bar.inc(1);
         }
     };
@@ -86,13 +87,13 @@ pub fn run(
     });
     bar.finish_and_clear();
     let mut samples = Samples::default();
-    for unit in results.into_inner().expect("no unit panics while it holds this").into_values() {
+    for unit in results.into_inner().expect("no unit panics while it holds the lock").into_values() {
         samples.add(unit);
     }
     (samples, started.elapsed())
 }
 
-/// How many runs go on at the same time.
+/// The number of parallel runs.
 pub fn jobs(args: &SimArgs) -> usize {
     args.jobs.or_else(|| available_parallelism().ok()).map_or(1, NonZero::get)
 }

@@ -1,23 +1,23 @@
-//! The safety rules of the logs, which hold under all faults. The checker receives all events in order and
-//! the current logs, and examines only what is new.
+//! The safety properties of the message logs, which hold under all faults. The checker is incremental: it
+//! receives all events in order, and examines only the new part of each log.
 //!
 //! **Terms.** An *instance* is one incarnation of a server. Its broadcasts are numbered in the order in which
-//! it read them. An *epoch* is the period in which a server uses one connection as its link to a peer. The
-//! broadcasts that it reads in that period belong to the epoch, for that peer.
+//! it read them. An *epoch* is the period during which a server uses one connection as its link to a peer.
+//! For that peer, the broadcasts that the server reads during this period belong to the epoch.
 //!
-//! **Rules.**
-//! - *own*: when a server has handled a read, each broadcast in it is in its log, once and in order.
-//! - *grow*: a log only ever grows at its end.
-//! - *forged*: each message in a log was broadcast, and is in the log of the server that broadcast it.
+//! **Properties.**
+//! - *own*: once a server has handled a read, every broadcast from that read is in its log, once and in
+//!   order.
+//! - *grow*: a log is append-only.
+//! - *forged*: every message in a log was broadcast, and is also in its sender's log.
 //! - *once*: no log contains a message twice.
-//! - *fifo*: every log contains the broadcasts of an instance in their order.
-//! - *gap*: the peer's log contains a prefix of each epoch without gaps, so nothing is lost while the link is
-//!   up. It contains no broadcast that belongs to no epoch because there was no link.
-//! - *answer*: a master receives its answers in the order of its commands. `get` returns the log as it was
+//! - *fifo*: every log contains each instance's broadcasts in the order in which they were sent.
+//! - *gap*: the peer's log contains a gapless prefix of each epoch, so nothing is lost while the link is up.
+//!   It contains no broadcast that was sent outside an epoch, when there was no link.
+//! - *answer*: a master receives its responses in the order of its commands. `get` returns the log as it was
 //!   when the server read the command, or later. `alive` returns ascending ids that include the server's own.
 //!
-//! Messages may be lost when a link breaks and when a server restarts; a restarted server begins with an
-//! empty log.
+//! Messages may be lost when a link breaks or a server restarts. A restarted server starts with an empty log.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -30,26 +30,26 @@ pub(super) struct Instance {
     pub(super) incarnation: u32,
 }
 
-/// A broken rule: its name, and a description.
+/// A violation: the name of the property, and a description.
 pub(super) type Failure = (&'static str, String);
 
-/// A broadcast: its sender, and its number within that instance.
+/// Identifies a broadcast by its sender and its sequence number at that instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Origin {
     instance: Instance,
     number: usize,
 }
 
-/// The log of one instance when it was last examined.
+/// One instance's message log as of the last check.
 #[derive(Debug, Default)]
 struct Log {
-    /// The answer to `get` without its first word.
+    /// The response to `get`, without the leading `messages`.
     text: Vec<u8>,
     /// For each sender, which of its broadcasts are in this log.
     seen: BTreeMap<Instance, Vec<bool>>,
     /// The broadcasts that this server received from masters.
     received: Vec<Bytes>,
-    /// How many of them are in its log.
+    /// How many of the `received` broadcasts are in the log.
     logged: usize,
     /// The number of messages from other servers in this log.
     delivered: u64,
@@ -59,11 +59,11 @@ struct Log {
 #[derive(Debug)]
 struct LinkEpoch {
     connection: u64,
-    /// The number of the first broadcast that belongs to it.
+    /// The number of the first broadcast in the epoch.
     from: usize,
-    /// The number of the first broadcast after it.
+    /// The number of the first broadcast after the epoch, once the epoch has ended.
     to: Option<usize>,
-    /// The number of its broadcasts that have arrived.
+    /// How many of the epoch's broadcasts have arrived.
     arrived: usize,
 }
 
@@ -77,7 +77,7 @@ enum PendingAnswer {
     Alive,
 }
 
-/// The state that the rules need.
+/// The checker's state.
 #[derive(Debug, Default)]
 pub(super) struct Checker {
     /// Whether broadcasts travel directly, over a link between the sender and each receiver.
@@ -86,32 +86,32 @@ pub(super) struct Checker {
     instances: BTreeMap<u16, Instance>,
     logs: BTreeMap<Instance, Log>,
     broadcasts: BTreeMap<Bytes, Origin>,
-    /// By sender and receiver.
+    /// The epochs of each pair of sender and receiver.
     epochs: BTreeMap<(Instance, Instance), Vec<LinkEpoch>>,
     pending: BTreeMap<u64, VecDeque<PendingAnswer>>,
 }
 
 impl Checker {
-    /// A checker for servers with links to all others if `complete`, else to some.
+    /// Creates a checker. `complete` is true for a full mesh and false for an overlay.
     pub(super) fn new(complete: bool) -> Self {
         Self { complete, ..Self::default() }
     }
 
-    /// A server has started, with an empty log.
+    /// Records that a server has started with an empty log.
     pub(super) fn started(&mut self, instance: Instance) {
         self.instances.insert(instance.server, instance);
         self.logs.insert(instance, Log::default());
     }
 
-    /// A server has crashed. It may have sent its last broadcasts before its log was examined, so they count
-    /// as logged.
+    /// Records a crash. The server may have sent its last broadcasts before its log was checked, so they
+    /// count as logged.
     pub(super) fn crashed(&mut self, server: u16) {
         if let Some(log) = self.instances.get(&server).and_then(|instance| self.logs.get_mut(instance)) {
             log.logged = log.received.len();
         }
     }
 
-    /// A link of a server came up.
+    /// Starts an epoch for a link that has come up.
     pub(super) fn up(&mut self, server: u16, peer: Instance, connection: u64) {
         let instance = self.instances[&server];
         let from = self.logs.get(&instance).map_or(0, |log| log.received.len());
@@ -119,7 +119,7 @@ impl Checker {
         self.epochs.entry((instance, peer)).or_default().push(epoch);
     }
 
-    /// A link of a server went down.
+    /// Ends the epoch of a link that has gone down.
     pub(super) fn down(&mut self, server: u16, peer: u16, connection: u64) {
         let instance = self.instances[&server];
         let to = self.logs.get(&instance).map(|log| log.received.len());
@@ -132,7 +132,7 @@ impl Checker {
         }
     }
 
-    /// A server has read a command of a master.
+    /// Records that a server has read a master's command.
     pub(super) fn command(&mut self, server: u16, connection: u64, words: &Bytes) {
         let instance = self.instances[&server];
         let Some(log) = self.logs.get_mut(&instance) else { return };
@@ -148,10 +148,10 @@ impl Checker {
         }
     }
 
-    /// Examines the current log of an instance, given as the parts of an answer to `get`. If `settled`, it
+    /// Checks an instance's current log, given as the chunks of a response to `get`. If `settled`, the log
     /// must contain every broadcast that the server has received.
     pub(super) fn log(&mut self, instance: Instance, answer: &[Bytes], settled: bool) -> Result<(), Failure> {
-        let log = self.logs.get_mut(&instance).expect("it has begun");
+        let log = self.logs.get_mut(&instance).expect("the instance has started");
         for message in log.grow(answer)? {
             self.appended(instance, &message)?;
         }
@@ -162,7 +162,7 @@ impl Checker {
         Ok(())
     }
 
-    /// Examines an answer to a master.
+    /// Checks a response to a master.
     pub(super) fn answered(
         &mut self,
         instance: Instance,
@@ -179,16 +179,16 @@ impl Checker {
             PendingAnswer::Get { bytes } => {
                 let (known, Some(told)) = (&self.logs[&instance].text, words.strip_prefix(b"messages "))
                 else {
-                    return wrong("this is no answer to get");
+                    return wrong("this is not a response to get");
                 };
                 if !known.starts_with(told) || told.len() < bytes {
                     return wrong("this is not its log");
                 }
             }
             PendingAnswer::Alive => {
-                let Some(ids) = alive_ids(words) else { return wrong("this is no answer to alive") };
+                let Some(ids) = alive_ids(words) else { return wrong("this is not a response to alive") };
                 if !ids.is_sorted_by(|one, next| one < next) || ids.iter().any(|id| *id >= n) {
-                    return wrong("these are not ascending ids of servers");
+                    return wrong("these are not ascending server ids");
                 }
                 if !ids.contains(&instance.server) {
                     return wrong("its own id is missing");
@@ -228,7 +228,7 @@ impl Checker {
                 format!("{instance} has {shown:?}, which {sender} itself has not logged"),
             ));
         }
-        let log = self.logs.get_mut(&instance).expect("it has begun");
+        let log = self.logs.get_mut(&instance).expect("the instance has started");
         let seen = log.seen.entry(sender).or_default();
         if seen.get(number).is_some_and(|seen| *seen) {
             return Err(("once", format!("{instance} has {shown:?} twice")));
@@ -259,7 +259,7 @@ impl Checker {
         }
     }
 
-    /// A broadcast has reached another server.
+    /// Checks the *gap* property for a broadcast that has reached another server.
     fn arrived(
         &mut self,
         sender: Instance,
@@ -289,7 +289,7 @@ impl Checker {
 }
 
 impl Log {
-    /// Stores the current log, and returns its new messages.
+    /// Checks that the log has only grown, stores it, and returns its new messages.
     fn grow(&mut self, answer: &[Bytes]) -> Result<Vec<Vec<u8>>, Failure> {
         let mut known = &self.text[..];
         let mut more = Vec::new();
@@ -320,7 +320,7 @@ impl Log {
     }
 }
 
-/// The ids in an answer to `alive`; `None` if it is malformed.
+/// Parses the ids in a response to `alive`. Returns `None` if it is malformed.
 pub(super) fn alive_ids(answer: &[u8]) -> Option<Vec<u16>> {
     let ids = std::str::from_utf8(answer.strip_prefix(b"alive ")?).ok()?;
     ids.split(',').map(|id| id.parse().ok()).collect()

@@ -1,5 +1,5 @@
-//! The masters that send commands to the servers: one permanent master for each running server, and guests
-//! that connect, send something and leave.
+//! The masters that send commands to the servers: one permanent master per running server, and guests that
+//! connect, send a command and leave.
 
 use std::collections::BTreeMap;
 
@@ -9,20 +9,20 @@ use ovid_server::server::PortKind;
 use super::checker::Instance;
 use crate::sim::servers::{ServerWorld, Visitor};
 
-/// The share of steps in which a guest sends the command.
+/// The fraction of steps in which a guest sends the command.
 const BY_GUESTS: Probability = Probability::percent(8);
-/// The largest number of guests in the whole world. A further one replaces the oldest.
+/// The maximum total number of guests. A new guest replaces the oldest.
 const GUESTS_MAX: usize = 4;
-/// Masters do not request logs longer than this, and request the next one only after an answer. Unread
-/// answers would delay a master's next commands, but the checker assumes that a command is carried out as
-/// soon as it is read.
+/// Masters do not request logs larger than this, and have at most one `get` outstanding. Unread responses
+/// would delay a master's later commands, but the checker assumes that a command is executed as soon as it is
+/// read.
 const REQUESTED_LOG_BYTES_MAX: usize = 60 * 1024;
 
 #[derive(Debug)]
 struct MasterConnection {
     instance: Instance,
     unfinished: Vec<u8>,
-    /// Whether an answer to `get` is pending.
+    /// Whether a response to `get` is pending.
     awaits_log: bool,
 }
 
@@ -31,27 +31,27 @@ pub(super) struct Masters {
     masters: BTreeMap<Visitor, MasterConnection>,
     /// The permanent master of each server.
     permanent: BTreeMap<u16, Visitor>,
-    /// The oldest guest first.
+    /// The connected guests, oldest first.
     guests: Vec<Visitor>,
     /// The number of broadcasts sent to each instance.
     sent: BTreeMap<Instance, u64>,
 }
 
 impl Masters {
-    /// A server has started: connects its permanent master.
+    /// Connects the permanent master of a server that has just started.
     pub(super) fn started(&mut self, world: &mut ServerWorld, instance: Instance) {
         let visitor = self.connect(world, instance);
         self.permanent.insert(instance.server, visitor);
     }
 
-    /// A server has crashed: removes its masters.
+    /// Removes the masters of a server that has crashed.
     pub(super) fn crashed(&mut self, id: u16) {
         self.permanent.remove(&id);
         self.masters.retain(|_, master| master.instance.server != id);
         self.guests.retain(|guest| self.masters.contains_key(guest));
     }
 
-    /// Sends commands to one server. `log_bytes` returns the size of an instance's log.
+    /// Sends random commands to a random server. `log_bytes` returns the size of an instance's log.
     pub(super) fn act(
         &mut self,
         world: &mut ServerWorld,
@@ -94,7 +94,7 @@ impl Masters {
         }
     }
 
-    /// Lets every server broadcast a message at the same time, and returns the messages.
+    /// Makes every server broadcast one message at the same time, and returns the messages.
     pub(super) fn broadcast_everywhere(&mut self, world: &mut ServerWorld, rng: &mut Rng) -> Vec<Vec<u8>> {
         let permanent: Vec<(u16, Visitor)> =
             self.permanent.iter().map(|(id, visitor)| (*id, *visitor)).collect();
@@ -107,7 +107,7 @@ impl Masters {
         messages
     }
 
-    /// Reads the answers that are complete, with the instance and the connection of each.
+    /// Reads the complete responses, each with its instance and connection.
     pub(super) fn read(&mut self, world: &mut ServerWorld) -> Vec<(Instance, u64, Vec<u8>)> {
         let mut answers = Vec::new();
         for visitor in world.take_visited() {
@@ -123,7 +123,7 @@ impl Masters {
         answers
     }
 
-    /// Whether server `id` reads every master's commands now.
+    /// Whether server `id` is currently reading from all of its masters.
     pub(super) fn are_read(&self, world: &ServerWorld, id: u16) -> bool {
         let of_server = self.masters.iter().filter(|(_, master)| master.instance.server == id);
         of_server.into_iter().all(|(visitor, _)| world.reads_master(id, *visitor))
@@ -136,7 +136,8 @@ impl Masters {
         visitor
     }
 
-    /// A command with a new message. Most are short; some are longer than the buffers of the streams.
+    /// Builds a `broadcast` command with a unique message. Most are short, but some exceed the stream
+    /// buffers.
     fn broadcast(&mut self, instance: Instance, rng: &mut Rng) -> String {
         let sent = self.sent.entry(instance).or_default();
         *sent += 1;

@@ -1,5 +1,5 @@
-//! Runs of correct servers, which keep all rules, and of broken ones. Each rule is broken by one of them and
-//! detected.
+//! Checks that correct servers satisfy all properties, and that each property's checker detects a broken
+//! server.
 
 use ovid_server::server::PortKind;
 use ovid_sim::FailureModel;
@@ -11,7 +11,7 @@ fn plan(servers: u32, seed: u64, steps: u64) -> Plan {
 }
 
 #[test]
-fn correct_servers_keep_all_rules_under_all_faults() {
+fn correct_servers_satisfy_all_properties_under_all_faults() {
     let mut delivered = 0;
     for seed in 0..40 {
         let failure_model = if seed % 2 == 0 { FailureModel::Rst } else { FailureModel::Send };
@@ -25,7 +25,7 @@ fn correct_servers_keep_all_rules_under_all_faults() {
 }
 
 #[test]
-fn servers_on_an_overlay_keep_all_rules_under_all_faults() {
+fn servers_on_an_overlay_satisfy_all_properties_under_all_faults() {
     for seed in 0..6 {
         let failure_model = if seed % 2 == 0 { FailureModel::Rst } else { FailureModel::Send };
         let plan = Plan { failure_model, seed, steps: 80, ..OverlayChatroom.default_plan() };
@@ -37,7 +37,7 @@ fn servers_on_an_overlay_keep_all_rules_under_all_faults() {
 
 #[test]
 fn a_seed_gives_the_same_run_on_every_machine() {
-    // Recorded once, and again whenever the behaviour of servers or streams changes.
+    // Update `GOLDEN` whenever the behaviour of servers or streams changes.
     let mut trace = Vec::new();
     let watched = Chatroom.run(&plan(4, 42, 120), Some(&mut trace));
     let unwatched = Chatroom.run(&plan(4, 42, 120), None);
@@ -49,7 +49,7 @@ fn a_seed_gives_the_same_run_on_every_machine() {
 const GOLDEN: u64 = 1_306_541_379_935_695_712;
 
 #[test]
-fn a_shorter_plan_is_the_beginning_of_a_longer_one() {
+fn a_shorter_plan_is_a_prefix_of_a_longer_one() {
     let (mut short, mut long) = (Vec::new(), Vec::new());
     let outcome = Chatroom.run(&plan(3, 7, 60), Some(&mut short));
     assert_eq!(outcome.violation, None);
@@ -57,7 +57,7 @@ fn a_shorter_plan_is_the_beginning_of_a_longer_one() {
     let common = short.iter().zip(&long).take_while(|(one, other)| one == other).count();
     let is_command = |event: &&Event| matches!(event.what, ovid_trace::What::Command { .. });
     let commands = short.iter().filter(is_command).count();
-    // Except for those that healing causes.
+    // The runs share all commands except those that the healing phase sends.
     assert!(
         short[..common].iter().filter(is_command).count() + 10 >= commands,
         "{common} of {}",
@@ -65,20 +65,20 @@ fn a_shorter_plan_is_the_beginning_of_a_longer_one() {
     );
 }
 
-/// Changes one line of a server; the output is sent instead.
+/// Rewrites one line of a server's output. The bytes that it appends to the buffer are sent instead.
 type Change = Box<dyn FnMut(u64, &[u8], &mut Vec<u8>)>;
 
-/// Changes the output of one server, either to other servers or to masters.
+/// A saboteur that rewrites one server's output, either to other servers or to masters.
 struct Broken {
     server: u16,
-    door: PortKind,
+    port_kind: PortKind,
     change: Change,
 }
 
 impl Saboteur for Broken {
-    fn line(&mut self, server: u16, door: PortKind, connection: u64, line: &[u8], out: &mut Vec<u8>) {
+    fn line(&mut self, server: u16, port_kind: PortKind, connection: u64, line: &[u8], out: &mut Vec<u8>) {
         let heartbeat = line.starts_with(b"ping ");
-        if server == self.server && door == self.door && !heartbeat {
+        if server == self.server && port_kind == self.port_kind && !heartbeat {
             (self.change)(connection, line, out);
         } else {
             out.extend_from_slice(line);
@@ -86,44 +86,44 @@ impl Saboteur for Broken {
     }
 }
 
-/// Runs broken servers with several seeds and all faults. Every violation must come from `checker`, and
-/// several seeds must have one.
-fn assert_caught(checker: &str, door: PortKind, make: impl Fn() -> Change) {
-    assert_caught_in(&plan(3, 0, 150), checker, door, make);
+/// Runs a broken server with several seeds and all faults. Asserts that several seeds find a violation, and
+/// that every violation comes from `checker`.
+fn assert_caught(checker: &str, port_kind: PortKind, make: impl Fn() -> Change) {
+    assert_caught_in(&plan(3, 0, 150), checker, port_kind, make);
 }
 
-/// The same, with another plan.
-fn assert_caught_in(plan: &Plan, checker: &str, door: PortKind, make: impl Fn() -> Change) {
+/// Like [`assert_caught`], with a custom plan.
+fn assert_caught_in(plan: &Plan, checker: &str, port_kind: PortKind, make: impl Fn() -> Change) {
     let mut caught = 0;
     for seed in 0..12 {
-        let saboteur = Broken { server: 1, door, change: make() };
+        let saboteur = Broken { server: 1, port_kind, change: make() };
         let plan = Plan { seed, ..plan.clone() };
         if let Some(violation) =
-            Run::new(&plan, Graph::Complete, None, Some(Box::new(saboteur))).run().violation
+            Run::new(&plan, Topology::Complete, None, Some(Box::new(saboteur))).run().violation
         {
             assert_eq!(violation.checker, checker, "seed {seed}: {violation:?}");
             caught += 1;
         }
     }
-    assert!(caught > 2, "seen in {caught} of 12 runs");
+    assert!(caught > 2, "detected in {caught} of 12 runs");
 }
 
-/// Replaces every seventh line by the output of `strange`.
-fn every_seventh(mut strange: impl FnMut(&[u8], &mut Vec<u8>) + 'static) -> Change {
+/// Replaces every seventh line with the output of `corrupt`.
+fn every_seventh(mut corrupt: impl FnMut(&[u8], &mut Vec<u8>) + 'static) -> Change {
     let mut lines = 0;
     Box::new(move |_, line, out| {
         lines += 1;
-        if lines % 7 == 0 { strange(line, out) } else { out.extend_from_slice(line) }
+        if lines % 7 == 0 { corrupt(line, out) } else { out.extend_from_slice(line) }
     })
 }
 
 #[test]
-fn a_message_that_is_dropped_leaves_a_gap() {
+fn a_dropped_message_leaves_a_gap() {
     assert_caught("gap", PortKind::Links, || every_seventh(|_, _| {}));
 }
 
 #[test]
-fn messages_that_change_places_leave_a_gap() {
+fn reordered_messages_leave_a_gap() {
     assert_caught("gap", PortKind::Links, || {
         let mut held: Option<(u64, Vec<u8>)> = None;
         let mut lines = 0;
@@ -142,14 +142,14 @@ fn messages_that_change_places_leave_a_gap() {
 }
 
 #[test]
-fn a_message_that_is_repeated_is_seen() {
+fn a_duplicate_message_is_detected() {
     assert_caught("once", PortKind::Links, || {
         every_seventh(|line, out| out.extend_from_slice(&line.repeat(2)))
     });
 }
 
 #[test]
-fn a_message_that_is_invented_is_seen() {
+fn a_forged_message_is_detected() {
     assert_caught("forged", PortKind::Links, || {
         every_seventh(|_, out| out.extend_from_slice(b"msg 1 nobody said this\n"))
     });
@@ -157,9 +157,9 @@ fn a_message_that_is_invented_is_seen() {
 
 #[test]
 fn a_message_held_by_an_old_link_and_sent_on_a_new_one_is_out_of_order() {
-    // From the seventh message on, nothing passes the first link, and the seventh follows the first message
-    // on the next link. With two servers that do not crash, the new connection joins the same instances.
-    // Lines are dropped only early in the run, so that there is a next link.
+    // Hold back the seventh message and drop all later ones on the first link. Then send the held message
+    // after the first message on the next link. The two servers never crash, so the new link connects the
+    // same instances. Lines are dropped only early in the run, so that there is a next link.
     let plan = Plan { faults: [Fault::Break].into(), ..plan(2, 0, 1500) };
     assert_caught_in(&plan, "fifo", PortKind::Links, || {
         let mut lines = 0;
@@ -179,7 +179,7 @@ fn a_message_held_by_an_old_link_and_sent_on_a_new_one_is_out_of_order() {
 }
 
 #[test]
-fn a_log_that_lacks_the_last_own_message_is_seen() {
+fn a_log_that_lacks_the_last_own_message_is_detected() {
     assert_caught("own", PortKind::Masters, || {
         Box::new(|_, line, out| {
             let end = line.iter().rposition(|byte| *byte == b',').filter(|_| line.starts_with(b"messages "));
@@ -192,12 +192,12 @@ fn a_log_that_lacks_the_last_own_message_is_seen() {
 }
 
 #[test]
-fn a_log_that_forgets_is_seen() {
+fn a_log_that_loses_messages_is_detected() {
     assert_caught("grow", PortKind::Masters, || {
         let mut shown_bytes = 0;
         Box::new(move |_, line, out| {
-            // Leaves out the first message once the log has been shown with a few. A shorter log belongs to a
-            // new instance.
+            // Omit the first message once the log has been reported with a few messages. A shorter log
+            // belongs to a new instance.
             let text = String::from_utf8_lossy(line);
             let Some(log) = text.strip_prefix("messages ") else { return out.extend_from_slice(line) };
             match log.split_once(',') {
@@ -212,8 +212,8 @@ fn a_log_that_forgets_is_seen() {
 }
 
 #[test]
-fn invalid_answers_are_seen() {
-    // Only answers to masters are changed, not those that the checker queries.
+fn invalid_answers_are_detected() {
+    // Corrupt only the responses to masters, not the checker's own queries.
     let to_masters = |wrong: &'static [u8]| -> Change {
         Box::new(move |connection, line, out| {
             out.extend_from_slice(if connection == 0 || !line.starts_with(b"alive ") { line } else { wrong });
@@ -225,7 +225,7 @@ fn invalid_answers_are_seen() {
 }
 
 #[test]
-fn a_server_that_never_reports_a_death_is_seen() {
+fn a_server_that_never_reports_a_death_is_detected() {
     assert_caught("alive", PortKind::Masters, || {
         Box::new(|_, line, out| {
             let all = line.starts_with(b"alive ").then_some(&b"alive 0,1,2\n"[..]);
@@ -235,7 +235,7 @@ fn a_server_that_never_reports_a_death_is_seen() {
 }
 
 #[test]
-fn a_server_that_falls_silent_but_for_its_heartbeats_is_seen() {
+fn a_server_that_sends_only_heartbeats_is_detected() {
     assert_caught("reach", PortKind::Links, || {
         let mut lines = 0;
         Box::new(move |_, line, out| {

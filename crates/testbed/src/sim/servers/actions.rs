@@ -1,4 +1,4 @@
-//! What servers ask their hosts for, carried out in the simulated world.
+//! Executes, in the simulated world, the actions that servers request from their hosts.
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -13,24 +13,24 @@ use super::ends::{EndId, Phase};
 use super::http::HttpPort;
 use super::pipe::ReadResult;
 use super::ports::Accepts;
-use super::records::Way;
+use super::records::Direction;
 
 impl ServerWorld {
-    /// Carries out the server's actions and flushes the connections that it has touched, until none are left.
+    /// Executes the server's actions and flushes its touched connections until no work is left.
     pub(super) fn settle(&mut self, id: u16) {
         loop {
             let Some(host) = self.hosts.get_mut(&id) else { return };
             if let Some(conn) = host.server.next_touched() {
                 self.flush(id, conn);
             } else if let Some(action) = host.server.next_action() {
-                self.carry_out(id, action);
+                self.execute(id, action);
             } else {
                 return;
             }
         }
     }
 
-    fn carry_out(&mut self, id: u16, action: Action) {
+    fn execute(&mut self, id: u16, action: Action) {
         match action {
             Action::Dial { conn, address } => match self.addresses.get(&address).copied() {
                 Some(target) => {
@@ -52,12 +52,14 @@ impl ServerWorld {
                 }
             }
             Action::Crash | Action::Stop => self.kill(id),
-            // There are no former folders in this world.
-            Action::OpenStore { log, name, former: _ } => self.order_disk(id, Request::Open { log, name }),
-            Action::Write { log, write } => self.order_disk(id, Request::Write { log, write }),
-            Action::Read { log, read } => self.order_disk(id, Request::Read { log, read }),
-            Action::DeleteStore(log) => self.order_disk(id, Request::Delete(log)),
-            Action::CloseLog(log) => self.order_disk(id, Request::Close(log)),
+            // The simulated world has no logs in the old format.
+            Action::OpenStore { log, name, former: _ } => {
+                self.submit_disk_request(id, Request::Open { log, name });
+            }
+            Action::Write { log, write } => self.submit_disk_request(id, Request::Write { log, write }),
+            Action::Read { log, read } => self.submit_disk_request(id, Request::Read { log, read }),
+            Action::DeleteStore(log) => self.submit_disk_request(id, Request::Delete(log)),
+            Action::CloseLog(log) => self.submit_disk_request(id, Request::Close(log)),
             Action::Listen { listener, at, carries } => {
                 self.open_port(id, listener, at, Accepts::of(carries));
             }
@@ -71,7 +73,7 @@ impl ServerWorld {
             }
             Action::Respond { to, response } => self.respond(id, to, &response),
             Action::HttpBody { to, bytes, last } => self.continue_response(id, to, &bytes, last),
-            // Servers know each other by address here.
+            // Simulated servers know each other by address, so there is nothing to resolve.
             Action::LookUp(_) => {}
             Action::Compute { id: work, work: what } => {
                 let done = self.host_work.result(id, &what).unwrap_or_else(|| compute(&what));
@@ -80,12 +82,12 @@ impl ServerWorld {
         }
     }
 
-    /// Reads a connection that is being given up to its end.
+    /// Reads the remaining data of a connection that is being closed.
     fn drain(&mut self, id: u16, conn: ConnId) {
         if let Some(end) = self.host(id).ends.get(&conn).copied()
             && let ReadResult::Bytes(bytes) = self.network.read(end, true, self.now)
         {
-            self.tap(id, end, Way::In, &bytes);
+            self.tap(id, end, Direction::In, &bytes);
             self.digest_input(id, 'r', conn, &bytes);
             self.input(id, |server, now| server.received(conn, &bytes, now));
         }
@@ -125,7 +127,7 @@ impl ServerWorld {
         self.open_port(id, listener, at, Accepts::Http);
     }
 
-    /// Closes a port. Connections that wait there are refused.
+    /// Closes a port, and refuses the connections in its backlog.
     fn shut(&mut self, id: u16, listener: ListenerId) {
         if let Some(owner) = self.owner(id, listener) {
             self.ports.close(owner);

@@ -1,4 +1,4 @@
-//! The boxes of a configuration, as the command line would start them.
+//! Creates the boxes of a configuration as the command line would.
 
 use std::net::SocketAddr;
 
@@ -10,19 +10,19 @@ use ovid_sim::scramble;
 
 use super::{Maker, lab};
 
-/// The time of day at the beginning of a world, in milliseconds since 1970 (UTC): the year 2026.
+/// The Unix time at which a world starts, in milliseconds: the beginning of 2026 (UTC).
 const UNIX_MS_AT_START: u64 = 1_767_225_600_000;
 /// How many connections the agents of one box may have.
 const CONNECTIONS_MAX: usize = 1000;
 
-/// The addresses of the boxes of a configuration, ascending. In a [`ServerWorld`](super::ServerWorld) the first one is
-/// server 0.
+/// The addresses of a configuration's boxes, in ascending order. In a [`ServerWorld`](super::ServerWorld),
+/// the first one is server 0.
 pub fn box_addresses(configuration: &Configuration) -> Vec<SocketAddr> {
     configuration.boxes().into_iter().map(BoxAddress::socket).collect()
 }
 
-/// Returns a function that makes the boxes of a configuration, which was read with this registry. `tune` may change the
-/// settings of each.
+/// Returns a factory for the boxes of `configuration`, which must have been read with `registry`. `tune` may
+/// change each box's settings.
 pub fn boxes<R: Into<Registry> + Clone + 'static>(
     configuration: Configuration,
     registry: R,

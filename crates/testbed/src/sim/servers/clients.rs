@@ -1,4 +1,4 @@
-//! The clients of servers and agents, which the user of the world controls.
+//! Simulated clients of servers and agents, driven by the test.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -9,8 +9,8 @@ use super::ServerWorld;
 use super::ends::{EndId, Holder, Phase};
 use super::pipe::ReadResult;
 
-/// Identifies a connection of a client that is not a server: a master, a stranger at the port for links, or a client of
-/// an agent.
+/// Identifies the connection of a client that is not a server: a master, an unknown process at the link port,
+/// or an agent's client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Visitor(pub(super) u64);
 
@@ -25,28 +25,29 @@ impl Visitor {
     }
 }
 
-/// Clients. Those of agents are on machines. Each server's number is also that of its machine, from which a client
-/// reaches the loopback addresses there. [`ServerWorld::add_machine`] adds others.
+/// Clients. An agent's client runs on a machine. Each server's number also identifies its machine, where a
+/// client can reach the server's loopback addresses. [`ServerWorld::add_machine`] adds more machines.
 impl ServerWorld {
-    /// Adds a machine without a server. Faults of the network name it by the number that is returned.
+    /// Adds a machine without a server, and returns the number by which network faults identify it.
     pub fn add_machine(&mut self, ip: IpAddr) -> u16 {
         self.ports.add_machine(ip)
     }
 
-    /// Connects a client to server `id`, as a master or at the port for links. No fault of the network concerns such a
-    /// connection.
-    pub fn connect(&mut self, id: u16, door: PortKind) -> Visitor {
+    /// Connects a client to the master port or the link port of server `id`. Network faults do not affect
+    /// such a connection.
+    pub fn connect(&mut self, id: u16, port_kind: PortKind) -> Visitor {
         let holder = self.host(id).holder(id);
-        let visitor = self.network.visit(holder, door);
+        let visitor = self.network.visit(holder, port_kind);
         self.listen(id, visitor.own_end().other());
         visitor
     }
 
-    /// Lets a client on a machine connect to an address, such as the port of an agent. It can send at once; the bytes
-    /// wait until the connection is open. If it is refused, it is [closed](ServerWorld::is_closed).
+    /// Connects a client on `machine` to an address, such as an agent's port. The client can send
+    /// immediately; the data is buffered until the connection opens. A refused connection becomes
+    /// [closed](ServerWorld::is_closed).
     pub fn dial(&mut self, machine: u16, to: SocketAddr) -> Visitor {
         let from = (Holder::Client { machine }, ConnId(0));
-        // An unknown address is dialled as a closed port of the client's own machine, and refused.
+        // An unknown address is treated as a closed port on the client's own machine, so the dial is refused.
         let target = self.ports.machine_at(machine, to.ip()).unwrap_or(machine);
         let ip = self.ports.source_ip(machine, to.ip());
         Visitor(self.network.dial_address(from, ip, (target, to), self.now).connection)
@@ -60,7 +61,7 @@ impl ServerWorld {
         }
     }
 
-    /// Ends the client's sending direction. It can still read.
+    /// Half-closes the client's connection. The client can still read.
     pub fn end_sending(&mut self, visitor: Visitor) {
         if let Some(end) = self.network.end_mut(visitor.own_end()) {
             end.finishing = true;
@@ -87,13 +88,14 @@ impl ServerWorld {
         std::mem::take(&mut self.visited)
     }
 
-    /// Whether a client's connection is open. One that was [dialled](ServerWorld::dial) is not at first.
+    /// Whether a client's connection is open. A [dialled](ServerWorld::dial) connection is not open until its
+    /// handshake completes.
     pub fn is_open(&self, visitor: Visitor) -> bool {
         let end = self.network.end(visitor.own_end());
         end.is_some_and(|end| end.phase == Phase::Open && end.incoming.ending().is_none())
     }
 
-    /// Whether the server has refused or closed a client's connection, or no longer runs.
+    /// Whether the server has refused or closed a client's connection, or is no longer running.
     pub fn is_closed(&self, visitor: Visitor) -> bool {
         let end = self.network.end(visitor.own_end());
         end.is_none_or(|end| end.phase == Phase::Vanished || end.incoming.ending().is_some())

@@ -1,4 +1,5 @@
-//! Datagrams between agents and clients. Each travels alone: it may be lost, be duplicated and overtake others.
+//! Simulated datagrams between agents and clients. Each one may be lost, duplicated or reordered
+//! independently.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -17,7 +18,7 @@ use super::ports::{Accepts, Owner, Port};
 /// The settings of the simulated datagrams.
 #[derive(Clone, Copy, Debug)]
 pub struct Datagrams {
-    /// How long each datagram travels. Where this varies, datagrams overtake each other.
+    /// The delay of each datagram. A variable delay causes reordering.
     pub delay: Delay,
     /// The probability that a datagram is lost.
     pub loss: Probability,
@@ -26,7 +27,7 @@ pub struct Datagrams {
 }
 
 impl Default for Datagrams {
-    /// Nothing is lost or duplicated. A datagram travels for up to 0.4 ms.
+    /// No loss or duplication, and delays of up to 0.4 ms.
     fn default() -> Self {
         let (shortest, longest) = (Duration::from_micros(20), Duration::from_micros(400));
         let delay = Delay::Uniform { shortest, longest };
@@ -44,12 +45,12 @@ pub(super) struct DatagramNetwork {
     settings: Datagrams,
     in_flight: BTreeMap<u64, Flight>,
     sent: u64,
-    /// What clients have received.
+    /// The receive buffers of clients.
     inboxes: BTreeMap<ClientSocket, Inbox>,
     sockets_used: u64,
 }
 
-/// One copy of a datagram on its way to one port.
+/// One copy of a datagram in flight to one port.
 #[derive(Debug)]
 struct Flight {
     sender: u16,
@@ -58,7 +59,7 @@ struct Flight {
     bytes: Bytes,
 }
 
-/// The datagrams that a program has not received yet.
+/// A socket's receive buffer.
 #[derive(Debug, Default)]
 pub(super) struct Inbox {
     waiting: VecDeque<(SocketAddr, Bytes)>,
@@ -68,7 +69,7 @@ pub(super) struct Inbox {
 impl Inbox {
     /// Adds a datagram, or drops it if the buffer is full.
     fn push(&mut self, from: SocketAddr, bytes: Bytes) {
-        let held_bytes = self.bytes + bytes.len() + DATAGRAM_COST_BYTES;
+        let held_bytes = self.bytes + bytes.len() + DATAGRAM_OVERHEAD_BYTES;
         if held_bytes <= INBOX_BYTES_MAX {
             self.bytes = held_bytes;
             self.waiting.push_back((from, bytes));
@@ -78,13 +79,13 @@ impl Inbox {
 
 /// Clients.
 impl ServerWorld {
-    /// From now on datagrams travel like this.
+    /// Changes the settings for datagrams sent from now on.
     pub fn set_datagrams(&mut self, settings: Datagrams) {
         self.datagrams.settings = settings;
     }
 
-    /// Opens a port for the datagrams of a client on a machine. With port number 0 a free one is chosen. An error
-    /// says why this is impossible. `carries` is [`Carries::Datagrams`] or [`Carries::Multicast`].
+    /// Opens a datagram port for a client on `machine`, or returns the reason why it cannot be opened. Port 0
+    /// selects a free port. `carries` must be [`Carries::Datagrams`] or [`Carries::Multicast`].
     pub fn open_socket(
         &mut self,
         machine: u16,
@@ -150,7 +151,7 @@ impl ServerWorld {
         }
     }
 
-    /// A datagram arrives. It is lost if a partition is in its way, or if its port is closed.
+    /// Delivers a datagram, unless a partition blocks it or its port is closed.
     pub(super) fn datagram_due(&mut self, datagram: u64) {
         let Some(Flight { sender, from, to, bytes }) = self.datagrams.in_flight.remove(&datagram) else {
             return;
@@ -176,7 +177,7 @@ impl ServerWorld {
         }
     }
 
-    /// Gives a server the datagrams that have arrived while it was frozen.
+    /// Delivers the datagrams that arrived while a server was frozen.
     pub(super) fn deliver_late_datagrams(&mut self, id: u16) {
         for (listener, inbox) in std::mem::take(&mut self.host_mut(id).datagrams) {
             for (from, bytes) in inbox.waiting {
@@ -191,8 +192,8 @@ impl ServerWorld {
     }
 }
 
-/// The longest datagram of UDP over IPv4.
+/// The maximum UDP payload over IPv4.
 const DATAGRAM_BYTES_MAX: usize = 65_507;
-/// The size of a port's receive buffer, and what a datagram takes there besides its contents, as on Linux.
+/// The size of a receive buffer and the per-datagram overhead in it, as on Linux.
 const INBOX_BYTES_MAX: usize = 212_992;
-const DATAGRAM_COST_BYTES: usize = 768;
+const DATAGRAM_OVERHEAD_BYTES: usize = 768;

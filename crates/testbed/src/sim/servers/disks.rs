@@ -1,8 +1,8 @@
-//! The disks of simulated machines. As on a real server, the requests of one moment are one batch, which is carried
-//! out while the server goes on. The writes of a batch are durable when it is done.
+//! The disks of simulated machines. As on a real server, pending requests form a batch that runs in the
+//! background. The writes of a batch are durable once it completes.
 //!
-//! A crash loses the batches that are not done. With torn writes it may keep their beginning. Faults of disks
-//! are simulated only in the world of bare agents.
+//! A crash loses the incomplete batches. With torn writes, a prefix of them may survive. Disk faults are
+//! simulated only in the agent-level world, not here.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,23 +22,23 @@ pub(super) struct Disks {
     /// How long a batch takes.
     syncing: Delay,
     torn: bool,
-    /// The contents of the folder of each log, by machine and name.
+    /// The contents of each log's folder, by machine and name.
     folders: BTreeMap<(u16, String), Contents>,
-    /// The work of each running server's disk.
+    /// The disk state of each running server.
     work: BTreeMap<u16, DiskWork>,
 }
 
-/// The open folders of one process, and its requests.
+/// One process's open logs and pending requests.
 #[derive(Debug, Default)]
 struct DiskWork {
     open: BTreeMap<LogId, Store>,
-    /// The requests that are not carried out, each with its time.
+    /// The pending requests, each with its submission time.
     requests: Vec<(Time, Request)>,
     /// When the current batch began, if there is one.
     began: Option<Time>,
 }
 
-/// An open folder.
+/// An open log.
 #[derive(Debug)]
 struct Store {
     name: String,
@@ -46,7 +46,7 @@ struct Store {
     snapshots: BTreeMap<u64, RowSnapshot>,
 }
 
-/// A request of a server to its disk.
+/// A server's request to its disk.
 #[derive(Debug)]
 pub(super) enum Request {
     Open { log: LogId, name: String },
@@ -56,9 +56,9 @@ pub(super) enum Request {
     Delete(LogId),
 }
 
-/// The answer to a request.
+/// The disk's response to a request.
 #[derive(Debug)]
-enum Answer {
+enum Response {
     Opened(Recovered),
     Found(Found),
     Stored(Lsn),
@@ -74,33 +74,34 @@ impl Default for Disks {
 }
 
 impl Disks {
-    /// Ends the work of a process. Its last requests are lost. With torn writes some of the first are kept.
+    /// Discards the pending requests of a crashed process. With torn writes, a random prefix of them is
+    /// applied first.
     pub(super) fn crash(&mut self, id: u16, rng: &mut Rng) {
         let Some(mut work) = self.work.remove(&id) else { return };
         let kept = if self.torn { rng.index(work.requests.len() + 1) } else { 0 };
         let requests: Vec<Request> = work.requests.drain(..kept).map(|(_, request)| request).collect();
-        self.carry_out(id, &mut work, requests);
+        self.execute(id, &mut work, requests);
     }
 
-    /// Carries out the current batch.
-    fn finish_batch(&mut self, id: u16) -> Vec<(LogId, Answer)> {
+    /// Executes the current batch.
+    fn finish_batch(&mut self, id: u16) -> Vec<(LogId, Response)> {
         let Some(mut work) = self.work.remove(&id) else { return Vec::new() };
         let began = work.began.take().unwrap_or_default();
         let count = work.requests.partition_point(|(at, _)| *at <= began);
         let batch: Vec<Request> = work.requests.drain(..count).map(|(_, request)| request).collect();
-        let answers = self.carry_out(id, &mut work, batch);
+        let responses = self.execute(id, &mut work, batch);
         self.work.insert(id, work);
-        answers
+        responses
     }
 
-    /// Carries out requests in order. Writes are confirmed at the end, once for each log.
-    fn carry_out(&mut self, id: u16, work: &mut DiskWork, requests: Vec<Request>) -> Vec<(LogId, Answer)> {
-        let (mut answers, mut stored) = (Vec::new(), BTreeMap::new());
+    /// Executes requests in order. Writes are acknowledged at the end, once per log.
+    fn execute(&mut self, id: u16, work: &mut DiskWork, requests: Vec<Request>) -> Vec<(LogId, Response)> {
+        let (mut responses, mut stored) = (Vec::new(), BTreeMap::new());
         for request in requests {
             match request {
                 Request::Open { log, name } => {
                     let contents = self.folders.entry((id, name.clone())).or_default();
-                    answers.push((log, Answer::Opened(contents.recovered())));
+                    responses.push((log, Response::Opened(contents.recovered())));
                     work.open.insert(log, Store { name, written: Lsn(0), snapshots: BTreeMap::new() });
                 }
                 Request::Write { log, write } => {
@@ -110,17 +111,17 @@ impl Disks {
                             store.written = store.written.next();
                             stored.insert(log, store.written);
                         }
-                        // After an invalid write the log takes no more, as on a real disk.
+                        // After an invalid write, the log rejects further writes, as the real store does.
                         Err(why) => {
                             work.open.remove(&log);
-                            answers.push((log, Answer::Failed(why)));
+                            responses.push((log, Response::Failed(why)));
                         }
                     }
                 }
                 Request::Read { log, read } => {
                     let Some(store) = work.open.get_mut(&log) else { continue };
                     let contents = self.folders.entry((id, store.name.clone())).or_default();
-                    answers.extend(store.read(contents, &read).map(|found| (log, Answer::Found(found))));
+                    responses.extend(store.read(contents, &read).map(|found| (log, Response::Found(found))));
                 }
                 Request::Delete(log) => {
                     if let Some(store) = work.open.remove(&log) {
@@ -130,13 +131,14 @@ impl Disks {
                 Request::Close(log) => drop(work.open.remove(&log)),
             }
         }
-        answers.extend(stored.into_iter().map(|(log, upto)| (log, Answer::Stored(upto))));
-        answers
+        responses.extend(stored.into_iter().map(|(log, upto)| (log, Response::Stored(upto))));
+        responses
     }
 }
 
 impl Store {
-    /// Carries out a read. Returns `None` if the process only ends a read of rows, or has not begun one.
+    /// Executes a read. Returns `None` for `EndRows`, and for a later part of a snapshot read that was never
+    /// started.
     fn read(&mut self, contents: &Contents, read: &Read) -> Option<Found> {
         match *read {
             Read::Look(ref scan) => Some(contents.scan(scan)),
@@ -156,14 +158,14 @@ impl Store {
 }
 
 impl ServerWorld {
-    /// Sets how long disks take to make writes durable. With `torn` a crash may keep some of the writes that are
-    /// not durable yet; otherwise it loses them.
+    /// Sets how long disks take to make writes durable. With `torn`, a crash may keep some of the writes that
+    /// are not yet durable; otherwise it loses all of them.
     pub fn set_disks(&mut self, syncing: Delay, torn: bool) {
         (self.disks.syncing, self.disks.torn) = (syncing, torn);
     }
 
-    /// Passes a request to the disk of server `id`.
-    pub(super) fn order_disk(&mut self, id: u16, request: Request) {
+    /// Submits a request to the disk of server `id`.
+    pub(super) fn submit_disk_request(&mut self, id: u16, request: Request) {
         let now = self.now;
         self.disks.work.entry(id).or_default().requests.push((now, request));
         self.begin_batch(id);
@@ -179,7 +181,7 @@ impl ServerWorld {
         }
     }
 
-    /// The current batch is done. A frozen server gets the answers when it resumes.
+    /// Completes the current batch. A frozen server receives the responses when it resumes.
     pub(super) fn batch_done(&mut self, id: u16, incarnation: u32) {
         let Some(host) = self.hosts.get_mut(&id).filter(|host| host.incarnation == incarnation) else {
             return;
@@ -193,13 +195,13 @@ impl ServerWorld {
     }
 
     pub(super) fn take_disk_answers(&mut self, id: u16) {
-        for (log, answer) in self.disks.finish_batch(id) {
+        for (log, response) in self.disks.finish_batch(id) {
             self.digest_input(id, 's', ConnId(0), &log.0.to_be_bytes());
-            self.input(id, |server, now| match answer {
-                Answer::Opened(recovered) => server.store_recovered(log, &recovered, now),
-                Answer::Found(found) => server.store_found(log, found, now),
-                Answer::Stored(upto) => server.store_stored(log, upto, now),
-                Answer::Failed(why) => server.log_failed(log, &why, now),
+            self.input(id, |server, now| match response {
+                Response::Opened(recovered) => server.store_recovered(log, &recovered, now),
+                Response::Found(found) => server.store_found(log, found, now),
+                Response::Stored(upto) => server.store_stored(log, upto, now),
+                Response::Failed(why) => server.log_failed(log, &why, now),
             });
         }
         if self.hosts.contains_key(&id) {

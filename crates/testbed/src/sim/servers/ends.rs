@@ -22,14 +22,14 @@ impl EndId {
     }
 }
 
-/// The holder of an end.
+/// The owner of one end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Holder {
-    /// A server in one incarnation.
+    /// One incarnation of a server.
     Server { server: u16, incarnation: u32 },
-    /// A client on this machine, controlled by the user of the world.
+    /// A client on the given machine, driven by the test.
     Client { machine: u16 },
-    /// A master, or a stranger at the port for links. No fault of the network concerns it.
+    /// A master, or an unknown process at the link port. Network faults do not affect it.
     Visitor,
 }
 
@@ -42,7 +42,7 @@ impl Holder {
         }
     }
 
-    /// The machine, by which faults of the network name it.
+    /// The machine number by which network faults identify the holder.
     pub(super) fn machine(self) -> Option<u16> {
         match self {
             Self::Server { server: machine, .. } | Self::Client { machine } => Some(machine),
@@ -54,15 +54,15 @@ impl Holder {
 /// The state of an end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// The dialler waits for an answer.
+    /// The dialler is waiting for a response.
     Dialling,
-    /// The attempt to connect has not reached a listener yet.
+    /// The connection attempt has not yet reached a listener.
     Unreached,
-    /// The machine has accepted the connection; its process has not.
+    /// The machine has accepted the connection, but the process has not.
     Backlog,
     /// A process holds this end.
     Open,
-    /// The process has closed it or has ended; the machine still answers.
+    /// The process has closed this end or has exited. The machine still responds.
     Closed,
     /// The machine has disappeared.
     Vanished,
@@ -73,14 +73,14 @@ pub(super) enum Phase {
 pub(super) enum Purpose {
     /// A connection of the server itself: a link or a master.
     Server(PortKind),
-    /// A connection of an agent, and the port through which it came in; `None` if the agent has dialled.
+    /// An agent's connection, with the port that accepted it, or `None` if the agent dialled.
     Agent(Option<ListenerId>),
     /// One HTTP request to this port of an agent.
     Http(ListenerId),
 }
 
 impl Purpose {
-    /// The agent's port through which the connection came in.
+    /// The agent's port that accepted the connection.
     pub(super) fn listener(self) -> Option<ListenerId> {
         match self {
             Self::Server(_) => None,
@@ -90,25 +90,25 @@ impl Purpose {
     }
 }
 
-/// The addresses of a connection that was dialled by address, rather than by the number of a server.
+/// The addresses of a connection that was dialled by address rather than by server number.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Route {
     pub(super) from: SocketAddr,
     pub(super) to: SocketAddr,
 }
 
-/// What an attempt to connect finds at the dialled machine.
+/// What a connection attempt finds at the target machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Listener {
     /// No listener; the machine refuses the connection.
     None,
-    /// A server whose backlog is full; there is no answer.
+    /// A server whose backlog is full, so there is no response.
     Full,
     /// A server that can accept the connection.
     Ready { incarnation: u32, purpose: Purpose },
 }
 
-/// One end.
+/// One end of a connection.
 #[derive(Debug)]
 pub(super) struct End {
     pub(super) holder: Holder,
@@ -118,15 +118,15 @@ pub(super) struct End {
     pub(super) phase: Phase,
     /// The data in flight to this end.
     pub(super) incoming: Pipe,
-    /// The data that a client, a saboteur of a server or an HTTP port has still to send.
+    /// The data that a client, a saboteur or an HTTP port has yet to send.
     pub(super) outbox: BytesMut,
-    /// Whether the stream ends after the outbox.
+    /// Whether to half-close the connection once the outbox is empty.
     pub(super) finishing: bool,
-    /// Whether the holder has ended its sending direction.
+    /// Whether the holder has half-closed the connection.
     pub(super) finished: bool,
     /// Whether a read is scheduled.
     pub(super) read_scheduled: bool,
-    /// Split what the process reads and writes into lines.
+    /// Line splitters for the data that the process reads and writes, used for recording and sabotage.
     pub(super) taps: [LineCutter; 2],
 }
 
@@ -147,11 +147,11 @@ impl End {
     }
 }
 
-/// One connection, or an attempt at one.
+/// A connection or a connection attempt.
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) ends: [End; 2],
-    /// The travel time to each end.
+    /// The one-way delay to each end.
     pub(super) delays: [Duration; 2],
     pub(super) attempts: u32,
     /// Whether the connection was reset in the network. Both ends will receive a reset and no further data.

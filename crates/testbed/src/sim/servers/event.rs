@@ -1,16 +1,16 @@
-//! The scheduled events of a world of servers.
+//! The scheduled events of a [`ServerWorld`](super::ServerWorld).
 
 use std::time::Duration;
 
 use super::ends::EndId;
 
-/// The shortest time between two turns of a server.
+/// The minimum time between two turns (event loop iterations) of a server.
 pub(super) const TURN: Duration = Duration::from_micros(5);
 
 /// A scheduled event.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Event {
-    /// An attempt to connect reaches the dialled machine.
+    /// A connection attempt reaches the target machine.
     ConnectAttempt {
         /// The number of the connection.
         connection: u64,
@@ -27,15 +27,15 @@ pub(super) enum Event {
     },
     /// The next segment in flight to this end arrives.
     Arrive(EndId),
-    /// The holder of this end continues to read.
+    /// The holder of this end continues reading.
     Read(EndId),
-    /// There is room again for the data that the holder of this end writes.
+    /// The holder of this end has room to write again.
     Flush(EndId),
     /// A datagram arrives.
     Datagram { datagram: u64 },
-    /// The time limit for a response on this connection of an HTTP port has passed.
-    HttpLimit(EndId),
-    /// The disk of a server has carried out its current batch of requests.
+    /// The response timeout of this HTTP connection has expired.
+    HttpTimeout(EndId),
+    /// A server's disk has completed its current batch.
     Disk { server: u16, incarnation: u32 },
     /// A server's deadline is due.
     Timer { server: u16, incarnation: u32 },

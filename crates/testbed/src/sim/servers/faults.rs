@@ -1,4 +1,4 @@
-//! Fault injection for whole servers and the network between them, as scenarios use it.
+//! Fault injection for whole simulated servers and the network between them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,82 +9,84 @@ use ovid_sim::{Carrier, FailureModel, Fault, Plan};
 
 use super::ServerWorld;
 
-/// The probability that a step begins a fault, in percent. Each run uses one of these.
+/// The probability that a step injects a fault, in percent. Each run picks one of these values.
 const PER_STEP_PERCENT: [u32; 3] = [4, 12, 40];
-/// The share of crashes that a master requests by a command, if the machine survives.
+/// The fraction of crashes that are triggered by a master's `crash` command, in the failure model where the
+/// machine survives.
 const BY_COMMAND: Probability = Probability::percent(30);
-/// The longest duration of a fault, in milliseconds. Each run uses one of these.
+/// The maximum duration of a fault, in milliseconds. Each run picks one of these values.
 const LONGEST_MS: [u64; 3] = [200, 1000, 3000];
 
-/// How to end a fault.
+/// The action that ends a fault.
 #[derive(Clone, Copy, Debug)]
-enum Mend {
+enum Repair {
     Heal(u64),
     Resume(u16),
     Start(u16),
 }
 
-/// The current faults, and when they end.
+/// The fault injector: the active faults and when they end.
 #[derive(Debug)]
 pub struct ServerFaults {
     rng: Rng,
-    /// All possible kinds, whether the plan has them or not.
+    /// All possible kinds of fault, including those that the plan excludes.
     kinds: Vec<Fault>,
     wanted: BTreeSet<Fault>,
     model: FailureModel,
     n: u16,
     per_step: Probability,
     longest: Duration,
-    mends: Vec<(Time, Mend)>,
+    repairs: Vec<(Time, Repair)>,
     /// The servers with a pending `crash` command, and how long each will be down.
     crash_commands: BTreeMap<u16, Duration>,
 }
 
 impl ServerFaults {
     pub fn new(plan: &Plan, n: u16, mut rng: Rng) -> Self {
-        let longest = Duration::from_millis(*rng.pick(&LONGEST_MS).expect("there are some"));
-        let per_step = Probability::percent(*rng.pick(&PER_STEP_PERCENT).expect("there are some"));
+        let longest = Duration::from_millis(*rng.pick(&LONGEST_MS).expect("the list is not empty"));
+        let per_step = Probability::percent(*rng.pick(&PER_STEP_PERCENT).expect("the list is not empty"));
         let kinds = Carrier::Stream.faults().into_iter().filter(|fault| *fault != Fault::Torn).collect();
         let wanted = plan.faults.clone();
-        let (mends, crash_commands) = (Vec::new(), BTreeMap::new());
-        Self { rng, kinds, wanted, model: plan.failure_model, n, per_step, longest, mends, crash_commands }
+        let (repairs, crash_commands) = (Vec::new(), BTreeMap::new());
+        Self { rng, kinds, wanted, model: plan.failure_model, n, per_step, longest, repairs, crash_commands }
     }
 
     /// The time at which the next fault ends.
     pub fn next_mend(&self) -> Option<Time> {
-        self.mends.iter().map(|(at, _)| *at).min()
+        self.repairs.iter().map(|(at, _)| *at).min()
     }
 
-    /// Ends the faults that are due; returns whether there were any.
+    /// Ends the faults that are due, and returns whether there were any.
     pub fn mend(&mut self, world: &mut ServerWorld) -> bool {
         let now = world.now();
-        let due: Vec<Mend> = self.mends.iter().filter(|(at, _)| *at <= now).map(|(_, mend)| *mend).collect();
-        self.mends.retain(|(at, _)| *at > now);
-        for mend in &due {
-            match *mend {
-                Mend::Heal(id) => world.heal(id),
-                Mend::Resume(id) if world.runs(id) => world.resume(id),
-                Mend::Start(id) if !world.runs(id) => world.start(id),
-                Mend::Resume(_) | Mend::Start(_) => {}
+        let due: Vec<Repair> =
+            self.repairs.iter().filter(|(at, _)| *at <= now).map(|(_, repair)| *repair).collect();
+        self.repairs.retain(|(at, _)| *at > now);
+        for repair in &due {
+            match *repair {
+                Repair::Heal(id) => world.heal(id),
+                Repair::Resume(id) if world.runs(id) => world.resume(id),
+                Repair::Start(id) if !world.runs(id) => world.start(id),
+                Repair::Resume(_) | Repair::Start(_) => {}
             }
         }
         !due.is_empty()
     }
 
-    /// Ends all faults. Servers with a pending `crash` command restart at once. If the plan has crashes, one
-    /// server may stay down for good.
+    /// Ends all faults. Servers with a pending `crash` command restart immediately. If the plan includes
+    /// crashes, one server may stay down permanently.
     pub fn heal(&mut self, world: &mut ServerWorld) {
         let mut rng = self.rng.fork();
-        for (at, _) in &mut self.mends {
+        for (at, _) in &mut self.repairs {
             *at = world.now();
         }
         for down_for in self.crash_commands.values_mut() {
             *down_for = Duration::ZERO;
         }
         if self.wanted.contains(&Fault::Crash) && self.n > 1 && rng.chance(Probability::percent(50)) {
-            let gone = u16::try_from(rng.index(self.n.into())).expect("one of them");
+            let gone = u16::try_from(rng.index(self.n.into())).expect("a server id fits in u16");
             self.crash_commands.remove(&gone);
-            self.mends.retain(|(_, mend)| !matches!(mend, Mend::Start(id) if *id == gone));
+            self.repairs.retain(|(_, repair)| !matches!(repair, Repair::Start(id) if *id == gone));
             if world.runs(gone) {
                 self.crash_now(world, gone);
             }
@@ -92,23 +94,23 @@ impl ServerFaults {
         self.mend(world);
     }
 
-    /// A server has crashed. If a command was the reason, schedules its restart.
+    /// Records a crash. If a `crash` command caused it, schedules the restart.
     pub fn crashed(&mut self, id: u16, now: Time) {
         if let Some(down_for) = self.crash_commands.remove(&id) {
-            self.mends.push((now + down_for, Mend::Start(id)));
+            self.repairs.push((now + down_for, Repair::Start(id)));
         }
     }
 
-    /// Begins a fault with a certain probability. Returns the server that should get a `crash` command, if
-    /// any.
+    /// Injects a fault with a certain probability. Returns the server to which the caller should send a
+    /// `crash` command, if any.
     pub fn step(&mut self, world: &mut ServerWorld) -> Option<u16> {
         // Each step has its own random stream, so that the draws of one step do not affect the next.
         let mut rng = self.rng.fork();
         if !rng.chance(self.per_step) {
             return None;
         }
-        // Excluding a kind leaves the others unchanged, so a failure stays the same with fewer kinds of
-        // faults.
+        // Pick from all kinds and filter afterwards. Excluding one kind then leaves the other faults
+        // unchanged, which shrinking relies on.
         let kind = *rng.pick(&self.kinds).filter(|kind| self.wanted.contains(kind))?;
         let lasts = rng.duration(Duration::from_millis(5), self.longest);
         let until = world.now() + lasts;
@@ -121,7 +123,7 @@ impl ServerFaults {
             Fault::Partition | Fault::OneWay => self.part(world, &mut rng, &ids, kind, until),
             Fault::Pause if world.runs(one) && !world.is_paused(one) => {
                 world.pause(one);
-                self.mends.push((until, Mend::Resume(one)));
+                self.repairs.push((until, Repair::Resume(one)));
             }
             Fault::Crash if world.runs(one) && !self.crash_commands.contains_key(&one) => {
                 if self.model == FailureModel::Rst && rng.chance(BY_COMMAND) {
@@ -129,7 +131,7 @@ impl ServerFaults {
                     return Some(one);
                 }
                 self.crash_now(world, one);
-                self.mends.push((until, Mend::Start(one)));
+                self.repairs.push((until, Repair::Start(one)));
             }
             _ => {}
         }
@@ -143,16 +145,16 @@ impl ServerFaults {
         }
     }
 
-    /// Partitions the servers into two groups, unless there is a partition already.
+    /// Partitions the servers into two groups, unless a partition is already active.
     fn part(&mut self, world: &mut ServerWorld, rng: &mut Rng, ids: &[u16], kind: Fault, until: Time) {
-        let is_cut = self.mends.iter().any(|(_, mend)| matches!(mend, Mend::Heal(_)));
+        let is_cut = self.repairs.iter().any(|(_, repair)| matches!(repair, Repair::Heal(_)));
         let (one, other) = ids.split_at(rng.index(ids.len()));
         if is_cut || one.is_empty() {
             return;
         }
-        self.mends.push((until, Mend::Heal(world.part(one, other))));
+        self.repairs.push((until, Repair::Heal(world.part(one, other))));
         if kind == Fault::Partition {
-            self.mends.push((until, Mend::Heal(world.part(other, one))));
+            self.repairs.push((until, Repair::Heal(world.part(other, one))));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The events that a world of servers records, and their form in traces.
+//! The events that a [`ServerWorld`](super::ServerWorld) records, and their conversion to trace events.
 
 use bytes::Bytes;
 use ovid_agent::time::Time;
@@ -45,7 +45,7 @@ pub enum Seen {
         peer: u16,
         /// The number of the connection.
         connection: u64,
-        /// The reason, as text for the reader of a failed run.
+        /// A human-readable reason.
         why: &'static str,
     },
     /// The server read a complete line. Heartbeats are not recorded.
@@ -66,9 +66,9 @@ pub enum Seen {
         /// The line without its newline.
         line: Bytes,
     },
-    /// The server has written this event into its own trace
-    /// ([`Settings::tracing`](ovid_server::server::Settings::tracing)). Lines of such a server's links and masters are
-    /// not recorded.
+    /// An event from the server's own trace ([`Settings::tracing`](ovid_server::server::Settings::tracing)).
+    /// For a server that writes a trace, the lines on its link and master connections are not recorded
+    /// separately.
     Traced(What),
     /// A partition began.
     Parted {
@@ -87,7 +87,7 @@ pub enum Seen {
 }
 
 impl Happening {
-    /// Converts this to an event of a trace.
+    /// Converts this to a trace event.
     pub fn event(&self) -> Event {
         let names = |servers: &[u16]| servers.iter().map(u16::to_string).collect();
         let text = |line: &Bytes| String::from_utf8_lossy(line).into_owned();
@@ -119,13 +119,13 @@ impl Happening {
     }
 }
 
-/// Whether to record a line: heartbeats are left out.
-pub(super) fn is_shown(door: PortKind, line: &[u8]) -> bool {
-    door != PortKind::Links || !line.starts_with(b"ping ")
+/// Whether to record a line. Heartbeats are omitted.
+pub(super) fn is_shown(port_kind: PortKind, line: &[u8]) -> bool {
+    port_kind != PortKind::Links || !line.starts_with(b"ping ")
 }
 
-/// The kind and the text of a line. `msg 1 hello` has the kind `msg` and the text `hello`; the sender is
-/// known anyway. A binary frame is described by its length.
+/// Splits a line into its kind and text, dropping the redundant sender: `msg 1 hello` has the kind `msg` and
+/// the text `hello`. A binary frame is described by its length.
 fn kind_and_text(line: &[u8]) -> (String, String) {
     if line.iter().any(u8::is_ascii_control) {
         return ("bytes".to_owned(), format!("{} bytes", line.len()));

@@ -1,4 +1,4 @@
-//! One process of the world: a server with the state that its reactor would keep.
+//! One simulated process: a server and the state that its reactor would keep.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,29 +17,30 @@ pub(super) struct Host {
     pub(super) server: Server,
     pub(super) incarnation: u32,
     pub(super) frozen: bool,
-    /// Its connections, by the server's ids for them.
+    /// The server's connections, by its own connection ids.
     pub(super) ends: BTreeMap<ConnId, EndId>,
-    /// Connections that wait to be accepted, oldest first: the process is frozen, or an HTTP port has no room.
+    /// The connections waiting to be accepted, oldest first, because the process is frozen or an HTTP port is
+    /// at its limit.
     pub(super) backlog: BTreeSet<EndId>,
-    /// Dials that ended while the process was frozen, and whether they succeeded.
+    /// The dials that completed while the process was frozen, and whether each succeeded.
     pub(super) late_dials: Vec<(ConnId, bool)>,
     /// The datagrams that have arrived while the process was frozen.
     pub(super) datagrams: BTreeMap<ListenerId, Inbox>,
-    /// Whether its disk has done a batch while the process was frozen.
+    /// Whether a disk batch completed while the process was frozen.
     pub(super) disk_is_late: bool,
     pub(super) http_ports: BTreeMap<ListenerId, HttpPort>,
-    /// The connections at these ports.
+    /// The connections at the HTTP ports.
     pub(super) http: BTreeMap<EndId, HttpConnection>,
-    /// Masters and clients of agents from which the server does not read now.
+    /// The masters and agents' clients from which the server has paused reading.
     pub(super) waiting: BTreeSet<ConnId>,
-    /// The time for which its timer is set.
+    /// The time for which the server's timer is set.
     pub(super) armed: Option<Time>,
-    /// The links that were up after the last turn, by the server's numbers for its peers: the connection, and
-    /// the server at its other end.
+    /// The links that were up after the last turn, keyed by the server's own peer ids. Each has its
+    /// connection end and the server at the other end.
     pub(super) links: BTreeMap<ServerId, (EndId, u16)>,
-    /// The reasons why connections failed, until their links are seen to be down.
+    /// Why each connection failed, kept until its link is recorded as down.
     pub(super) failures: BTreeMap<EndId, &'static str>,
-    /// Whether the server writes a trace of its own.
+    /// Whether the server writes its own trace.
     pub(super) traces: bool,
     /// An internal master connection that takes no time, for `ServerWorld::ask_inside`.
     console: ConnId,
@@ -72,13 +73,13 @@ impl Host {
         Holder::Server { server: id, incarnation: self.incarnation }
     }
 
-    /// Removes a connection; returns its end.
+    /// Removes a connection and returns its end.
     pub(super) fn disconnect(&mut self, conn: ConnId) -> Option<EndId> {
         self.waiting.remove(&conn);
         self.ends.remove(&conn)
     }
 
-    /// The connection on which an HTTP request is to be answered.
+    /// The connection on which to send the response to an HTTP request.
     pub(super) fn exchange(&mut self, exchange: Exchange) -> Option<(EndId, &mut HttpConnection)> {
         let mut connections = self.http.iter_mut();
         connections
@@ -86,7 +87,7 @@ impl Host {
             .map(|(end, connection)| (*end, connection))
     }
 
-    /// Takes up to `count` of the bytes that wait for `conn`.
+    /// Takes up to `count` bytes from the send queue of `conn`.
     pub(super) fn take(&mut self, conn: ConnId, count: usize, now: Time) -> BytesMut {
         let mut taken = BytesMut::new();
         if let Some(queue) = self.server.outgoing(conn) {
@@ -103,8 +104,8 @@ impl Host {
         taken
     }
 
-    /// Runs a command inside the process, in no time and even if it is frozen. The answer comes in parts that
-    /// the server shares with its log; the newline is one of them.
+    /// Runs a command inside the process, in zero time and even if the process is frozen. The response is
+    /// returned in chunks that share memory with the server's message log. The newline is a separate chunk.
     pub(super) fn ask(&mut self, command: &str, now: Time) -> Vec<Bytes> {
         self.server.received(self.console, format!("{command}\n").as_bytes(), now);
         let mut parts = Vec::new();

@@ -1,8 +1,8 @@
-//! HTTP between clients and agents. The world takes the part of the host: it checks requests, limits them, and sends
-//! the responses of agents.
+//! Simulated HTTP between clients and agents. The world plays the host's role: it validates requests,
+//! enforces limits, and sends the agents' responses.
 //!
-//! Each request has a connection of its own over the simulated streams, with all their faults. Requests and
-//! responses travel as frames with a length field, not in the syntax of HTTP: a head in JSON, then the body.
+//! Each request has its own connection over the simulated streams, subject to all their faults. Requests and
+//! responses are not in HTTP syntax. They are length-prefixed frames: a JSON head followed by the body.
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -33,17 +33,17 @@ pub(super) struct HttpConnection {
     at: SocketAddr,
     settings: Rc<HttpSettings>,
     cutter: LengthCutter,
-    /// The request, as long as its body is missing.
+    /// The request's head, while its body has not yet arrived.
     head: Option<HttpRequest>,
-    /// The number of the request, until its response is complete.
+    /// The request's id, until its response is complete.
     exchange: Option<Exchange>,
-    /// When the response has to begin.
-    limit: Option<Time>,
-    /// Whether the response is complete, so that the connection ends with it.
+    /// The deadline for starting the response.
+    deadline: Option<Time>,
+    /// Whether the response is complete, so that the connection closes once it is sent.
     is_answered: bool,
 }
 
-/// The response to a client's request, as far as it has arrived.
+/// The part of a response that a client has received so far.
 #[derive(Debug)]
 pub(super) struct Reply {
     cutter: LengthCutter,
@@ -59,7 +59,7 @@ impl Default for Reply {
 
 /// Clients.
 impl ServerWorld {
-    /// Sends an HTTP request from a client on a machine to an agent's port. The client gives up with
+    /// Sends an HTTP request from a client on `machine` to an agent's port. Cancel it with
     /// [`ServerWorld::hang_up`].
     pub fn request(&mut self, machine: u16, to: SocketAddr, request: &HttpRequest) -> Visitor {
         let visitor = self.dial(machine, to);
@@ -76,8 +76,8 @@ impl ServerWorld {
         visitor
     }
 
-    /// The response to a request, as far as it has arrived; `None` before its beginning. It is
-    /// [open](HttpResponse::open) while more may follow.
+    /// The response received so far, or `None` if it has not started. It is [open](HttpResponse::open) while
+    /// more of the body may follow.
     pub fn response(&mut self, visitor: Visitor) -> Option<HttpResponse> {
         if !self.replies.contains_key(&visitor) {
             return None;
@@ -104,7 +104,8 @@ impl ServerWorld {
 
 /// Servers.
 impl ServerWorld {
-    /// Accepts a connection at an HTTP port. It waits if the port has as many as it may have.
+    /// Accepts a connection at an HTTP port, or puts it in the backlog if the port is at its connection
+    /// limit.
     pub(super) fn accept_http(&mut self, id: u16, end: EndId, listener: ListenerId) {
         let (Some(host), Some(state)) = (self.hosts.get_mut(&id), self.network.end_mut(end)) else { return };
         let Some(port) = host.http_ports.get(&listener) else { return self.network.close(end, self.now) };
@@ -121,7 +122,7 @@ impl ServerWorld {
             cutter: LengthCutter::new(usize::MAX),
             head: None,
             exchange: None,
-            limit: None,
+            deadline: None,
             is_answered: false,
         };
         host.http.insert(end, connection);
@@ -149,7 +150,7 @@ impl ServerWorld {
         self.flush_http(id, end);
     }
 
-    /// Passes a request to its agent, unless the settings of the port forbid it.
+    /// Passes a request to its agent, unless the port's settings reject it.
     fn handle_request(&mut self, id: u16, end: EndId, request: &HttpRequest) {
         let now = self.now;
         self.record(id, || {
@@ -162,9 +163,9 @@ impl ServerWorld {
             Err(response) => response,
             Ok(request) => {
                 if let Some(exchange) = host.server.http_request(connection.listener, &request, now) {
-                    let limit = now + connection.settings.time_max;
-                    (connection.exchange, connection.limit) = (Some(exchange), Some(limit));
-                    self.network.schedule.push(limit, Event::HttpLimit(end));
+                    let deadline = now + connection.settings.time_max;
+                    (connection.exchange, connection.deadline) = (Some(exchange), Some(deadline));
+                    self.network.schedule.push(deadline, Event::HttpTimeout(end));
                     return self.input(id, |_, _| {});
                 }
                 HttpResponse::error(503, "the port is closed")
@@ -173,12 +174,12 @@ impl ServerWorld {
         self.send_response(end, &refusal);
     }
 
-    /// An agent answers a request, or begins to.
+    /// Sends an agent's response, or the start of a streamed response.
     pub(super) fn respond(&mut self, id: u16, to: Exchange, response: &HttpResponse) {
         let Some((end, connection)) = self.hosts.get_mut(&id).and_then(|host| host.exchange(to)) else {
             return;
         };
-        connection.limit = None;
+        connection.deadline = None;
         if !response.open {
             connection.exchange = None;
         }
@@ -186,7 +187,7 @@ impl ServerWorld {
         self.flush_http(id, end);
     }
 
-    /// An agent continues an open response.
+    /// Sends the next chunk of an agent's streamed response.
     pub(super) fn continue_response(&mut self, id: u16, to: Exchange, part: &[u8], last: bool) {
         let Some((end, connection)) = self.hosts.get_mut(&id).and_then(|host| host.exchange(to)) else {
             return;
@@ -217,7 +218,7 @@ impl ServerWorld {
         }
     }
 
-    /// Sends what waits at a connection of an HTTP port, and closes the connection behind a complete response.
+    /// Sends the pending data of an HTTP connection, and closes the connection after a complete response.
     pub(super) fn flush_http(&mut self, id: u16, end: EndId) {
         self.flush_outbox(end);
         let is_sent = self.network.end(end).is_none_or(|state| state.outbox.is_empty());
@@ -227,14 +228,15 @@ impl ServerWorld {
         }
     }
 
-    /// A response may be late: then the client gets an error, and the agent need not answer any more.
-    pub(super) fn check_http_limit(&mut self, id: u16, end: EndId) {
+    /// If the response deadline has passed, sends the client an error and tells the agent that the request is
+    /// closed.
+    pub(super) fn check_http_timeout(&mut self, id: u16, end: EndId) {
         let now = self.now;
         let Some(connection) = self.host_mut(id).http.get_mut(&end) else { return };
-        if connection.limit.is_none_or(|limit| limit > now) {
+        if connection.deadline.is_none_or(|deadline| deadline > now) {
             return;
         }
-        connection.limit = None;
+        connection.deadline = None;
         let exchange = connection.exchange.take();
         self.send_response(end, &HttpSettings::too_late());
         if let Some(exchange) = exchange {
@@ -243,7 +245,7 @@ impl ServerWorld {
         self.flush_http(id, end);
     }
 
-    /// Ends a connection at an HTTP port. The agent gets an event if it has still to answer.
+    /// Closes an HTTP connection, and notifies the agent if its response was still pending.
     fn end_http(&mut self, id: u16, end: EndId) {
         let Some(host) = self.hosts.get_mut(&id) else { return };
         let Some(connection) = host.http.remove(&end) else { return };
@@ -251,7 +253,7 @@ impl ServerWorld {
         if let Some(exchange) = connection.exchange {
             self.input(id, |server, now| server.http_closed(exchange, now));
         }
-        // There is room for a connection that has waited.
+        // There is now room for a connection from the backlog.
         let waits = |end: &&EndId| {
             let purpose = self.network.end(**end).map(|state| state.purpose);
             purpose == Some(Purpose::Http(connection.listener))
@@ -266,7 +268,8 @@ impl ServerWorld {
 }
 
 impl HttpConnection {
-    /// Reads bytes of a request. Returns it once it is complete; an error is the response to an invalid one.
+    /// Parses request bytes, and returns the request once it is complete. For an invalid request, the error
+    /// is the response to send.
     fn read(&mut self, mut bytes: &[u8]) -> Result<Option<HttpRequest>, HttpResponse> {
         let invalid = || HttpResponse::error(400, "this is no request");
         while !bytes.is_empty() {

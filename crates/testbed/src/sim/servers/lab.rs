@@ -1,4 +1,4 @@
-//! The servers of a chatroom lab, as the command line would start them.
+//! Creates the servers of the chat room lab as the command line would.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use ovid_sim::scramble;
 
 use super::Maker;
 
-/// The addresses of the servers in a lab of `n`.
+/// The addresses of a lab's `n` servers.
 pub fn lab_addresses(n: u16) -> impl Iterator<Item = SocketAddr> {
     (0..n).map(|id| SocketAddr::from((Ipv4Addr::LOCALHOST, LINK_BASE_DEFAULT + id)))
 }
@@ -20,17 +20,17 @@ pub fn lab_addresses(n: u16) -> impl Iterator<Item = SocketAddr> {
 pub struct LabSettings {
     /// The settings that every server has.
     pub server: Settings,
-    /// The largest size of its message log, in bytes.
+    /// The maximum size of the server's message log.
     pub log_bytes_max: usize,
 }
 
-/// Returns a function that makes the servers of a lab of `n`. `tune` may change the settings of each.
+/// Returns a factory for a lab's `n` servers. `tune` may change each server's settings.
 ///
 /// # Panics
-/// If the numbers do not make a grid.
+/// If a server's id and `n` do not form a valid grid.
 pub fn lab(n: u16, tune: impl Fn(&mut LabSettings) + 'static) -> Maker {
     Box::new(move |id, _, now| {
-        let grid = Grid::new(id, n, LINK_BASE_DEFAULT).expect("the numbers make a grid");
+        let grid = Grid::new(id, n, LINK_BASE_DEFAULT).expect("id and n form a valid grid");
         let addresses = (0..).map(ServerId).zip(lab_addresses(n)).filter(|(peer, _)| *peer != grid.id());
         let mut settings = settings(Roster::lab(grid, addresses.collect()));
         tune(&mut settings);
@@ -38,14 +38,14 @@ pub fn lab(n: u16, tune: impl Fn(&mut LabSettings) + 'static) -> Maker {
     })
 }
 
-/// Returns a function that makes the servers of a lab of `n` that communicate through an overlay. `tune` may
-/// change the settings of each. A server that starts asks all others to let it join, beginning with server 0.
+/// Returns a factory for a lab's `n` servers that communicate through an overlay. `tune` may change each
+/// server's settings. A starting server uses all others as contact nodes, beginning with server 0.
 ///
 /// # Panics
-/// If the numbers do not make a grid.
+/// If a server's id and `n` do not form a valid grid.
 pub fn overlay_lab(n: u16, tune: impl Fn(&mut LabSettings, &mut OverlaySetup) + 'static) -> Maker {
     Box::new(move |id, incarnation, now| {
-        let grid = Grid::new(id, n, LINK_BASE_DEFAULT).expect("the numbers make a grid");
+        let grid = Grid::new(id, n, LINK_BASE_DEFAULT).expect("id and n form a valid grid");
         let mut addresses: Vec<BoxAddress> = lab_addresses(n).map(BoxAddress::new).collect();
         let address = addresses.remove(usize::from(id));
         let mut settings = settings(Roster::of_box(address));
@@ -71,7 +71,7 @@ pub(super) fn settings(roster: Roster) -> LabSettings {
         queue_bytes_max: 64 << 20,
         strangers_max: 256,
     };
-    // Eight masters, and the internal one for `ServerWorld::ask_inside`.
+    // The limit allows eight masters plus the internal one for `ServerWorld::ask_inside`.
     let server = Settings {
         links,
         reply_framing: ReplyFraming::Newline,

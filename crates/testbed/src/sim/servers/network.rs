@@ -1,9 +1,10 @@
 //! The network between the servers: connections, their delays, and faults that block data. It knows processes
-//! only by number. Whether a process is frozen or wants to read is the concern of its host.
+//! only by number. The host tracks whether a process is frozen or wants to read.
 //!
 //! It models TCP as a process sees it. Bytes arrive in order or not at all, and blocked bytes are
-//! retransmitted. An attempt to connect without an answer is repeated after 1, 3, 7 ... seconds. A machine
-//! answers with a reset for a process that has ended; a machine that has disappeared does not answer.
+//! retransmitted. An unanswered connection attempt is retried after 1, 3, 7 ... seconds. A machine responds
+//! with a reset on behalf of a process that has exited, while a machine that has disappeared does not
+//! respond.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -19,9 +20,9 @@ use super::event::Event;
 use super::pipe::{Ending, ReadResult, Segment};
 use super::{Streams, Visitor};
 
-/// The time after which an attempt to connect is repeated. It doubles with each attempt.
+/// The initial retry interval of a connection attempt. It doubles with each attempt.
 const CONNECT_RETRY: Duration = Duration::from_secs(1);
-/// The longest time before a machine retransmits data that was not acknowledged.
+/// The maximum retransmission timeout.
 const RETRANSMIT_MAX: Duration = Duration::from_secs(120);
 
 #[derive(Debug)]
@@ -31,7 +32,7 @@ pub(super) struct Network {
     pub(super) rng: Rng,
     connections: BTreeMap<u64, Connection>,
     used: u64,
-    /// By partition, the pairs of servers of which the first cannot reach the second.
+    /// For each partition, the pairs of servers in which the first cannot reach the second.
     partitions: BTreeMap<u64, BTreeSet<(u16, u16)>>,
     /// The machines that have disappeared.
     vanished: BTreeSet<u16>,
@@ -63,12 +64,12 @@ impl Network {
         self.connections.get(&connection)?.route
     }
 
-    /// Begins to dial the port for links of server `target`.
+    /// Starts dialling the link port of server `target`.
     pub(super) fn dial(&mut self, from: Holder, conn: ConnId, target: u16, now: Time) -> EndId {
         self.begin_dial((from, conn, Purpose::Server(PortKind::Links)), target, now)
     }
 
-    /// Begins to dial the address `to`, which belongs to the machine `target`, from the address `ip`.
+    /// Starts dialling the address `to` on the machine `target`, from the source address `ip`.
     pub(super) fn dial_address(
         &mut self,
         from: (Holder, ConnId),
@@ -77,7 +78,7 @@ impl Network {
         now: Time,
     ) -> EndId {
         let name = self.begin_dial((from.0, from.1, Purpose::Agent(None)), target, now);
-        let port = FIRST_CHOSEN_PORT + u16::try_from(name.connection % CHOSEN_PORTS).expect("a port");
+        let port = FIRST_EPHEMERAL_PORT + u16::try_from(name.connection % EPHEMERAL_PORTS).expect("a port");
         if let Some(connection) = self.connections.get_mut(&name.connection) {
             connection.route = Some(Route { from: SocketAddr::new(ip, port), to });
         }
@@ -99,16 +100,17 @@ impl Network {
         name
     }
 
-    /// Connects a client to a server. The server's machine accepts at once.
-    pub(super) fn visit(&mut self, to: Holder, door: PortKind) -> Visitor {
-        let purpose = Purpose::Server(door);
+    /// Connects a client to a server. The server's machine accepts immediately.
+    pub(super) fn visit(&mut self, to: Holder, port_kind: PortKind) -> Visitor {
+        let purpose = Purpose::Server(port_kind);
         let name = self
             .add([End::new(Holder::Visitor, purpose, Phase::Open), End::new(to, purpose, Phase::Backlog)]);
         self.end_mut(name.other()).expect("just added").incoming.established = true;
         Visitor(name.connection)
     }
 
-    /// Handles an attempt to connect that has reached the machine `target`, or would have.
+    /// Handles a connection attempt at the time when it is due at the machine `target`, even if a fault
+    /// blocks it.
     pub(super) fn connect_attempt(&mut self, connection: u64, target: u16, listener: Listener, now: Time) {
         let (name, Some(attempt)) = (EndId { connection, side: 0 }, self.connections.get_mut(&connection))
         else {
@@ -129,7 +131,7 @@ impl Network {
             Listener::None => self.schedule.push(now + delay, Event::Refused { connection }),
             Listener::Full => self.schedule.push(now + wait, Event::ConnectAttempt { connection }),
             Listener::Ready { incarnation, purpose } => {
-                let end = self.end_mut(name.other()).expect("looked at");
+                let end = self.end_mut(name.other()).expect("the connection exists");
                 end.holder = Holder::Server { server: target, incarnation };
                 (end.phase, end.purpose) = (Phase::Backlog, purpose);
                 self.schedule.push(now + delay, Event::Answered { connection });
@@ -137,8 +139,8 @@ impl Network {
         }
     }
 
-    /// The listener's answer reaches the dialler's machine, which is now connected and can send. Returns the
-    /// dialler; `None` if the answer is blocked or the dialler has given up.
+    /// Delivers the listener's SYN-ACK to the dialler's machine, which can then send. Returns the dialler, or
+    /// `None` if the response is blocked or the dialler has given up.
     pub(super) fn answer(&mut self, connection: u64, now: Time) -> Option<(Holder, ConnId)> {
         let dialler = self.answer_arrives(connection, now)?;
         let name = EndId { connection, side: 0 };
@@ -147,7 +149,7 @@ impl Network {
         Some(dialler)
     }
 
-    /// The refusal reaches the dialler's machine and ends the attempt. Returns the dialler as
+    /// Delivers a refusal to the dialler's machine, which ends the attempt. Returns the dialler as
     /// [`Network::answer`] does.
     pub(super) fn refuse(&mut self, connection: u64, now: Time) -> Option<(Holder, ConnId)> {
         let dialler = self.answer_arrives(connection, now)?;
@@ -166,7 +168,7 @@ impl Network {
         Some(dialler)
     }
 
-    /// Schedules a read by the holder of `name` at `at`, unless one is scheduled.
+    /// Schedules a read by the holder of `name` at `at`, unless one is already scheduled.
     pub(super) fn schedule_read(&mut self, name: EndId, at: Time) {
         if let Some(end) = self.end_mut(name)
             && !std::mem::replace(&mut end.read_scheduled, true)
@@ -213,7 +215,7 @@ impl Network {
         true
     }
 
-    /// Reads a part of the data that has arrived at `end`, or all of it.
+    /// Reads the data that has arrived at `end`. Unless `all` is true, this may be a short read.
     pub(super) fn read(&mut self, end: EndId, all: bool, now: Time) -> ReadResult {
         let longest = match self.streams.short_reads {
             probability if !all && self.rng.chance(probability) => 1 + self.rng.index(8),
@@ -233,16 +235,16 @@ impl Network {
         reading
     }
 
-    /// The number of bytes that the holder of `end` can write now. If it is 0, the holder is notified when
+    /// The number of bytes that the holder of `end` can write now. If that is 0, the holder is notified when
     /// there is room.
     pub(super) fn room(&mut self, end: EndId, now: Time) -> usize {
         let capacity = self.streams.pipe_bytes;
-        let full_by_chance = self.rng.chance(self.streams.short_writes);
+        let spuriously_full = self.rng.chance(self.streams.short_writes);
         let Some(end_there) = self.end_mut(end.other()) else { return 0 };
         let room = end_there.incoming.room(capacity);
         if room == 0 {
             end_there.incoming.writer_waits = true;
-        } else if full_by_chance && room < capacity {
+        } else if spuriously_full && room < capacity {
             let wait = self.streams.delay.draw(&mut self.rng);
             self.schedule.push(now + wait, Event::Flush(end));
             return 0;
@@ -250,7 +252,7 @@ impl Network {
         room
     }
 
-    /// Ends the sending direction of the holder of `end`. It can still read.
+    /// Half-closes `end`. Its holder can still read.
     pub(super) fn finish(&mut self, end: EndId, now: Time) {
         if let Some(state) = self.end_mut(end).filter(|state| state.phase == Phase::Open && !state.finished) {
             state.finished = true;
@@ -258,7 +260,7 @@ impl Network {
         }
     }
 
-    /// Closes `end`, on request of its holder or because that has ended.
+    /// Closes `end`, because its holder asked for it or has exited.
     pub(super) fn close(&mut self, end: EndId, now: Time) {
         let Some(closing) = self.end_mut(end) else { return };
         let (was, unread) = (closing.phase, closing.incoming.arrived_bytes() > 0);
@@ -279,13 +281,13 @@ impl Network {
             let Some(connection) = self.connections.get_mut(&name.connection) else { continue };
             let gone = &mut connection.ends[name.side];
             gone.phase = Phase::Vanished;
-            // Peers that wait for room keep asking for it, as TCP's window probes do.
+            // Peers that are blocked on a full window keep probing it, as TCP does.
             gone.incoming.lose_arrived();
             if std::mem::take(&mut gone.incoming.writer_waits) {
                 self.schedule.push(now, Event::Flush(name.other()));
             }
             let other = &mut connection.ends[1 - name.side];
-            // A broken connection has resets in flight. They come from the network, so they still arrive.
+            // A broken connection has resets in flight. They originate in the network, so they still arrive.
             if !connection.broken {
                 other.incoming.lose_after(Time::ZERO);
             }
@@ -303,25 +305,25 @@ impl Network {
         }
     }
 
-    /// Begins a partition from the servers `from` to the servers `to`.
+    /// Starts a one-way partition from the servers `from` to the servers `to`.
     pub(super) fn partition(&mut self, id: u64, from: &[u16], to: &[u16]) {
         let pairs = from.iter().flat_map(|from| to.iter().map(move |to| (*from, *to)));
         self.partitions.insert(id, pairs.collect());
     }
 
-    /// Ends a partition; blocked data is retransmitted after a while. Returns the first server whose data was
-    /// blocked.
+    /// Heals a partition, after which blocked data is retransmitted with a delay. Returns the first server
+    /// whose data was blocked.
     pub(super) fn heal(&mut self, id: u64, now: Time) -> Option<u16> {
         let pairs = self.partitions.remove(&id)?;
         self.release(now);
         pairs.first().map(|(from, _)| *from)
     }
 
-    /// Breaks all connections between two servers. Each side receives a reset after a delay of its own; later
-    /// data is lost.
+    /// Breaks all connections between two servers. Each side receives a reset after its own random delay, and
+    /// later data is lost.
     pub(super) fn break_between(&mut self, one: u16, other: u16, now: Time) {
         for connection in self.between(one, other) {
-            self.connections.get_mut(&connection).expect("between them").broken = true;
+            self.connections.get_mut(&connection).expect("the connection exists").broken = true;
             for side in 0..2 {
                 let at = now + self.streams.delay.draw(&mut self.rng);
                 let to = EndId { connection, side };
@@ -336,7 +338,7 @@ impl Network {
     /// Stalls the connections between two servers until `until`.
     pub(super) fn stall_between(&mut self, one: u16, other: u16, until: Time) {
         for connection in self.between(one, other) {
-            for end in &mut self.connections.get_mut(&connection).expect("between them").ends {
+            for end in &mut self.connections.get_mut(&connection).expect("the connection exists").ends {
                 end.incoming.not_before = end.incoming.not_before.max(until);
             }
         }
@@ -348,7 +350,7 @@ impl Network {
         self.connections.values().map(|connection| &connection.ends[1]).filter(waits).count()
     }
 
-    /// All ends of `holder`, including those that its process does not know yet.
+    /// All ends of `holder`, including those that its process has not yet accepted.
     pub(super) fn held_by(&self, holder: Holder) -> Vec<EndId> {
         let names = self.connections.iter().flat_map(|(connection, held)| {
             let sides = (0..2).filter(|side| held.ends[*side].holder == holder);
@@ -358,11 +360,11 @@ impl Network {
     }
 }
 
-/// The largest number of bytes in one read.
+/// The maximum size of one read.
 const READ_BYTES_MAX: usize = 64 * 1024;
-/// The range from which machines choose port numbers (RFC 6335).
-pub(super) const FIRST_CHOSEN_PORT: u16 = 49_152;
-const CHOSEN_PORTS: u64 = 16_384;
+/// The ephemeral port range (RFC 6335).
+pub(super) const FIRST_EPHEMERAL_PORT: u16 = 49_152;
+const EPHEMERAL_PORTS: u64 = 16_384;
 
 impl Network {
     fn add(&mut self, ends: [End; 2]) -> EndId {
@@ -384,7 +386,7 @@ impl Network {
         }
     }
 
-    /// Schedules the next arrival at `to`, unless one is scheduled.
+    /// Schedules the next arrival at `to`, unless one is already scheduled.
     fn wake(&mut self, to: EndId) {
         let Some(connection) = self.connections.get_mut(&to.connection) else { return };
         let pipe = &mut connection.ends[to.side].incoming;
@@ -411,8 +413,8 @@ impl Network {
         self.partitions.values().any(|pairs| pairs.contains(&(from, to)))
     }
 
-    /// Retransmits data that is no longer blocked. TCP waits longer after each attempt, so the next attempt
-    /// comes within another period as long as the outage.
+    /// Retransmits data that is no longer blocked. TCP backs off exponentially, so the next retransmission
+    /// happens within a period as long as the outage.
     fn release(&mut self, now: Time) {
         let names: Vec<EndId> = self
             .connections
@@ -425,11 +427,11 @@ impl Network {
             if let Some(since) = end.incoming.held_since.take() {
                 let outage = now.since(since).min(RETRANSMIT_MAX);
                 let wait = self.rng.duration(Duration::ZERO, outage);
-                let pipe = &mut self.end_mut(name).expect("looked at").incoming;
+                let pipe = &mut self.end_mut(name).expect("the connection exists").incoming;
                 pipe.not_before = pipe.not_before.max(now + wait);
                 self.wake(name);
             }
-            // Data in this direction acknowledges data in the other one.
+            // Traffic in this direction carries the acknowledgements for the other direction.
             let Some(there) = self.end_mut(name.other()) else { continue };
             let freed = std::mem::take(&mut there.incoming.unacknowledged) > 0;
             if freed && std::mem::take(&mut there.incoming.writer_waits) {

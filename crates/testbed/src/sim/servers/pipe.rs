@@ -1,5 +1,5 @@
 //! One direction of a connection: the segments in flight to one end, and the bytes that have arrived there
-//! but were not read yet.
+//! but have not been read.
 
 use std::collections::VecDeque;
 
@@ -9,10 +9,10 @@ use ovid_agent::time::Time;
 /// A unit of data in flight.
 #[derive(Debug)]
 pub(super) enum Segment {
-    /// The last part of the handshake. When it arrives, the listener may accept the connection.
+    /// The final ACK of the handshake. Once it arrives, the listener may accept the connection.
     HandshakeDone,
     Bytes(BytesMut),
-    /// The sender sends no more.
+    /// The sender has finished sending (FIN).
     End,
     /// The connection is broken.
     Reset,
@@ -21,7 +21,7 @@ pub(super) enum Segment {
 /// How one direction of a connection ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ending {
-    /// The sender ended it regularly.
+    /// The sender closed it gracefully.
     End,
     Reset,
 }
@@ -30,7 +30,7 @@ pub(super) enum Ending {
 #[derive(Debug)]
 pub(super) enum ReadResult {
     Bytes(BytesMut),
-    /// The other side sends no more. Reported once.
+    /// End of stream. Reported once.
     End,
     /// The connection is broken. Reported once.
     Reset,
@@ -41,7 +41,7 @@ pub(super) enum ReadResult {
 /// The data in flight to one end of a connection.
 #[derive(Debug, Default)]
 pub(super) struct Pipe {
-    /// Segments arrive in the order in which they were sent.
+    /// The segments in flight, which arrive in the order in which they were sent.
     in_flight: VecDeque<(Time, Segment)>,
     arrived: BytesMut,
     /// Whether the handshake is complete, so that a listener may accept the connection.
@@ -51,22 +51,23 @@ pub(super) struct Pipe {
     unread_ending: Option<Ending>,
     /// The number of bytes sent but not read.
     bytes: usize,
-    /// The number of bytes read of which the sender is not notified yet. They still take up room.
+    /// The number of bytes that were read but whose acknowledgement has not reached the sender. They still
+    /// occupy the window.
     pub(super) unacknowledged: usize,
-    /// Nothing arrives before this time, because the stream stalls or the sender's machine waits to
+    /// Nothing arrives before this time, because the stream is stalled or the sender's machine is waiting to
     /// retransmit.
     pub(super) not_before: Time,
-    /// The time since when a fault has blocked all data.
+    /// When a fault began to block all data.
     pub(super) held_since: Option<Time>,
     /// Whether the next arrival is scheduled.
     pub(super) scheduled: bool,
-    /// Whether the sender waits for room.
+    /// Whether the sender is blocked on a full window.
     pub(super) writer_waits: bool,
 }
 
 impl Pipe {
-    /// Puts `segment` in flight. It arrives at `at`, or later if it would overtake earlier data. Returns the
-    /// time of its arrival.
+    /// Puts `segment` in flight and returns its arrival time. That is `at`, or later if the segment would
+    /// otherwise overtake earlier data.
     pub(super) fn push(&mut self, at: Time, segment: Segment) -> Time {
         let at = self.in_flight.back().map_or(at, |(last, _)| at.max(*last));
         if let Segment::Bytes(bytes) = &segment {
@@ -93,7 +94,7 @@ impl Pipe {
         while let Some((at, _)) = self.in_flight.front()
             && *at <= now
         {
-            match self.in_flight.pop_front().expect("looked at").1 {
+            match self.in_flight.pop_front().expect("the queue is not empty").1 {
                 Segment::HandshakeDone => self.established = true,
                 Segment::Bytes(bytes) if self.arrived.is_empty() => self.arrived = bytes,
                 Segment::Bytes(bytes) => self.arrived.extend_from_slice(&bytes),
@@ -103,7 +104,7 @@ impl Pipe {
         }
     }
 
-    /// Reads up to `count` bytes, or the ending if there are none left.
+    /// Reads up to `count` bytes, or reports the end of the stream if none are left.
     pub(super) fn read(&mut self, count: usize) -> ReadResult {
         if !self.arrived.is_empty() {
             let count = count.min(self.arrived.len());
@@ -127,7 +128,7 @@ impl Pipe {
         !self.arrived.is_empty() || self.unread_ending.is_some()
     }
 
-    /// How this direction ended, if that has arrived.
+    /// How this direction ended, if its FIN or reset has arrived.
     pub(super) fn ending(&self) -> Option<Ending> {
         self.ending
     }
@@ -147,13 +148,13 @@ impl Pipe {
         self.bytes = in_flight.sum::<usize>() + self.arrived.len();
     }
 
-    /// Drops the bytes that have arrived, since the process that did not read them is gone.
+    /// Drops the unread bytes, because the receiving process is gone.
     pub(super) fn lose_arrived(&mut self) {
         self.bytes -= self.arrived.len();
         self.arrived.clear();
     }
 
-    /// Drops everything. Returns whether there was anything that a machine would answer with a reset.
+    /// Drops everything. Returns whether there was any segment to which a machine would respond with a reset.
     pub(super) fn lose_all(&mut self) -> bool {
         let lost = self.in_flight.drain(..).fold(false, |lost, (_, segment)| {
             lost || matches!(segment, Segment::Bytes(_) | Segment::HandshakeDone)

@@ -1,7 +1,7 @@
-//! The machines of a world by their addresses, and the ports that agents and clients have opened there.
+//! The addresses of a world's machines, and the ports that agents and clients have opened on them.
 //!
-//! Servers with the same IP address share a machine, as those of a lab on loopback do. Each machine has its own
-//! loopback addresses.
+//! Servers with the same IP address share a machine, like a lab's servers on loopback. Each machine has its
+//! own loopback addresses.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -10,12 +10,12 @@ use ovid_server::server::ListenerId;
 
 use super::ClientSocket;
 use super::ends::Purpose;
-use super::network::FIRST_CHOSEN_PORT;
+use super::network::FIRST_EPHEMERAL_PORT;
 
 /// The program that has opened a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Owner {
-    /// An agent of a server in one incarnation.
+    /// An agent of one incarnation of a server.
     Agent {
         server: u16,
         incarnation: u32,
@@ -28,11 +28,11 @@ pub(super) enum Owner {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Accepts {
     Connections {
-        /// Whether they would be encrypted.
+        /// Whether the connections would use TLS.
         tls: bool,
     },
     Http,
-    /// Datagrams, and those of this group.
+    /// Datagrams, including those sent to the multicast `group`.
     Datagrams {
         group: Option<IpAddr>,
         ttl: u8,
@@ -41,7 +41,7 @@ pub(super) enum Accepts {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Port {
-    /// The number of its server, or of another machine.
+    /// The number of the port's server, or of a machine without a server.
     pub(super) machine: u16,
     pub(super) at: SocketAddr,
     pub(super) accepts: Accepts,
@@ -51,9 +51,9 @@ pub(super) struct Port {
 /// All machines and open ports.
 #[derive(Debug, Default)]
 pub(super) struct Ports {
-    /// The address of each machine, by its number. The machines of servers come first.
+    /// Each machine's address, by machine number. The servers' machines come first.
     machines: Vec<IpAddr>,
-    /// The ports for links.
+    /// The servers' link addresses.
     links: Vec<SocketAddr>,
     open: Vec<Port>,
 }
@@ -78,7 +78,7 @@ impl Accepts {
 }
 
 impl Ports {
-    /// The ports for links of all servers, in the order of their numbers.
+    /// Creates the table from the servers' link addresses, ordered by server number.
     pub(super) fn new(links: Vec<SocketAddr>) -> Self {
         Self { machines: links.iter().map(SocketAddr::ip).collect(), links, open: Vec::new() }
     }
@@ -86,14 +86,14 @@ impl Ports {
     /// Adds a machine without a server.
     pub(super) fn add_machine(&mut self, ip: IpAddr) -> u16 {
         self.machines.push(ip);
-        u16::try_from(self.machines.len() - 1).expect("fewer machines than numbers")
+        u16::try_from(self.machines.len() - 1).expect("the machine count fits in u16")
     }
 
     pub(super) fn ip(&self, machine: u16) -> IpAddr {
         self.machines[usize::from(machine)]
     }
 
-    /// Opens a port. Returns its address, or why that is impossible.
+    /// Opens a port and returns its address, or the reason why it cannot be opened.
     pub(super) fn open(
         &mut self,
         machine: u16,
@@ -107,7 +107,7 @@ impl Ports {
             return Err(format!("{ip} is no address of this machine, which has {}", self.ip(machine)));
         }
         if at.port() == 0 {
-            let free = (FIRST_CHOSEN_PORT..=u16::MAX).find(|number| {
+            let free = (FIRST_EPHEMERAL_PORT..=u16::MAX).find(|number| {
                 at.set_port(*number);
                 !self.is_taken(machine, at, accepts)
             });
@@ -119,8 +119,7 @@ impl Ports {
         Ok(at)
     }
 
-    /// Whether a port at this address would take the traffic of another one. Several ports can join groups at
-    /// the same address.
+    /// Whether binding this address would conflict with an open port. Multicast ports may share an address.
     fn is_taken(&self, machine: u16, at: SocketAddr, accepts: Accepts) -> bool {
         let overlaps = |other: SocketAddr| {
             let (one, other_ip) = (at.ip(), other.ip());
@@ -152,7 +151,7 @@ impl Ports {
         self.open.retain(|port| !matches!(port.owner, Owner::Agent { server, .. } if server == id));
     }
 
-    /// The machine that a program on `from` reaches at this address.
+    /// The machine that a program on `from` reaches at `ip`.
     pub(super) fn machine_at(&self, from: u16, ip: IpAddr) -> Option<u16> {
         if ip.is_loopback() || ip.is_unspecified() || ip == self.ip(from) {
             return Some(from);
@@ -160,12 +159,13 @@ impl Ports {
         self.machines.iter().zip(0..).find(|(machine, _)| **machine == ip).map(|(_, number)| number)
     }
 
-    /// The address that a program on `from` has in the eyes of the program at `to`.
+    /// The source address of traffic from the machine `from` to `to`.
     pub(super) fn source_ip(&self, from: u16, to: IpAddr) -> IpAddr {
         if to.is_loopback() { to } else { self.ip(from) }
     }
 
-    /// The server that accepts connections from the machine `from` at this address, and what for.
+    /// The server that accepts connections from the machine `from` at `to`, and the purpose of those
+    /// connections.
     pub(super) fn acceptor(&self, from: u16, to: SocketAddr) -> Option<(u16, Purpose)> {
         let port =
             self.open.iter().find(|port| !port.accepts.is_for_datagrams() && self.reaches(from, to, port));
@@ -178,7 +178,8 @@ impl Ports {
         Some((link.1, Purpose::Server(ovid_server::server::PortKind::Links)))
     }
 
-    /// The ports that get a datagram from the machine `from` to this address: one, or all members of a group.
+    /// The ports that receive a datagram sent from the machine `from` to `to`: one port, or all members of a
+    /// multicast group.
     pub(super) fn receivers(&self, from: u16, to: SocketAddr, ttl: u8) -> Vec<Port> {
         let mut datagrams = self.open.iter().filter(|port| port.accepts.is_for_datagrams());
         if to.ip().is_multicast() {
@@ -187,11 +188,11 @@ impl Ports {
                 datagrams.filter(|port| port.accepts.group() == Some(to.ip()) && port.at.port() == to.port());
             return joined.filter(is_near).copied().collect();
         }
-        // Of several ports at one address, the last one gets what is sent to that address.
+        // If several ports share an address, the last one opened receives its unicast datagrams.
         datagrams.rfind(|port| self.reaches(from, to, port)).copied().into_iter().collect()
     }
 
-    /// Whether `to` leads from the machine `from` to this port.
+    /// Whether traffic from the machine `from` to `to` reaches `port`.
     fn reaches(&self, from: u16, to: SocketAddr, port: &Port) -> bool {
         let (there, own) = (self.ip(port.machine), self.ip(from));
         let target = if to.ip().is_unspecified() { own } else { to.ip() };
@@ -213,7 +214,7 @@ mod tests {
         text.parse().expect("an address")
     }
 
-    /// Two servers with machines of their own, then two that share one.
+    /// Two servers on separate machines, followed by two that share one.
     fn ports() -> Ports {
         Ports::new(["10.0.0.1:1", "10.0.0.2:1", "10.0.0.3:1", "10.0.0.3:2"].map(address).to_vec())
     }
@@ -248,7 +249,10 @@ mod tests {
         for taken in ["127.0.0.1:80", "10.0.0.1:80", "0.0.0.0:80", "10.0.0.1:1", "10.0.0.2:80"] {
             assert!(tries(taken, TCP).is_err(), "{taken}");
         }
-        assert!(tries("10.0.0.1:80", Accepts::of(Carries::Datagrams)).is_ok(), "these numbers are separate");
+        assert!(
+            tries("10.0.0.1:80", Accepts::of(Carries::Datagrams)).is_ok(),
+            "TCP and UDP ports are separate"
+        );
         let chosen = [0, 1].map(|_| tries("10.0.0.1:0", TCP).expect("some port is free"));
         assert!(chosen[0] != chosen[1] && chosen[0].port() != 0);
         ports.close_all(0);

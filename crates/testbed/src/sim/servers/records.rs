@@ -1,4 +1,4 @@
-//! Recording what happens: for digests, for checkers and for traces.
+//! Records events for digests, checkers and traces.
 
 use std::collections::BTreeMap;
 
@@ -14,13 +14,13 @@ use super::happening::{Happening, Seen, is_shown};
 
 /// The direction of bytes, as seen from a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Way {
+pub(super) enum Direction {
     In = 0,
     Out = 1,
 }
 
 impl ServerWorld {
-    /// Records an event. `what` is called only if events are recorded.
+    /// Records an event. `what` is called only if recording is enabled.
     pub(super) fn record(&mut self, server: u16, what: impl FnOnce() -> Seen) {
         if let Some(happenings) = &mut self.happenings {
             happenings.push(Happening { at: self.now, server, what: what() });
@@ -35,26 +35,26 @@ impl ServerWorld {
         self.digest.bytes(bytes);
     }
 
-    /// Records the lines that `bytes` complete.
-    pub(super) fn tap(&mut self, id: u16, end: EndId, way: Way, bytes: &[u8]) {
+    /// Records the lines that are completed by `bytes`.
+    pub(super) fn tap(&mut self, id: u16, end: EndId, direction: Direction, bytes: &[u8]) {
         let Some(happenings) = &mut self.happenings else { return };
         let other = self.network.end(end.other()).and_then(|other| other.holder.server());
         let traces = self.hosts.get(&id).is_some_and(|host| host.traces);
         let (Some(state), mut rest) = (self.network.end_mut(end), bytes) else { return };
-        let door = match state.purpose {
-            // The server's own trace has these.
+        let port_kind = match state.purpose {
+            // The server's own trace already has these lines.
             Purpose::Server(_) if traces => return,
-            Purpose::Server(door) => door,
+            Purpose::Server(port_kind) => port_kind,
             Purpose::Agent(_) | Purpose::Http(_) => PortKind::Masters,
         };
-        while let Some(cut) = state.taps[way as usize].cut(&mut rest) {
+        while let Some(cut) = state.taps[direction as usize].cut(&mut rest) {
             let Cut::Lines(lines) = cut else { continue };
             for line in lines.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
-                if is_shown(door, line) {
+                if is_shown(port_kind, line) {
                     let (connection, line) = (end.connection, Bytes::copy_from_slice(line));
-                    let what = match way {
-                        Way::In => Seen::Read { from: other, connection, line },
-                        Way::Out => Seen::Wrote { to: other, connection, line },
+                    let what = match direction {
+                        Direction::In => Seen::Read { from: other, connection, line },
+                        Direction::Out => Seen::Wrote { to: other, connection, line },
                     };
                     happenings.push(Happening { at: self.now, server: id, what });
                 }
@@ -62,7 +62,7 @@ impl ServerWorld {
         }
     }
 
-    /// Names a connection for the server's own trace: the same at both ends.
+    /// Labels a connection in the server's own trace, with the same label at both ends.
     pub(super) fn label(&mut self, id: u16, conn: ConnId) {
         if let Some(host) = self.hosts.get_mut(&id).filter(|host| host.traces)
             && let Some(end) = host.ends.get(&conn)
@@ -71,8 +71,8 @@ impl ServerWorld {
         }
     }
 
-    /// Records the events of a server's own trace since the last call; returns whether there were any. Other servers
-    /// have their numbers as names there, as everywhere in this world.
+    /// Records the new events in a server's own trace, and returns whether there were any. Peer addresses are
+    /// replaced with server numbers, which this world uses everywhere.
     pub(super) fn record_trace(&mut self, id: u16) -> bool {
         let mut any = false;
         while let Some(event) = self.hosts.get_mut(&id).and_then(|host| host.server.next_event()) {
@@ -113,8 +113,8 @@ impl ServerWorld {
         {
             return;
         }
-        // A server's number for its peer identifies that peer only in a lab. The holder of the other end
-        // always does.
+        // A server's own id for a peer equals the peer's server number only in a lab, so identify the peer by
+        // the holder of the other end.
         let network = &self.network;
         let holder = |end: EndId| match network.end(end.other()).map(|it| it.holder) {
             Some(Holder::Server { server, incarnation }) => Some((server, incarnation)),

@@ -1,5 +1,6 @@
-//! The turns of simulated reactors: accepting, reading, writing and waking. A turn is one input, all its outputs, and
-//! then whatever is due by now. `actions` has what servers ask for.
+//! The simulated reactor's event loop: accepting, reading, writing and timers. A *turn* handles one input,
+//! all its outputs, and then any timeouts that are due. `actions` executes the servers' requests to their
+//! host.
 
 use ovid_agent::rng::Probability;
 use ovid_agent::time::Time;
@@ -11,14 +12,13 @@ use super::event::{Event, TURN};
 use super::host::Host;
 use super::pipe::{ReadResult, Segment};
 use super::ports::{Accepts, Owner};
-use super::records::Way;
+use super::records::Direction;
 use super::{ServerWorld, Visitor};
 
 /// The probability that a write uses all available room.
 const WHOLE_WRITES: Probability = Probability::percent(50);
 
 impl ServerWorld {
-    /// Handles `event`.
     pub(super) fn handle_event(&mut self, event: Event) {
         match event {
             Event::ConnectAttempt { connection } => self.connect_attempt(connection),
@@ -45,12 +45,12 @@ impl ServerWorld {
             }
             Event::Flush(end) => self.flush_again(end),
             Event::Datagram { datagram } => self.datagram_due(datagram),
-            Event::HttpLimit(end) => {
+            Event::HttpTimeout(end) => {
                 let holder = self.network.end(end).map(|state| state.holder);
                 if let Some(id) = holder.and_then(|holder| self.running_server(holder))
                     && !self.host(id).frozen
                 {
-                    self.check_http_limit(id, end);
+                    self.check_http_timeout(id, end);
                     self.finish_turn(id);
                 }
             }
@@ -59,13 +59,13 @@ impl ServerWorld {
         }
     }
 
-    /// Gives a server one input, carries out its outputs, and then whatever is due.
+    /// Runs one turn: gives a server one input, executes its outputs, and handles any timeouts that are due.
     pub(super) fn turn(&mut self, id: u16, input: impl FnOnce(&mut Server, Time)) {
         self.input(id, input);
         self.finish_turn(id);
     }
 
-    /// A connection waits at a port of server `id`.
+    /// Accepts a pending connection at server `id`, or puts it in the backlog if the server is frozen.
     pub(super) fn listen(&mut self, id: u16, end: EndId) {
         if self.host(id).frozen {
             self.host_mut(id).backlog.insert(end);
@@ -76,7 +76,7 @@ impl ServerWorld {
         }
     }
 
-    /// Resumes a frozen server: it handles everything that has arrived meanwhile in one turn.
+    /// Resumes a frozen server, which handles everything that has arrived in a single turn.
     pub(super) fn thaw(&mut self, id: u16) {
         let host = self.host_mut(id);
         let (dials, backlog) = (std::mem::take(&mut host.late_dials), std::mem::take(&mut host.backlog));
@@ -100,7 +100,7 @@ impl ServerWorld {
             self.hosts.get(&id).map(|host| host.http.keys().copied().collect()).unwrap_or_default();
         for end in http {
             self.read_http(id, end);
-            self.check_http_limit(id, end);
+            self.check_http_timeout(id, end);
         }
         self.finish_turn(id);
         for end in ends {
@@ -108,7 +108,7 @@ impl ServerWorld {
         }
     }
 
-    /// Writes what a client, a saboteur of a server or an HTTP port has to send.
+    /// Writes the pending data of a client, a saboteur or an HTTP port.
     pub(super) fn flush_outbox(&mut self, end: EndId) {
         if self.network.end(end).is_some_and(|state| state.phase == Phase::Dialling) {
             return;
@@ -135,7 +135,7 @@ impl ServerWorld {
         let ends = [0, 1].map(|side| self.network.end(EndId { connection, side }).map(|end| end.holder));
         let [Some(dialler), Some(Holder::Server { server, .. })] = ends else { return };
         let (target, purpose) = match (self.network.route(connection), dialler.machine()) {
-            // The port may have moved to another server of the machine since the last attempt.
+            // The port may have moved to another server on the same machine since the last attempt.
             (Some(route), Some(from)) => match self.ports.acceptor(from, route.to) {
                 Some((target, purpose)) => (target, Some(purpose)),
                 None => (server, None),
@@ -153,7 +153,7 @@ impl ServerWorld {
         self.network.connect_attempt(connection, target, listener, self.now);
     }
 
-    /// The outcome of a dial has reached the dialler's machine.
+    /// Handles the outcome of a dial when it reaches the dialler's machine.
     fn dial_ended(&mut self, connection: u64, (holder, conn): (Holder, ConnId), connected: bool) {
         if holder.server().is_none() {
             let visitor = Visitor(connection);
@@ -175,7 +175,7 @@ impl ServerWorld {
         if connected {
             self.label(id, conn);
             self.input(id, |server, now| server.connected(conn, now));
-            if self.is_agents(id, conn) {
+            if self.is_agent_connection(id, conn) {
                 self.flush(id, conn);
             }
         } else {
@@ -187,7 +187,7 @@ impl ServerWorld {
     fn timer(&mut self, id: u16, incarnation: u32) {
         let now = self.now;
         let Some(host) = self.hosts.get_mut(&id) else { return };
-        // The timer is obsolete if an earlier one has replaced it.
+        // The timer is stale if an earlier one has replaced it.
         if host.incarnation == incarnation && host.armed.is_some_and(|armed| armed <= now) {
             host.armed = None;
             if !host.frozen {
@@ -197,7 +197,7 @@ impl ServerWorld {
         }
     }
 
-    /// Handles an end that can be read or accepted, or that was closed.
+    /// Handles an end that is readable, ready to be accepted, or closed.
     fn on_ready(&mut self, end: EndId) {
         let Some(state) = self.network.end(end) else { return };
         let (holder, conn, phase, purpose) = (state.holder, state.conn, state.phase, state.purpose);
@@ -241,7 +241,7 @@ impl ServerWorld {
         }
     }
 
-    /// The server that holds an end, if it still runs in that incarnation.
+    /// The holder's server, if it is still running in the same incarnation.
     fn running_server(&self, holder: Holder) -> Option<u16> {
         let Holder::Server { server, incarnation } = holder else { return None };
         self.hosts.get(&server).filter(|host| host.incarnation == incarnation).map(|_| server)
@@ -259,8 +259,8 @@ impl ServerWorld {
         }
     }
 
-    /// Handles what is due, writes the queues of agents' connections, sets the timer, and records which links have
-    /// changed.
+    /// Finishes a turn: handles due timeouts, flushes the agents' connections, records link changes and sets
+    /// the timer.
     pub(super) fn finish_turn(&mut self, id: u16) {
         if let Some(host) = self.hosts.get_mut(&id) {
             host.server.timeout(self.now);
@@ -270,7 +270,7 @@ impl ServerWorld {
         }
         let now = self.now;
         let Some(host) = self.hosts.get_mut(&id) else { return };
-        // What agents have sent while the queues were written leaves in the next turn.
+        // Data that agents sent during the flush is written in the next turn.
         let deadline = if host.server.touched_outside() > 0 { now } else { host.server.deadline() };
         let at = deadline.max(now + TURN);
         if host.armed.is_none_or(|armed| at < armed) {
@@ -289,7 +289,7 @@ impl ServerWorld {
         }
     }
 
-    /// Writes the queues of agents' connections once, with everything that this turn has added.
+    /// Flushes each touched agent connection once, with everything that this turn has queued.
     fn flush_outside(&mut self, id: u16) {
         let touched = self.hosts.get(&id).map_or(0, |host| host.server.touched_outside());
         for _ in 0..touched {
@@ -306,9 +306,9 @@ impl ServerWorld {
         let now = self.now;
         let route = self.network.route(end.connection);
         let Some(state) = self.network.end_mut(end) else { return };
-        let host = self.hosts.get_mut(&id).expect("the caller has looked");
+        let host = self.hosts.get_mut(&id).expect("the server is running");
         let conn = match (state.purpose, route) {
-            (Purpose::Server(door), _) => Some(host.server.accepted(door, now)),
+            (Purpose::Server(port_kind), _) => Some(host.server.accepted(port_kind, now)),
             (Purpose::Agent(Some(listener)), Some(route)) => {
                 host.server.accepted_for_agent(listener, route.from, now)
             }
@@ -330,20 +330,20 @@ impl ServerWorld {
         }
     }
 
-    /// Whether a connection came in through an agent's port for encrypted connections.
+    /// Whether a connection was accepted at an agent's TLS port.
     fn is_encrypted(&self, id: u16, end: EndId) -> bool {
         let listener = self.network.end(end).and_then(|state| state.purpose.listener());
         let port = listener.and_then(|listener| self.ports.port(self.owner(id, listener)?));
         port.is_some_and(|port| port.accepts == Accepts::Connections { tls: true })
     }
 
-    fn is_agents(&self, id: u16, conn: ConnId) -> bool {
+    fn is_agent_connection(&self, id: u16, conn: ConnId) -> bool {
         let end = self.hosts.get(&id).and_then(|host| host.ends.get(&conn));
         let state = end.and_then(|end| self.network.end(*end));
         state.is_some_and(|state| matches!(state.purpose, Purpose::Agent(_)))
     }
 
-    /// Reads once from `end`, if the server accepts input from there.
+    /// Reads once from `end`, unless the server has paused reading from it.
     fn read(&mut self, id: u16, end: EndId) {
         let (now, Some(host)) = (self.now, self.hosts.get_mut(&id)) else { return };
         let Some(state) = self.network.end(end) else { return };
@@ -357,7 +357,7 @@ impl ServerWorld {
         }
         match self.network.read(end, false, now) {
             ReadResult::Bytes(bytes) => {
-                self.tap(id, end, Way::In, &bytes);
+                self.tap(id, end, Direction::In, &bytes);
                 self.digest_input(id, 'r', conn, &bytes);
                 self.input(id, |server, now| server.received(conn, &bytes, now));
             }
@@ -380,14 +380,14 @@ impl ServerWorld {
         }
     }
 
-    /// Writes the data that waits for `conn`, as far as there is room.
+    /// Writes as much of the send queue of `conn` as there is room for.
     pub(super) fn flush(&mut self, id: u16, conn: ConnId) {
         let Some(end) = self.hosts.get(&id).and_then(|host| host.ends.get(&conn)).copied() else { return };
         let Some(state) = self.network.end(end).filter(|state| state.phase == Phase::Open) else { return };
-        if let Purpose::Server(door) = state.purpose
+        if let Purpose::Server(port_kind) = state.purpose
             && self.saboteur.is_some()
         {
-            return self.flush_sabotaged(id, conn, end, door);
+            return self.flush_sabotaged(id, conn, end, port_kind);
         }
         while let Some(host) = self.hosts.get_mut(&id)
             && let Some(queue) = host.server.outgoing(conn).filter(|queue| !queue.is_empty())
@@ -400,23 +400,23 @@ impl ServerWorld {
             let rng = &mut self.network.rng;
             let count = if rng.chance(WHOLE_WRITES) { most } else { 1 + rng.index(most) };
             let bytes = host.take(conn, count, self.now);
-            self.tap(id, end, Way::Out, &bytes);
+            self.tap(id, end, Direction::Out, &bytes);
             self.network.send(end.other(), Segment::Bytes(bytes), self.now);
         }
     }
 
-    /// Passes all output of the server on `conn` to the saboteur.
-    fn flush_sabotaged(&mut self, id: u16, conn: ConnId, end: EndId, door: PortKind) {
+    /// Passes all of the server's output on `conn` through the saboteur.
+    fn flush_sabotaged(&mut self, id: u16, conn: ConnId, end: EndId, port_kind: PortKind) {
         let (Some(saboteur), Some(host)) = (&mut self.saboteur, self.hosts.get_mut(&id)) else { return };
         let mut out = Vec::new();
         while let bytes = host.take(conn, usize::MAX, self.now)
             && !bytes.is_empty()
         {
             let (Some(state), mut rest) = (self.network.end_mut(end), &bytes[..]) else { return };
-            while let Some(cut) = state.taps[Way::Out as usize].cut(&mut rest) {
+            while let Some(cut) = state.taps[Direction::Out as usize].cut(&mut rest) {
                 let Cut::Lines(lines) = cut else { continue };
                 for line in lines.split_inclusive(|byte| *byte == b'\n') {
-                    saboteur.line(id, door, end.connection, line, &mut out);
+                    saboteur.line(id, port_kind, end.connection, line, &mut out);
                 }
             }
         }
@@ -426,7 +426,7 @@ impl ServerWorld {
         }
     }
 
-    /// The owner of an agent's port in the table of ports.
+    /// The owner under which an agent's port is registered in the port table.
     pub(super) fn owner(&self, id: u16, listener: ovid_server::server::ListenerId) -> Option<Owner> {
         let incarnation = self.hosts.get(&id)?.incarnation;
         Some(Owner::Agent { server: id, incarnation, listener })

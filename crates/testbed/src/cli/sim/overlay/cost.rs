@@ -1,5 +1,6 @@
-//! Measures the cost of simulating an overlay in time, memory and messages, compared with the same rules in a bare loop. Each measurement runs in its own
-//! process, so that the memory of one is not counted in the next.
+//! Measures the time, memory and messages needed to simulate an overlay, compared with the same protocol in a
+//! bare loop. Each measurement runs in its own process, so that its memory does not count towards the next
+//! one.
 
 use std::fs;
 use std::io::Write;
@@ -16,7 +17,8 @@ use serde_json::{Value, json};
 use crate::cli::sim::batch;
 use crate::cli::sim::units::Done;
 
-/// One measurement: the host, the number of nodes and the seed. On the command line `world:10000:1`.
+/// One measurement: the host, the number of nodes and the seed, written as `world:10000:1` on the command
+/// line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::cli::sim) struct Measure {
     host: Host,
@@ -24,7 +26,7 @@ pub(in crate::cli::sim) struct Measure {
     seed: u64,
 }
 
-/// What runs the rules of the overlay.
+/// The host that runs the overlay protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Host {
     /// The simulated world, with the same agents as in real servers.
@@ -57,7 +59,7 @@ impl FromStr for Measure {
     }
 }
 
-/// The numbers of nodes that show how the cost grows, in steps of half a power of ten.
+/// The overlay sizes that show how the cost scales, in steps of half a decade.
 const SIZES: [u32; 5] = [1_000, 3_162, 10_000, 31_623, 100_000];
 /// The number of shuffle cycles.
 const CYCLES: u32 = 50;
@@ -82,14 +84,14 @@ impl Measure {
         writeln!(out, "{line}").context("cannot print the measurement")
     }
 
-    /// Measures in a new process, which gets the arguments of this one.
-    fn in_a_process(self) -> anyhow::Result<Vec<Sample>> {
-        let program = std::env::current_exe().context("cannot find this program again")?;
+    /// Runs the measurement in a new process with the same arguments as this one.
+    fn run_in_subprocess(self) -> anyhow::Result<Vec<Sample>> {
+        let program = std::env::current_exe().context("cannot find the path of this executable")?;
         let output = Command::new(program)
             .args(std::env::args_os().skip(1))
             .args(["--measure", &format!("{}:{}:{}", self.host.name(), self.nodes, self.seed)])
             .output()
-            .context("cannot start this program again")?;
+            .context("cannot start the measurement process")?;
         ensure!(
             output.status.success(),
             "a measurement failed: {}",
@@ -108,7 +110,8 @@ impl Measure {
     }
 }
 
-/// The processor time of this process, in seconds. Unlike wall-clock time, it does not depend on other processes of the machine.
+/// The CPU time of this process, in seconds. Unlike wall-clock time, it does not depend on other load on the
+/// machine.
 fn processor_seconds() -> anyhow::Result<f64> {
     let schedstat = fs::read_to_string("/proc/self/schedstat")
         .context("time is read from /proc, which this system does not have")?;
@@ -124,11 +127,12 @@ fn peak_mib() -> anyhow::Result<f64> {
         .lines()
         .find_map(|line| line.strip_prefix("VmHWM:"))
         .context("/proc/self/status has no VmHWM")?;
-    let kib: u64 = line.trim().trim_end_matches("kB").trim().parse().context("VmHWM is no number")?;
+    let kib: u64 = line.trim().trim_end_matches("kB").trim().parse().context("VmHWM is not a number")?;
     Ok(float(kib) / 1_024.0)
 }
 
-/// Measures the world and the loop in turns: with every seed at the requested number of nodes, and with the first seed at the other sizes.
+/// Measures the world and the loop alternately, with every seed at the requested size and with the first seed
+/// at the other sizes.
 #[expect(clippy::disallowed_methods, reason = "the report includes the duration of an experiment")]
 pub(super) fn measure_all(setup: &Setup) -> anyhow::Result<Done> {
     let started = Instant::now();
@@ -139,7 +143,7 @@ pub(super) fn measure_all(setup: &Setup) -> anyhow::Result<Done> {
     let mut samples = Samples::default();
     for (nodes, seed) in plan {
         for host in Host::BOTH {
-            samples.add(Measure { host, nodes, seed }.in_a_process()?);
+            samples.add(Measure { host, nodes, seed }.run_in_subprocess()?);
             bar.inc(1);
         }
     }
@@ -177,9 +181,7 @@ fn report(setup: &Setup, samples: &Samples) -> Report {
         ]);
     }
     let method = format!(
-        "Built by joins one after the other, then {CYCLES} cycles of shuffling; no broadcast. World: the agents that servers run, in the simulated world. Loop: the paper's \
-         rules in arrays with one queue, without links, times, time-outs. Each measurement in a process of its own, world and loop in turns; medians of {} at {} nodes, \
-         single runs at other sizes. Memory: the most that the process had at any time, the program itself included.",
+        "Nodes join one after the other, then run {CYCLES} cycles of shuffling; no broadcast. World: the agents that servers run, in the simulated world. Loop: the paper's protocol on arrays with one queue, without links, clocks or timeouts. Each measurement runs in its own process, world and loop alternately; medians of {} at {} nodes, single runs at other sizes. Memory: the process's peak, including the executable.",
         setup.seeds,
         thousands(u64::from(setup.nodes)),
     );

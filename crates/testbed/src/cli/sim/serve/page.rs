@@ -1,4 +1,4 @@
-//! Answers a request with the page of its run.
+//! Runs the simulation that a request describes, and renders its page.
 
 use std::collections::BTreeMap;
 
@@ -10,23 +10,24 @@ use ovid_trace::page::write_steps;
 use ovid_trace::{History, Trace};
 
 use super::request::{self, DELAY_MS_MAX, Permitted};
-use super::{find, usual_plan};
+use super::{default_page_plan, find};
 
-/// The response to a request. The scenario and the plan of the command line are at `/`; other scenarios have their names as paths.
+/// Builds the response to a request. The scenario and plan from the command line are served at `/`, and every
+/// other scenario at `/<name>`.
 pub(super) fn answer(
     scenarios: &[Box<dyn Scenario>],
     (scenario, plan): (&dyn Scenario, &Plan),
     request: &HttpRequest,
 ) -> HttpResponse {
     if request.method != "GET" {
-        return HttpResponse::error(405, "this page can only be read").with_header("allow", "GET, HEAD");
+        return HttpResponse::error(405, "this page is read-only").with_header("allow", "GET, HEAD");
     }
     let name = request.path.trim_start_matches('/');
     let page = if name.is_empty() || name == scenario.name() {
         page(scenario, plan, request)
     } else {
         match find(scenarios, name) {
-            Ok(other) => page(other, &usual_plan(other), request),
+            Ok(other) => page(other, &default_page_plan(other), request),
             Err(error) => return HttpResponse::text(error.to_string()).with_status(404),
         }
     };
@@ -40,8 +41,8 @@ pub(super) fn answer(
     .with_header("x-content-type-options", "nosniff")
 }
 
-fn page(scenario: &dyn Scenario, usual: &Plan, request: &HttpRequest) -> anyhow::Result<Vec<u8>> {
-    let plan = request::plan(scenario, usual, request)?;
+fn page(scenario: &dyn Scenario, base: &Plan, request: &HttpRequest) -> anyhow::Result<Vec<u8>> {
+    let plan = request::plan(scenario, base, request)?;
     let permitted = Permitted::of(scenario, plan.carrier);
     let edits = request::edits(request, permitted)?;
     let mut run = step_through(scenario, &plan, &edits.iter().copied().collect());
@@ -49,7 +50,7 @@ fn page(scenario: &dyn Scenario, usual: &Plan, request: &HttpRequest) -> anyhow:
     run.events.truncate(EVENTS_MAX);
     let mut steps = steps_of(scenario, &plan, &edits, permitted, &run);
     if events > EVENTS_MAX {
-        steps.remarks.insert(0, format!("The run is too long for this page, which has the first {EVENTS_MAX} of its {events} events. Take fewer steps or servers."));
+        steps.remarks.insert(0, format!("The run is too long for this page, which shows the first {EVENTS_MAX} of its {events} events. Use fewer steps or servers."));
     }
     let mut page = Vec::new();
     let history = History::of(Trace::new(run.events));
@@ -65,7 +66,7 @@ fn steps_of(
     run: &SteppedRun,
 ) -> steps::Steps {
     let is_known = |event: usize| event < run.events.len();
-    let mut words = Words::default();
+    let mut words = Interner::default();
     let recorded = run.steps.as_ref();
     let states = recorded.map_or(&[][..], |steps| &steps.states).iter();
     let states = states.filter(|change| is_known(change.event)).map(|change| {
@@ -101,14 +102,14 @@ fn steps_of(
     }
 }
 
-/// Texts, each with a number.
+/// A string interner.
 #[derive(Default)]
-struct Words {
+struct Interner {
     list: Vec<String>,
     numbers: BTreeMap<String, usize>,
 }
 
-impl Words {
+impl Interner {
     fn number(&mut self, word: &str) -> usize {
         if let Some(&number) = self.numbers.get(word) {
             return number;
@@ -120,21 +121,21 @@ impl Words {
     }
 }
 
-/// What people should know about edits of this run.
+/// Notes for the user on how edits behave in this run.
 fn remarks(plan: &Plan, permitted: Permitted, run: &SteppedRun) -> Vec<String> {
     let mut remarks = Vec::new();
     let Some(steps) = &run.steps else {
-        return vec!["This scenario runs whole servers, which exchange bytes. Their states are not known here, and single messages cannot be changed.".to_owned()];
+        return vec!["This scenario runs whole servers, which exchange bytes. Their states are not shown, and individual messages cannot be dropped or delayed.".to_owned()];
     };
     if steps.messages.is_empty() {
         remarks.push(
-            "The servers of this scenario use connections of their own, whose messages cannot be changed."
+            "The servers of this scenario open their own connections, whose messages cannot be dropped or delayed."
                 .to_owned(),
         );
     } else if plan.carrier == Carrier::Stream {
         remarks.push(match permitted {
-            Permitted { drops: true, .. } => "Links lose nothing while they are up. So a drop breaks the link at the moment of the arrival, with all that is on its way there, and later messages wait behind a delayed one.",
-            Permitted { drops: false, .. } => "This service relies on links that lose nothing, so messages can only be delayed. Later ones on the same link wait behind them.",
+            Permitted { drops: true, .. } => "Links are reliable while they are up. Dropping a message therefore breaks its link when the message would have arrived, and everything in flight on that link is lost. Delaying a message also delays the ones after it.",
+            Permitted { drops: false, .. } => "This service assumes reliable links, so messages can only be delayed. Delaying a message also delays the ones after it on the same link.",
         }.to_owned());
     }
     remarks
@@ -142,12 +143,15 @@ fn remarks(plan: &Plan, permitted: Permitted, run: &SteppedRun) -> Vec<String> {
 
 fn verdict(run: &SteppedRun) -> Verdict {
     let Some(violation) = &run.outcome.violation else {
-        return Verdict { look: "good", text: "No rule was broken in this run.".to_owned() };
+        return Verdict { look: "good", text: "No violations in this run.".to_owned() };
     };
     if violation.is_undecided() {
-        return Verdict { look: "warn", text: format!("Not everything could be judged: {}", violation.what) };
+        return Verdict {
+            look: "warn",
+            text: format!("The run could not be fully checked: {}", violation.what),
+        };
     }
-    Verdict { look: "bad", text: format!("Rule broken: {}: {}", violation.checker, violation.what) }
+    Verdict { look: "bad", text: format!("Violation: {}: {}", violation.checker, violation.what) }
 }
 
 #[cfg(test)]
@@ -157,14 +161,14 @@ mod tests {
 
     use super::*;
 
-    /// The response for `ovid sim paxos --serve`.
+    /// Requests `target` as if from `ovid sim paxos --serve`.
     fn get(target: &str) -> HttpResponse {
         let known = scenarios();
         let paxos = find(&known, "paxos").expect("a built-in scenario");
-        answer(&known, (paxos, &usual_plan(paxos)), &HttpRequest::new("GET", target))
+        answer(&known, (paxos, &default_page_plan(paxos)), &HttpRequest::new("GET", target))
     }
 
-    /// The data of the page that the response has.
+    /// Extracts the JSON data embedded in a page.
     fn data(response: &HttpResponse) -> Value {
         let page = std::str::from_utf8(&response.body).expect("text");
         assert_eq!(response.status, 200, "{page}");
@@ -174,15 +178,15 @@ mod tests {
     }
 
     #[test]
-    fn each_address_has_the_page_of_its_run() {
-        let usual = data(&get("/"));
-        assert_eq!(usual["servers"].as_array().map(Vec::len), Some(3));
-        assert_eq!(usual["steps"]["verdict"]["look"], "good");
-        assert_eq!(data(&get("/paxos?seed=1")), usual);
-        assert_ne!(data(&get("/paxos?seed=2"))["at"], usual["at"]);
+    fn each_url_serves_the_page_of_its_run() {
+        let base = data(&get("/"));
+        assert_eq!(base["servers"].as_array().map(Vec::len), Some(3));
+        assert_eq!(base["steps"]["verdict"]["look"], "good");
+        assert_eq!(data(&get("/paxos?seed=1")), base);
+        assert_ne!(data(&get("/paxos?seed=2"))["at"], base["at"]);
         assert_eq!(data(&get("/commit"))["steps"]["can_drop"], false);
 
-        let message = usual["steps"]["messages"][4].as_u64().expect("an id");
+        let message = base["steps"]["messages"][4].as_u64().expect("an id");
         let edited = data(&get(&format!("/paxos?edits={message}:drop,9999999:20")));
         let effects: Vec<_> = edited["steps"]["edits"].as_array().expect("edits").iter().collect();
         assert_eq!((&effects[0]["had_effect"], &effects[1]["had_effect"]), (&true.into(), &false.into()));
@@ -197,26 +201,26 @@ mod tests {
     }
 
     #[test]
-    fn a_long_run_is_cut_and_the_page_says_so() {
+    fn a_long_run_is_truncated_and_the_page_says_so() {
         let long = data(&get("/flood?servers=50&steps=200"));
         assert_eq!(long["at"].as_array().map(Vec::len), Some(EVENTS_MAX));
         assert!(long["steps"]["remarks"][0].as_str().expect("a remark").contains("too long"));
     }
 
     #[test]
-    fn mistakes_in_an_address_are_explained() {
+    fn errors_in_a_url_are_explained() {
         for (target, status, why) in [
             ("/nothing", 404, "there is no scenario"),
             ("/paxos?servers=99", 400, "too many to step through"),
             ("/paxos?edits=x", 400, "expected message:drop"),
-            ("/commit?edits=3:drop", 400, "relies on messages that are not lost"),
+            ("/commit?edits=3:drop", 400, "does not tolerate message loss"),
         ] {
             let response = get(target);
             let text = String::from_utf8_lossy(&response.body).into_owned();
             assert!(response.status == status && text.contains(why), "{target}: {} {text}", response.status);
         }
         let known = scenarios();
-        let plan = usual_plan(&*known[0]);
+        let plan = default_page_plan(&*known[0]);
         let post = answer(&known, (&*known[0], &plan), &HttpRequest::new("POST", "/"));
         assert_eq!(post.status, 405);
     }

@@ -1,5 +1,6 @@
-//! The run that an address of the page names: `/paxos?servers=3&seed=1&steps=5&edits=12:drop,17:200`: message 12 is
-//! dropped, and message 17 delayed by 200 ms. What an address leaves out is as on the command line.
+//! Parses the run that a URL describes. In `/paxos?servers=3&seed=1&steps=5&edits=12:drop,17:200`, message 12
+//! is dropped and message 17 is delayed by 200 ms. Omitted parameters take their values from the command
+//! line.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -9,16 +10,16 @@ use ovid_agent::HttpRequest;
 use ovid_sim::stepping::Edit;
 use ovid_sim::{Carrier, FailureModel, Fault, Plan, Scenario, parse_faults, validate};
 
-/// Larger runs are no good to step through, and take long.
+/// Larger runs are slow, and impractical to step through.
 const SERVERS_MAX: u32 = 50;
 const STEPS_MAX: u64 = 200;
-/// No fault of the simulator holds a message up for longer (`Severity`), and services rely on that: some take a server that is
-/// silent for some seconds for dead.
+/// The longest delay that the simulator's own faults cause (see `Severity`). Services rely on this bound:
+/// some declare a server dead after a few seconds of silence.
 pub(super) const DELAY_MS_MAX: u64 = 1_000;
 
-/// The plan with the parameters of the request.
-pub(super) fn plan(scenario: &dyn Scenario, usual: &Plan, request: &HttpRequest) -> anyhow::Result<Plan> {
-    let mut plan = usual.clone();
+/// Applies the request's parameters to the default plan.
+pub(super) fn plan(scenario: &dyn Scenario, base: &Plan, request: &HttpRequest) -> anyhow::Result<Plan> {
+    let mut plan = base.clone();
     set(&mut plan.servers, request, "servers")?;
     set(&mut plan.seed, request, "seed")?;
     set(&mut plan.steps, request, "steps")?;
@@ -43,12 +44,12 @@ pub(super) fn plan(scenario: &dyn Scenario, usual: &Plan, request: &HttpRequest)
 
 fn set<T: FromStr>(field: &mut T, request: &HttpRequest, name: &str) -> anyhow::Result<()> {
     if let Some(text) = request.param(name) {
-        *field = text.parse().map_err(|_| anyhow!("{name}: {text:?} does not fit"))?;
+        *field = text.parse().map_err(|_| anyhow!("{name}: invalid value {text:?}"))?;
     }
     Ok(())
 }
 
-/// Refuses runs that are too large for a page.
+/// Rejects runs that are too large for a page.
 pub(super) fn check_size(plan: &Plan) -> anyhow::Result<()> {
     let (servers, steps) = (plan.servers, plan.steps);
     ensure!(
@@ -58,7 +59,7 @@ pub(super) fn check_size(plan: &Plan) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The parameters that name this plan.
+/// The URL parameters that describe `plan`.
 pub(super) fn parameters(plan: &Plan) -> Vec<(&'static str, String)> {
     let Plan { servers, seed, faults, steps, carrier, failure_model, wire } = plan;
     vec![
@@ -72,8 +73,8 @@ pub(super) fn parameters(plan: &Plan) -> Vec<(&'static str, String)> {
     ]
 }
 
-/// What may happen to a message. An edit must not break what the service relies on, or else the service would be blamed for
-/// something that cannot happen.
+/// The edits that are allowed. You can inject only the faults that the service is meant to tolerate, or it
+/// would be blamed for something that cannot happen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Permitted {
     pub(super) drops: bool,
@@ -83,7 +84,7 @@ pub(super) struct Permitted {
 impl Permitted {
     pub(super) fn of(scenario: &dyn Scenario, carrier: Carrier) -> Self {
         let faults = scenario.faults(carrier);
-        // A drop breaks a link, and a delay stalls it. A late datagram is overtaken by others.
+        // On a stream, a drop breaks the link and a delay stalls it. A delayed datagram is reordered.
         let (drop, delay) = match carrier {
             Carrier::Stream => (Fault::Break, Fault::Stall),
             Carrier::Datagram => (Fault::Loss, Fault::Reorder),
@@ -92,19 +93,20 @@ impl Permitted {
     }
 }
 
-/// The edits in the request, in the order in which they were made. Of several for one message the last one counts.
+/// Parses the request's edits, in the order in which the user made them. If a message has several edits, the
+/// last one wins.
 pub(super) fn edits(request: &HttpRequest, permitted: Permitted) -> anyhow::Result<Vec<(u64, Edit)>> {
     let mut edits: Vec<(u64, Edit)> = Vec::new();
     let list = request.param("edits").unwrap_or_default();
     for entry in list.split(',').filter(|entry| !entry.is_empty()) {
         let (id, fate) =
             entry.split_once(':').context("edits: expected message:drop or message:milliseconds")?;
-        let id = id.parse().with_context(|| format!("edits: {id:?} is no number of a message"))?;
+        let id = id.parse().with_context(|| format!("edits: {id:?} is not a message id"))?;
         let edit = if fate == "drop" {
-            ensure!(permitted.drops, "edits: this service relies on messages that are not lost");
+            ensure!(permitted.drops, "edits: this service does not tolerate message loss");
             Edit::Drop
         } else {
-            ensure!(permitted.delays, "edits: this service relies on messages that are not late");
+            ensure!(permitted.delays, "edits: this service does not tolerate delayed messages");
             let ms = fate.parse().ok().filter(|ms| (1..=DELAY_MS_MAX).contains(ms));
             let ms =
                 ms.with_context(|| format!("edits: expected drop, or 1 to {DELAY_MS_MAX} milliseconds"))?;
@@ -127,9 +129,9 @@ mod tests {
     }
 
     #[test]
-    fn an_address_names_a_whole_run() {
+    fn a_url_describes_a_whole_run() {
         let paxos = scenario("paxos");
-        let usual = paxos.default_plan();
+        let base = paxos.default_plan();
         let other = Plan {
             servers: 3,
             seed: 7,
@@ -143,17 +145,17 @@ mod tests {
             parameters(&other).iter().map(|(name, value)| format!("{name}={value}")).collect();
         let request =
             HttpRequest::new("GET", &format!("/paxos?{}&edits=5:drop,4:10,3:drop,4:20", query.join("&")));
-        assert_eq!(plan(&*paxos, &usual, &request).expect("a plan"), other);
+        assert_eq!(plan(&*paxos, &base, &request).expect("a plan"), other);
         let permitted = Permitted::of(&*paxos, other.carrier);
         let expected = [(5, Edit::Drop), (3, Edit::Drop), (4, Edit::Delay(Duration::from_millis(20)))];
         assert_eq!(edits(&request, permitted).expect("edits"), expected);
-        assert_eq!(plan(&*paxos, &usual, &HttpRequest::new("GET", "/")).expect("a plan"), usual);
+        assert_eq!(plan(&*paxos, &base, &HttpRequest::new("GET", "/")).expect("a plan"), base);
     }
 
     #[test]
-    fn invalid_addresses_are_refused() {
+    fn invalid_urls_are_rejected() {
         let paxos = scenario("paxos");
-        let usual = paxos.default_plan();
+        let base = paxos.default_plan();
         for query in [
             "servers=0",
             "servers=51",
@@ -166,7 +168,7 @@ mod tests {
             "faults=loss&carrier=stream",
         ] {
             let request = HttpRequest::new("GET", &format!("/paxos?{query}"));
-            assert!(plan(&*paxos, &usual, &request).is_err(), "{query}");
+            assert!(plan(&*paxos, &base, &request).is_err(), "{query}");
         }
         let all = Permitted { drops: true, delays: true };
         for query in ["x:drop", "1:drop,-2:drop", "1", "1:0", "1:1001", ":5", "1:lose"] {

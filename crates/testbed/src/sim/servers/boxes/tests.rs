@@ -1,4 +1,4 @@
-//! Whole boxes with a service that one entry of their configuration puts on several of them.
+//! Tests of whole boxes that run a service which one configuration entry places on several boxes.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ fn configuration(text: &str) -> Configuration {
         .unwrap_or_else(|findings| panic!("{findings:#?}"))
 }
 
-/// The boxes of a configuration, all running.
+/// Creates a world in which all boxes of a configuration are running.
 fn world(text: &str) -> ServerWorld {
     let configuration = configuration(text);
     let addresses = box_addresses(&configuration);
@@ -30,7 +30,7 @@ fn world(text: &str) -> ServerWorld {
     world
 }
 
-/// The answers of a box to these lines.
+/// Sends `lines` to a box and returns its responses.
 fn ask(world: &mut ServerWorld, id: u16, lines: &str) -> String {
     let session = world.connect(id, PortKind::Masters);
     world.send(session, lines.as_bytes());
@@ -38,7 +38,7 @@ fn ask(world: &mut ServerWorld, id: u16, lines: &str) -> String {
     String::from_utf8(world.take(session)).expect("text")
 }
 
-/// A line for each key, with its number for `#`.
+/// Repeats `line` once per key, replacing `#` with the key's number.
 fn lines(line: &str) -> String {
     let lines: Vec<String> = (0..KEYS).map(|key| line.replace('#', &key.to_string()) + "\n").collect();
     lines.concat()
@@ -56,7 +56,7 @@ fn check_all(world: &mut ServerWorld, id: u16, agent: &str) {
     assert_eq!(ask(world, id, &format!("attach {agent}\n{gets}")), format!("attached {agent}\n{values}"));
 }
 
-/// Gives a new configuration to running boxes.
+/// Reloads the running boxes with a new configuration.
 fn reload(world: &mut ServerWorld, boxes: u16, text: &str) {
     let line = configuration(text).to_line();
     for id in 0..boxes {
@@ -66,7 +66,7 @@ fn reload(world: &mut ServerWorld, boxes: u16, text: &str) {
 }
 
 #[test]
-fn all_boxes_of_a_service_have_all_keys_also_without_one_of_them() {
+fn every_box_serves_all_keys_even_after_one_crashes() {
     let mut world = world(SHARDED);
     put_all(&mut world, 0, "store@1");
     (0..4).for_each(|id| check_all(&mut world, id, &format!("store@{}", id + 1)));
@@ -76,7 +76,7 @@ fn all_boxes_of_a_service_have_all_keys_also_without_one_of_them() {
 }
 
 #[test]
-fn another_number_of_shards_in_the_file_loses_sight_of_no_key() {
+fn changing_the_shard_count_loses_no_key() {
     let mut world = world(SHARDED);
     put_all(&mut world, 1, "store@2");
     reload(&mut world, 4, &SHARDED.replace("\"shards\": 4", "\"shards\": 7"));
@@ -85,7 +85,7 @@ fn another_number_of_shards_in_the_file_loses_sight_of_no_key() {
 }
 
 #[test]
-fn stores_that_were_written_by_hand_become_one_entry_with_their_keys() {
+fn individually_configured_stores_keep_their_keys_when_merged_into_one_entry() {
     let mut world = world(REPLICATED);
     put_all(&mut world, 3, "client");
     let text = SHARDED.replace("127.0.0.1:406", "127.0.0.1:403");
@@ -93,14 +93,15 @@ fn stores_that_were_written_by_hand_become_one_entry_with_their_keys() {
     check_all(&mut world, 3, "store@4");
 }
 
-/// A store with these fields, on three boxes that also run without it.
+/// A configuration with a store that has `fields`, and three boxes that exist even if the store does not use
+/// them.
 fn store(fields: &str) -> String {
     let boxes = [1, 2, 3].map(|port| format!(r#""b{port}": {{"type": "box", "box": "@{port}"}}"#)).join(", ");
     format!(r#"{{"store": {{"type": "kvs", {fields}}}, {boxes}}}"#).replace('@', "127.0.0.1:")
 }
 
 #[test]
-fn a_store_leaves_its_only_box_even_if_the_new_ones_get_the_file_long_before() {
+fn a_store_leaves_its_only_box_even_if_the_new_ones_are_reloaded_much_earlier() {
     let mut world = world(&store(r#""replicas": 1, "boxes": ["@1"]"#));
     put_all(&mut world, 0, "store@1");
     let drained = store(r#""replicas": 2, "shards": 2, "boxes": ["@1", "@2", "@3"], "drain": ["@1"]"#);
@@ -115,7 +116,7 @@ fn a_store_leaves_its_only_box_even_if_the_new_ones_get_the_file_long_before() {
 }
 
 #[test]
-fn a_reload_that_would_lose_sight_of_keys_is_refused() {
+fn a_reload_that_would_make_keys_unreachable_is_rejected() {
     let mut world = world(&store(r#""replicas": 2, "shards": 2, "boxes": ["@1", "@2"]"#));
     put_all(&mut world, 0, "store@1");
     for (fields, why) in [

@@ -1,4 +1,4 @@
-//! The agent with the HTTP port. It passes requests on to the main thread, and sends the responses.
+//! The agent that owns the HTTP port. It forwards requests to the main thread and sends the responses.
 
 use std::net::SocketAddr;
 
@@ -9,36 +9,36 @@ use ovid_agent::{
     Outbox, PortId,
 };
 
-/// What the main thread learns.
-pub(super) enum News {
+/// An event for the main thread.
+pub(super) enum FrontendEvent {
     Open(SocketAddr),
     NotOpen(String),
     Request(Exchange, HttpRequest),
 }
 
-pub(super) struct Door {
+pub(super) struct Frontend {
     at: SocketAddr,
-    /// Whether any free port will do if this one is in use.
-    may_move: bool,
-    news: Sender<News>,
+    /// Whether to fall back to any free port if this one is in use.
+    may_fall_back: bool,
+    events: Sender<FrontendEvent>,
     responses: Vec<(Exchange, HttpResponse)>,
 }
 
 const PORT: PortId = PortId(0);
 
-impl Door {
-    pub(super) fn new(at: SocketAddr, may_move: bool, news: Sender<News>) -> Self {
-        Self { at, may_move, news, responses: Vec::new() }
+impl Frontend {
+    pub(super) fn new(at: SocketAddr, may_fall_back: bool, events: Sender<FrontendEvent>) -> Self {
+        Self { at, may_fall_back, events, responses: Vec::new() }
     }
 
-    /// Sends a response with the next input.
+    /// Queues a response, which is sent when the agent handles its next input.
     pub(super) fn respond(&mut self, to: Exchange, response: HttpResponse) {
         self.responses.push((to, response));
     }
 
-    fn pass_on(&self, exchange: Exchange, request: &HttpRequest, out: &mut Outbox<NoMessage>) {
-        if self.news.try_send(News::Request(exchange, request.clone())).is_err() {
-            let response = HttpResponse::error(503, "too many runs are wanted at once");
+    fn forward(&self, exchange: Exchange, request: &HttpRequest, out: &mut Outbox<NoMessage>) {
+        if self.events.try_send(FrontendEvent::Request(exchange, request.clone())).is_err() {
+            let response = HttpResponse::error(503, "too many concurrent requests");
             out.outside(NetworkRequest::Respond { to: exchange, response });
         }
     }
@@ -52,7 +52,7 @@ impl Door {
     }
 }
 
-impl Agent for Door {
+impl Agent for Frontend {
     type Msg = NoMessage;
 
     fn handle(&mut self, _: Time, input: Input<'_, NoMessage>, out: &mut Outbox<NoMessage>) {
@@ -61,17 +61,19 @@ impl Agent for Door {
         }
         match input {
             Input::Start => self.listen(out),
-            Input::Outside(NetworkEvent::Listening { at, .. }) => drop(self.news.try_send(News::Open(at))),
-            Input::Outside(NetworkEvent::NotListening { .. }) if self.may_move => {
-                self.may_move = false;
+            Input::Outside(NetworkEvent::Listening { at, .. }) => {
+                drop(self.events.try_send(FrontendEvent::Open(at)));
+            }
+            Input::Outside(NetworkEvent::NotListening { .. }) if self.may_fall_back => {
+                self.may_fall_back = false;
                 self.at.set_port(0);
                 self.listen(out);
             }
             Input::Outside(NetworkEvent::NotListening { why, .. }) => {
-                drop(self.news.try_send(News::NotOpen(why.to_owned())));
+                drop(self.events.try_send(FrontendEvent::NotOpen(why.to_owned())));
             }
             Input::Outside(NetworkEvent::HttpRequest { exchange, request, .. }) => {
-                self.pass_on(exchange, request, out);
+                self.forward(exchange, request, out);
             }
             _ => {}
         }

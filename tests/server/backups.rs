@@ -132,7 +132,7 @@ fn shards_are_restored_to_one_moment_box_by_box_and_with_more_replicas() {
     for name in ["store-1.s3.store", "store-1.s3.store.restoring"] {
         let left = boxes.data_of(0).join(name);
         fs::create_dir_all(&left).expect("made");
-        assert_refused(&boxes.ovid("backup restore grid.json"), &format!("{name} is left"));
+        assert_refused(&boxes.ovid("backup restore grid.json"), &format!("{name} belongs to a shard"));
         fs::remove_dir(left).expect("removed");
     }
     // The last box starts empty, and copies from the others.

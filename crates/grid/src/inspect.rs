@@ -137,7 +137,8 @@ fn report_damage(seen: &Inspection) -> Vec<String> {
     }
     if seen.state_is_unsure() {
         lines.push(
-            "damaged: a copy of the saved state; the next start repairs it from the other copies, unless the log is damaged too"
+            "damaged: a copy of the saved state; the next start repairs it from the other copies, unless \
+             the log is damaged too"
                 .to_owned(),
         );
     }
@@ -162,10 +163,12 @@ fn is_local_log(seen: &Inspection) -> bool {
     terms.max() == Some(0)
 }
 
-const LOST_REPLICATED: &str = "a server with this log neither votes nor leads until it has recovered any lost entries from the others; start it, and \
- check `log status` there";
-const LOST_LOCAL: &str = "no other server has this log, and its agent continues without these records; restore the folder from a backup if there is one";
+const LOST_REPLICATED: &str = "a server with this log neither votes nor leads until it has recovered any \
+    lost entries from the others; start it, and check `log status` there";
+const LOST_LOCAL: &str = "no other server has this log, and its agent continues without these records; \
+    restore the folder from a backup if there is one";
 const ROWS_REPLICATED: &str =
     "move rows.redb elsewhere: the next start rebuilds it from the log or gets it from the others";
-const ROWS_LOCAL: &str = "restore the folder from a backup; if the log still starts with entry 1, it is enough to move rows.redb elsewhere";
+const ROWS_LOCAL: &str = "restore the folder from a backup; if the log still starts with entry 1, it is \
+    enough to move rows.redb elsewhere";
 const IN_USE: &str = "in use by a server: the last write may be incomplete, and the rows are not read";

@@ -58,7 +58,8 @@ pub fn check_port_range(base_port: u16, count: usize) -> anyhow::Result<()> {
     let base_port_max = u16::MAX - CONTROL_PORT_ABOVE - u16::try_from(count)?;
     ensure!(
         (1..=base_port_max).contains(&base_port),
-        "--base-port {base_port}: expected 1 to {base_port_max}, since the run uses {count} consecutive ports, and control ports {CONTROL_PORT_ABOVE} above them"
+        "--base-port {base_port}: expected 1 to {base_port_max}, since the run uses {count} consecutive \
+         ports, and control ports {CONTROL_PORT_ABOVE} above them"
     );
     Ok(())
 }

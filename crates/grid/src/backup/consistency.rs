@@ -115,6 +115,7 @@ pub(super) fn check(service: &str, at: Moment, shards: Vec<ShardFacts>) -> anyho
         Moment(ms) => format!("try an earlier time, such as --at {}", Moment(ms.saturating_sub(1000))),
     };
     bail!(
-        "the shards of {service} are inconsistent at this time: {why}; {advice}, and use the \"shards\" setting of that time"
+        "the shards of {service} are inconsistent at this time: {why}; {advice}, and use the \"shards\" \
+         setting of that time"
     )
 }

@@ -32,7 +32,8 @@ pub(crate) fn check_start(data: &Path, configuration: &Configuration, on: BoxAdd
         };
         ensure!(
             !unfinished.exists(),
-            "the restore of {id} is unfinished: run `ovid backup restore` again, or remove {} to start without it",
+            "the restore of {id} is unfinished: run `ovid backup restore` again, or remove {} to start \
+             without it",
             unfinished.display()
         );
     }

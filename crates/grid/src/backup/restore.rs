@@ -97,7 +97,8 @@ pub(super) fn restore(
     if let Some(existing) = folders.iter().flatten().find_map(LogFolder::existing) {
         ensure!(
             !missing.is_empty() && missing.iter().all(|folder| folder.is_written()),
-            "{} exists, and a restore never overwrites data: stop the servers and move their data away, or choose another folder with --data",
+            "{} exists, and a restore never overwrites data: stop the servers and move their data away, or \
+             choose another folder with --data",
             existing.display()
         );
         show(&["finishing the interrupted restore, using its original restore point".to_owned()])?;

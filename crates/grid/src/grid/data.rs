@@ -93,8 +93,8 @@ impl DataFolder {
         let own = self.owner.name.as_ref().unwrap_or(&self.owner.at);
         let (folder, file) = (self.path.display(), self.path.join(OWNER));
         bail!(
-            "the data in {folder} belongs to {other}, and this is {own}: choose another folder with --data; or, if {other} is gone for good \
-             and {own} should take over its data, remove {}",
+            "the data in {folder} belongs to {other}, and this is {own}: choose another folder with --data; \
+             or, if {other} is gone for good and {own} should take over its data, remove {}",
             file.display()
         )
     }
@@ -114,7 +114,8 @@ impl DataFolder {
                     found.find(|found| self.is_own(found, &former) && !in_use.contains(&found.path))
                 {
                     bail!(
-                        "{} has records of {agent}: move it into {} to keep them, or out of {} to start without them",
+                        "{} has records of {agent}: move it into {} to keep them, or out of {} to start \
+                         without them",
                         left.path.join(log).display(),
                         self.path.display(),
                         data.display()
@@ -138,7 +139,8 @@ impl DataFolder {
             Some(_) => {
                 let folders: Vec<String> = own.iter().map(|found| found.path.display().to_string()).collect();
                 bail!(
-                    "several folders have a log {log}, and it is unclear which belongs to this server: {}; move the right one to {}, and the others elsewhere",
+                    "several folders have a log {log}, and it is unclear which belongs to this server: {}; \
+                     move the right one to {}, and the others elsewhere",
                     folders.join(", "),
                     self.path.display()
                 )
@@ -147,7 +149,8 @@ impl DataFolder {
                 for found in others.iter().filter(|found| found.same_port || found.owner.is_none()) {
                     let (other, own) = (found.path.join(log), self.path.join(log));
                     warn!(
-                        "server: starts with an empty log path={} why=\"{} may belong to this server; if so, stop the server and move that log here\"",
+                        "server: starts with an empty log path={} why=\"{} may belong to this server; if \
+                         so, stop the server and move that log here\"",
                         own.display(),
                         other.display()
                     );

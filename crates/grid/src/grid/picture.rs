@@ -133,7 +133,8 @@ impl Frame {
         let Self { x, y, width, height } = self;
         let round = if class == "box" { 10 } else { 6 };
         format!(
-            "<rect class=\"{class}\" x=\"{x:.0}\" y=\"{y:.0}\" width=\"{width:.0}\" height=\"{height:.0}\" rx=\"{round}\"/>"
+            "<rect class=\"{class}\" x=\"{x:.0}\" y=\"{y:.0}\" width=\"{width:.0}\" height=\"{height:.0}\" \
+             rx=\"{round}\"/>"
         )
     }
 

@@ -206,7 +206,8 @@ mod tests {
         assert_eq!(lines[1], "127.0.0.1:4001 is new; start it with: ovid grid run f 127.0.0.1:4001");
         assert_eq!(
             lines[2],
-            "127.0.0.1:4002 is no longer in the file; if it is running, it continues unchanged until it is stopped"
+            "127.0.0.1:4002 is no longer in the file; if it is running, it continues unchanged until it is \
+             stopped"
         );
         assert!(all_ok);
         let (control, _) = running(&[TWO], "reloaded added= removed= rerouted= restarted=");

@@ -179,7 +179,8 @@ fn credentials(
     if !own.tls.as_ref().is_some_and(|tls| tls.links) && !own.plain && !place.is_loopback() {
         warn!(
             "server: links of {on} are not encrypted, so others on the network can read and forge messages: \
-             set \"tls\" with \"links\": true in the settings of all boxes, or \"plain\": true if that is intended"
+             set \"tls\" with \"links\": true in the settings of all boxes, or \"plain\": true if that is \
+             intended"
         );
     }
     credentials.transpose()

@@ -336,7 +336,8 @@ mod tests {
             4 add b url 2
             1 printLog",
         );
-        let log = "CREATE:(1):TRUE CREATE:(2):TRUE CREATE:(3):TRUE PUT:(a,url):TRUE PUT:(b,url):TRUE RETIRE:(0):TRUE";
+        let log = "CREATE:(1):TRUE CREATE:(2):TRUE CREATE:(3):TRUE PUT:(a,url):TRUE PUT:(b,url):TRUE \
+            RETIRE:(0):TRUE";
         assert_eq!(answers, [log]);
     }
 }

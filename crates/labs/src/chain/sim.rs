@@ -178,7 +178,8 @@ impl Checker<Chain> for Propagation {
             if !predecessor.history.starts_with(&server.history) {
                 let (received, more) = (server.history.len(), predecessor.history.len());
                 return Err(format!(
-                    "the {received} updates of server {lower} are not a prefix of the {more} updates of its predecessor {higher}"
+                    "the {received} updates of server {lower} are not a prefix of the {more} updates of its \
+                     predecessor {higher}"
                 ));
             }
         }

@@ -85,7 +85,8 @@ fn check_options(setup: &Setup, options: &Options) -> anyhow::Result<()> {
     require(
         options.bytes.iter().all(|&bytes| bytes >= MESSAGE_BYTES_MIN),
         format!(
-            "messages of fewer than {MESSAGE_BYTES_MIN} bytes cannot be distinguished; choose a larger --bytes"
+            "messages of fewer than {MESSAGE_BYTES_MIN} bytes cannot be distinguished; choose a larger \
+             --bytes"
         ),
     )?;
     require(
@@ -167,7 +168,8 @@ fn tabulate(
         ]);
         if median(&reserves) < HEADROOM_MIN {
             report.note(format!(
-                "WARNING: {} at {} bytes and {} servers: the load generator may be the bottleneck; it writes only {:.1} times as fast to a sink that discards everything",
+                "WARNING: {} at {} bytes and {} servers: the load generator may be the bottleneck; it \
+                 writes only {:.1} times as fast to a sink that discards everything",
                 system.name(),
                 cell.bytes,
                 cell.n,
@@ -188,7 +190,10 @@ fn tabulate(
         }
     }
     report.note(format!(
-        "median (smallest..largest) of {}; ratio: {} to this system, paired by repeat; CPU: total of all servers, largely unaffected by other load on the machine; load share: the load generator's use of one core; load reserve: how many times as fast the generator can write to a sink that discards everything",
+        "median (smallest..largest) of {}; ratio: {} to this system, paired by repeat; CPU: total of all \
+         servers, largely unaffected by other load on the machine; load share: the load generator's use of \
+         one core; load reserve: how many times as fast the generator can write to a sink that discards \
+         everything",
         setup.repeats,
         setup.systems[0].name()
     ));

@@ -86,7 +86,9 @@ fn measure_all(setup: &Setup, options: &Options, report: &mut Report) -> anyhow:
         }
     }
     report.note(
-        "from the signal until each other server has answered `alive` correctly, polled one after the other (every 1 ms after a kill, otherwise every 5 ms); resolution: the median time since the previous polling round"
+        "from the signal until each other server has answered `alive` correctly, polled one after the other \
+         (every 1 ms after a kill, otherwise every 5 ms); resolution: the median time since the previous \
+         polling round"
             .to_owned(),
     );
     Ok(())

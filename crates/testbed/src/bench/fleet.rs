@@ -28,7 +28,8 @@ const STDERR_BYTES_SHOWN: usize = 2000;
 /// A required port is in use. Nothing has been started.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "port {port}, where server {id} listens for {whom}, is in use; stop the process that holds it (see `ss -tlnp`) or choose {option}"
+    "port {port}, where server {id} listens for {whom}, is in use; stop the process that holds it (see `ss \
+     -tlnp`) or choose {option}"
 )]
 pub struct PortInUse {
     port: u16,

@@ -30,9 +30,9 @@ pub fn run(setup: &Setup, seconds: f64) -> (Report, anyhow::Result<()>) {
         "system",
         "CPU % of one core, whole grid",
         "wake-ups/s, whole grid",
-        "resident MiB a server",
+        "resident MiB per server",
         "anonymous",
-        "of files",
+        "file-backed",
     ];
     let mut report = Report::new("idle", setup, json!({"seconds": seconds}), &head);
     let outcome = measure_all(setup, seconds, &mut report);
@@ -73,8 +73,9 @@ fn measure_all(setup: &Setup, seconds: f64, report: &mut Report) -> anyhow::Resu
         }
     }
     report.note(format!(
-        "median (smallest..largest) of {}, over {seconds} s; CPU from schedstat, wake-ups are voluntary context switches, \
-         resident is the mean of VmRSS over the servers (split into RssAnon and RssFile; the executable's pages are shared)",
+        "median (smallest..largest) of {}, over {seconds} s; CPU from schedstat, wake-ups are voluntary \
+         context switches, resident is the mean of VmRSS over the servers (split into RssAnon and RssFile; \
+         the executable's pages are shared)",
         setup.repeats
     ));
     Ok(())

@@ -95,7 +95,10 @@ fn measure_all(setup: &Setup, options: &Options, report: &mut Report) -> anyhow:
         tabulate(setup, n, &runs, report);
     }
     report.note(format!(
-        "median (smallest..largest) of {}; from a broadcast's due time at {}/s until it arrived at an observing member; servers: including that member; ratio: {} to this system, paired by repeat; generator late: from the due time to just before the write, caused by other load on the machine and not by the system",
+        "median (smallest..largest) of {}; from a broadcast's due time at {}/s until it arrived at an \
+         observing member; servers: including that member; ratio: {} to this system, paired by repeat; \
+         generator late: from the due time to just before the write, caused by other load on the machine \
+         and not by the system",
         setup.repeats,
         options.rate,
         setup.systems[0].name()

@@ -141,7 +141,8 @@ fn measure_all(
     }
     if options.failovers + options.freezes > 0 {
         report.note(format!(
-            "elections begin {ELECTION_MS} to {} ms after the last heartbeat of a leader, which sends one every {HEARTBEAT_MS} ms; nats-server's timeouts are fixed at 4 to 9 s and 1 s",
+            "elections begin {ELECTION_MS} to {} ms after the last heartbeat of a leader, which sends one \
+             every {HEARTBEAT_MS} ms; nats-server's timeouts are fixed at 4 to 9 s and 1 s",
             2 * ELECTION_MS
         ));
     }
@@ -166,8 +167,8 @@ fn measure_all(
         outcome?;
     }
     report.note(format!(
-        "median (smallest..largest) of {} runs; {}-byte records; each phase {} s after {} s of warm-up; ratio: {} to the system, medians; load and \
-         servers on this machine",
+        "median (smallest..largest) of {} runs; {}-byte records; each phase {} s after {} s of warm-up; \
+         ratio: {} to the system, medians; load and servers on this machine",
         options.repeats,
         options.bytes,
         options.seconds,

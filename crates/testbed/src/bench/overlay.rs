@@ -39,9 +39,9 @@ struct Figure(&'static str, usize, fn(&Run) -> f64);
 
 const FIGURES: [Figure; 21] = [
     Figure("last exec until all see all, ms", 0, |run| run.start.all_seen_ms),
-    Figure("neighbours a server, mean", 2, |run| run.start.neighbours_mean),
-    Figure("idle: CPU of a server, % of one core", 3, |run| run.idle.cpu_percent),
-    Figure("idle: wake-ups a second, a server", 1, |run| run.idle.wakeups_per_second),
+    Figure("neighbours per server, mean", 2, |run| run.start.neighbours_mean),
+    Figure("idle: CPU per server, % of one core", 3, |run| run.idle.cpu_percent),
+    Figure("idle: wake-ups/s per server", 1, |run| run.idle.wakeups_per_second),
     Figure("idle: resident MiB, median server", 2, |run| run.idle.resident_mib),
     Figure("idle: proportional MiB, median server", 2, |run| run.idle.proportional_mib),
     Figure("idle: proportional MiB, whole grid", 1, |run| run.idle.grid_mib),
@@ -50,17 +50,17 @@ const FIGURES: [Figure; 21] = [
     Figure("one by one: ms to the last server, max", 2, |run| percentile(&run.single.to_last_ms, 100.0)),
     Figure("one by one: ms to any server, p50", 2, |run| percentile(&run.single.to_each_ms, 50.0)),
     Figure("one by one: generator late, ms, p99", 2, |run| run.single.late_ms),
-    Figure("one by one: CPU us a delivery, all servers", 1, |run| run.single.cpu_ns_per_delivery / 1e3),
+    Figure("one by one: CPU us per delivery, all servers", 1, |run| run.single.cpu_ns_per_delivery / 1e3),
     Figure("pipelined: million deliveries/s", 2, |run| run.burst.millions_per_second),
-    Figure("pipelined: CPU ns a delivery, all servers", 0, |run| run.burst.cpu_ns_per_delivery),
+    Figure("pipelined: CPU ns per delivery, all servers", 0, |run| run.burst.cpu_ns_per_delivery),
     Figure("after the kill: survivors", 0, |run| run.failure.survivors),
-    Figure("after the kill: islands of survivors in that moment", 0, |run| run.failure.islands),
+    Figure("after the kill: connected components of survivors", 0, |run| run.failure.islands),
     Figure("after the kill: ms until broadcasts had reached all still connected", 1, |run| {
         run.failure.connected_ms
     }),
     Figure("after the kill: ms until broadcasts had reached all survivors", 1, |run| run.failure.all_ms),
     Figure("after the kill: ms until `alive` is right everywhere", 0, |run| run.failure.alive_ms),
-    Figure("after the kill: neighbours a survivor, mean", 2, |run| run.failure.neighbours_mean),
+    Figure("after the kill: neighbours per survivor, mean", 2, |run| run.failure.neighbours_mean),
 ];
 
 /// Measures each grid size the requested number of times.
@@ -102,7 +102,10 @@ fn measure_all(setup: &Setup, options: &Options, report: &mut Report) -> anyhow:
         }
     }
     report.note(format!(
-        "median (smallest..largest) of {} runs; all servers start at once and join through server 0; one by one: {} broadcasts at {}/s, by all servers in turn, timed from their due times; pipelined: {} by every master; then a random {} % of the servers get SIGKILL and every survivor broadcasts immediately; every log was checked before and after",
+        "median (smallest..largest) of {} runs; all servers start at once and join through server 0; one by \
+         one: {} broadcasts at {}/s, by all servers in turn, timed from their due times; pipelined: {} by \
+         every master; then a random {} % of the servers get SIGKILL and every survivor broadcasts \
+         immediately; every log was checked before and after",
         setup.repeats, options.broadcasts, options.rate, options.pipelined, options.killed_percent
     ));
     Ok(())

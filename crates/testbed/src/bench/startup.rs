@@ -75,8 +75,8 @@ fn measure_all(setup: &Setup, report: &mut Report) -> anyhow::Result<()> {
         }
     }
     report.note(format!(
-        "median (smallest..largest) of {}; from just before the last exec until the last server has answered `alive` with \
-         all ids, polled one after the other every millisecond",
+        "median (smallest..largest) of {}; from just before the last exec until the last server has \
+         answered `alive` with all ids, polled one after the other every millisecond",
         setup.repeats
     ));
     Ok(())

@@ -162,7 +162,7 @@ pub fn split_words(line: &str) -> anyhow::Result<Vec<String>> {
                 }
                 word.get_or_insert_default().push(escaped);
             }
-            (None, blank) if blank.is_whitespace() => words.extend(word.take()),
+            (None, space) if space.is_whitespace() => words.extend(word.take()),
             _ => word.get_or_insert_default().push(letter),
         }
     }

@@ -66,7 +66,8 @@ impl Expected {
             let due = next[sender];
             anyhow::ensure!(
                 number == due,
-                "message {place} of the log is number {number} of server {sender}, but number {due} was expected: {}",
+                "message {place} of the log is number {number} of server {sender}, but number {due} was \
+                 expected: {}",
                 if number < due { "a duplicate or late message" } else { "a lost or reordered message" }
             );
             next[sender] += 1;

@@ -100,7 +100,8 @@ impl Scenario for Chatroom {
     }
 
     fn about(&self) -> &'static str {
-        "whole chatroom servers over byte streams: FIFO order, no duplicates, no loss while a link is up, failure detection"
+        "whole chatroom servers over byte streams: FIFO order, no duplicates, no loss while a link is up, \
+         failure detection"
     }
 
     fn carriers(&self) -> &'static [Carrier] {
@@ -127,7 +128,8 @@ impl Scenario for OverlayChatroom {
     }
 
     fn about(&self) -> &'static str {
-        "whole chatroom servers on an overlay: FIFO order, no duplicates, failure detection, eventual delivery"
+        "whole chatroom servers on an overlay: FIFO order, no duplicates, failure detection, eventual \
+         delivery"
     }
 
     fn default_plan(&self) -> Plan {

@@ -33,7 +33,8 @@ impl Checker<Node> for CommittedOrder {
                 match self.order.get(index) {
                     Some(first) if first != write => {
                         return Err(format!(
-                            "server {peer} committed {write:?} at index {index}, but another committed {first:?}"
+                            "server {peer} committed {write:?} at index {index}, but another committed \
+                             {first:?}"
                         ));
                     }
                     Some(_) => {}

@@ -109,16 +109,21 @@ impl Engine {
     /// Describes the engine's version and durability guarantee.
     pub(in crate::bench) fn describe(&self) -> anyhow::Result<String> {
         Ok(match self {
-            Self::Ours => "ovid, log alone: acknowledges after the fdatasync of a majority; unlike a store, its service keeps no records"
+            Self::Ours => "ovid, log alone: acknowledges after the fdatasync of a majority; unlike a store, \
+                its service keeps no records"
                 .to_owned(),
-            Self::Rows => "ovid, with rows: acknowledges after the fdatasync of a majority; its service keeps each record in a database, as stores do"
+            Self::Rows => "ovid, with rows: acknowledges after the fdatasync of a majority; its service \
+                keeps each record in a database, as stores do"
                 .to_owned(),
             Self::Service(service) => service.describe(),
             Self::Local => "local: one box of ovid, acknowledges after its own fdatasync".to_owned(),
             Self::Echo => "echo: responds immediately, stores nothing, guarantees nothing".to_owned(),
             Self::OnJetStream(program) => {
                 let nats = Self::Nats(program.clone()).describe()?;
-                format!("on-jetstream: ovid with rows, whose log is on three more servers, which count for CPU, memory and disk and get no faults; {nats}")
+                format!(
+                    "on-jetstream: ovid with rows, whose log is on three more servers, which count for CPU, \
+                     memory and disk and get no faults; {nats}"
+                )
             }
             Self::Etcd(program) => {
                 let output = output_of(program, "--version", "etcd-server")?;
@@ -248,10 +253,12 @@ impl SyncPolicy {
     fn describe(self) -> &'static str {
         match self {
             Self::Periodic => {
-                "SYNCS EVERY TWO MINUTES, so no acknowledged record is durable; `sync_interval: always` needs 2.10, and 2.10.23 for its Raft log"
+                "SYNCS EVERY TWO MINUTES, so no acknowledged record is durable; `sync_interval: always` \
+                 needs 2.10, and 2.10.23 for its Raft log"
             }
             Self::Messages => {
-                "sync_interval: always, but ITS RAFT LOG IS SYNCED EVERY TWO MINUTES, so an acknowledged record may be lost; 2.10.23 and later sync it always"
+                "sync_interval: always, but ITS RAFT LOG IS SYNCED EVERY TWO MINUTES, so an acknowledged \
+                 record may be lost; 2.10.23 and later sync it always"
             }
             Self::Always => "sync_interval: always, acknowledges after the fsync of a majority",
         }

@@ -355,7 +355,8 @@ impl<'a> GridRun<'a> {
             let done = done?;
             anyhow::ensure!(
                 arrived >= expected,
-                "{arrived} of {expected} deliveries arrived within {} s: broadcasts were lost or are still in flight",
+                "{arrived} of {expected} deliveries arrived within {} s: broadcasts were lost or are still \
+                 in flight",
                 timeout.as_secs()
             );
             Ok((done, arrivals))

@@ -123,8 +123,8 @@ fn model(setup: &Setup) -> String {
         count => format!("{count} early shuffles, "),
     };
     format!(
-        "{} nodes, {seeds}; failure model {failures}; unit latency {} µs; views {} / {}, ARWL {}, PRWL {}, ka {}, kp {}, a cycle of {} ms, {early}\
-         keep-alive {keep_alive}, {} addresses remembered.",
+        "{} nodes, {seeds}; failure model {failures}; unit latency {} µs; views {} / {}, ARWL {}, PRWL {}, \
+         ka {}, kp {}, a cycle of {} ms, {early}keep-alive {keep_alive}, {} addresses remembered.",
         setup.nodes,
         setup.latency.as_micros(),
         options.active_size,

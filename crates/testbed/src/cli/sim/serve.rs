@@ -54,7 +54,8 @@ pub(super) fn run(
 ) -> anyhow::Result<()> {
     ensure!(
         at.ip().is_loopback(),
-        "--serve {at}: the page is for this machine only, so the address has to be on loopback, such as {DEFAULT}"
+        "--serve {at}: the page is for this machine only, so the address has to be on loopback, such as \
+         {DEFAULT}"
     );
     let plan = plan(scenario, args)?;
     request::check_size(&plan)?;

@@ -278,7 +278,8 @@ impl Checker {
         let expected = epoch.from + epoch.arrived;
         if expected != number {
             let what = format!(
-                "{receiver} has {shown:?}, number {number} of {sender}, but the next one on link c{} was {expected}",
+                "{receiver} has {shown:?}, number {number} of {sender}, but the next one on link c{} was \
+                 {expected}",
                 epoch.connection
             );
             return Err(("gap", what));

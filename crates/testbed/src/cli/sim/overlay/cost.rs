@@ -181,7 +181,11 @@ fn report(setup: &Setup, samples: &Samples) -> Report {
         ]);
     }
     let method = format!(
-        "Nodes join one after the other, then run {CYCLES} cycles of shuffling; no broadcast. World: the agents that servers run, in the simulated world. Loop: the paper's protocol on arrays with one queue, without links, clocks or timeouts. Each measurement runs in its own process, world and loop alternately; medians of {} at {} nodes, single runs at other sizes. Memory: the process's peak, including the executable.",
+        "Nodes join one after the other, then run {CYCLES} cycles of shuffling; no broadcast. World: the \
+         agents that servers run, in the simulated world. Loop: the paper's protocol on arrays with one \
+         queue, without links, clocks or timeouts. Each measurement runs in its own process, world and loop \
+         alternately; medians of {} at {} nodes, single runs at other sizes. Memory: the process's peak, \
+         including the executable.",
         setup.seeds,
         thousands(u64::from(setup.nodes)),
     );

@@ -50,7 +50,13 @@ fn page(scenario: &dyn Scenario, base: &Plan, request: &HttpRequest) -> anyhow::
     run.events.truncate(EVENTS_MAX);
     let mut steps = steps_of(scenario, &plan, &edits, permitted, &run);
     if events > EVENTS_MAX {
-        steps.remarks.insert(0, format!("The run is too long for this page, which shows the first {EVENTS_MAX} of its {events} events. Use fewer steps or servers."));
+        steps.remarks.insert(
+            0,
+            format!(
+                "The run is too long for this page, which shows the first {EVENTS_MAX} of its {events} \
+                 events. Use fewer steps or servers."
+            ),
+        );
     }
     let mut page = Vec::new();
     let history = History::of(Trace::new(run.events));
@@ -125,18 +131,33 @@ impl Interner {
 fn remarks(plan: &Plan, permitted: Permitted, run: &SteppedRun) -> Vec<String> {
     let mut remarks = Vec::new();
     let Some(steps) = &run.steps else {
-        return vec!["This scenario runs whole servers, which exchange bytes. Their states are not shown, and individual messages cannot be dropped or delayed.".to_owned()];
+        return vec![
+            "This scenario runs whole servers, which exchange bytes. Their states are not shown, and \
+             individual messages cannot be dropped or delayed."
+                .to_owned(),
+        ];
     };
     if steps.messages.is_empty() {
         remarks.push(
-            "The servers of this scenario open their own connections, whose messages cannot be dropped or delayed."
+            "The servers of this scenario open their own connections, whose messages cannot be dropped or \
+             delayed."
                 .to_owned(),
         );
     } else if plan.carrier == Carrier::Stream {
-        remarks.push(match permitted {
-            Permitted { drops: true, .. } => "Links are reliable while they are up. Dropping a message therefore breaks its link when the message would have arrived, and everything in flight on that link is lost. Delaying a message also delays the ones after it.",
-            Permitted { drops: false, .. } => "This service assumes reliable links, so messages can only be delayed. Delaying a message also delays the ones after it on the same link.",
-        }.to_owned());
+        remarks.push(
+            match permitted {
+                Permitted { drops: true, .. } => {
+                    "Links are reliable while they are up. Dropping a message therefore breaks its link \
+                     when the message would have arrived, and everything in flight on that link is lost. \
+                     Delaying a message also delays the ones after it."
+                }
+                Permitted { drops: false, .. } => {
+                    "This service assumes reliable links, so messages can only be delayed. Delaying a \
+                     message also delays the ones after it on the same link."
+                }
+            }
+            .to_owned(),
+        );
     }
     remarks
 }

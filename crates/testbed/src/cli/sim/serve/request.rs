@@ -54,7 +54,8 @@ pub(super) fn check_size(plan: &Plan) -> anyhow::Result<()> {
     let (servers, steps) = (plan.servers, plan.steps);
     ensure!(
         servers <= SERVERS_MAX && steps <= STEPS_MAX,
-        "{servers} servers and {steps} steps are too many to step through; at most {SERVERS_MAX} servers and {STEPS_MAX} steps"
+        "{servers} servers and {steps} steps are too many to step through; at most {SERVERS_MAX} servers \
+         and {STEPS_MAX} steps"
     );
     Ok(())
 }

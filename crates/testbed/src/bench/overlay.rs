@@ -1,10 +1,10 @@
-//! Grids whose messages travel along an overlay: from the start through one contact to the survivors of a mass
-//! failure.
+//! Benchmarks grids that broadcast over an overlay, from joining through one contact node to recovering from
+//! a mass failure.
 //!
-//! One run takes one grid through all phases ([`phases`]): it starts, stays idle, gets broadcasts one by one, gets as
-//! many as it accepts, loses a part of its servers at once, and has to recover. Polling all servers for the arrival
-//! of a broadcast would wake them. So the bench subscribes to every server ([`listener`]), which reports each
-//! delivery at once.
+//! Each run takes one grid through all [`phases`]: startup, idle, single broadcasts, pipelined broadcasts,
+//! and the simultaneous loss of many servers. Polling the servers for the arrival of a broadcast would wake
+//! them, so the benchmark subscribes to every server instead ([`listener`]), and each server reports its
+//! deliveries immediately.
 
 mod graph;
 mod listener;
@@ -19,29 +19,29 @@ use super::stats::percentile;
 use super::verify::MESSAGES_MAX;
 use super::{Setup, require};
 
-/// The options of the bench.
+/// The benchmark's options.
 #[derive(Debug, Clone, Serialize)]
 pub struct Options {
     /// How many broadcasts are sent one by one, by all servers in turn.
     pub broadcasts: u64,
     /// The rate of these broadcasts, per second.
     pub rate: f64,
-    /// How many broadcasts each master then sends as fast as its server takes them.
+    /// How many broadcasts each master then sends as fast as its server accepts them.
     pub pipelined: u64,
     /// How long the grid stays idle, in seconds.
     pub seconds: f64,
-    /// How many of a hundred servers are killed at once.
+    /// The percentage of servers that are killed at once.
     pub killed_percent: u8,
 }
 
-/// One row of the table: its name, its number of decimals, and its value for a run.
+/// One row of the table: its name, its number of decimals, and a function that extracts its value from a run.
 struct Figure(&'static str, usize, fn(&Run) -> f64);
 
 const FIGURES: [Figure; 21] = [
     Figure("last exec until all see all, ms", 0, |run| run.start.all_seen_ms),
-    Figure("neighbours a server, mean", 2, |run| run.start.neighbours_mean),
-    Figure("idle: CPU of a server, % of one core", 3, |run| run.idle.cpu_percent),
-    Figure("idle: wake-ups a second, a server", 1, |run| run.idle.wakeups_per_second),
+    Figure("neighbours per server, mean", 2, |run| run.start.neighbours_mean),
+    Figure("idle: CPU per server, % of one core", 3, |run| run.idle.cpu_percent),
+    Figure("idle: wake-ups/s per server", 1, |run| run.idle.wakeups_per_second),
     Figure("idle: resident MiB, median server", 2, |run| run.idle.resident_mib),
     Figure("idle: proportional MiB, median server", 2, |run| run.idle.proportional_mib),
     Figure("idle: proportional MiB, whole grid", 1, |run| run.idle.grid_mib),
@@ -50,20 +50,20 @@ const FIGURES: [Figure; 21] = [
     Figure("one by one: ms to the last server, max", 2, |run| percentile(&run.single.to_last_ms, 100.0)),
     Figure("one by one: ms to any server, p50", 2, |run| percentile(&run.single.to_each_ms, 50.0)),
     Figure("one by one: generator late, ms, p99", 2, |run| run.single.late_ms),
-    Figure("one by one: CPU us a delivery, all servers", 1, |run| run.single.cpu_ns_per_delivery / 1e3),
+    Figure("one by one: CPU us per delivery, all servers", 1, |run| run.single.cpu_ns_per_delivery / 1e3),
     Figure("pipelined: million deliveries/s", 2, |run| run.burst.millions_per_second),
-    Figure("pipelined: CPU ns a delivery, all servers", 0, |run| run.burst.cpu_ns_per_delivery),
+    Figure("pipelined: CPU ns per delivery, all servers", 0, |run| run.burst.cpu_ns_per_delivery),
     Figure("after the kill: survivors", 0, |run| run.failure.survivors),
-    Figure("after the kill: islands of survivors in that moment", 0, |run| run.failure.islands),
+    Figure("after the kill: connected components of survivors", 0, |run| run.failure.islands),
     Figure("after the kill: ms until broadcasts had reached all still connected", 1, |run| {
         run.failure.connected_ms
     }),
     Figure("after the kill: ms until broadcasts had reached all survivors", 1, |run| run.failure.all_ms),
     Figure("after the kill: ms until `alive` is right everywhere", 0, |run| run.failure.alive_ms),
-    Figure("after the kill: neighbours a survivor, mean", 2, |run| run.failure.neighbours_mean),
+    Figure("after the kill: neighbours per survivor, mean", 2, |run| run.failure.neighbours_mean),
 ];
 
-/// Measures each size of grid, as often as requested.
+/// Measures each grid size the requested number of times.
 pub fn run(setup: &Setup, options: &Options) -> (Report, anyhow::Result<()>) {
     let mut report = Report::new("overlay", setup, json!(options), &["servers", "figure", "median"]);
     let outcome = check(setup, options).and_then(|()| measure_all(setup, options, &mut report));
@@ -72,10 +72,10 @@ pub fn run(setup: &Setup, options: &Options) -> (Report, anyhow::Result<()>) {
 
 fn check(setup: &Setup, options: &Options) -> anyhow::Result<()> {
     require(setup.servers.iter().all(|&n| n >= 2), "--servers must be at least 2")?;
-    require((1..=1_000_000).contains(&options.broadcasts), "--broadcasts must lie between 1 and 1000000")?;
-    require((1.0..=1e6).contains(&options.rate), "--rate must lie between 1 and 1000000 a second")?;
+    require((1..=1_000_000).contains(&options.broadcasts), "--broadcasts must be between 1 and 1000000")?;
+    require((1.0..=1e6).contains(&options.rate), "--rate must be between 1 and 1000000 per second")?;
     require(options.pipelined <= MESSAGES_MAX / 2, "--pipelined is too large for messages to be numbered")?;
-    require((0.01..=86_400.0).contains(&options.seconds), "--seconds must lie between 0.01 and 86400")?;
+    require((0.01..=86_400.0).contains(&options.seconds), "--seconds must be between 0.01 and 86400")?;
     require(options.killed_percent <= 95, "--kill must be at most 95 per cent: some servers have to survive")
 }
 
@@ -102,9 +102,10 @@ fn measure_all(setup: &Setup, options: &Options, report: &mut Report) -> anyhow:
         }
     }
     report.note(format!(
-        "median (smallest..largest) of {} runs; all servers join through server 0 and are started at once; one by one: {} broadcasts at {}/s, by all \
-         servers in turn, from when each was due; pipelined: {} by every master; then {} % are killed by SIGKILL at once, chosen at random, and every \
-         survivor broadcasts at once; every log was checked, before and after",
+        "median (smallest..largest) of {} runs; all servers start at once and join through server 0; one by \
+         one: {} broadcasts at {}/s, by all servers in turn, timed from their due times; pipelined: {} by \
+         every master; then a random {} % of the servers get SIGKILL and every survivor broadcasts \
+         immediately; every log was checked before and after",
         setup.repeats, options.broadcasts, options.rate, options.pipelined, options.killed_percent
     ));
     Ok(())

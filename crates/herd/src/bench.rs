@@ -1,7 +1,8 @@
-//! Groups without a server beside an IRC server: messages between people, a node that catches up, and a node with many groups.
+//! Benchmarks Herd and compares it with an IRC server: message latency, the catch-up time of a new node, and
+//! the cost of following many groups.
 //!
-//! All nodes run on this machine, in a network namespace of their own, where each has an address. People are clients of IRC, so the same ones can use
-//! another server.
+//! All nodes run on this machine in a dedicated network namespace, each with its own address. The users are
+//! IRC clients, so the same workload can run against another server.
 
 #![expect(clippy::disallowed_methods, reason = "real processes need real time")]
 
@@ -27,43 +28,44 @@ use crate::groups::console::Answer;
 
 mod people;
 
-/// What is measured.
+/// The parameters of the benchmark.
 #[derive(Clone, Debug)]
 pub struct Options {
     pub nodes: Vec<usize>,
-    /// How many messages one person writes to the others, and how many of them a second.
+    /// The number of messages that one user sends to the others, and their rate per second.
     pub messages: usize,
     pub rate: u32,
     /// How many messages a new node has to fetch.
     pub history: usize,
     /// How many groups one node follows.
     pub groups: usize,
-    /// How long idle nodes are watched.
+    /// How long the traffic of idle nodes is measured.
     pub idle: Duration,
-    /// The program of ngIRCd, to be measured as well.
+    /// The ngIRCd executable to compare with.
     pub ngircd: Option<PathBuf>,
 }
 
-/// Running nodes, each with its data.
+/// The running nodes and their data directory.
 struct Nodes {
     program: PathBuf,
     folder: Folder,
     groups: Vec<Group>,
 }
 
-/// The group of all measurements.
+/// The chat group that the measurements use.
 const GROUP: &str = "bench";
-/// The longest wait for anything.
+/// The timeout of every wait.
 const LIMIT: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(10);
-/// How long nodes are left alone before they are idle: at first they look for others more often, and publish their groups.
+/// How long nodes need to become idle. Right after the start they look for peers more often and publish their
+/// groups.
 const SETTLE: Duration = Duration::from_secs(60);
-/// The number of groups that one command follows. A line of IRC has 512 bytes.
+/// The number of groups per JOIN command, since an IRC line is limited to 512 bytes.
 const GROUPS_AT_ONCE: usize = 40;
-/// How many people write the history. A node keeps a limited part of what one person writes.
+/// The number of users who write the history. A node limits how much of the history one author can fill.
 const AUTHORS: usize = 4;
 
-/// Measures everything in turn.
+/// Runs all measurements, one after the other.
 pub fn run(options: &Options, setup: &Setup) -> (Report, anyhow::Result<()>) {
     let head = ["", "people", "first message ms", "median ms", "99 % ms", "slowest ms", "B/s a node, idle"];
     let facts = json!({
@@ -78,7 +80,7 @@ fn measure_all(options: &Options, report: &mut Report) -> anyhow::Result<()> {
     let sizes = options.nodes.len();
     let progress = Progress::new(sizes * (1 + usize::from(options.ngircd.is_some())) + 2);
     for &count in &options.nodes {
-        require((2..=100).contains(&count), "2 to 100 nodes can be measured")?;
+        require((2..=100).contains(&count), "the number of nodes must be between 2 and 100")?;
         progress.say(format!("{count} nodes"));
         let mut nodes = Nodes::new()?;
         for node in 0..count {
@@ -93,7 +95,7 @@ fn measure_all(options: &Options, report: &mut Report) -> anyhow::Result<()> {
         delays.add_to(report, "ovid herd", count, Some(bytes));
         progress.step();
         if let Some(program) = &options.ngircd {
-            progress.say(format!("{count} people on one ngIRCd"));
+            progress.say(format!("{count} users on one ngIRCd"));
             let folder = Folder::create_in(&std::env::temp_dir(), "ovid-bench-ngircd")?;
             let _server = start_ngircd(program, folder.path())?;
             let places = vec![format!("{}:6667", ip_of(0)); count];
@@ -110,7 +112,7 @@ fn measure_all(options: &Options, report: &mut Report) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The milliseconds from sending a message until each of the others had it.
+/// Delivery latencies in milliseconds, from sending a message until each of the other users received it.
 struct Delays {
     first: f64,
     later: Vec<f64>,
@@ -135,13 +137,13 @@ impl Delays {
     }
 }
 
-/// One person at each place. The first one writes as soon as all are there.
+/// Connects one user to each address. The first user starts sending as soon as all have joined.
 fn talk(places: &[String], options: &Options) -> anyhow::Result<Delays> {
     let mut people = Vec::new();
     for (number, place) in places.iter().enumerate() {
         people.push(Person::join(place, &format!("p{number}"), GROUP)?);
     }
-    let (writer, readers) = people.split_first_mut().context("there is nobody")?;
+    let (writer, readers) = people.split_first_mut().context("no user is connected")?;
     writer.wait_for_people(GROUP, places.len(), LIMIT)?;
     let pause = Duration::from_secs(1) / options.rate.max(1);
     let mut delays = Vec::new();
@@ -159,7 +161,7 @@ fn talk(places: &[String], options: &Options) -> anyhow::Result<Delays> {
     Ok(Delays { first: delays.into_iter().fold(0.0, f64::max), later })
 }
 
-/// Lets several people write, and measures how long a node that starts afterwards needs for all of it.
+/// Has several users write a history, then measures how long a new node takes to fetch all of it.
 fn catch_up(history: usize) -> anyhow::Result<String> {
     let mut times = Vec::new();
     for _ in 0..3 {
@@ -171,7 +173,7 @@ fn catch_up(history: usize) -> anyhow::Result<String> {
         for number in 0..history {
             command(number % AUTHORS, &format!("say {GROUP} message {number}"))?;
         }
-        wait("everybody to have all messages", || {
+        wait("all nodes to receive all messages", || {
             Ok((0..AUTHORS).all(|node| messages(node).is_ok_and(|count| count >= history)))
         })?;
         let begun = Instant::now();
@@ -181,12 +183,12 @@ fn catch_up(history: usize) -> anyhow::Result<String> {
         times.push(begun.elapsed().as_secs_f64());
     }
     Ok(format!(
-        "a node that starts when {history} messages are there has all of them after {} s",
+        "a new node fetches a history of {history} messages in {} s",
         spread(&times, 1)
     ))
 }
 
-/// One of three nodes follows many groups.
+/// Measures the resource use of a node that follows many groups, in a network of three nodes.
 fn follow_many(options: &Options) -> anyhow::Result<String> {
     let mut nodes = Nodes::new()?;
     for node in 0..3 {
@@ -208,7 +210,7 @@ fn follow_many(options: &Options) -> anyhow::Result<String> {
     let (late, bytes) = (Usage::of_groups(&[many])?, bytes_sent()? - bytes);
     let seconds = options.idle.as_secs_f64();
     Ok(format!(
-        "a node with {} groups, made in {followed:.1} s: {} MiB of memory instead of {}; idle, {:.1} % of a core and {:.1} KiB/s sent by all three nodes",
+        "a node with {} groups, created in {followed:.1} s: {} MiB of memory instead of {}; idle, {:.1} % of a core and {:.1} KiB/s sent by all three nodes",
         options.groups,
         late.resident_kib >> 10,
         before.resident_kib >> 10,
@@ -223,7 +225,7 @@ impl Nodes {
         Ok(Self { program: std::env::current_exe()?, folder, groups: Vec::new() })
     }
 
-    /// Starts the next node, which joins through the first one, and waits until it answers.
+    /// Starts a node that joins through node 0, and waits until it responds.
     fn start(&mut self, node: usize) -> anyhow::Result<()> {
         let ip = ip_of(node);
         let log = File::create(self.folder.path().join(format!("{node}.log")))?;
@@ -257,7 +259,7 @@ fn command(node: usize, line: &str) -> anyhow::Result<Answer> {
     }
 }
 
-/// How many messages of the group a node has.
+/// The number of messages that a node has in the benchmark's group.
 fn messages(node: usize) -> anyhow::Result<usize> {
     let Answer::Groups(groups) = command(node, "groups")? else { bail!("expected groups") };
     Ok(groups.iter().find(|group| group.name == GROUP).map_or(0, |group| group.messages))

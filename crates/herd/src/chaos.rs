@@ -1,14 +1,15 @@
-//! Fault injection into real nodes of groups without a server, while their people write, read and answer.
+//! Injects faults into real Herd nodes while their users write, read and reply.
 //!
-//! Several nodes fail at the same time: they are killed, frozen, cut off, and lose their data ([`faults`]). Each node has one person, who
-//! follows some groups: open and private ones, and conversations of two ([`groups`]).
+//! Several nodes can fail at the same time: they are killed, frozen, partitioned or wiped ([`faults`]). Each
+//! node has one user, who follows a mix of open groups, private groups and direct conversations ([`groups`]).
 //!
-//! **What is checked** ([`findings`]).
-//! - *reach*: after the last fault all followers of a group have the same messages, within [`SETTLE_LIMIT`].
-//! - *order*: a list or a page shows each message once, and never before the one that it answers. All lists have the same order, at any time.
-//! - *privacy*: nobody sees a message of a group that they do not follow.
-//! - *loss*: an accepted message is there in the end, unless all nodes that had it were wiped.
-//! - *use*: in the end everybody can write to all of their groups.
+//! **Checked properties** ([`findings`]).
+//! - *reach*: within [`SETTLE_LIMIT`] after the last fault, all followers of a group have the same messages.
+//! - *order*: message lists and web pages show each message once, and never show a reply before its parent.
+//!   All lists agree on the order at all times.
+//! - *privacy*: users only see messages of groups that they follow.
+//! - *loss*: an accepted message survives, unless all nodes that had it were wiped.
+//! - *use*: at the end, all users can write to all of their groups.
 
 #![expect(clippy::disallowed_methods, reason = "real processes need real time")]
 
@@ -42,33 +43,34 @@ use crate::groups::console::Answer;
 pub struct Report {
     /// The number of injected faults of each kind.
     pub faults: Vec<(FaultKind, u64)>,
-    /// How long people have written.
+    /// How long the workload ran.
     pub elapsed: Duration,
     pub counts: Counts,
-    /// How long after the last fault all followers had the same messages.
+    /// The time from the last fault until all followers had the same messages.
     pub agreed: Option<Duration>,
     pub findings: Findings,
 }
 
-/// When all followers have to have the same messages after the last fault. A node whose group has split looks for the other part after 375 s at the
-/// latest.
+/// How long followers may take to converge after the last fault. If a group has split, a node searches for
+/// the other part within 375 s.
 pub const SETTLE_LIMIT: Duration = Duration::from_secs(400);
-/// The time limit until all nodes have found each other at first. Each looks for a key for the hash table, which takes a while.
+/// How long the nodes may take to discover each other at startup. Each first has to solve the DHT's key
+/// puzzle, which takes a while.
 const START_LIMIT: Duration = Duration::from_secs(300);
 const STEP: Duration = Duration::from_millis(500);
-/// More messages than a run has.
+/// A count that exceeds the number of messages in any run.
 const ALL: usize = 1_000_000;
-/// All messages, and when they were shown, in the folder of the run.
+/// The file in the run's directory that lists all messages and when they were shown.
 const MESSAGE_LOG: &str = "messages.log";
-/// Gives people other random numbers than the faults.
+/// Mixed into the seed so that the workload and the faults use different random streams.
 const PEOPLE_SEED: u64 = 0x4e2d_0001;
 
-/// Runs nodes under faults. An error means that the run has no result.
+/// Runs the workload under faults. An error means that the run produced no result.
 pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
     create_folder(&options.folder)?;
     let journal = Arc::new(Journal::create(&options.folder)?);
     let mut members = Members::new(options, &journal, Nodes::new(&options.folder))?;
-    progress(Duration::ZERO, "the nodes start");
+    progress(Duration::ZERO, "starting the nodes");
     members.start_all()?;
     let groups = Arc::new(groups::groups(options.servers));
     let nodes = begin(&members, &groups)?;
@@ -85,16 +87,16 @@ pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report>
     let people = people.finish();
     let (faults, elapsed) = (faults?, begun.elapsed());
     people?;
-    progress(options.duration, "all nodes run again, and have to agree");
+    progress(options.duration, "all nodes are up again; waiting for them to converge");
     let (agreed, mut last) = settle(&members, &groups, &nodes, &journal)?;
     let mut refused = Vec::new();
     if agreed.is_some() {
-        progress(options.duration, "everybody writes once more");
+        progress(options.duration, "each user writes once more");
         let refusals = on_each(nodes.len(), |member| people::write_to_all(&nodes[member], member, &around));
         refused = refusals.into_iter().collect::<anyhow::Result<Vec<_>>>()?.concat();
         (_, last) = settle(&members, &groups, &nodes, &journal)?;
     }
-    // The nodes are killed.
+    // Dropping the members kills the nodes.
     drop((members, around));
     let records = Arc::into_inner(journal).context("all threads have ended")?.into_records();
     let evidence = ledger.evidence();
@@ -107,7 +109,7 @@ pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report>
     Ok(Report { faults, elapsed, counts, agreed, findings })
 }
 
-/// Waits until all people see each other, and founds the private groups.
+/// Waits until all users see each other, then creates the private groups.
 fn begin(members: &Members<Nodes>, groups: &[Group]) -> anyhow::Result<Vec<Node>> {
     let hosts = members.hosts();
     let of = |member, invitations: &Arc<_>| Node::new(hosts, member, invitations);
@@ -145,14 +147,15 @@ fn begin(members: &Members<Nodes>, groups: &[Group]) -> anyhow::Result<Vec<Node>
                 other => Err(anyhow!("unexpected: {other:?}")),
             }
         });
-        let invitation = invited.into_iter().next().context("one answer")?;
-        invitations.insert(group.name, invitation.with_context(|| format!("{} founds", name_of(founder)))?);
+        let invitation = invited.into_iter().next().context("expected one result")?;
+        invitations.insert(group.name, invitation.with_context(|| format!("{} cannot create a private group", name_of(founder)))?);
     }
     let invitations = Arc::new(invitations);
     Ok((0..hosts.count()).map(|member| of(member, &invitations)).collect())
 }
 
-/// Waits until all followers of each group list the same messages. Returns how long that took, if it was within the limit, and the last lists.
+/// Waits until all followers of each group list the same messages. Returns the time this took (`None` after a
+/// timeout) and the last lists.
 fn settle(
     members: &Members<Nodes>,
     groups: &[Group],
@@ -189,12 +192,12 @@ fn settle(
             Err(error) if is_late => return Err(error),
             Err(_) => {}
         }
-        // Long lists must not keep the nodes from their work.
+        // Back off, so that polling long lists does not starve the nodes.
         thread::sleep(STEP.max(asked.elapsed() * 3));
     }
 }
 
-/// Whether all followers of each group list the same.
+/// Whether all followers of each group list the same messages in the same order.
 fn is_same(lists: &[Listing]) -> bool {
     let mut groups = BTreeMap::new();
     lists.iter().all(|list| *groups.entry(list.group).or_insert(&list.messages) == &list.messages)

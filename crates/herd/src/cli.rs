@@ -1,4 +1,4 @@
-//! `ovid herd`: runs a node of groups without a server, and talks to one.
+//! `ovid herd`: runs a Herd node, or sends commands to a running node.
 
 pub mod bench;
 pub mod chaos;
@@ -24,25 +24,26 @@ pub struct HerdArgs {
 
 #[derive(Debug, Subcommand)]
 enum HerdCommand {
-    /// Follow a group, by its name or an invitation
+    /// Follow a group, by name or by invitation
     Follow(client::GroupArgs),
-    /// No longer follow a group
+    /// Stop following a group
     Leave(client::GroupArgs),
-    /// Write to a group; with `-` the text comes from standard input
+    /// Send a message to a group; `-` reads the text from standard input
     Say(client::SayArgs),
-    /// Write to one person; with `-` the text comes from standard input
+    /// Send a direct message to a user; `-` reads the text from standard input
     To(client::SayArgs),
-    /// List the groups that you follow, and others that there are
+    /// List the groups that you follow and the other known groups
     Groups(client::ListArgs),
-    /// Show who is there in a group
+    /// Show who is online in a group
     Who(client::WhoArgs),
-    /// Show the last messages of a group
+    /// Show the latest messages of a group
     Log(client::LogArgs),
-    /// Found a group that you moderate
+    /// Create a group that you moderate
     Found(client::FoundArgs),
-    /// Print a line that lets others into a private group
+    /// Print an invitation to a private group
     Invite(client::GroupArgs),
-    /// Moderate: topic, mute, unmute, remove, readmit, moderator, dismiss; also nick, ignore and unignore
+    /// Send another command: topic, mute, unmute, remove, readmit, moderator, dismiss, nick, ignore or
+    /// unignore
     Tell(client::TellArgs),
     /// Run a manager for clients and nodes of the original Herd
     Manager(manager::ManagerArgs),
@@ -64,7 +65,7 @@ pub fn run(args: &HerdArgs, registry: &Registry) -> anyhow::Result<ExitCode> {
                 HerdCommand::Found(args) => client::found(args),
                 HerdCommand::Invite(args) => client::group(args, "invite"),
                 HerdCommand::Tell(args) => client::tell(args),
-                HerdCommand::Manager(_) => unreachable!("it is run above"),
+                HerdCommand::Manager(_) => unreachable!("handled above"),
             }?;
             Ok(ExitCode::SUCCESS)
         }

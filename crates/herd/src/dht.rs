@@ -1,33 +1,40 @@
-//! A distributed hash table: values under keys, kept by all nodes together, without a server.
+//! A Kademlia distributed hash table (DHT), hardened as in S/Kademlia.
 //!
-//! **Problem.** Nodes want to find each other by the name of what they have in common, such as a group. There are thousands of them, each is
-//! online for minutes, and some lie.
+//! **Problem.** Nodes need to find each other by a shared name, such as the name of a group, without a
+//! server. There are thousands of nodes, sessions last only minutes, and some nodes are malicious.
 //!
-//! **State.** Each node has a place in a space of 256 bits ([`id`]), the hash of its public key ([`keys`]). It knows some other nodes, more of them
-//! the closer they are to its own place ([`table`]). It keeps the records of keys that are close to it ([`store`]).
+//! **State.** A node's 256-bit id ([`id`]) is the hash of its public key ([`keys`]). Its routing table
+//! ([`table`]) knows more nodes the closer they are to that id. The node stores the records whose keys are
+//! close to its id ([`store`]).
 //!
-//! **Messages** ([`packet`]). There are three questions: are you alive, which nodes are close to a place (or which values has a key), and please
-//! keep these records. A [`lookup`] asks nodes that are closer and closer.
+//! **Messages** ([`packet`]). The RPCs are Kademlia's: `Ping`, `FindNode`, `FindValue` and `Store`. A
+//! [`lookup`] iteratively queries nodes that are ever closer to its target.
 //!
-//! **Records** ([`record`]) are signed by their publisher. Two things keep them: their publisher publishes them anew ([`publishing`]), and the
-//! nodes that have them copy them to nodes that have become one of the closest ([`replication`]). Only the first prolongs a record.
+//! **Records** ([`record`]) are signed by their publisher. Two mechanisms keep a record available: the
+//! publisher republishes it ([`publication`]), and its holders replicate it to nodes that become one of the
+//! closest to its key ([`replication`]). Only republishing extends a record's lifetime.
 //!
-//! **All groups** have no key of their own, which would be a hot one: see [`groups`].
+//! **The group directory** is spread over many keys, because a single key would be a hot spot ([`groups`]).
 //!
 //! **Invariants.**
-//! - A node is named to others, and counts in a lookup, only after it has proved its id at its address.
-//! - An answer counts only if it comes from the address that was asked and has the number of the request, which nobody else can guess.
-//! - No node answers with more than three times the bytes of a request, and no packet is longer than 1,200 bytes.
-//! - Nobody changes or prolongs a record but its publisher.
+//! - A node is passed on to others, and counts in a lookup, only after it has proved its id at its address.
+//! - A response is accepted only if it comes from the queried address and carries the request's unguessable
+//!   nonce.
+//! - A response is at most three times as large as its request, and no packet exceeds 1,200 bytes.
+//! - Only a record's publisher can change it or extend its lifetime.
 //!
-//! **Sources.** Maymounkov and Mazières, "Kademlia: A Peer-to-peer Information System Based on the XOR Metric", IPTPS 2002; Baumgart and Mies,
-//! "S/Kademlia", ICPADS 2007. Different here:
-//! - Kademlia counts every message as a sign of life. Here only answers count, since anyone can forge the address of a request.
-//! - S/Kademlia signs every message. Here a node proves itself once at an address; after that the numbers of requests are enough.
-//! - Records are copied when the closest nodes change, not every hour: with sessions of minutes nobody would be left after one.
+//! **Sources.** Maymounkov and Mazières, "Kademlia: A Peer-to-peer Information System Based on the XOR
+//! Metric", IPTPS 2002; Baumgart and Mies, "S/Kademlia", ICPADS 2007. Differences:
+//! - Kademlia treats every message as a sign of life. Here only responses count, since a request's source
+//!   address can be spoofed.
+//! - S/Kademlia signs every message. Here a node proves its id once per address, and request nonces
+//!   authenticate its later responses.
+//! - Records are replicated when the closest nodes change, not hourly: with sessions of minutes, no holder
+//!   would be left after an hour.
 //!
-//! **What it does not prevent.** A node can answer by passing the request on to another, and appear to be that one until it stops doing so. A
-//! hostile node that is one of the closest to a key can drop its records; the others have them.
+//! **Attacks that remain possible.** A node can relay requests to another node and impersonate it for as long
+//! as it keeps relaying. A malicious node that is among the closest to a key can drop its records, although
+//! the other holders still have them.
 
 mod answering;
 mod asking;
@@ -77,17 +84,17 @@ use self::table::Table;
 pub use self::traffic::{Traffic, Work};
 use self::upkeep::Upkeep;
 
-/// The parameters of a node. Scheme, puzzle and copies are the same for all nodes of a table.
+/// The parameters of a node. All nodes of one DHT must use the same `scheme`, `puzzle_bits` and `copies`.
 #[derive(Clone, Debug)]
 pub struct DhtSettings {
-    /// Addresses of nodes to join through. Without them the node waits until others come to it.
+    /// The addresses of bootstrap nodes. If there are none, the node waits to be contacted.
     pub contacts: Vec<SocketAddr>,
     pub calendar: Calendar,
     pub scheme: Scheme,
     pub puzzle_bits: u32,
-    /// How many nodes keep each record, and how many contacts a bucket has.
+    /// Kademlia's k: the replication factor and the bucket size.
     pub copies: usize,
-    /// How many paths a lookup has.
+    /// The number of disjoint paths per lookup.
     pub paths: usize,
 }
 
@@ -97,7 +104,7 @@ impl DhtSettings {
     }
 }
 
-/// An input of a node.
+/// An input to [`Dht::handle`].
 #[derive(Clone, Copy, Debug)]
 pub enum DhtInput<'a> {
     /// The [deadline](Dht::deadline) has passed.
@@ -115,11 +122,11 @@ pub struct Transmission {
     pub bytes: Bytes,
 }
 
-/// The number of a search.
+/// Identifies a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Search(pub u64);
 
-/// A value that a search has found. Its signature is right.
+/// A value that a search found. Its signature has been verified.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Found {
     pub publisher: PublicKey,
@@ -128,46 +135,49 @@ pub struct Found {
     pub published_ms: u64,
 }
 
-/// What has happened.
+/// An event that the DHT reports to its owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DhtEvent {
     /// The node knows its neighbours, and can search and publish.
     Joined,
-    /// No contact answers any more. The node joins anew by itself.
+    /// No contact responds any more. The node rejoins automatically.
     Alone,
-    /// Most nodes see this one at another address than before. Values that name it have to be published anew.
+    /// Most peers now see this node at a new address. The owner must republish any values that contain the
+    /// address.
     SeenAt { address: SocketAddr },
-    /// So many nodes keep a value of this node now. It is published anew in time, until it is withdrawn.
+    /// One of this node's values is now stored on `copies` nodes. It is republished automatically until it is
+    /// withdrawn.
     Published { key: Id, slot: u8, copies: usize },
-    /// A search has found values, or newer ones. More may follow. An empty value has been withdrawn since it was found.
+    /// A search found new or updated values, and more may follow. An empty value means that a value reported
+    /// earlier has been withdrawn.
     Found { search: Search, values: Vec<Found> },
-    /// A list of groups has grown by these names.
+    /// A read of the group directory found these additional names.
     Groups { search: Search, names: Vec<String> },
-    /// Nothing more will be found.
+    /// The search has finished.
     Done { search: Search },
 }
 
-/// Why a value or a search is not accepted. Nothing has changed.
+/// Why a value or a search was rejected. The node's state is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum DhtError {
-    #[error("a value has 1 to {VALUE_BYTES_MAX} bytes, not {0}")]
+    #[error("a value must have 1 to {VALUE_BYTES_MAX} bytes, not {0}")]
     Length(usize),
-    #[error("a record lives for 1 s to {} s", LIFETIME_MAX.as_secs())]
+    #[error("a record's lifetime must be 1 s to {} s", LIFETIME_MAX.as_secs())]
     Lifetime,
-    #[error("a node has at most {SLOTS} values for a key")]
+    #[error("a node can publish at most {SLOTS} values per key")]
     Slot,
-    #[error("the name of a group has 1 to {GROUP_NAME_BYTES_MAX} bytes")]
+    #[error("a group name must have 1 to {GROUP_NAME_BYTES_MAX} bytes")]
     GroupName,
     #[error("this node publishes too many values")]
     TooManyValues,
-    #[error("too many searches at once")]
+    #[error("too many concurrent searches")]
     Busy,
 }
 
-/// The longest name of a group, in bytes.
+/// The maximum length of a group name, in bytes.
 pub const GROUP_NAME_BYTES_MAX: usize = 200;
 
-/// One node of a table.
+/// One DHT node.
 pub struct Dht {
     settings: DhtSettings,
     checker: KeyChecker,
@@ -201,9 +211,9 @@ impl fmt::Debug for Dht {
     }
 }
 
-/// The interface for the owner, which passes inputs on, and takes events and transmissions after each.
+/// The owner's interface. After each input, the owner drains the events and transmissions.
 impl Dht {
-    /// A node that begins at `now`.
+    /// Creates a node that starts at `now`.
     pub fn new(settings: DhtSettings, key: NodeKey, mut rng: Rng, now: Time) -> Self {
         let checker = KeyChecker { scheme: settings.scheme, puzzle_bits: settings.puzzle_bits };
         let id = key.id();
@@ -237,7 +247,7 @@ impl Dht {
         }
     }
 
-    /// The time of the next [`DhtInput::Timeout`]. An earlier or repeated one does no harm.
+    /// When the next [`DhtInput::Timeout`] is due. An early or repeated timeout is harmless.
     pub fn deadline(&self) -> Time {
         if self.is_search_due() {
             return Time::ZERO;
@@ -257,22 +267,22 @@ impl Dht {
         self.key.id()
     }
 
-    /// The time of day in milliseconds since 1970, as most nodes have it.
+    /// Unix time in milliseconds, corrected by the clocks of other nodes.
     pub fn unix_ms(&self, now: Time) -> u64 {
         self.clock.unix_ms(now)
     }
 
-    /// The number of nodes that this one knows and that answer.
+    /// The number of responsive contacts in the routing table.
     pub fn contacts(&self) -> usize {
         self.table.contacts().count()
     }
 
-    /// The addresses of these nodes.
+    /// The addresses of the responsive contacts.
     pub fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
         self.table.contacts().map(|contact| contact.address)
     }
 
-    /// The number of records that this node keeps for others.
+    /// The number of records that this node stores.
     pub fn records(&self) -> usize {
         self.store.len()
     }
@@ -294,7 +304,8 @@ impl Dht {
     }
 }
 
-/// The purpose of a number that chooses samples.
+/// The domain separator for deriving the store's sampling salt.
 const SAMPLES: u64 = 2;
-/// How long a group is listed after its last follower went offline without unlisting it.
+/// The lifetime of a directory entry: how long a group stays listed after its last follower goes offline
+/// without unlisting it.
 const LISTED: Duration = Duration::from_secs(1_800);

@@ -1,4 +1,4 @@
-//! Groups without a server: everybody who follows a group carries it.
+//! Serverless group chat: the followers of a group store and relay its messages.
 
 mod agent;
 pub mod charter;

@@ -1,5 +1,5 @@
-//! Herd: group chat without a server. [`groups`] is the agent, [`dht`] its distributed hash table, and [`original`] serves
-//! clients of the 2012 protocol.
+//! Herd: group chat without a server. [`groups`] is the agent, [`dht`] is its distributed hash table, and
+//! [`original`] serves clients of the 2012 protocol.
 
 pub mod bench;
 pub mod chaos;

@@ -1,21 +1,24 @@
-//! What the programs of Herd (2012, Peter Halliday) speak, so that they work with this project unmodified.
+//! The protocol of the original Herd (2012, Peter Halliday), so that its programs work with this project
+//! unmodified.
 //!
-//! **Problem.** There, managers know which nodes follow a group, and nodes exchange messages. Clients talk to both.
+//! **Roles.** In the original, managers track which nodes follow each group, and nodes exchange messages.
+//! Clients talk to both.
 //!
-//! **Ports.** Both carry JSON, one request a connection. What follows the first request is ignored.
+//! **Ports.** Both ports carry JSON, with one request per connection. Data after the first request is
+//! ignored, and an invalid request closes the connection.
+//! - On the [`manager`] port (TCP 8338), a request ends with a newline. The response ends when the connection
+//!   closes.
+//! - On a node's [`control`] port (TCP 8888), requests and responses end with an empty line.
 //!
-//! | | [`manager`], TCP 8338 | node ([`control`]), TCP 8888 |
-//! |---|---|---|
-//! | a request ends with | a newline | an empty line |
-//! | an answer ends with | the end of the connection | an empty line |
-//! | a request that is not understood | ends the connection | ends the connection |
+//! **State.** A manager keeps the addresses that clients register with it, and publishes them in the
+//! [`dht`](crate::dht). Any manager can therefore answer for any group, and a crashed manager's followers
+//! remain known to the others.
 //!
-//! **State.** A manager keeps the addresses that clients name to it, and publishes them in the table of [`dht`](crate::dht). So any manager answers
-//! for any group, and the others still know the followers that a dead one knew.
+//! **Differences.** An address expires unless it is registered again, whereas the original kept it forever.
+//! JSON must be UTF-8 without lone surrogates.
 //!
-//! **Different here.** An address that nobody names any more is forgotten. There it stayed for good. JSON has to be UTF-8 without lone surrogates.
-//!
-//! A node that is told of managers names itself to them, as the original's nodes do: [`registration`].
+//! A node that is configured with managers registers with them, as the original's nodes do: see
+//! [`registration`].
 
 mod agent;
 mod clients;

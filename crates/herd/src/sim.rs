@@ -1,18 +1,22 @@
-//! The scenario `herd`: nodes whose people follow and leave groups, write to them and to each other, found groups and moderate them.
+//! The `herd` scenario: users follow and leave groups, write to groups and to each other, and create and
+//! moderate groups.
 //!
-//! Rules:
-//! - *once*: a node shows each message once in each of its lives, and after a restart none that it had stored.
+//! The checked properties are:
+//! - *once*: a node shows each message at most once between restarts, and never again once the message is
+//!   stored.
 //! - *order*: no message is shown before one that its author had seen, and all followers have the same order.
-//! - *kept*: within 60 s of simulated time after all faults have ended, all followers of a group have each message that one of them has. Among these
-//!   are all whose author got an answer, unless the author's disk was lost or the author has left the group.
-//! - *called*: whoever gets a private message follows the conversation, if the two have a group in common.
-//! - *for whom*: nobody is shown a private message of others, or has its text on the disk.
-//! - *members*: nobody reads a text of a private group who never was a member, or who was removed when it was written, as far as its author knew. All
-//!   others who are members in the end can read it. No text of a private group is on a disk.
-//! - *agree*: all followers of a group have the same settings, and know who is there and under which nickname.
+//! - *kept*: within 60 s of simulated time after the last fault, every follower of a group has every message
+//!   that any follower has. This includes all acknowledged messages, unless the author lost their disk or
+//!   left the group.
+//! - *called*: the recipient of a direct message follows the conversation, if the two users share a group.
+//! - *for whom*: no node shows a direct message between other users, or has its plaintext on disk.
+//! - *members*: a message in a private group cannot be read by a user who was never a member, or whom its
+//!   author knew to be removed. All other final members can read it. Its plaintext is on no disk.
+//! - *agree*: all followers of a group have the same settings, and know who is online under which nickname.
 //!
-//! Some messages are exempt: those of people who may not write to the group in the end. Who has got them before that keeps them. Those of somebody
-//! who was removed are gone, even if the person comes back.
+//! Messages are exempt if their author may not write to the group at the end of the run. Followers that
+//! received them earlier keep them, except that a removed user's messages are deleted, even if the user is
+//! readmitted.
 
 mod checkers;
 mod journal;
@@ -44,10 +48,10 @@ use crate::groups::group::{Access, GroupRef, INVITATION_PREFIX};
 use crate::groups::person::{Identity, PersonId};
 
 const PORT: u16 = 7870;
-/// The time of day at the beginning, in milliseconds since 1970.
+/// The initial wall-clock time, in Unix milliseconds.
 const NOON: u64 = 1_800_000_000_000;
 const HOUR_MS: u64 = 3_600_000;
-/// The largest clock drift, in millionths.
+/// The maximum clock drift, in parts per million.
 const DRIFT_PPM_MAX: u64 = 1_000;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -59,7 +63,7 @@ impl Scenario for HerdScenario {
     }
 
     fn about(&self) -> &'static str {
-        "nodes that carry groups without a server, and people who write to groups and to each other"
+        "Herd nodes without a server, whose users write to groups and to each other"
     }
 
     fn default_plan(&self) -> Plan {
@@ -82,7 +86,7 @@ impl Scenario for HerdScenario {
     }
 }
 
-/// An agent that has a node: the node itself, or one with a bug.
+/// An agent that contains a node: either the real agent or a wrapper with an injected bug.
 trait HasHerd: Agent {
     fn herd(&self) -> &Herd;
 }
@@ -93,25 +97,25 @@ impl HasHerd for Herd {
     }
 }
 
-/// The people, each with a node.
+/// The users, each with one node.
 struct People<A> {
     journal: Journal,
-    /// The secret keys, and who they make their owners.
+    /// The users' secret keys and the corresponding ids.
     seeds: Vec<[u8; 32]>,
     ids: Vec<PersonId>,
-    /// What the machine of each person shows at the beginning, in milliseconds since 1970.
+    /// Each machine's initial wall-clock time, in Unix milliseconds.
     clocks: Vec<u64>,
     drifts: Vec<i32>,
-    /// Whether disks are lost.
+    /// Whether the run injects disk loss.
     loses_disks: bool,
-    /// The groups that everybody can follow. Some of them are founded, each by one person.
+    /// The public groups, both open and founded.
     groups: Vec<String>,
-    /// Invitations to private groups, also those that are closed meanwhile.
+    /// All invitations to private groups so far, including closed ones.
     invitations: Vec<String>,
     host: Host<A>,
 }
 
-/// Makes the agent with a node. What the node shows goes into the journal.
+/// Wraps a node in an agent that records the node's events in the journal.
 type Host<A> = fn(Herd, Peer, &Journal) -> A;
 
 fn watched(mut herd: Herd, peer: Peer, journal: &Journal) -> Herd {
@@ -132,14 +136,14 @@ impl<A> People<A> {
         });
         let drifts = drifts.collect();
         let mut clocks: Vec<u64> = (0..plan.servers).map(|_| NOON + rng.below(2_000)).collect();
-        // One of several clocks is wrong in half of the runs.
+        // In half of the runs, one clock is wrong.
         let wrong = [5_000, NOON - HOUR_MS, NOON + HOUR_MS, NOON + 20_000][rng.index(4)];
         let place = rng.index(clocks.len());
         if rng.chance(Probability::percent(50)) && has_drift && clocks.len() > 2 {
             clocks[place] = wrong;
         }
         let founded = ids.iter().take(2).map(|founder| GroupRef::founded("court", *founder));
-        let founded = founded.map(|group| group.expect("a proper name").name().to_owned());
+        let founded = founded.map(|group| group.expect("a valid name").name().to_owned());
         let groups = ["mercury", "venus"].into_iter().map(str::to_owned).chain(founded).collect();
         let loses_disks = plan.faults.contains(&Fault::Damage);
         let (journal, invitations) = (Arc::default(), Vec::new());
@@ -150,7 +154,7 @@ impl<A> People<A> {
 /// The name of all private groups.
 const DEN: &str = "den";
 
-/// An arbitrary number that seeds are unlikely to be close to.
+/// Mixed into the seed for the clocks. It is arbitrary, but far from any likely seed.
 const CLOCKS: u64 = 0x6865_7264_636C_6F63;
 
 fn seed_of(person: u32) -> [u8; 32] {
@@ -173,7 +177,7 @@ impl<A: HasHerd + 'static> Service for People<A> {
         let id = peer.to_string();
         let calendar = Calendar::new(self.clocks[peer.index()]);
         let mut setup = Setup::new(&id, &attrs, &[], seed).with_calendar(calendar);
-        let herd = Herd::configure(&mut setup).expect("nothing is missing");
+        let herd = Herd::configure(&mut setup).expect("the attributes are valid");
         add(&self.journal, Entry::Start(peer));
         (self.host)(herd, peer, &self.journal)
     }
@@ -232,7 +236,7 @@ impl<A: HasHerd + 'static> Service for People<A> {
         Delay::uniform_ms(0, 300)
     }
 
-    /// Who has crashed is counted as present for up to a minute, and is called anew only after that.
+    /// A crashed user counts as online for up to a minute, and is called again only after that.
     fn patience(&self) -> Duration {
         Duration::from_secs(120)
     }
@@ -243,7 +247,7 @@ impl<A: HasHerd + 'static> Service for People<A> {
 }
 
 impl<A: HasHerd + 'static> People<A> {
-    /// Replaces a disk by an empty one. The person still has the key.
+    /// Wipes a node's disk. The user keeps their key.
     fn replace_disk(&mut self, world: &mut World<A>, peer: Peer) {
         world.crash(peer);
         world.log_mut(peer).clear();
@@ -252,7 +256,7 @@ impl<A: HasHerd + 'static> People<A> {
         world.restart(peer, agent);
     }
 
-    /// What somebody who follows these groups does next.
+    /// The next random command of a user who follows these groups.
     fn command(&self, peer: Peer, followed: &[String], step: u64, rng: &mut Rng) -> String {
         let (kind, other) = (rng.below(100), rng.index(self.ids.len()));
         let (key, any) = (self.ids[other], rng.pick(&self.groups).expect("there are some"));
@@ -275,7 +279,7 @@ impl<A: HasHerd + 'static> People<A> {
         }
     }
 
-    /// What somebody does in a private group, or to get into one.
+    /// The next random command that creates, joins or uses a private group.
     fn private_command(&self, peer: Peer, followed: &[String], step: u64, rng: &mut Rng) -> String {
         let (kind, key) = (rng.below(100), self.ids[rng.index(self.ids.len())]);
         let dens: Vec<&String> = followed.iter().filter(|label| label.starts_with(DEN)).collect();
@@ -295,7 +299,7 @@ impl<A: HasHerd + 'static> People<A> {
         }
     }
 
-    /// What a command to write says, if it is for a private group.
+    /// Describes the message that a command writes, if it goes to a private group.
     fn secret(&self, herd: &Herd, line: &str) -> Option<Secret> {
         let (label, text) = line.strip_prefix("say ")?.split_once(' ')?;
         let group = herd.node().find_group(label).ok()?;

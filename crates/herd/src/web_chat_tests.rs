@@ -1,4 +1,5 @@
-//! The interface in front of a service that answers commands, takes invitations, and has to look for its channels.
+//! Tests the web interface against a Herd node, which has a service bot, accepts invitations and must search
+//! for channels.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use crate::groups::Herd;
 
 const PORT: u16 = 8080;
 
-/// Two nodes, and a session on each.
+/// Two nodes with one web session each.
 struct Lab {
     world: World<Herd>,
     tokens: Vec<String>,
@@ -29,7 +30,7 @@ impl Lab {
             let seed = world.seed_for(peer);
             let mut setup =
                 Setup::new(nick, &attrs, &[], seed).with_calendar(Calendar::new(1_800_000_000_000));
-            let node = Herd::configure(&mut setup).expect("nothing is missing");
+            let node = Herd::configure(&mut setup).expect("the attributes are valid");
             world.add(node);
             world.give_log(peer);
         }
@@ -56,7 +57,7 @@ impl Lab {
         (response.status, response.read().unwrap_or_default())
     }
 
-    /// The names of the channels that are listed, and whether the session is in them.
+    /// The listed channel names, each with whether the session has joined the channel.
     fn channels(&mut self, node: usize) -> Vec<(String, bool)> {
         let (status, channels) = self.ask(node, "GET", "/v1/channels", &Value::Null);
         assert_eq!(status, 200, "{channels}");
@@ -66,7 +67,7 @@ impl Lab {
             .collect()
     }
 
-    /// Ann founds a private group, and gets an invitation to it.
+    /// Ann creates a private group and an invitation to it.
     fn invitation(&mut self) -> String {
         self.ask(0, "POST", "/v1/people/herd/messages", &json!({ "text": "found private tea" }));
         let request = HttpRequest::new("POST", "/v1/command").with_body("invite tea".to_owned());

@@ -1,6 +1,6 @@
-//! Capabilities: the extensions of IRC that a client can switch on.
+//! IRCv3 capabilities: protocol extensions that a client can enable.
 
-/// An extension that a client can switch on.
+/// An IRCv3 capability.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cap {
     AccountNotify,
@@ -29,7 +29,7 @@ pub enum Cap {
 
 use Cap as C;
 
-/// Their names in IRCv3.
+/// The name of each capability on the wire.
 pub(super) const NAMES: [(Cap, &str); 22] = [
     (C::AccountNotify, "account-notify"),
     (C::AccountTag, "account-tag"),
@@ -55,7 +55,7 @@ pub(super) const NAMES: [(Cap, &str); 22] = [
     (C::UserhostInNames, "userhost-in-names"),
 ];
 
-/// The capabilities that a client has switched on.
+/// The set of capabilities that a client has enabled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Caps(u32);
 

@@ -1,4 +1,4 @@
-//! One client: what it has said about itself, what it waits for, and the lines on their way to it.
+//! The state of one IRC connection: its registration, its pending commands and its output buffer.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -21,47 +21,48 @@ pub(super) struct Client {
     pub(super) cutter: LineCutter,
     pub(super) stage: Stage,
     pub(super) caps: Caps,
-    /// Whether it negotiates capabilities, and enters only afterwards.
+    /// Whether capability negotiation is in progress, which suspends registration.
     pub(super) negotiates: bool,
     pub(super) nick: Option<Arc<str>>,
     pub(super) account: Option<Arc<str>>,
     pub(super) sasl: Sasl,
-    /// Lines that wait for an earlier request, and their bytes.
+    /// Received lines that wait for an earlier request, and their total size.
     pub(super) lines: VecDeque<Vec<u8>>,
     pub(super) lines_bytes: usize,
-    /// What is left to do of the current command.
+    /// The remaining requests of the current command.
     pub(super) requests: VecDeque<Request>,
-    /// Whether a request is under way.
+    /// Whether the service is still executing a request.
     pub(super) waits: bool,
-    /// Whether the current command must not be answered by errors: it is a `NOTICE`.
+    /// Whether error replies are suppressed, because the current command is a `NOTICE`.
     pub(super) is_quiet: bool,
     response: Option<Response>,
-    /// Whether what is sent now belongs to the response.
+    /// Whether the lines being sent belong to the current command's response.
     pub(super) answers: bool,
     batches: u64,
-    /// Nicknames that it watches, by their folded form.
+    /// The nicknames on the `MONITOR` list, keyed by their case-folded form.
     pub(super) watched: BTreeMap<String, String>,
-    /// The last message of each conversation that has not been confirmed, and those that the open `PING` asks about.
+    /// The id of the last unconfirmed message in each conversation. The next field holds the token and the
+    /// message ids of the pending confirmation `PING`.
     unconfirmed: BTreeMap<Arc<str>, Arc<str>>,
     pub(super) asked: Option<(String, Vec<Arc<str>>)>,
     pings: u64,
     pub(super) opened_at: Time,
     pub(super) heard_at: Time,
-    /// Since when it has not answered the question whether it is alive.
+    /// When the unanswered keepalive `PING` was sent.
     pub(super) pinged_at: Option<Time>,
     pub(super) out: Vec<u8>,
-    /// Bytes sent since the last time that all had left.
+    /// The bytes sent since the connection last drained.
     pub(super) sent_bytes: usize,
-    /// Why its connection is closed, if so.
+    /// The reason, if the connection is closing.
     pub(super) closing: Option<String>,
-    /// Lines travel in messages of a WebSocket.
+    /// Set if the client uses a WebSocket.
     pub(super) web: Option<WebSocket>,
 }
 
-/// How far a client is.
+/// The registration state of a connection.
 #[derive(Debug)]
 pub(super) enum Stage {
-    /// It has not said yet who it is.
+    /// The client has not completed registration.
     New {
         wanted: Option<String>,
         user: Option<(String, String)>,
@@ -70,17 +71,17 @@ pub(super) enum Stage {
     Entered,
 }
 
-/// A log-in by `AUTHENTICATE`.
+/// The state of a SASL `AUTHENTICATE` exchange.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) enum Sasl {
     #[default]
     Idle,
-    /// The parts that have arrived.
+    /// The chunks received so far.
     Reading(String),
     Checking,
 }
 
-/// The answer to a command with a label.
+/// The buffered response to a labeled command (`labeled-response`).
 #[derive(Debug)]
 struct Response {
     label: String,
@@ -125,12 +126,12 @@ impl Client {
         matches!(self.stage, Stage::Entered)
     }
 
-    /// Whether this is the nickname of the client's own user.
+    /// Whether this is the client's own nickname.
     pub(super) fn is(&self, nick: &str) -> bool {
         self.nick.as_deref() == Some(nick)
     }
 
-    /// Sends a line, or keeps it for the response to a command with a label.
+    /// Sends a line, or buffers it if it belongs to a labeled response.
     pub(super) fn send(&mut self, reply: Reply) {
         match &mut self.response {
             Some(response) if self.answers => response.lines.push(reply),
@@ -138,7 +139,7 @@ impl Client {
         }
     }
 
-    /// Sends a line at once.
+    /// Sends a line immediately.
     pub(super) fn write(&mut self, reply: &Reply) {
         if self.closing.is_some() {
             return;
@@ -149,7 +150,7 @@ impl Client {
         }
     }
 
-    /// A line from the server to this client.
+    /// Starts a line from the server to this client.
     pub(super) fn server_reply(&self, rules: &Rules, command: &str) -> Reply {
         Reply::new(&rules.server, command).param(self.nick.as_deref().unwrap_or("*"))
     }
@@ -166,7 +167,7 @@ impl Client {
         self.numeric(rules, 461, &[command], "Not enough parameters");
     }
 
-    /// A standard reply: an error without a number.
+    /// Sends a `FAIL` message (IRCv3 standard replies).
     pub(super) fn fail(&mut self, rules: &Rules, command: &str, code: &str, about: &[&str], text: &str) {
         let mut reply = Reply::new(&rules.server, "FAIL").param(command).param(code);
         for word in about {
@@ -175,7 +176,7 @@ impl Client {
         self.send(reply.text(text));
     }
 
-    /// A command begins. Its answers get the label, if the client understands that.
+    /// Starts the response to a command. It carries `label` if the client supports labeled responses.
     pub(super) fn begin_response(&mut self, label: Option<&str>) {
         self.answers = true;
         self.is_quiet = false;
@@ -184,7 +185,7 @@ impl Client {
         self.response = label.map(|label| Response { label: label.to_owned(), lines: Vec::new() });
     }
 
-    /// A command is done.
+    /// Ends the response. A labeled response is sent as one line, a batch or an `ACK`.
     pub(super) fn end_response(&mut self, rules: &Rules) {
         self.answers = false;
         let Some(Response { label, mut lines }) = self.response.take() else { return };
@@ -211,13 +212,13 @@ impl Client {
         self.write(&Reply::new(&rules.server, "BATCH").param(&format!("-{batch}")));
     }
 
-    /// A new name for a batch.
+    /// Allocates a batch reference tag.
     pub(super) fn batch(&mut self) -> String {
         self.batches += 1;
         format!("b{}", self.batches)
     }
 
-    /// Adds the tags that say when something has happened and who has done it.
+    /// Adds the `account`, `msgid` and `time` tags, as far as the client has enabled them.
     pub(super) fn stamp(&self, reply: &mut Reply, stamp: &Stamp, account: Option<&str>) {
         if let Some(account) = account.filter(|_| self.caps.has(Cap::AccountTag)) {
             reply.put_tag("account", account);
@@ -230,7 +231,7 @@ impl Client {
         }
     }
 
-    /// The lines of a message. There are several if it is long or has line breaks.
+    /// Formats a message. A long or multi-line message takes several lines.
     pub(super) fn message(&self, said: &Said) -> Vec<Reply> {
         let Said { from, to, kind, text, tags, stamp } = said;
         let has_tags = self.caps.has(Cap::MessageTags);
@@ -262,14 +263,14 @@ impl Client {
                     line.put_tag("bot", "");
                 }
             }
-            // An id names one message, so only its first line has it.
+            // A `msgid` must be unique, so only the first line carries it.
             let id = stamp.id.clone().filter(|_| number == 0);
             self.stamp(line, &Stamp { id, ..*stamp }, from.account.as_deref());
         }
         lines
     }
 
-    /// Notes that a message is on its way, to ask later whether it has arrived.
+    /// Records a sent message, so that its delivery can be confirmed later.
     pub(super) fn expects(&mut self, said: &Said) {
         if let Some(id) = &said.stamp.id {
             let other = if self.is(&said.to) { &said.from.nick } else { &said.to };
@@ -277,7 +278,8 @@ impl Client {
         }
     }
 
-    /// Asks whether the messages that were sent have arrived, unless such a question is open.
+    /// Sends a `PING` whose `PONG` confirms delivery of the messages sent so far, unless one is already
+    /// pending.
     pub(super) fn ask_for_arrivals(&mut self, rules: &Rules) {
         if self.asked.is_none() && !self.unconfirmed.is_empty() && self.entered() {
             let ids = std::mem::take(&mut self.unconfirmed).into_values().collect();
@@ -288,7 +290,7 @@ impl Client {
         }
     }
 
-    /// Whether an event about a user can be shown, apart from its receivers.
+    /// Whether the client has enabled the capability that this event requires.
     pub(super) fn understands(&self, event: &Event) -> bool {
         match event {
             Event::Away(_) => self.caps.has(Cap::AwayNotify),
@@ -300,7 +302,7 @@ impl Client {
         }
     }
 
-    /// Says goodbye and closes the connection.
+    /// Sends `ERROR` with the reason, and closes the connection.
     pub(super) fn close(&mut self, why: &str) {
         self.answers = false;
         self.write(&Reply::new("", "ERROR").text(why));

@@ -1,4 +1,4 @@
-//! The commands of clients. Most become requests to the service; questions are answered at once.
+//! Dispatches client commands. Most become requests to the service, while queries are answered immediately.
 
 use super::caps::Cap;
 use super::client::{Client, Stage};
@@ -18,7 +18,8 @@ impl Client {
             "REGISTER" if !rules.without.contains(&Cap::AccountRegistration) => self.register(line, service),
             "PING" => self.ping(line, rules),
             "PONG" | "ERROR" => {}
-            // What a browser sends if a page makes it post to this port. Its lines must not count as commands.
+            // A web page can make a browser send an HTTP request to this port. Its body must not run as IRC
+            // commands.
             "POST" | "PUT" | "GET" | "HEAD" | "OPTIONS" if !self.entered() => self.close("This is IRC"),
             command if !self.entered() => self.numeric(rules, 451, &[command], "You have not registered"),
             "PRIVMSG" => self.say(line, Kind::Message, service),
@@ -83,7 +84,7 @@ impl Client {
         }
     }
 
-    /// Answers by an error, unless errors are not wanted.
+    /// Sends an error numeric, unless the current command is a `NOTICE`.
     fn error(&mut self, rules: &Rules, code: u16, about: &[&str], text: &str) {
         if !self.is_quiet {
             self.numeric(rules, code, about, text);
@@ -149,7 +150,7 @@ impl Client {
             .get(2)
             .filter(|why| !why.is_empty())
             .map(|why| beginning(why, TEXT_BYTES_MAX).to_owned());
-        // One channel for all users, or one for each.
+        // The command names either one channel for all users, or one channel per user.
         let channels: Vec<&str> = channels.split(',').collect();
         for (number, nick) in nicks.split(',').enumerate() {
             let Some(channel) = channels.get(number).or(channels.first()) else { return };
@@ -233,13 +234,13 @@ impl Client {
         }
     }
 
-    /// Whether the client is new and has not begun to say who it is.
+    /// Whether the client has sent no registration command yet.
     pub(super) fn is_silent(&self) -> bool {
         matches!(&self.stage, Stage::New { wanted: None, user: None, password: None }) && !self.negotiates
     }
 }
 
-/// The tags that a client sends to other clients.
+/// Extracts the client-only tags (`+name`), which are relayed to other clients.
 fn client_tags(line: &Line<'_>) -> Tags {
     let tags = line.tags.iter().filter(|(key, _)| key.len() > 1 && key.starts_with('+'));
     let is_key =
@@ -247,12 +248,12 @@ fn client_tags(line: &Line<'_>) -> Tags {
     tags.filter(|(key, _)| is_key(key)).map(|(key, value)| ((*key).to_owned(), value.to_string())).collect()
 }
 
-/// Whether a word is the name of a channel, apart from its length.
+/// Whether `name` is a valid channel name. Does not check its length.
 pub(crate) fn is_channel(name: &str) -> bool {
     name.len() > 1 && name.starts_with('#') && !name.contains([' ', ',', '\u{7}', '\0', '\r', '\n'])
 }
 
-/// Changes of a channel's modes, or the letter that is no mode.
+/// Parses channel mode changes. The error is the first unknown mode letter.
 fn mode_changes(rules: &Rules, words: &[&str]) -> Result<Vec<ModeChange>, char> {
     let (mut set, mut changes) = (true, Vec::new());
     let mut values = words.iter().skip(1);

@@ -1,4 +1,4 @@
-//! Events of the service, as lines for a client.
+//! Formats the service's events as IRC lines.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use super::service::{Event, Kind, Moment, Person, Rules, Said, Service, Stamp};
 use crate::wire::{Reply, time_of};
 
 impl Client {
-    /// Shows an event. With `answers` it belongs to the client's current command.
+    /// Sends an event to this client. `answers` says whether it is the reply to the client's current command.
     pub(super) fn event(&mut self, at: Moment, event: &Event, answers: bool, service: &dyn Service) {
         if !self.understands(event) {
             return;
@@ -74,7 +74,7 @@ impl Client {
         }
     }
 
-    /// Events that only the client itself is notified of.
+    /// Handles the events that concern only this client.
     fn about_itself(&mut self, event: &Event, service: &dyn Service) {
         let rules = service.rules();
         match event {
@@ -123,8 +123,8 @@ impl Client {
     }
 
     fn said(&mut self, said: &Said, answers: bool, rules: &Rules) {
-        // Its own messages come back to a client only if it wants that.
-        // So do messages to others that its user has written elsewhere.
+        // Without `echo-message`, a client receives neither its own messages nor the private messages that
+        // its user sent from another client.
         let is_to_other = self.is(&said.from.nick) && !said.to.starts_with('#') && !self.is(&said.to);
         if (answers || is_to_other) && !self.caps.has(Cap::EchoMessage) {
             return;
@@ -152,7 +152,7 @@ impl Client {
         }
     }
 
-    /// A part of a history, in a batch if the client understands that.
+    /// Sends a `CHATHISTORY` result, as a batch if the client supports batches.
     fn history(&mut self, target: &str, items: &[Event], rules: &Rules) {
         let batch = self.caps.has(Cap::Batch).then(|| self.batch());
         if let Some(batch) = &batch {
@@ -197,7 +197,7 @@ impl Client {
     }
 }
 
-/// A line from a user.
+/// Starts a line whose source is a user.
 fn line_of(who: &Person, command: &str) -> Reply {
     Reply::new(&who.source(), command)
 }

@@ -1,4 +1,4 @@
-//! Older messages: `CHATHISTORY`, `MARKREAD` and `REDACT`.
+//! The IRCv3 commands for past messages: `CHATHISTORY`, `MARKREAD` and `REDACT`.
 
 use super::client::Client;
 use super::limits::HISTORY_MAX;
@@ -42,7 +42,7 @@ impl Client {
                 Some(upto_ms) => {
                     self.requests.push_back(Request::Read { target: target.to_owned(), upto_ms });
                 }
-                None => self.fail(rules, "MARKREAD", "INVALID_PARAMS", &[target, mark], "This is no time"),
+                None => self.fail(rules, "MARKREAD", "INVALID_PARAMS", &[target, mark], "Invalid timestamp"),
             },
         }
     }
@@ -68,18 +68,18 @@ type Failure = (&'static str, &'static str);
 
 const MISSING: Failure = ("NEED_MORE_PARAMS", "Missing parameters");
 
-/// The request behind a subcommand.
+/// Parses a `CHATHISTORY` subcommand.
 fn request(subcommand: &str, words: &[&str]) -> Result<Request, Failure> {
     let word = |number: usize| words.get(number).copied().ok_or(MISSING);
     let limit = |number: usize| -> Result<usize, Failure> {
         let limit =
-            word(number)?.parse::<usize>().map_err(|_| ("INVALID_PARAMS", "The limit is no number"))?;
+            word(number)?.parse::<usize>().map_err(|_| ("INVALID_PARAMS", "The limit is not a number"))?;
         Ok(limit.min(HISTORY_MAX))
     };
     if subcommand == "TARGETS" {
         let time = |number| match place(word(number)?)? {
             Place::Time(at) => Ok(at),
-            Place::Id(_) => Err(("INVALID_PARAMS", "Expected two times")),
+            Place::Id(_) => Err(("INVALID_PARAMS", "Expected two timestamps")),
         };
         let (one, other, limit) = (time(0)?, time(1)?, limit(2)?);
         return Ok(Request::Targets { after_ms: one.min(other), before_ms: one.max(other), limit });
@@ -96,7 +96,7 @@ fn request(subcommand: &str, words: &[&str]) -> Result<Request, Failure> {
     Ok(Request::History(HistoryRequest { target: word(0)?.to_owned(), part, limit, events: false }))
 }
 
-/// A place in a history: `msgid=...` or `timestamp=...`.
+/// Parses a message reference: `msgid=...` or `timestamp=...`.
 fn place(word: &str) -> Result<Place, Failure> {
     if let Some(id) = word.strip_prefix("msgid=") {
         return Ok(Place::Id(id.to_owned()));

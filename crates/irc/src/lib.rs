@@ -1,17 +1,20 @@
-//! An interface for clients of IRC: RFC 1459 and 2812, and what clients of today expect of IRCv3.
+//! An IRC front end for chat services: RFC 1459 and 2812, plus the IRCv3 extensions that current clients
+//! expect.
 //!
-//! **What it does.** Bytes of clients go in, bytes for clients come out. In between, commands become [`Request`]s to a
-//! [`Service`], which has the users, channels and messages, and the service's [`Event`]s become lines. The interface
-//! knows nothing else about the service. [`IrcServer`] is one that keeps everything in memory; the chat is another.
+//! **What it does.** It consumes bytes from clients and produces bytes for them. Commands become [`Request`]s
+//! to a [`Service`], which owns the users, channels and messages, and the service's [`Event`]s become lines.
+//! The front end knows nothing else about the service. [`IrcServer`] runs an in-memory service, and the chat
+//! provides another.
 //!
 //! **Invariants.**
-//! - A client's commands take effect, and are answered, in the order in which it has sent them. So the answer to a
-//!   `PING` says that all before it is done.
-//! - Text that users write, and their names, stay where they were put: nothing in them can begin another line, or another
-//!   parameter ([`Reply`](self::wire::Reply)).
-//! - What a client can make the server store has a limit. Behind it the client gets an error, or its connection ends.
+//! - A client's commands take effect, and are answered, in the order in which it sent them. The reply to a
+//!   `PING` therefore confirms that all earlier commands are done.
+//! - User-supplied text and names cannot inject another line or parameter ([`Reply`](self::wire::Reply)).
+//! - All state that a client can create on the server is bounded. At a limit, the client gets an error or is
+//!   disconnected.
 //!
-//! **Sources.** RFC 2812, modern.ircdocs.horse, ircv3.net. Where they differ, the suite `progval/irctest` decides.
+//! **Sources.** RFC 2812, modern.ircdocs.horse and ircv3.net. Where they differ, the test suite
+//! `progval/irctest` decides.
 
 mod caps;
 mod client;
@@ -55,37 +58,37 @@ pub(crate) use self::service::{Passed, Receivers};
 use self::web::{WebSocket, WebSocketEvent};
 use self::wire::{Line, LineError, fold};
 
-/// The clients of one server.
+/// The IRC connections of one server.
 #[derive(Debug, Default)]
 pub struct Irc {
     clients: BTreeMap<Conn, Client>,
-    /// Clients to which something may have to be sent.
+    /// The clients that may have output to flush.
     touched: BTreeSet<Conn>,
-    /// The number of users, and the most at a time so far.
+    /// The current and the peak number of registered users.
     users: usize,
     most: usize,
     check_at: Option<Time>,
-    /// What concerns clients that use a page or HTTP.
+    /// Events and results to forward to web clients.
     passed: Vec<Passed>,
 }
 
-/// Bytes for a client.
+/// Bytes to send to a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Output {
     pub conn: Conn,
     pub bytes: Bytes,
-    /// Whether the connection is closed afterwards.
+    /// Whether to close the connection afterwards.
     pub hang_up: bool,
 }
 
 impl Irc {
-    /// A client has connected.
+    /// Handles a new connection.
     pub fn opened(&mut self, at: Moment, conn: Conn, peer: SocketAddr) {
         self.clients.insert(conn, Client::new(conn, peer, at.now));
         self.check_at.get_or_insert(at.now + CHECK_INTERVAL);
     }
 
-    /// A client has sent bytes.
+    /// Handles bytes received from a client.
     pub fn received(&mut self, at: Moment, conn: Conn, mut bytes: &[u8], service: &mut dyn Service) {
         let Some(client) = self.clients.get_mut(&conn) else { return };
         client.heard_at = at.now;
@@ -110,7 +113,7 @@ impl Irc {
                         client.take_line(line.strip_suffix(b"\r").unwrap_or(line), any_page);
                     }
                 }
-                // It is answered in its turn.
+                // Queue an overlong placeholder, so that the error is reported in order.
                 Cut::TooLong => client.hold(vec![b'x'; wire::LINE_BYTES_MAX + 1]),
             }
         }
@@ -118,7 +121,7 @@ impl Irc {
         self.advance(at, conn, service);
     }
 
-    /// Everything that was sent to a client has left. Its next commands have their turn.
+    /// Resumes a client's commands after its output has drained.
     pub fn drained(&mut self, at: Moment, conn: Conn, service: &mut dyn Service) {
         if let Some(client) = self.clients.get_mut(&conn) {
             client.sent_bytes = 0;
@@ -126,12 +129,12 @@ impl Irc {
         self.advance(at, conn, service);
     }
 
-    /// Whether so much is on its way to a client that the host will say when it has left.
+    /// Whether the client has so much pending output that the host will report when it has drained.
     pub fn is_draining(&self, conn: Conn) -> bool {
         self.clients.get(&conn).is_some_and(|client| client.sent_bytes + client.out.len() >= DRAINED_BYTES)
     }
 
-    /// A connection is closed.
+    /// Handles a closed connection.
     pub fn closed(&mut self, at: Moment, conn: Conn, service: &mut dyn Service) {
         if let Some(client) = self.clients.get_mut(&conn) {
             client.closing.get_or_insert_with(|| "The connection was closed".to_owned());
@@ -139,7 +142,7 @@ impl Irc {
         }
     }
 
-    /// Closes a connection, after saying why.
+    /// Sends the reason to a client and closes its connection.
     pub fn hang_up(&mut self, conn: Conn, why: &str) {
         if conn >= WEB_CLIENTS_FROM {
             return self.passed.push(Passed::HangUp(conn, why.to_owned()));
@@ -150,7 +153,7 @@ impl Irc {
         }
     }
 
-    /// Forgets a client that is closing, and notifies the service.
+    /// Removes a closing client and notifies the service.
     fn remove(&mut self, at: Moment, conn: Conn, service: &mut dyn Service) {
         let Some(client) = self.clients.remove(&conn) else { return };
         self.users -= usize::from(client.entered());
@@ -160,12 +163,12 @@ impl Irc {
         self.deliver(at, events, service);
     }
 
-    /// Notifies clients of events that no request has led to.
+    /// Delivers events that are not the result of a request.
     pub fn deliver(&mut self, at: Moment, events: Events, service: &mut dyn Service) {
         self.show(at, None, events, service);
     }
 
-    /// Completes the request of a client that was to be done later.
+    /// Completes a request for which the service returned [`Progress::Later`].
     pub fn finish(&mut self, at: Moment, conn: Conn, events: Events, service: &mut dyn Service) {
         if conn >= WEB_CLIENTS_FROM {
             return self.passed.push(Passed::Finished(conn, events));
@@ -177,17 +180,17 @@ impl Irc {
         self.advance(at, conn, service);
     }
 
-    /// Takes what concerns clients that use a page or HTTP.
+    /// Takes the events and results for web clients.
     pub(crate) fn take_passed(&mut self) -> Vec<Passed> {
         std::mem::take(&mut self.passed)
     }
 
-    /// Whether a request of a client is under way.
+    /// Whether the service is still executing a request of this client.
     pub fn waits(&self, conn: Conn) -> bool {
         self.clients.get(&conn).is_some_and(|client| client.waits)
     }
 
-    /// Whether this is a client that is still served.
+    /// Whether `conn` is a client whose connection is not closing.
     pub fn serves(&self, conn: Conn) -> bool {
         self.clients.get(&conn).is_some_and(|client| client.closing.is_none())
     }
@@ -204,7 +207,7 @@ impl Irc {
         self.check_at
     }
 
-    /// Asks silent clients whether they are alive, and closes the connections of those that do not answer.
+    /// Pings idle clients, and disconnects clients that do not respond or do not register in time.
     pub fn timeout(&mut self, at: Moment, rules: &Rules) {
         if self.check_at.is_none_or(|check_at| at.now < check_at) {
             return;
@@ -213,7 +216,7 @@ impl Irc {
         for (conn, client) in &mut self.clients {
             let silent = at.now.since(client.pinged_at.unwrap_or(client.heard_at));
             if !client.entered() && at.now.since(client.opened_at) >= ENTER_PATIENCE && !client.waits {
-                gone.push((*conn, "You have not registered in time"));
+                gone.push((*conn, "Registration timed out"));
             } else if client.pinged_at.is_some() && silent >= PING_PATIENCE {
                 gone.push((*conn, "Ping timeout"));
             } else if client.pinged_at.is_none() && client.entered() && silent >= SILENCE {
@@ -228,17 +231,17 @@ impl Irc {
         self.check_at = (!self.clients.is_empty()).then_some(at.now + CHECK_INTERVAL);
     }
 
-    /// Takes the bytes that have to be sent.
+    /// Takes the bytes to send.
     pub fn take_output(&mut self, at: Moment, service: &mut dyn Service) -> Vec<Output> {
         let mut outputs = Vec::new();
-        // Removing a client sends events to others.
+        // Removing a client creates output for others, so loop until none is left.
         while let Some(conn) = self.touched.pop_first() {
             let Some(client) = self.clients.get_mut(&conn) else { continue };
             if service.rules().confirms {
                 client.ask_for_arrivals(service.rules());
             }
             if client.sent_bytes + client.out.len() > OUT_BYTES_MAX {
-                client.close("You do not read what you are sent");
+                client.close("Send queue exceeded");
             }
             let (bytes, hang_up) = (std::mem::take(&mut client.out), client.closing.is_some());
             client.sent_bytes += bytes.len();
@@ -252,7 +255,7 @@ impl Irc {
         outputs
     }
 
-    /// Handles what a client has sent, until a request has to be done later.
+    /// Runs a client's queued commands until a request is deferred.
     fn advance(&mut self, at: Moment, conn: Conn, service: &mut dyn Service) {
         self.touched.insert(conn);
         loop {
@@ -274,7 +277,7 @@ impl Irc {
                 client.begin_response(None);
                 continue;
             }
-            // The next commands wait until the client has taken the answers to those before.
+            // Back-pressure: pause until the client has read the earlier replies.
             if client.sent_bytes + client.out.len() >= DRAINED_BYTES {
                 return;
             }
@@ -322,7 +325,7 @@ impl Irc {
         }
     }
 
-    /// Shows events to their receivers. `asker` is the client whose request has led to them.
+    /// Delivers events to their recipients. `requester` is the client whose request caused them.
     fn show(&mut self, at: Moment, asker: Option<Conn>, events: Events, service: &mut dyn Service) {
         let mut passed = Events::default();
         for (receivers, event) in events.0 {
@@ -346,7 +349,7 @@ impl Irc {
             }
             for conn in &receivers {
                 let Some(client) = self.clients.get_mut(conn) else { continue };
-                // Messages of others do not belong to the answer, even if they are the client's own.
+                // A delivered message is never part of the response, even if this client sent it.
                 let belongs = Some(*conn) == asker && !matches!(event, Event::Said(_));
                 let answers = std::mem::replace(&mut client.answers, belongs);
                 client.event(at, &event, false, service);
@@ -360,7 +363,8 @@ impl Irc {
         }
     }
 
-    /// Clients that watch a nickname also get these changes of its user (extended-monitor).
+    /// Also reports away, account and real name changes to the clients that monitor the user
+    /// (`extended-monitor`).
     fn show_to_watchers(&mut self, at: Moment, shown: &[Conn], event: &Event, service: &dyn Service) {
         if service.rules().without.contains(&Cap::ExtendedMonitor) {
             return;
@@ -378,7 +382,7 @@ impl Irc {
 }
 
 impl Client {
-    /// Takes a line that is complete. A browser begins with the lines of an HTTP request.
+    /// Handles one complete line. A browser starts with the lines of an HTTP request.
     fn take_line(&mut self, line: &[u8], any_page: bool) {
         if self.web.is_none() && self.is_silent() && self.lines.is_empty() && line.starts_with(b"GET /") {
             self.web = Some(WebSocket::new(self.peer.ip().to_canonical().is_loopback()));
@@ -396,26 +400,26 @@ impl Client {
         }
     }
 
-    /// Keeps a line until its turn comes.
+    /// Queues a line for execution.
     fn hold(&mut self, line: Vec<u8>) {
         self.lines_bytes += line.len() + LINE_BYTES_BESIDE;
         if self.lines_bytes > LINES_BYTES_MAX {
-            self.close("You send too much at once");
+            self.close("Receive queue exceeded");
         } else if self.closing.is_none() {
             self.lines.push_back(line);
         }
     }
 }
 
-/// The most bytes of lines that wait for an earlier request.
+/// The maximum size of a client's queued lines.
 const LINES_BYTES_MAX: usize = 1024 * 1024;
-/// What a waiting line takes besides its text.
+/// The memory overhead of a queued line.
 const LINE_BYTES_BESIDE: usize = 64;
-/// The most bytes that may be on their way to a client.
+/// The maximum size of a client's pending output.
 const OUT_BYTES_MAX: usize = 8 * 1024 * 1024;
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a client may be silent before it is asked whether it is alive, and how long it has to answer.
+/// How long a client may be idle before it is pinged, and how long it then has to respond.
 const SILENCE: Duration = Duration::from_secs(120);
 const PING_PATIENCE: Duration = Duration::from_secs(60);
-/// How long a client may take to say who it is.
+/// How long a client may take to register.
 const ENTER_PATIENCE: Duration = Duration::from_secs(60);

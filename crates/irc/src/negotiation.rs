@@ -1,4 +1,4 @@
-//! The command `CAP`, by which a client switches capabilities on (IRCv3 capability negotiation).
+//! IRCv3 capability negotiation: the `CAP` command.
 
 use super::caps::{Cap, NAMES};
 use super::client::Client;
@@ -63,7 +63,7 @@ impl Client {
     }
 }
 
-/// The capabilities of a service, by name.
+/// The capabilities that a service offers, with their names.
 fn offered(rules: &Rules) -> impl Iterator<Item = (Cap, &'static str)> {
     NAMES.into_iter().filter(|(cap, _)| !rules.without.contains(cap))
 }

@@ -1,5 +1,5 @@
-//! An IRC network of one server, in memory: nicknames are free for who comes first, channels live as long as someone is
-//! in them, and the first one in a channel is its operator.
+//! An in-memory IRC network with a single server. Nicknames are first come, first served. A channel exists
+//! while it has members, and its first member is its operator.
 
 mod accounts;
 mod channels;
@@ -20,11 +20,11 @@ use super::service::{
 };
 use crate::wire::{fold, matches_mask};
 
-/// Everything that the server knows.
+/// The server's state.
 #[derive(Debug)]
 pub(super) struct Network {
     rules: Rules,
-    /// What clients have to send by `PASS`.
+    /// The server password, which clients must send with `PASS`.
     password: Option<Secret>,
     cost: PasswordCost,
     rng: Rng,
@@ -32,17 +32,17 @@ pub(super) struct Network {
     nicks: BTreeMap<String, Conn>,
     channels: BTreeMap<String, Channel>,
     accounts: BTreeMap<String, Account>,
-    /// The accounts of connections that have logged in.
+    /// The account of each logged-in connection.
     logged_in: BTreeMap<Conn, Arc<str>>,
-    /// Passwords that are being hashed or compared, by token.
+    /// The password hashes and checks in progress, by token.
     checks: BTreeMap<u64, Check>,
     tokens: u64,
     works: Vec<(u64, Work)>,
-    /// Messages between two users, by their identities.
+    /// The private message history of each pair of identities.
     private: BTreeMap<(String, String), History>,
-    /// Users who have left, the last one first.
+    /// The users who have disconnected, most recent first, for `WHOWAS`.
     former: VecDeque<Arc<Person>>,
-    /// Distinguishes ids from those of the server's earlier lives.
+    /// A random prefix that keeps message ids unique across restarts.
     life: u64,
     ids: u64,
 }
@@ -51,9 +51,9 @@ pub(super) struct Network {
 struct User {
     person: Arc<Person>,
     is_invisible: bool,
-    /// Channels to which it is invited.
+    /// The channels to which the user is invited.
     invited: BTreeSet<String>,
-    /// How far it has read, if it has no account.
+    /// The read markers of a user without an account.
     read: BTreeMap<String, u64>,
 }
 
@@ -63,16 +63,16 @@ struct Channel {
     members: BTreeMap<Conn, Status>,
     topic: Option<Topic>,
     created_ms: u64,
-    /// Modes without a value.
+    /// The modes that take no parameter.
     flags: BTreeSet<char>,
     key: Option<String>,
     limit: Option<usize>,
-    /// Masks of the modes `b`, `e` and `I`, who has set them, and when.
+    /// The masks of the list modes `b`, `e` and `I`, each with who set it and when.
     lists: BTreeMap<char, Vec<(String, Arc<str>, u64)>>,
     history: History,
 }
 
-/// The rights of a member.
+/// A member's channel privileges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Status {
     operator: bool,
@@ -91,7 +91,7 @@ impl Status {
 
 const FORMER_MAX: usize = 1000;
 const CHANNELS_MAX: usize = 100;
-/// The longest text that is written on a page. Clients of IRC get it as several lines.
+/// The maximum length of a message from a web client. IRC clients receive it as several lines.
 const TEXT_BYTES_MAX: usize = 4000;
 
 impl Network {
@@ -133,7 +133,7 @@ impl Network {
         self.nicks.get(&fold(nick)).copied()
     }
 
-    /// The clients that share a channel with this one, itself included.
+    /// The clients that share a channel with `client`, including `client` itself.
     fn neighbours(&self, client: Conn) -> BTreeSet<Conn> {
         let channels = self.channels.values().filter(|channel| channel.members.contains_key(&client));
         let mut all: BTreeSet<Conn> = channels.flat_map(|channel| channel.members.keys().copied()).collect();
@@ -141,7 +141,7 @@ impl Network {
         all
     }
 
-    /// Changes what is known about a user.
+    /// Updates a user and returns the new state.
     fn change(&mut self, client: Conn, change: impl FnOnce(&mut Person)) -> Option<Arc<Person>> {
         let user = self.users.get_mut(&client)?;
         change(Arc::make_mut(&mut user.person));
@@ -208,7 +208,7 @@ impl Network {
         events.send(others, Event::Away(who));
     }
 
-    /// The channel, if the client may know about it.
+    /// The channel, unless it is secret and the client is not a member.
     fn visible(&self, client: Conn, name: &str) -> Option<&Channel> {
         let is_visible = |channel: &&Channel| !channel.is_hidden() || channel.members.contains_key(&client);
         self.channels.get(&fold(name)).filter(is_visible)
@@ -260,7 +260,7 @@ impl Service for Network {
     }
 
     fn channel(&self, client: Conn, name: &str) -> Option<ChannelInfo> {
-        // A hidden channel can be asked for by its name, since joining it would show that it is there.
+        // A secret channel can be queried by name, since an attempt to join would reveal it anyway.
         self.channels.get(&fold(name)).map(|channel| channel.info(client))
     }
 

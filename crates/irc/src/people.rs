@@ -1,4 +1,4 @@
-//! Questions about users: `WHO`, `WHOIS`, `WHOWAS`, `USERHOST`, `ISON`, and `MONITOR`, which watches nicknames.
+//! Queries about users: `WHO`, `WHOIS`, `WHOWAS`, `USERHOST`, `ISON` and `MONITOR`.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use super::registration::is_nick;
 use super::service::{Member, Moment, Person, Rules, Service};
 use crate::wire::{Line, Reply, fold, matches_mask};
 
-/// The most users in the answer to a search.
+/// The maximum number of users in a `WHO` response.
 const FOUND_MAX: usize = 2000;
 
 impl Client {
@@ -50,7 +50,7 @@ impl Client {
             let words = [channel, &person.username, &person.host, &rules.server, &person.nick, &flags];
             return self.numeric(rules, 352, &words, &format!("0 {}", person.realname));
         };
-        // WHOX: the fields come in this order, whatever the order of the request.
+        // WHOX fields are sent in this fixed order, regardless of the order in the request.
         let (fields, token) = fields.split_once(',').unwrap_or((fields, ""));
         let mut reply = self.server_reply(rules, "354");
         for field in "tcuihsnfdlaor".chars().filter(|field| fields.contains(*field)) {
@@ -58,7 +58,7 @@ impl Client {
                 't' => reply.param(token),
                 'c' => reply.param(channel),
                 'u' => reply.param(&person.username),
-                // The address is not shown to other users.
+                // IP addresses are hidden from other users.
                 'i' => reply.param("255.255.255.255"),
                 'h' => reply.param(&person.host),
                 's' => reply.param(&rules.server),
@@ -73,14 +73,14 @@ impl Client {
         self.send(reply);
     }
 
-    /// The prefixes that the client understands: all of them, or only the highest.
+    /// All prefixes if the client has enabled `multi-prefix`, otherwise only the highest.
     pub(super) fn shown<'p>(&self, prefixes: &'p str) -> &'p str {
         if self.caps.has(Cap::MultiPrefix) { prefixes } else { &prefixes[..prefixes.len().min(1)] }
     }
 
     pub(super) fn whois(&mut self, at: Moment, line: &Line<'_>, service: &dyn Service) {
         let rules = service.rules();
-        // The first of two parameters names a server.
+        // With two parameters, the first names a server.
         let Some(nicks) = line.params.get(1).or(line.params.first()) else {
             return self.numeric(rules, 431, &[], "No nickname given");
         };
@@ -119,7 +119,8 @@ impl Client {
         }
     }
 
-    /// Sends words in as many lines as they need, each beginning with `head`. No words need no line.
+    /// Sends `words` in as many lines as necessary, each starting with `head`. Sends nothing if there are no
+    /// words.
     pub(super) fn send_words(&mut self, head: &Reply, words: &[String]) {
         let (room, mut text) = (head.room().saturating_sub(2), String::new());
         for word in words {
@@ -215,7 +216,7 @@ impl Client {
         }
     }
 
-    /// Says which of these nicknames are online.
+    /// Reports which of these nicknames are online.
     fn show_watched(&mut self, nicks: &[String], service: &dyn Service) {
         let find = |nick: &String| service.find(self.conn, nick).filter(|person| person.is_online);
         let (online, offline): (Vec<_>, Vec<_>) =
@@ -231,7 +232,7 @@ impl Client {
         }
     }
 
-    /// A user has come or left. True if the client watches that nickname.
+    /// Reports that a user came online or went offline. Returns whether the client monitors that user.
     pub(super) fn presence(&mut self, rules: &Rules, who: &Arc<Person>, online: bool) -> bool {
         if self.watched.is_empty() || !self.watched.contains_key(&fold(&who.nick)) {
             return false;
@@ -242,5 +243,5 @@ impl Client {
     }
 }
 
-/// With the longest nicknames, they still fit into a line.
+/// This many nicknames fit into one line, even at the maximum length.
 const NICKS_IN_LINE: usize = 6;

@@ -1,4 +1,4 @@
-//! Questions about channels and the server.
+//! Queries about channels and the server.
 
 use super::caps::Cap;
 use super::client::Client;
@@ -6,7 +6,7 @@ use super::service::{Channel, Moment, Request, Rules, Service};
 use crate::wire::{Line, matches_mask, time_of};
 
 impl Client {
-    /// Answers a command that is a question, or says that there is no such command.
+    /// Answers a query, or reports an unknown command.
     pub(super) fn question(&mut self, at: Moment, line: &Line<'_>, service: &dyn Service) {
         let rules = service.rules();
         match line.command.as_str() {
@@ -59,7 +59,7 @@ impl Client {
         }
     }
 
-    /// What a client learns about a channel that it has joined.
+    /// Sends the topic, read marker and member list of a channel that the client has just joined.
     pub(super) fn greet_in_channel(&mut self, name: &str, service: &dyn Service) {
         let rules = service.rules();
         if let Some(channel) = service.channel(self.conn, name).filter(|channel| channel.topic.is_some()) {
@@ -123,7 +123,7 @@ impl Client {
         self.numeric(rules, 323, &[], "End of LIST");
     }
 
-    /// Users of the server, by number.
+    /// Sends the `LUSERS` replies.
     pub(super) fn count_users(&mut self, rules: &Rules, counts: Counts) {
         let Counts { unknown, users, most, channels } = counts;
         self.numeric(rules, 251, &[], &format!("There are {users} users and 0 invisible on 1 servers"));
@@ -143,7 +143,7 @@ impl Client {
     }
 }
 
-/// The numbers in the answer to `LUSERS`.
+/// The counts that `LUSERS` reports.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Counts {
     pub(super) unknown: usize,
@@ -171,7 +171,7 @@ fn is_listed(channel: &Channel, condition: &str, now_ms: u64) -> bool {
     }
 }
 
-/// `<5`: less than five minutes ago. `>5`: five minutes ago, or more.
+/// `<5` means less than five minutes ago, and `>5` means five or more minutes ago.
 fn compare_time(condition: &str, minutes: u64) -> bool {
     let (sign, limit) = condition.split_at(1);
     let limit = limit.parse::<u64>().unwrap_or(0);
@@ -179,18 +179,18 @@ fn compare_time(condition: &str, minutes: u64) -> bool {
 }
 
 const HELP: [(&str, &str); 14] = [
-    ("AWAY", "[reason]: says that you are away, or back"),
+    ("AWAY", "[reason]: marks you as away, or as back without a reason"),
     ("CHATHISTORY", "LATEST <channel or nick> * <number>: shows earlier messages"),
     ("INVITE", "<nick> <channel>: invites a user"),
     ("JOIN", "<channel>[,<channel>...] [key]: joins channels"),
     ("KICK", "<channel> <nick> [reason]: removes a user from a channel"),
     ("LIST", "[mask]: lists channels"),
-    ("MODE", "<channel> [modes]: shows or changes the rules of a channel"),
+    ("MODE", "<channel> [modes]: shows or changes the modes of a channel"),
     ("NAMES", "<channel>: shows who is in a channel"),
     ("NICK", "<nick>: changes your nickname"),
     ("PART", "<channel> [reason]: leaves a channel"),
-    ("PRIVMSG", "<channel or nick> <text>: writes a message"),
-    ("QUIT", "[reason]: ends the connection"),
+    ("PRIVMSG", "<channel or nick> <text>: sends a message"),
+    ("QUIT", "[reason]: closes the connection"),
     ("TOPIC", "<channel> [text]: shows or changes the topic of a channel"),
     ("WHOIS", "<nick>: shows what is known about a user"),
 ];

@@ -1,4 +1,5 @@
-//! How clients say who they are: `NICK`, `USER`, `PASS`, `AUTHENTICATE` (SASL), `REGISTER`, and what they are greeted with.
+//! Connection registration: `NICK`, `USER`, `PASS`, `AUTHENTICATE` (SASL), `REGISTER` and the welcome
+//! replies.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use super::limits::{CHANGES_MAX, HISTORY_MAX, REALNAME_BYTES_MAX, USERNAME_BYTES
 use super::service::{Entry, Person, Request, Rules, Service};
 use crate::wire::{Line, beginning};
 
-/// The longest part of a SASL message, and the longest message, in Base64.
+/// The maximum size of one SASL chunk and of a whole SASL message, in Base64.
 const SASL_PART_BYTES: usize = 400;
 const SASL_BYTES_MAX: usize = 4096;
 
@@ -61,7 +62,7 @@ impl Client {
         }
     }
 
-    /// Enters as soon as everything is known that is needed for it.
+    /// Requests registration once the client has sent everything that it requires.
     pub(super) fn try_to_enter(&mut self, rules: &Rules) {
         let Stage::New { wanted, user, password } = &mut self.stage else { return };
         if self.negotiates || self.waits || !self.requests.is_empty() {
@@ -75,7 +76,7 @@ impl Client {
             host: self.peer.ip().to_canonical().to_string(),
             password: password.clone(),
         };
-        // If the nickname is refused, the client sends another one.
+        // If the nickname is rejected, the client must send another one.
         *wanted = None;
         if std::mem::take(&mut self.sasl) != Sasl::Idle {
             self.numeric(rules, 906, &[], "SASL authentication aborted");
@@ -122,7 +123,7 @@ impl Client {
         }
     }
 
-    /// `REGISTER <account> <email> <password>`: makes an account.
+    /// `REGISTER <account> <email> <password>` creates an account.
     pub(super) fn register(&mut self, line: &Line<'_>, service: &dyn Service) {
         let [account, email, password] = line.params[..] else {
             let text = "Expected an account or *, an e-mail address or *, and a password";
@@ -145,7 +146,7 @@ impl Client {
         });
     }
 
-    /// Greets a client that has entered.
+    /// Completes the registration and sends the welcome replies.
     pub(super) fn welcome(&mut self, person: &Arc<Person>, service: &dyn Service) {
         let rules = service.rules();
         self.stage = Stage::Entered;
@@ -184,7 +185,7 @@ impl Client {
     }
 }
 
-/// The words of `RPL_ISUPPORT`.
+/// The `RPL_ISUPPORT` tokens.
 fn supported(rules: &Rules) -> Vec<String> {
     let (modes, prefixes): (String, String) = rules.prefixes.iter().copied().unzip();
     let mut words = vec![
@@ -222,13 +223,13 @@ fn or_none(modes: &str) -> &str {
     if modes.is_empty() { "-" } else { modes }
 }
 
-/// The account and the password in a message of the mechanism `PLAIN` (RFC 4616).
+/// Parses the account and password from a SASL `PLAIN` message (RFC 4616).
 fn plain(message: &str) -> Option<(String, Secret)> {
     let message = String::from_utf8(BASE64_STANDARD.decode(message).ok()?).ok()?;
     let (acts_as, rest) = message.split_once('\0')?;
     let (account, password) = rest.split_once('\0')?;
     let is_valid = !account.is_empty() && !password.is_empty() && !password.contains('\0');
-    // Nobody can act as someone else.
+    // Authorizing as a different user is not supported.
     let is_same = acts_as.is_empty() || acts_as == account;
     (is_valid && is_same).then(|| (account.to_owned(), secret(password)))
 }
@@ -237,7 +238,7 @@ fn secret(password: &str) -> Secret {
     Secret(Bytes::copy_from_slice(password.as_bytes()))
 }
 
-/// Whether a nickname is one (RFC 2812, section 2.3.1), apart from its length.
+/// Whether `word` is a valid nickname (RFC 2812, section 2.3.1). Does not check its length.
 pub fn is_nick(word: &str) -> bool {
     let is_letter = |byte: u8| byte.is_ascii_alphabetic() || b"[]\\`_^{|}".contains(&byte);
     word.bytes().next().is_some_and(is_letter)
@@ -248,5 +249,5 @@ fn is_host_letter(letter: char) -> bool {
     letter.is_ascii_alphanumeric() || matches!(letter, '.' | '_' | '-')
 }
 
-/// A line has fifteen parameters: the nickname, these, and a text.
+/// A line has at most 15 parameters, two of which are the nickname and the trailing text.
 const ISUPPORT_WORDS_MAX: usize = 13;

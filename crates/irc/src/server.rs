@@ -1,5 +1,5 @@
-//! The agent `irc`: a small IRC server of its own, for a room full of people, for demonstrations and for tests. It keeps
-//! everything in memory. The chat has the same interface, and does not forget.
+//! The `irc` agent: a small standalone IRC server for classrooms, demos and tests. It keeps all state in
+//! memory. The chat offers the same interface with persistent state.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -20,11 +20,11 @@ const PORT: PortId = PortId(1);
 const WEB_PORT: PortId = PortId(2);
 const LISTEN_RETRY: Duration = Duration::from_secs(1);
 
-/// The agent.
+/// The `irc` agent.
 #[derive(Debug)]
 pub struct IrcServer {
     at: SocketAddr,
-    /// The address of the page.
+    /// The address of the web client.
     http: Option<SocketAddr>,
     tls: bool,
     connections_max: usize,
@@ -34,11 +34,11 @@ pub struct IrcServer {
     network: Network,
     listening: Option<SocketAddr>,
     serving: Option<SocketAddr>,
-    /// When the ports are tried again that could not be opened.
+    /// When to retry the ports that could not be opened.
     listen_at: Option<Time>,
 }
 
-/// The attribute `password_cost`.
+/// The `password_cost` attribute.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Cost {
@@ -65,7 +65,7 @@ impl Configure for IrcServer {
         if !is_name {
             return Err(Mistake::in_attr(
                 "name",
-                format!("expected the name of a server, with a dot, not {name:?}"),
+                format!("expected a server name that contains a dot, not {name:?}"),
             ));
         }
         let network: String = setup.attr_or("network", "ovid".to_owned())?;
@@ -153,8 +153,8 @@ impl Agent for IrcServer {
 
     fn about(&self) -> Option<String> {
         let irc = match self.listening {
-            Some(at) => format!("clients of IRC connect to {at}"),
-            None => "clients of IRC cannot connect".to_owned(),
+            Some(at) => format!("IRC clients connect to {at}"),
+            None => "IRC clients cannot connect".to_owned(),
         };
         let scheme = if self.tls { "https" } else { "http" };
         let page = self.serving.map(|at| format!(", the page is {scheme}://{at}")).unwrap_or_default();

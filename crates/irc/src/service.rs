@@ -1,4 +1,4 @@
-//! What stands behind the interface: who the users and channels are, and what may be done. See [`Service`].
+//! The [`Service`] trait, through which the front end accesses users, channels and messages, and its types.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use ovid_agent::{Conn, Secret};
 
 use super::caps::Cap;
 
-/// The time of an input.
+/// The time of an input, on the monotonic clock and the wall clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Moment {
     pub now: Time,
@@ -16,45 +16,45 @@ pub struct Moment {
     pub unix_ms: u64,
 }
 
-/// A service with users, channels and messages.
+/// A chat service with users, channels and messages.
 ///
-/// The interface asks it in two ways. Questions are answered at once. A [`Request`] may take a while: its results are
-/// [`Event`]s, and the client's next commands wait until it is done.
+/// The front end calls it in two ways. Queries return immediately. A [`Request`] may complete later: its
+/// results are [`Event`]s, and the client's next commands wait until it is done.
 pub trait Service {
-    /// What is the same for all clients.
+    /// The service's features and limits.
     fn rules(&self) -> &Rules;
 
-    /// The user with this nickname, if the client may know about it.
+    /// The user with this nickname, if visible to the client.
     fn find(&self, client: Conn, nick: &str) -> Option<Arc<Person>>;
 
-    /// The users that a search with masks may find.
+    /// The users that a search by mask may return.
     fn people(&self, client: Conn) -> Vec<Arc<Person>>;
 
-    /// The channel with this name, if the client may know about it.
+    /// The channel with this name, if visible to the client.
     fn channel(&self, client: Conn, name: &str) -> Option<Channel>;
 
-    /// Who is in a channel, if the client may know that.
+    /// The members of a channel, if visible to the client.
     fn members(&self, client: Conn, channel: &str) -> Vec<Member>;
 
-    /// The channels that are listed for the client.
+    /// The channels to list for the client.
     fn channels(&self, client: Conn) -> Vec<Channel>;
 
-    /// Whether this word, which is the name of no channel, lets the client join one.
+    /// Whether `word` is an invitation, which `JOIN` accepts in place of a channel name.
     fn is_invitation(&self, _word: &str) -> bool {
         false
     }
 
-    /// Whether the channels have to be looked for by [`Request::Channels`] before they are listed.
+    /// Whether [`Request::Channels`] must discover the channels before they can be listed.
     fn looks_for_channels(&self) -> bool {
         false
     }
 
-    /// Whether the service answers [`Request::Search`]. Otherwise a search reads the histories.
+    /// Whether the service handles [`Request::Search`]. If not, a search scans the histories.
     fn has_index(&self) -> bool {
         false
     }
 
-    /// The channels in which a user is, as far as the client may know, each with the user's prefixes there.
+    /// A user's channels that are visible to the client, each with the user's membership prefixes.
     fn channels_of(&self, client: Conn, person: &Person) -> Vec<(String, Arc<str>)>;
 
     /// The modes that the client's user has set.
@@ -67,62 +67,62 @@ pub trait Service {
         Vec::new()
     }
 
-    /// Users who have left, the last one first.
+    /// The disconnected users with this nickname, most recent first, for `WHOWAS`.
     fn former(&self, _nick: &str) -> Vec<Arc<Person>> {
         Vec::new()
     }
 
-    /// How far the client's user has read in a conversation, as a time.
+    /// The read marker of the client's user in a conversation, in Unix milliseconds.
     fn read_upto(&self, _client: Conn, _target: &str) -> Option<u64> {
         None
     }
 
-    /// What somebody says to enter by a page or by HTTP.
+    /// The credentials that a web client must provide.
     fn admission(&self) -> Admission {
         Admission::default()
     }
 
-    /// The longest text of a message that is written on a page or by HTTP, in bytes. It may have several lines.
+    /// The maximum size of a message from a web client, in bytes. The message may have several lines.
     fn text_bytes_max(&self) -> usize {
         if self.rules().any_length { 64 * 1024 } else { 400 }
     }
 
-    /// How many messages of a conversation the client's user has not read, if the service counts them.
+    /// The number of unread messages in a conversation, if the service counts them.
     fn unread(&self, _client: Conn, _target: &str) -> Option<u64> {
         None
     }
 
-    /// Somebody begins to use a page or HTTP, and gets this number. An error is the reason why not.
+    /// Called when a web client starts a session as `client`. An error rejects the session with that reason.
     fn opened(&mut self, _at: Moment, _client: Conn, _peer: SocketAddr) -> Result<(), String> {
         Ok(())
     }
 
-    /// Carries out a request. After [`Progress::Later`] the host passes the results to
+    /// Executes a request. If this returns [`Progress::Later`], the host must pass the results to
     /// [`Irc::finish`](super::Irc::finish).
     fn request(&mut self, at: Moment, client: Conn, request: Request, events: &mut Events) -> Progress;
 
-    /// A client has left, or its connection is closed.
+    /// Called when a client has quit or its connection has closed.
     fn left(&mut self, at: Moment, client: Conn, why: &str, events: &mut Events);
 }
 
-/// Whether a request is done.
+/// Whether a request has completed or is deferred.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
     Done,
     Later,
 }
 
-/// What somebody says to enter by a page or by HTTP.
+/// The credentials that a web client must provide to start a session.
 #[derive(Clone, Debug, Default)]
 pub struct Admission {
-    /// The nickname that everyone gets, if nobody can choose one.
+    /// The nickname of every client, if clients cannot choose one.
     pub nick: Option<Arc<str>>,
     pub accounts: Accounts,
-    /// Whether the server has a password of its own.
+    /// Whether a server password is required.
     pub password: bool,
 }
 
-/// Whether users log in.
+/// Whether users log in to accounts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Accounts {
     #[default]
@@ -131,39 +131,40 @@ pub enum Accounts {
     Required,
 }
 
-/// What a service offers, and its limits.
+/// A service's features and limits.
 #[derive(Clone, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "a service answers each of these questions by itself")]
 pub struct Rules {
-    /// The server's name, which has a dot.
+    /// The server name, which must contain a dot.
     pub server: Arc<str>,
     pub network: Arc<str>,
-    /// Lines that each client gets at first.
+    /// The message of the day.
     pub greeting: Vec<String>,
-    /// Modes of channels in four groups, as `CHANMODES` has them: lists, always with a value, with a value when set,
-    /// without one.
+    /// The four `CHANMODES` groups: list modes, modes that always take a parameter, modes that take one only
+    /// when set, and modes without a parameter.
     pub channel_modes: [&'static str; 4],
-    /// The modes of members and their prefixes, the highest first.
+    /// The membership modes and their prefixes, highest first.
     pub prefixes: &'static [(char, char)],
     pub user_modes: &'static str,
-    /// Further words for `RPL_ISUPPORT`.
+    /// Additional `RPL_ISUPPORT` tokens.
     pub supports: Vec<String>,
     pub nick_bytes_max: usize,
     pub channel_bytes_max: usize,
-    /// Capabilities that this service does not have.
+    /// The capabilities that this service does not support.
     pub without: &'static [Cap],
-    /// Whether texts of any length are accepted. Otherwise a text has to fit into one line of its receivers.
+    /// Whether messages of any length are accepted. If not, a message must fit into one line when it is
+    /// relayed.
     pub any_length: bool,
-    /// Whether the service wants to know what has arrived ([`Request::Arrived`]).
+    /// Whether the service wants delivery confirmations ([`Request::Arrived`]).
     pub confirms: bool,
-    /// Whether pages of any site may connect. They should not if a client needs no password: a page could then speak
-    /// for whoever looks at it.
+    /// Whether WebSocket connections from any origin are allowed. Keep this off if clients need no password,
+    /// or any web page could act on behalf of its visitor.
     pub any_page: bool,
-    /// Whether users can log in again, as someone else.
+    /// Whether a logged-in user can switch to another account.
     pub changes_account: bool,
 }
 
-/// A user, as others see it.
+/// A user, as seen by other users.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Person {
     pub nick: Arc<str>,
@@ -171,19 +172,19 @@ pub struct Person {
     pub host: Arc<str>,
     pub realname: Arc<str>,
     pub account: Option<Arc<str>>,
-    /// Why the user is away, if so.
+    /// The away message, if the user is away.
     pub away: Option<Arc<str>>,
     pub is_bot: bool,
-    /// Whether the user is connected, as far as the client may know.
+    /// Whether the user appears online to the client.
     pub is_online: bool,
-    /// Since when the user is connected, in milliseconds since 1970 (UTC); 0 if that is not known.
+    /// When the user connected, in Unix milliseconds, or 0 if unknown.
     pub since_ms: u64,
-    /// When the user has written last.
+    /// When the user last sent a message.
     pub active_ms: u64,
 }
 
 impl Person {
-    /// `nick!user@host`.
+    /// The user's hostmask, `nick!user@host`.
     pub fn source(&self) -> String {
         format!("{}!{}@{}", self.nick, self.username, self.host)
     }
@@ -193,19 +194,19 @@ impl Person {
 pub struct Channel {
     pub name: Arc<str>,
     pub topic: Option<Topic>,
-    /// The modes that are set, such as `+ntl`, and their values.
+    /// The modes that are set, such as `+ntl`, followed by their parameters.
     pub modes: Vec<String>,
     pub created_ms: u64,
     pub members: usize,
     pub is_secret: bool,
-    /// Whether the client's user is in it.
+    /// Whether the client's user is a member.
     pub joined: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Topic {
     pub text: Arc<str>,
-    /// Who has set it.
+    /// The user who set the topic.
     pub by: Arc<str>,
     pub at_ms: u64,
 }
@@ -213,27 +214,27 @@ pub struct Topic {
 #[derive(Clone, Debug)]
 pub struct Member {
     pub person: Arc<Person>,
-    /// Such as `@+`, the highest first.
+    /// The membership prefixes, highest first, such as `@+`.
     pub prefixes: String,
 }
 
-/// What a client wants done.
+/// An operation that a client asks the service to perform.
 #[derive(Clone, Debug)]
 pub enum Request {
-    /// Check a password. The result is [`Event::LoggedIn`] or [`Event::NotLoggedIn`].
+    /// Checks a password. The result is [`Event::LoggedIn`] or [`Event::NotLoggedIn`].
     LogIn {
         account: String,
         password: Secret,
     },
-    /// Make an account. The result is [`Event::Registered`] or [`Event::Fail`].
+    /// Creates an account. The result is [`Event::Registered`] or [`Event::Fail`].
     Register {
         account: Option<String>,
         nick: Option<String>,
         email: Option<String>,
         password: Secret,
     },
-    /// The client has said who it is. The result is [`Event::Entered`], [`Event::Rejected`], or an error about the
-    /// nickname, after which the client may choose another one.
+    /// Registers the connection. The result is [`Event::Entered`], [`Event::Rejected`], or a nickname error,
+    /// after which the client may try another nickname.
     Enter(Box<Entry>),
     Nick(String),
     Join {
@@ -272,50 +273,53 @@ pub enum Request {
     },
     Away(Option<String>),
     Realname(String),
-    /// The result is [`Event::History`] or [`Event::Fail`].
+    /// Reads past messages. The result is [`Event::History`] or [`Event::Fail`].
     History(HistoryRequest),
-    /// Find messages with all these words, in one conversation or in all. The result is [`Event::Found`] or [`Event::Fail`].
+    /// Finds the messages that contain all of `words`, in one conversation or in all. The result is
+    /// [`Event::Found`] or [`Event::Fail`].
     Search {
         words: String,
         only: Option<String>,
         limit: usize,
     },
-    /// Which conversations had their last message between these times. The result is [`Event::Targets`].
+    /// Lists the conversations whose latest message lies between these times. The result is
+    /// [`Event::Targets`].
     Targets {
         after_ms: u64,
         before_ms: u64,
         limit: usize,
     },
-    /// The user has read up to this time.
+    /// Sets the user's read marker.
     Read {
         target: String,
         upto_ms: u64,
     },
-    /// Remove a message.
+    /// Deletes a message.
     Redact {
         target: String,
         id: String,
         why: Option<String>,
     },
-    /// Look for channels. The result is [`Event::Channels`] with the same conditions, when [`Service::channels`] has them.
+    /// Discovers channels. Once [`Service::channels`] has them, the result is [`Event::Channels`] with the
+    /// same conditions.
     Channels {
         conditions: Vec<String>,
     },
-    /// These messages have arrived at the client, and all before them in the same conversation.
+    /// Confirms that the client has received these messages, and all earlier ones in the same conversations.
     Arrived {
         ids: Vec<Arc<str>>,
     },
 }
 
-/// How a client introduces itself.
+/// The data with which a client registers.
 #[derive(Clone, Debug)]
 pub struct Entry {
     pub nick: String,
     pub username: String,
     pub realname: String,
-    /// The address from which it comes.
+    /// The client's IP address.
     pub host: String,
-    /// What it has sent by `PASS`.
+    /// The password sent with `PASS`.
     pub password: Option<Secret>,
 }
 
@@ -323,13 +327,13 @@ pub struct Entry {
 pub enum Kind {
     Message,
     Notice,
-    /// Only tags, without a text.
+    /// A `TAGMSG`, which has tags but no text.
     Tags,
-    /// "ann waves": a message about what its sender does.
+    /// A CTCP `ACTION`, such as "ann waves".
     Action,
 }
 
-/// Tags that clients send to each other.
+/// Client-only message tags, as pairs of name and value.
 pub type Tags = Vec<(String, String)>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -344,19 +348,20 @@ pub struct HistoryRequest {
     pub target: String,
     pub part: Part,
     pub limit: usize,
-    /// Whether other events than messages are wanted.
+    /// Whether to include events other than messages (`event-playback`).
     pub events: bool,
 }
 
-/// A part of a history. The places themselves do not belong to it, except for `Around`.
+/// The `CHATHISTORY` subcommand that selects messages. The referenced messages are excluded, except with
+/// `Around`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// The last ones, and only those behind a place if there is one.
+    /// The latest messages, optionally only those after a reference.
     Latest(Option<Place>),
     Before(Place),
     After(Place),
     Around(Place),
-    /// From the first place in the direction of the second one.
+    /// The messages from the first reference towards the second.
     Between(Place, Place),
 }
 
@@ -366,11 +371,11 @@ pub enum Place {
     Time(u64),
 }
 
-/// Something that clients are notified of. The interface leaves out what a client does not understand.
+/// A notification for clients. The front end omits events for which a client lacks the capability.
 #[derive(Clone, Debug)]
 pub enum Event {
     Entered(Arc<Person>),
-    /// The client cannot enter, and its connection is closed.
+    /// Registration was refused, and the connection is closed.
     Rejected(String),
     LoggedIn {
         account: Arc<str>,
@@ -402,7 +407,7 @@ pub enum Event {
         channel: Arc<str>,
         why: Arc<str>,
     },
-    /// A user has another nickname from now on.
+    /// A user has changed their nickname.
     Nick {
         who: Arc<Person>,
         nick: Arc<str>,
@@ -413,7 +418,7 @@ pub enum Event {
         text: Arc<str>,
         stamp: Stamp,
     },
-    /// Modes of a channel or user have changed: the letters and their values.
+    /// The modes of a channel or user have changed. `changes` holds the mode string and its parameters.
     Modes {
         by: Arc<Person>,
         target: Arc<str>,
@@ -424,12 +429,12 @@ pub enum Event {
         nick: Arc<str>,
         channel: Arc<str>,
     },
-    /// A user is away, or back.
+    /// A user's away status has changed.
     Away(Arc<Person>),
     Account(Arc<Person>),
-    /// A user has another real name.
+    /// A user's real name has changed.
     Realname(Arc<Person>),
-    /// A user has come or left, for those who watch the nickname.
+    /// A user has come online or gone offline. Only clients that monitor the nickname are notified.
     Presence {
         who: Arc<Person>,
         online: bool,
@@ -438,13 +443,13 @@ pub enum Event {
         target: String,
         items: Vec<Event>,
     },
-    /// The messages that a search has found, the newest one first.
+    /// The results of a search, newest first.
     Found {
         items: Vec<Event>,
         is_complete: bool,
     },
     Targets(Vec<(Arc<str>, u64)>),
-    /// The channels can be listed that meet these conditions.
+    /// The channels that meet these conditions are ready to be listed.
     Channels {
         conditions: Vec<String>,
     },
@@ -458,69 +463,70 @@ pub enum Event {
         id: String,
         why: Option<String>,
     },
-    /// An answer or error with a number.
+    /// A numeric reply or error.
     Numeric {
         code: u16,
         about: Vec<String>,
         text: String,
     },
-    /// An error without a number, as IRCv3's standard replies have them.
+    /// A `FAIL` message (IRCv3 standard replies).
     Fail {
         command: &'static str,
         code: &'static str,
         about: Vec<String>,
         text: String,
     },
-    /// A remark of the server.
+    /// A notice from the server.
     Remark(String),
-    /// The connection is closed.
+    /// Closes the connection with this reason.
     Closing(String),
 }
 
-/// When something has happened, and under which id it can be found.
+/// The message id and the time of an event.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stamp {
     pub id: Option<Arc<str>>,
     pub time_ms: u64,
 }
 
-/// A message.
+/// A chat message.
 #[derive(Clone, Debug)]
 pub struct Said {
     pub from: Arc<Person>,
     /// A channel or a nickname.
     pub to: Arc<str>,
     pub kind: Kind,
-    /// It may have several lines.
+    /// The text, which may have several lines.
     pub text: String,
     pub tags: Tags,
     pub stamp: Stamp,
 }
 
-/// Events and their receivers, in order.
+/// An ordered list of events with their recipients.
 #[derive(Debug, Default)]
 pub struct Events(pub(crate) Vec<(Receivers, Event)>);
 
 #[derive(Debug)]
 pub(crate) enum Receivers {
-    /// The client whose request this answers.
+    /// The client that sent the current request.
     Asker,
     Some(Vec<Conn>),
 }
 
 impl Events {
-    /// Answers the client whose request is carried out. Its own messages come back to it in this way, if it wants that.
+    /// Replies to the client that sent the current request. Its own messages are echoed this way if it has
+    /// enabled `echo-message`.
     pub fn reply(&mut self, event: Event) {
         self.0.push((Receivers::Asker, event));
     }
 
-    /// Answers that client by a number.
+    /// Replies with a numeric.
     pub fn numeric(&mut self, code: u16, about: &[&str], text: &str) {
         let about = about.iter().map(|word| (*word).to_owned()).collect();
         self.reply(Event::Numeric { code, about, text: text.to_owned() });
     }
 
-    /// Notifies clients, perhaps the one that asks among them.
+    /// Notifies the clients in `to`, which may include the requesting client.
     pub fn send(&mut self, to: impl IntoIterator<Item = Conn>, event: Event) {
         self.0.push((Receivers::Some(to.into_iter().collect()), event));
     }
@@ -530,14 +536,14 @@ impl Events {
     }
 }
 
-/// Clients that use a page or HTTP have numbers from here on. Hosts give smaller ones to connections.
+/// The first connection number for web sessions. Hosts use smaller numbers for real connections.
 pub const WEB_CLIENTS_FROM: Conn = Conn(1 << 63);
 
-/// What this interface passes on to [`WebChat`](crate::web_chat::WebChat), since it concerns clients of that.
+/// Output for web sessions, which is forwarded to [`WebChat`](crate::web_chat::WebChat).
 #[derive(Debug)]
 pub(crate) enum Passed {
     Events(Events),
-    /// A request that was to be done later is done.
+    /// A deferred request has completed.
     Finished(Conn, Events),
     HangUp(Conn, String),
 }

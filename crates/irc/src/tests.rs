@@ -1,4 +1,4 @@
-//! Tests of the interface, with the network in memory behind it.
+//! Tests the front end against the in-memory network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -13,7 +13,7 @@ use proptest::prelude::*;
 
 use super::IrcServer;
 
-/// A server, and what its IRC and HTTP clients were sent.
+/// A server, and the output that its IRC and HTTP clients received.
 pub(super) struct Lab {
     pub(super) server: IrcServer,
     now: Time,
@@ -22,7 +22,7 @@ pub(super) struct Lab {
     works: Vec<(u64, Work)>,
     pub(super) exchanges: u64,
     pub(super) responses: BTreeMap<Exchange, HttpResponse>,
-    /// The unread text of open responses.
+    /// The unread body of each streaming response.
     pub(super) streams: BTreeMap<Exchange, String>,
     pub(super) ended: Vec<Exchange>,
 }
@@ -35,7 +35,7 @@ impl Lab {
     pub(super) fn with(attrs: &str) -> Self {
         let attrs: Attrs = serde_json::from_str(attrs).expect("an object");
         let mut setup = Setup::new("irc", &attrs, &[], 7).begun_at_unix_ms(1_700_000_000_000);
-        let server = IrcServer::configure(&mut setup).expect("right");
+        let server = IrcServer::configure(&mut setup).expect("the attributes are valid");
         let now = Time::since_start(Duration::from_secs(1));
         let (received, closed, works, exchanges, responses, streams, ended) = Default::default();
         Self { server, now, received, closed, works, exchanges, responses, streams, ended }
@@ -51,7 +51,7 @@ impl Lab {
                 }
                 Output::Outside(NetworkRequest::HangUp { conn }) => drop(self.closed.insert(conn)),
                 Output::Outside(NetworkRequest::Respond { to, response }) => {
-                    assert!(self.responses.insert(to, response).is_none(), "one response a request");
+                    assert!(self.responses.insert(to, response).is_none(), "one response per request");
                 }
                 Output::Outside(NetworkRequest::HttpBody { to, bytes, last }) => {
                     assert!(self.responses[&to].open && !self.ended.contains(&to), "an open response");
@@ -72,7 +72,7 @@ impl Lab {
         conn
     }
 
-    /// Sends lines, and takes those that came back.
+    /// Sends lines and returns the replies.
     pub(super) fn say(&mut self, conn: Conn, lines: &str) -> Vec<String> {
         let bytes = lines.replace('\n', "\r\n") + "\r\n";
         self.input(Input::Outside(NetworkEvent::Bytes { conn, bytes: bytes.as_bytes() }));
@@ -93,7 +93,7 @@ impl Lab {
         conn
     }
 
-    /// Finishes the computations that were begun.
+    /// Completes the pending password computations.
     pub(super) fn compute(&mut self, matches: bool) {
         for (token, work) in std::mem::take(&mut self.works) {
             let done = match work {
@@ -174,7 +174,7 @@ fn a_silent_client_is_asked_whether_it_is_alive_and_then_given_up() {
     let mut lab = Lab::new();
     let (ann, bob, new) = (lab.user(1, "ann"), lab.user(2, "bob"), lab.connect(3));
     lab.wait(70);
-    assert!(lab.closed.contains(&new), "it has not said who it is");
+    assert!(lab.closed.contains(&new), "the client never registered");
     lab.wait(60);
     assert_eq!(lab.lines(ann), ["PING :irc.test"]);
     lab.say(ann, "PONG :irc.test");
@@ -203,7 +203,7 @@ fn a_page_that_makes_a_browser_post_lines_is_refused() {
     assert!(lab.closed.contains(&conn));
 }
 
-/// Commands as clients might send them, and others.
+/// Generates a mix of plausible commands and garbage.
 fn stream() -> impl Strategy<Value = Vec<u8>> {
     let command = prop_oneof![
         "(JOIN|PART|NAMES|WHO|TOPIC|MODE|LIST|PRIVMSG|NOTICE|KICK|INVITE) #a( [a-z+:]{1,5}){0,2}\r?\n",

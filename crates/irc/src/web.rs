@@ -1,7 +1,7 @@
-//! Clients in browsers: lines in messages of a WebSocket (RFC 6455, IRCv3 websocket).
+//! IRC over WebSocket, for browsers (RFC 6455 and the IRCv3 WebSocket specification).
 //!
-//! A browser connects to the same port as other clients, and begins with a request of HTTP. After the answer each message
-//! is one line, without its end.
+//! A browser connects to the same port as other clients and starts with an HTTP upgrade request. After the
+//! handshake, each WebSocket message holds one line without its terminator.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -12,15 +12,15 @@ use crate::wire::{LINE_BYTES_MAX, Reply, TAGS_BYTES_MAX};
 
 #[derive(Debug, Default)]
 pub(super) struct WebSocket {
-    /// The headers that have arrived, until the answer is sent.
+    /// The request headers so far, or `None` once the handshake is complete.
     headers: Option<Headers>,
-    /// Whether the browser runs on this machine, and has connected to a loopback address.
+    /// Whether the client connected over loopback.
     on_loopback: bool,
-    /// Whether messages are binary.
+    /// Whether the binary subprotocol was negotiated.
     binary: bool,
-    /// The beginning of an unfinished frame.
+    /// The bytes of an incomplete frame.
     read: Vec<u8>,
-    /// The message whose frames arrive.
+    /// The fragments of the current message.
     message: Vec<u8>,
 }
 
@@ -34,16 +34,16 @@ struct Headers {
     protocols: Vec<String>,
 }
 
-/// What has arrived.
+/// The result of reading frames.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum WebSocketEvent {
     Line(Vec<u8>),
-    /// The client has closed the connection, or sends something else than a WebSocket.
+    /// The client has closed the connection or violated the WebSocket protocol.
     Closed,
 }
 
 impl WebSocket {
-    /// A client that begins with a request of HTTP.
+    /// Starts the handshake for a client that has sent an HTTP request line.
     pub(super) fn new(on_loopback: bool) -> Self {
         Self { headers: Some(Headers::default()), on_loopback, ..Self::default() }
     }
@@ -52,8 +52,8 @@ impl WebSocket {
         self.headers.is_none()
     }
 
-    /// Takes the next line of the request. Behind the last one it answers. False if the connection cannot be used:
-    /// it is no WebSocket or, unless `any_page` is set, belongs to a page of another site.
+    /// Handles one line of the upgrade request, and writes the response after the last. Returns `false` if
+    /// the request is not a WebSocket handshake, or is cross-origin while `any_page` is not set.
     pub(super) fn header(&mut self, line: &[u8], any_page: bool, out: &mut Vec<u8>) -> bool {
         let Some(headers) = &mut self.headers else { return false };
         if !line.is_empty() {
@@ -88,7 +88,7 @@ impl WebSocket {
         true
     }
 
-    /// Takes bytes of an open connection. Answers to questions of the browser go into `out`.
+    /// Decodes bytes received after the handshake. Writes the replies to ping frames to `out`.
     pub(super) fn read(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Vec<WebSocketEvent> {
         self.read.extend_from_slice(bytes);
         let (mut all, mut at) = (Vec::new(), 0);
@@ -162,9 +162,11 @@ impl Headers {
         }
     }
 
-    /// Whether the page comes from this server's own address. Programs that are no browsers name no page.
+    /// Whether the request's `Origin` matches its `Host`. Clients other than browsers send no `Origin` and
+    /// are allowed.
     ///
-    /// Another site could let its own name lead to this machine. So a name does not do on a loopback address, as for HTTP.
+    /// Another site could point its own name at this machine (DNS rebinding). On loopback, the host must
+    /// therefore name this machine, as for HTTP.
     fn is_own_page(&self, on_loopback: bool) -> bool {
         let host =
             |address: &str| address.rsplit_once(':').map_or(address, |(host, _)| host).to_ascii_lowercase();
@@ -176,8 +178,8 @@ impl Headers {
 
 type Frame = (u8, Vec<u8>, usize);
 
-/// The first frame: its first byte, its contents and its length. `None` if it is not complete, an error if it is too long
-/// or not masked, as those of clients are.
+/// Decodes the first frame into its first byte, payload and total length. Returns `None` if it is incomplete.
+/// Fails if it is too long, or is not masked as client frames must be.
 fn frame(bytes: &[u8]) -> Result<Option<Frame>, ()> {
     let &[head, second, ..] = bytes else { return Ok(None) };
     if second & 0x80 == 0 {
@@ -224,7 +226,7 @@ const LAST: u8 = 0x80;
 const PING: u8 = 9;
 const PONG: u8 = 10;
 const HEADERS_MAX: usize = 100;
-/// A longer message is no line. One that is a little too long is answered by an error.
+/// A longer message closes the connection. A line that is only slightly too long gets an error reply instead.
 const MESSAGE_BYTES_MAX: usize = 2 * (LINE_BYTES_MAX + TAGS_BYTES_MAX);
 
 #[cfg(test)]
@@ -284,7 +286,7 @@ mod tests {
                 let mut frame = Vec::new();
                 put_frame(1, line.as_bytes(), &mut frame);
                 frame[1] |= 0x80;
-                // A mask of zeros changes nothing.
+                // An all-zero mask leaves the payload unchanged.
                 let start = frame.len() - line.len();
                 frame.splice(start..start, [0; 4]);
                 stream.extend(frame);

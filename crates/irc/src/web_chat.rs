@@ -1,29 +1,30 @@
-//! An interface for pages and programs: HTTP with JSON, server-sent events, and a page for people.
+//! The web front end: an HTTP API with JSON and server-sent events, and a browser client.
 //!
-//! **What it does.** HTTP requests go in, responses come out. It stands beside [`Irc`] on the same [`Service`], so any service
-//! that clients of IRC can use has a page as well, and both kinds of clients see each other's messages. Somebody who enters gets a
-//! session: a client of the service, with a number of its own range.
+//! **What it does.** It turns HTTP requests into responses. It runs next to [`Irc`] on the same [`Service`],
+//! so every service that supports IRC also has a web client, and both kinds of client see each other's
+//! messages. Logging in creates a session, which the service sees as a client with a connection number from a
+//! separate range.
 //!
-//! **For an owner** that has an [`Irc`] and a service already:
+//! **Embedding.** An agent that already has an [`Irc`] and a service creates the front end with
+//! `WebChat::new(setup.secret(), tls)`, and then calls:
+//! - at startup: `out.serve(PORT, at, WebChat::settings(tls))`
+//! - on `NetworkEvent::HttpRequest`: `web.request(at, exchange, request, &mut service)`
+//! - on `NetworkEvent::HttpClosed`: `web.closed(exchange)`
+//! - on a timeout: `web.timeout(at, &mut service)`, using the earlier of the two deadlines
+//! - after each input: `web.take_output(at, &mut irc, &mut service)`, passing each result to `out.outside`
 //!
-//! ```text
-//! start                        out.serve(PORT, at, WebChat::settings(tls))       // web: WebChat::new(setup.secret(), tls)
-//! NetworkEvent::HttpRequest    web.request(at, exchange, request, &mut service)
-//! NetworkEvent::HttpClosed     web.closed(exchange)
-//! time                         web.timeout(at, &mut service), and the earlier of both deadlines
-//! after each input             for request in web.take_output(at, &mut irc, &mut service) { out.outside(request) }
-//! ```
-//!
-//! The last line takes the place of [`Irc::take_output`]: it has the output of both. Everything else that an owner tells the
-//! interface ([`Irc::deliver`], [`Irc::finish`], [`Irc::hang_up`]) is told to `irc` alone, which passes on what concerns sessions.
-//! A service says by [`Service::admission`] whether people log in.
+//! The last call replaces [`Irc::take_output`], since it returns the output of both front ends. The agent
+//! calls [`Irc::deliver`], [`Irc::finish`] and [`Irc::hang_up`] only on `irc`, which forwards whatever
+//! concerns web sessions. [`Service::admission`] determines whether users must log in.
 //!
 //! **Invariants.**
-//! - Requests of a session that change something take effect, and are answered, in the order in which they arrive.
-//! - A stream that reconnects gets what it has missed, or is told to read everything anew.
-//! - A message is posted once, however often it is sent with the same id.
-//! - What somebody can make the server store has a limit. The host closes streams that are not read.
-//! - Only the holder of a token can use its session. Pages of other sites cannot: [`HttpSettings::admit`] refuses them.
+//! - A session's mutating requests take effect, and are answered, in the order of their arrival.
+//! - An event stream that reconnects receives the events that it missed, or is told to reload everything.
+//! - Posting is idempotent: a message that is resent with the same id is posted once.
+//! - All state that a client can create on the server is bounded. The host closes streams that are not being
+//!   read.
+//! - Only the holder of a token can use its session. [`HttpSettings::admit`] rejects requests from other
+//!   sites.
 
 mod calls;
 mod openapi;
@@ -49,33 +50,34 @@ use self::session::Session;
 use self::tokens::Tokens;
 use crate::{Accounts, Event, Events, Irc, Moment, Passed, Progress, Receivers, Service, WEB_CLIENTS_FROM};
 
-/// The sessions of one server.
+/// The web sessions of one server.
 #[derive(Debug)]
 pub struct WebChat {
     tokens: Tokens,
     sessions: BTreeMap<Conn, Session>,
     next: Conn,
-    /// Requests that are not answered yet, and streams.
+    /// The session of each pending request and open stream.
     open: BTreeMap<Exchange, Conn>,
     output: Vec<NetworkRequest>,
-    /// Events for clients of IRC.
+    /// Events to forward to IRC clients.
     passed: Events,
     tick_at: Option<Time>,
 }
 
 const SESSIONS_MAX: usize = 1000;
-/// How many requests of one session can wait, and how many pages can be open.
+/// The limits per session on queued requests and on open event streams.
 const JOBS_MAX: usize = 32;
 const STREAMS_MAX: usize = 16;
-/// A session ends after this long without a request or an open page.
+/// A session expires after this long without a request or an open stream.
 const IDLE_MAX: Duration = Duration::from_secs(3600);
-/// Streams get an event at least this often, so that a page notices when its server has vanished.
+/// The heartbeat interval of event streams, which lets a browser detect a dead server.
 const TICK: Duration = Duration::from_secs(10);
-/// A text of the greatest length, in which each letter is escaped.
+/// Large enough for a message of the maximum length with every character escaped.
 const BODY_BYTES_MAX: usize = 512 * 1024;
 
 impl WebChat {
-    /// `secret` has to be new for each start ([`Setup::secret`](ovid_agent::Setup::secret)): tokens are made from it.
+    /// Session tokens are derived from `secret`, so it must be new for each start
+    /// ([`Setup::secret`](ovid_agent::Setup::secret)).
     pub fn new(secret: [u8; 32], tls: bool) -> Self {
         Self {
             tokens: Tokens::new(secret, tls),
@@ -88,7 +90,7 @@ impl WebChat {
         }
     }
 
-    /// The settings for the port.
+    /// The settings for the HTTP port.
     pub fn settings(tls: bool) -> HttpSettings {
         let connections_max = 2 * SESSIONS_MAX;
         HttpSettings { tls, body_bytes_max: BODY_BYTES_MAX, connections_max, ..HttpSettings::default() }
@@ -107,7 +109,7 @@ impl WebChat {
         self.tick_at
     }
 
-    /// Somebody sends a request.
+    /// Handles an HTTP request.
     pub fn request(
         &mut self,
         at: Moment,
@@ -117,7 +119,7 @@ impl WebChat {
     ) {
         let response = match &*request.path {
             "/" | "/style.css" | "/script.js" | "/v1/openapi.json" if request.method != "GET" => {
-                HttpResponse::error(405, "this can only be read").with_header("allow", "GET, HEAD")
+                HttpResponse::error(405, "this resource is read-only").with_header("allow", "GET, HEAD")
             }
             "/" => web::page(include_str!("web_chat/page/chat.html")),
             "/style.css" => web::style(include_str!("web_chat/page/chat.css")),
@@ -131,7 +133,7 @@ impl WebChat {
         self.output.push(NetworkRequest::Respond { to: exchange, response });
     }
 
-    /// Somebody does not wait for an answer any longer, or has closed a page.
+    /// Handles a client that has abandoned a request or closed a stream.
     pub fn closed(&mut self, exchange: Exchange) {
         let Some(conn) = self.open.remove(&exchange) else { return };
         if let Some(session) = self.sessions.get_mut(&conn) {
@@ -139,7 +141,7 @@ impl WebChat {
         }
     }
 
-    /// Keeps streams alive, and ends sessions that are not used.
+    /// Sends heartbeats on open streams, and expires idle sessions.
     pub fn timeout(&mut self, at: Moment, service: &mut dyn Service) {
         if self.tick_at.is_none_or(|tick_at| at.now < tick_at) {
             return;
@@ -157,12 +159,12 @@ impl WebChat {
             }
         }
         for conn in unused {
-            self.end(at, conn, "The session was not used", service);
+            self.end(at, conn, "The session expired", service);
         }
         self.tick_at = (!self.sessions.is_empty()).then_some(at.now + TICK);
     }
 
-    /// Takes what has to be sent, to clients of IRC as well. Each interface gets the events that the other one has for it.
+    /// Exchanges the pending events between the two front ends, and takes the output of both.
     pub fn take_output(
         &mut self,
         at: Moment,
@@ -200,7 +202,7 @@ impl WebChat {
         }
     }
 
-    /// Answers a request now, or takes note of it.
+    /// Handles an API request. Returns `None` if the response will be sent later.
     fn call(
         &mut self,
         at: Moment,
@@ -252,12 +254,12 @@ impl WebChat {
         Ok(None)
     }
 
-    /// Whether this is a session that has begun.
+    /// Whether this session has completed its login.
     fn is_in(&self, conn: Conn) -> bool {
         self.sessions.get(&conn).is_some_and(|session| session.nick.is_some())
     }
 
-    /// What a page has to know before anybody enters.
+    /// The response to `GET /v1/service`, which a client needs before logging in.
     fn about(&self, client: Option<Conn>, service: &dyn Service) -> HttpResponse {
         let (rules, admission) = (service.rules(), service.admission());
         let nick = client.and_then(|conn| self.sessions.get(&conn)?.nick.as_deref().map(|nick| (conn, nick)));
@@ -275,13 +277,13 @@ impl WebChat {
             password: admission.password,
             nick: admission.nick.as_deref().map(str::to_owned),
             text_bytes_max: service.text_bytes_max(),
-            // The mode `t` says who can set them.
+            // The mode `t` controls who can set topics, so its presence implies that topics exist.
             topics: rules.channel_modes[3].contains('t'),
             own: nick.and_then(|(conn, nick)| calls::own(conn, nick, service)),
         })
     }
 
-    /// Somebody wants to enter. The session that they have ends.
+    /// Starts a new session, and ends the client's previous session if there is one.
     fn enter(
         &mut self,
         at: Moment,
@@ -293,10 +295,10 @@ impl WebChat {
         let peer = request.peer.unwrap_or_else(|| SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)));
         let requests = NewSession::requests(routes::body(request)?, peer.ip(), service)?;
         if let Some(conn) = former {
-            self.end(at, conn, "Somebody else enters here", service);
+            self.end(at, conn, "Replaced by a new session", service);
         }
         if self.sessions.len() >= SESSIONS_MAX {
-            return Err(HttpResponse::error(503, "too many people are here").with_header("retry-after", "60"));
+            return Err(HttpResponse::error(503, "the server has too many sessions").with_header("retry-after", "60"));
         }
         let conn = self.next;
         service.opened(at, conn, peer).map_err(|why| HttpResponse::error(503, why))?;
@@ -310,7 +312,7 @@ impl WebChat {
         Ok(None)
     }
 
-    /// Adds a request to those of a session.
+    /// Queues a job for a session.
     fn add(
         &mut self,
         at: Moment,
@@ -320,7 +322,7 @@ impl WebChat {
     ) -> Result<(), HttpResponse> {
         let Some(session) = self.sessions.get_mut(&conn) else { return Ok(()) };
         if session.jobs.len() >= JOBS_MAX {
-            let why = "too many requests of this session wait for their answers";
+            let why = "this session has too many pending requests";
             return Err(HttpResponse::error(429, why).with_header("retry-after", "1"));
         }
         self.open.insert(job.exchange, conn);
@@ -329,11 +331,11 @@ impl WebChat {
         Ok(())
     }
 
-    /// Carries out the requests of a session, until one has to be done later.
+    /// Runs a session's jobs until a request is deferred.
     fn advance(&mut self, at: Moment, conn: Conn, service: &mut dyn Service) {
         loop {
             let Some(session) = self.sessions.get_mut(&conn).filter(|session| !session.waits) else { return };
-            // Other requests have their turn before a search goes on.
+            // Move a search to the back of the queue, so that it does not block other requests.
             let search = session.current.take_if(|job| matches!(job.answer, Answer::Search(_)));
             session.jobs.extend(search);
             let Some(mut job) = session.current.take().or_else(|| session.jobs.pop_front()) else { return };
@@ -370,15 +372,15 @@ impl WebChat {
                     session.note_posted(id, response.clone());
                 }
             }
-            // Nobody has the token.
-            Answer::Session { .. } if has_left || !is_done => self.end(at, conn, "Not entered", service),
+            // No client has received the token, so the session is unusable.
+            Answer::Session { .. } if has_left || !is_done => self.end(at, conn, "The login was not completed", service),
             _ => {}
         }
         let response = response.with_header("cache-control", "no-store");
         self.output.push(NetworkRequest::Respond { to: job.exchange, response });
     }
 
-    /// Ends a session, and notifies the service.
+    /// Ends a session and notifies the service.
     fn end(&mut self, at: Moment, conn: Conn, why: &str, service: &mut dyn Service) {
         let Some(session) = self.sessions.remove(&conn) else { return };
         let bytes = HttpResponse::event("ended", &serde_json::json!({ "why": why }).to_string());
@@ -397,7 +399,7 @@ impl WebChat {
         self.show(None, events);
     }
 
-    /// Passes events to their receivers. `asker` is the session whose request has led to them.
+    /// Delivers events to their recipients. `requester` is the session whose request caused them.
     fn show(&mut self, asker: Option<Conn>, events: Events) {
         for (receivers, event) in events.0 {
             let stream_event = views::stream_event(&event);
@@ -408,7 +410,7 @@ impl WebChat {
                     if let Event::Entered(person) = &event {
                         session.nick = Some(person.nick.clone());
                     }
-                    // Other pages of the session show it, too.
+                    // The session's other browser tabs need the event too.
                     let bytes = stream_event.map(|event| session.push(event));
                     send(session, bytes, &mut self.output);
                     if let Some(job) = &mut session.current {
@@ -426,7 +428,7 @@ impl WebChat {
                 {
                     session.nick = Some(nick.clone());
                 }
-                // Only this event has the name of a channel that was joined by an invitation.
+                // If the channel was joined by invitation, only this event has its name.
                 if asker == Some(conn)
                     && let (Event::Joined { .. }, Some(job)) = (&event, &mut session.current)
                     && let Answer::Joined(_) = job.answer
@@ -436,7 +438,7 @@ impl WebChat {
                 let bytes = stream_event.clone().map(|event| session.push(event));
                 send(session, bytes, &mut self.output);
             }
-            // Clients of IRC may watch a user without sharing a channel.
+            // IRC clients may monitor a user without sharing a channel.
             if !others.is_empty() || matches!(event, Event::Away(_) | Event::Account(_) | Event::Realname(_))
             {
                 self.passed.send(others, event);
@@ -455,7 +457,7 @@ fn send(session: &Session, event: Option<Bytes>, output: &mut Vec<NetworkRequest
     }));
 }
 
-/// The scripts of the page, in the order in which they run.
+/// The browser client's scripts, in execution order.
 const PAGE_SCRIPTS: &[&str] = &[
     include_str!("web_chat/page/data.js"),
     include_str!("web_chat/page/messages.js"),

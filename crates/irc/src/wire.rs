@@ -1,7 +1,7 @@
-//! Lines of IRC (RFC 1459, RFC 2812) with the message tags of IRCv3.
+//! The IRC line format (RFC 1459 and 2812) with IRCv3 message tags.
 //!
-//! [`Line`] parses what a client sends. [`Reply`] builds what a server sends: whatever text is passed to it, the result is
-//! one line with the parameters that were given, so users' text cannot become a command.
+//! [`Line`] parses lines from clients, and [`Reply`] builds lines from the server. For any input, a `Reply`
+//! is exactly one line with exactly the given parameters, so user text cannot inject a command.
 
 mod text;
 
@@ -11,35 +11,35 @@ use thiserror::Error;
 
 pub use self::text::{beginning, fold, matches_mask, parse_time, pieces, time_of};
 
-/// The longest line without tags, in bytes, its end (`\r\n`) not counted.
+/// The maximum length of a line in bytes, excluding tags and the trailing `\r\n`.
 pub const LINE_BYTES_MAX: usize = 510;
-/// The longest tags that a client may send, in bytes, with the `@` before them and the space behind them.
+/// The maximum size of a client's tags in bytes, including the leading `@` and the trailing space.
 pub const TAGS_BYTES_MAX: usize = 4096;
 
-/// One line of a client.
+/// A parsed line from a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Line<'a> {
-    /// Names and values, in order. A tag without a value has an empty one.
+    /// The names and values of the tags, in order. A missing value is empty.
     pub tags: Vec<(&'a str, Cow<'a, str>)>,
-    /// In capitals.
+    /// The command in upper case.
     pub command: String,
     pub params: Vec<&'a str>,
 }
 
-/// Why a line cannot be read. It has no effect; later lines can be read.
+/// Why a line cannot be parsed. The line is ignored, and later lines are unaffected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum LineError {
-    #[error("a line has at most 512 bytes, and its tags 4096")]
+    #[error("a line may have at most 512 bytes, plus 4096 bytes of tags")]
     TooLong,
-    #[error("text is UTF-8 here")]
+    #[error("the line is not valid UTF-8")]
     NotUtf8,
-    /// There is no command.
+    /// The line has no command.
     #[error("the line is empty")]
     Empty,
 }
 
 impl<'a> Line<'a> {
-    /// Parses one line, given without its end.
+    /// Parses one line without its terminator.
     pub fn parse(line: &'a [u8]) -> Result<Self, LineError> {
         let end = if line.starts_with(b"@") { line.iter().position(|byte| *byte == b' ') } else { None };
         let (tags, rest) = end.map_or((&[][..], line), |end| line.split_at(end + 1));
@@ -49,7 +49,7 @@ impl<'a> Line<'a> {
         let text = |bytes| std::str::from_utf8(bytes).map_err(|_| LineError::NotUtf8);
         let (tags, mut rest) = (text(tags)?, text(rest)?.trim_start_matches(' '));
         if rest.starts_with(':') {
-            // Clients may name themselves as the source. The connection says who they are.
+            // Ignore any source that the client sends, since the connection identifies it.
             rest = rest.split_once(' ').map_or("", |(_, rest)| rest.trim_start_matches(' '));
         }
         let (command, mut rest) = rest.split_once(' ').unwrap_or((rest, ""));
@@ -80,12 +80,12 @@ impl<'a> Line<'a> {
 
     /// The value of a tag.
     pub fn tag(&self, key: &str) -> Option<&str> {
-        // "If a key occurs more than once, the last one counts": message-tags.
+        // The message-tags specification says that the last occurrence of a key counts.
         self.tags.iter().rev().find(|(name, _)| *name == key).map(|(_, value)| &**value)
     }
 }
 
-/// One line of a server, in the making.
+/// A builder for one line from the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reply {
     tags: String,
@@ -93,14 +93,15 @@ pub struct Reply {
 }
 
 impl Reply {
-    /// A line from `source`, which is a server's name or a user's `nick!user@host`. An empty source is left out.
+    /// Starts a line from `source`, which is a server name or a user's `nick!user@host`. An empty source is
+    /// omitted.
     pub fn new(source: &str, command: &str) -> Self {
         let rest =
             if source.is_empty() { command.to_owned() } else { format!(":{} {command}", middle(source)) };
         Self { tags: String::new(), rest }
     }
 
-    /// Adds a parameter that is one word. What cannot be in a word is replaced.
+    /// Adds a middle parameter. Characters that are not allowed there are replaced.
     #[must_use]
     pub fn param(mut self, word: &str) -> Self {
         self.rest.push(' ');
@@ -108,7 +109,7 @@ impl Reply {
         self
     }
 
-    /// Adds the last parameter, which may be any text. Line breaks become spaces.
+    /// Adds the trailing parameter, which may be any text. Line breaks become spaces.
     #[must_use]
     pub fn text(mut self, text: &str) -> Self {
         self.rest.push_str(" :");
@@ -116,7 +117,7 @@ impl Reply {
         self
     }
 
-    /// Adds a tag in front of the others.
+    /// Adds a tag before the existing ones.
     pub fn put_tag(&mut self, key: &str, value: &str) {
         let mut tags = String::with_capacity(key.len() + value.len() + self.tags.len() + 2);
         tags.push_str(key);
@@ -131,17 +132,17 @@ impl Reply {
         self.tags = tags;
     }
 
-    /// Whether the line has a tag.
+    /// Whether the line has a tag with this key.
     pub fn has_tag(&self, key: &str) -> bool {
         self.tags.split(';').any(|tag| tag.split('=').next() == Some(key))
     }
 
-    /// How many bytes more there is room for.
+    /// How many more bytes fit into the line.
     pub fn room(&self) -> usize {
         LINE_BYTES_MAX.saturating_sub(self.rest.len())
     }
 
-    /// Appends the line and its end. A line that is too long is cut between two letters.
+    /// Appends the line and its terminator to `out`. An overlong line is truncated at a character boundary.
     pub fn write(&self, out: &mut Vec<u8>) {
         if !self.tags.is_empty() {
             out.push(b'@');
@@ -157,7 +158,7 @@ fn is_line_break(letter: char) -> bool {
     matches!(letter, '\0' | '\r' | '\n')
 }
 
-/// A text as a parameter that is not the last one.
+/// Sanitizes a word for use as a middle parameter.
 fn middle(word: &str) -> Cow<'_, str> {
     let is_bad = |letter: char| letter == ' ' || is_line_break(letter);
     if word.is_empty() {
@@ -168,7 +169,7 @@ fn middle(word: &str) -> Cow<'_, str> {
     }
     let word = word.replace(is_bad, "_");
     Cow::Owned(match word.strip_prefix(':') {
-        // An address such as `::1` is still one with a zero in front.
+        // A leading colon is not allowed. With a zero in front, an address such as `::1` stays valid.
         Some(_) => format!("0{word}"),
         None => word,
     })

@@ -1,4 +1,4 @@
-//! People with a client of IRC.
+//! The IRC clients that act as users in the benchmark.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
@@ -8,16 +8,16 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use crossbeam_channel::{Receiver, bounded};
 
-/// A client that is logged in. A thread reads what it gets, and notes when.
+/// A registered IRC client. A background thread reads and timestamps the incoming lines.
 #[derive(Debug)]
 pub(super) struct Person {
     stream: TcpStream,
     lines: Receiver<(Instant, String)>,
 }
 
-/// How many lines may wait for the measurement.
+/// The capacity of the channel from the reader thread.
 const LINES_MAX: usize = 100_000;
-/// How often somebody asks who is there.
+/// How often a client polls the member list with NAMES.
 const ASK_PAUSE: Duration = Duration::from_millis(50);
 
 impl Person {
@@ -49,7 +49,7 @@ impl Person {
         let names: Vec<String> = groups.iter().map(|group| format!("#{group}")).collect();
         self.send(&format!("JOIN {}", names.join(",")))?;
         for name in names {
-            // The list of its members has ended.
+            // 366 is `RPL_ENDOFNAMES`.
             self.wait_until(|line| line.contains(" 366 ") && line.contains(&format!(" {name} ")), limit)?;
         }
         Ok(())
@@ -59,7 +59,7 @@ impl Person {
         self.send(&format!("PRIVMSG #{group} :{text}"))
     }
 
-    /// Waits until `count` people are listed in the group.
+    /// Waits until the group lists `count` members.
     pub(super) fn wait_for_people(
         &mut self,
         group: &str,
@@ -83,10 +83,10 @@ impl Person {
             }
             thread::sleep(ASK_PAUSE);
         }
-        bail!("not all {count} people have seen each other within {limit:?}")
+        bail!("the {count} users did not all see each other within {limit:?}")
     }
 
-    /// Waits for a message with this text, and returns when it came.
+    /// Waits for a message with this text and returns its arrival time.
     pub(super) fn wait_for(&mut self, text: &str, limit: Duration) -> anyhow::Result<Instant> {
         self.wait_until(|line| line.ends_with(&format!(":{text}")), limit)
     }
@@ -102,7 +102,7 @@ impl Person {
 
     fn next(&mut self, limit: Duration) -> anyhow::Result<(Instant, String)> {
         loop {
-            let (come, line) = self.lines.recv_timeout(limit).context("the server says nothing more")?;
+            let (come, line) = self.lines.recv_timeout(limit).context("no more lines arrived from the server")?;
             if let Some(token) = line.strip_prefix("PING ") {
                 self.send(&format!("PONG {token}"))?;
             } else {
@@ -112,6 +112,6 @@ impl Person {
     }
 
     fn send(&mut self, line: &str) -> anyhow::Result<()> {
-        self.stream.write_all(format!("{line}\r\n").as_bytes()).context("the connection has ended")
+        self.stream.write_all(format!("{line}\r\n").as_bytes()).context("the connection was closed")
     }
 }

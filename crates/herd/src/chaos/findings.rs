@@ -1,4 +1,4 @@
-//! What a run has shown: figures, and what the nodes did wrong.
+//! Checks a chaos run, and reports its statistics and violations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,37 +11,38 @@ use super::ledger::{Evidence, Listing, Post};
 
 #[derive(Clone, Debug, Default)]
 pub struct Findings {
-    /// Messages that nodes have accepted, and how many of them were answers.
+    /// The number of messages that nodes accepted, and how many of them were replies.
     pub accepted: u64,
     pub answers: u64,
-    /// How often pages have shown a message, and how long after it was sent: median, 99th percentile and maximum.
+    /// The number of deliveries to web pages, and their latency: median, 99th percentile and maximum.
     pub shown: u64,
     pub delays: [Duration; 3],
-    /// Accepted messages that are gone since all nodes that had them were wiped.
+    /// Accepted messages that were lost because all nodes that had them were wiped.
     pub wiped: u64,
-    /// How often a page has shown an answer without its message, which came later: everybody who had that was out of reach for so long.
+    /// How often a page showed a reply before its parent because no node with the parent was reachable in
+    /// time.
     pub forced: u64,
     pub violations: Vec<String>,
 }
 
-/// What is checked.
+/// The input of the checks.
 struct Checked<'r> {
     groups: &'r [Group],
     evidence: &'r Evidence,
-    /// The faults.
+    /// The injected faults.
     records: &'r [Record],
-    /// What each follower of each group lists in the end.
+    /// The final message list of each follower of each group.
     last: &'r [Listing],
 }
 
-/// A message that has come from others is on the disk after this time, unless its node is killed before.
+/// A received message is assumed to be on disk after this time, unless its node is killed first.
 const STORED_AFTER: Duration = Duration::from_secs(2);
 
-/// So long a node waits for a message before it shows the answer. Lists have the right order in any case.
+/// How long a node holds back a reply whose parent is missing. Message lists are always ordered correctly.
 const WAITS_MAX: Duration = Duration::from_secs(30);
 
 impl Findings {
-    /// Checks a run. `last` has what each follower of each group lists in the end.
+    /// Checks a run. `last` holds the final message list of each follower of each group.
     pub fn new(groups: &[Group], evidence: &Evidence, records: &[Record], last: &[Listing]) -> Self {
         let checked = Checked { groups, evidence, records, last };
         let accepted = evidence.posts.iter().filter(|post| post.accepted.is_some());
@@ -69,7 +70,7 @@ impl Findings {
         findings
     }
 
-    /// A message is not lost while a follower that has it lives.
+    /// A message must not be lost while any follower still has it on disk.
     fn check_lost(&mut self, checked: &Checked<'_>) {
         let listed: BTreeSet<u64> =
             checked.last.iter().flat_map(|listing| &listing.messages).copied().collect();
@@ -97,7 +98,7 @@ impl Evidence {
 }
 
 impl Checked<'_> {
-    /// A message for readers.
+    /// Describes a message in a violation report.
     fn name(&self, number: u64) -> String {
         match self.evidence.post(number) {
             Some(post) => format!(
@@ -110,7 +111,7 @@ impl Checked<'_> {
         }
     }
 
-    /// For each message somebody who has it on a disk that was not wiped since.
+    /// Maps each message to a member that stored it and has not been wiped since.
     fn keepers(&self) -> BTreeMap<u64, usize> {
         let ends = |member: usize, from: Duration, until: Duration, is_wipe: bool| {
             let is_end = |what: &What| match what {
@@ -124,7 +125,7 @@ impl Checked<'_> {
         let keeps = |member, from| !ends(member, from, Duration::MAX, true);
         let mut keepers = BTreeMap::new();
         for (number, post) in (0..).zip(&self.evidence.posts) {
-            // A node stores what is written there before it says so.
+            // A node persists its own user's message before acknowledging it.
             if post.accepted.is_some() && keeps(post.by, post.sent) {
                 keepers.insert(number, post.by);
             }
@@ -144,12 +145,12 @@ impl Checked<'_> {
         keepers
     }
 
-    /// All listings, also those during the run.
+    /// The listings taken during the run and at its end.
     fn listings(&self) -> impl Iterator<Item = &Listing> {
         self.evidence.listings.iter().chain(self.last)
     }
 
-    /// Messages that somebody sees who is not in their group, and those that nobody has written there.
+    /// Reports messages that were shown to a non-member, shown in the wrong group, or never written.
     fn outsiders(&self) -> Vec<String> {
         let shown = self
             .evidence
@@ -176,7 +177,7 @@ impl Checked<'_> {
         wrong.collect()
     }
 
-    /// Messages that one page or one list shows twice.
+    /// Reports messages that appear twice on one page or in one list.
     fn repeated(&self) -> Vec<String> {
         let pages = self.evidence.pages.iter().map(|page| {
             (page.member, "page", page.shown.iter().map(|(_, number)| *number).collect::<Vec<_>>())
@@ -192,7 +193,8 @@ impl Checked<'_> {
         wrong
     }
 
-    /// Answers before the message that they answer, on a page or in a list. Also returns how many pages had to show one without the message.
+    /// Reports replies that appear before their parent on a page or in a list. Also counts the replies that a
+    /// page was allowed to show early because the wait for the parent timed out.
     fn answers_too_early(&self) -> (Vec<String>, u64) {
         let pages = self.evidence.pages.iter().map(|page| (page.member, "page", page.shown.clone()));
         let lists = self.listings().map(|listing| {
@@ -222,7 +224,7 @@ impl Checked<'_> {
         (wrong, forced)
     }
 
-    /// What a follower lacks in the end, although another one of the group has it.
+    /// Reports messages that one follower lacks at the end although another follower has them.
     fn differences(&self) -> Vec<String> {
         let mut wrong = Vec::new();
         for group in 0..self.groups.len() {
@@ -243,7 +245,7 @@ impl Checked<'_> {
         wrong
     }
 
-    /// Messages that two followers list in different orders, at any time.
+    /// Reports messages that two followers listed in different orders at any time.
     fn other_orders(&self) -> Vec<String> {
         let mut orders: BTreeMap<usize, BTreeMap<u64, usize>> = BTreeMap::new();
         for listing in self.last {
@@ -262,7 +264,7 @@ impl Checked<'_> {
             let swapped = known.windows(2).find(|two| order[&two[0]] > order[&two[1]]);
             wrong.extend(swapped.map(|two| {
                 format!(
-                    "{} listed #{} before {} at {:.1} s, and others list it behind",
+                    "{} listed #{} before {} at {:.1} s, and others list it after",
                     name_of(listing.member),
                     two[0],
                     self.name(two[1]),
@@ -284,7 +286,8 @@ mod tests {
         Duration::from_secs(seconds)
     }
 
-    /// Three people, two of whom have a private group. Message 0 is open, 1 answers it, and 2 is private.
+    /// Three users, two of whom share a private group. Message 0 is in the open group, message 1 replies to
+    /// it, and message 2 is private.
     struct History {
         evidence: Evidence,
         records: Vec<Record>,
@@ -326,7 +329,7 @@ mod tests {
             Findings::new(&groups, &self.evidence, &self.records, &self.last)
         }
 
-        /// The only violation.
+        /// Asserts that there is exactly one violation and returns it.
         fn violation(&self) -> String {
             let mut violations = self.findings().violations;
             assert_eq!(violations.len(), 1, "{violations:?}");
@@ -361,7 +364,7 @@ mod tests {
         history.evidence.posts[1].answers = None;
         history.last[1].messages.reverse();
         let expected =
-            "m02 listed #1 before #0 of m01 to square at 1.0 s at 9.0 s, and others list it behind";
+            "m02 listed #1 before #0 of m01 to square at 1.0 s at 9.0 s, and others list it after";
         assert_eq!(history.violation(), expected);
         // The order must not change during the run either.
         let early = Listing { at: s(4), ..history.last[1].clone() };
@@ -380,7 +383,7 @@ mod tests {
             shown.0 = s(32);
         }
         let findings = history.findings();
-        assert_eq!((findings.violations, findings.forced), (Vec::new(), 1), "it has waited");
+        assert_eq!((findings.violations, findings.forced), (Vec::new(), 1), "the wait for the parent timed out");
         history.last[2].messages.reverse();
         assert!(!history.findings().violations.is_empty(), "lists always have the right order");
     }
@@ -394,7 +397,7 @@ mod tests {
         history.last[0].messages.push(2);
         history.last[1].messages.push(2);
         history.last[2].messages.push(2);
-        assert_eq!(history.findings().violations.len(), 3, "a private message stands in the open group");
+        assert_eq!(history.findings().violations.len(), 3, "a private message appears in the open group");
     }
 
     #[test]
@@ -409,7 +412,7 @@ mod tests {
         );
         history.records.push(Record { at: s(6), what: What::Wiped(0) });
         assert!(history.violation().ends_with("although m02 had it and kept its disk"));
-        // It was killed before the message was on its disk.
+        // The second follower was killed before the message reached its disk.
         history.records.push(Record { at: s(5), what: What::Down { member: 1, life: 1 } });
         let findings = history.findings();
         assert_eq!((findings.violations, findings.wiped), (Vec::new(), 1));

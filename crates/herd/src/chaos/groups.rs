@@ -1,12 +1,12 @@
-//! Who talks with whom: open and private groups, and conversations of two.
+//! The groups of a chaos run: open groups, private groups and direct conversations.
 
 use ovid_testbed::chaos::members::name_of;
 
-/// A group, and the members whose people follow it.
+/// A group and the members whose users follow it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
     pub kind: Kind,
-    /// The name for all who follow it; empty for a conversation of two.
+    /// The name that all followers use; empty for a direct conversation.
     pub name: &'static str,
     pub people: Vec<usize>,
 }
@@ -14,14 +14,14 @@ pub struct Group {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Open,
-    /// Only for those who are invited. The first of them founds it.
+    /// Invitation only. The first user in the list creates the group.
     Private,
-    /// A conversation of two.
+    /// A conversation between two users.
     Direct,
 }
 
 impl Group {
-    /// How one of its people calls the group. A conversation has the name of the other person.
+    /// The name by which `member` refers to the group. A direct conversation is named after the other user.
     pub fn name_for(&self, member: usize) -> String {
         match self.kind {
             Kind::Open | Kind::Private => self.name.to_owned(),
@@ -32,7 +32,7 @@ impl Group {
         }
     }
 
-    /// The name for readers of a result.
+    /// The group's name in reports.
     pub fn title(&self) -> String {
         match (self.kind, &self.people[..]) {
             (Kind::Direct, [one, other]) => format!("{} with {}", name_of(*one), name_of(*other)),
@@ -42,14 +42,14 @@ impl Group {
     }
 }
 
-/// The groups of a run. All follow the first one, so everybody finds everybody.
+/// The groups of a run. All users follow the first group, so that they all discover each other.
 pub fn groups(members: usize) -> Vec<Group> {
     let some = |is_in: fn(usize) -> bool| (0..members).filter(|member| is_in(*member)).collect::<Vec<_>>();
     let mut groups = vec![
         Group { kind: Kind::Open, name: "square", people: some(|_| true) },
         Group { kind: Kind::Open, name: "hill", people: some(|member| member % 2 == 0) },
         Group { kind: Kind::Private, name: "plan", people: some(|member| member % 2 == 1) },
-        // Outsiders of a private group follow an open one of the same name.
+        // Users outside this private group follow an open group with the same name.
         Group { kind: Kind::Private, name: "tea", people: some(|member| member % 3 != 2) },
         Group { kind: Kind::Open, name: "tea", people: some(|member| member % 3 == 2) },
     ];

@@ -1,4 +1,4 @@
-//! What people have written, and what they have seen.
+//! Records the messages that users wrote and the messages that they saw.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -10,19 +10,20 @@ use ovid_testbed::chaos::members::name_of;
 use super::groups::Group;
 use crate::groups::console::MessageLine;
 
-/// A message, which a person has written or tried to write. Its number is its place in [`Evidence::posts`].
+/// A message that a user wrote or tried to write. Its number is its index in [`Evidence::posts`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Post {
     pub by: usize,
     pub group: usize,
-    /// The message that it answers. Its author had seen that.
+    /// The message that this one replies to, which the author had already seen.
     pub answers: Option<u64>,
     pub sent: Duration,
-    /// When the node has said that the message is written.
+    /// When the node acknowledged the message.
     pub accepted: Option<Duration>,
 }
 
-/// Messages that a page has shown, in this order, from its opening until its node or the run has ended.
+/// The messages that a web page showed, in order, from when it was opened until its node stopped or the run
+/// ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page {
     pub member: usize,
@@ -30,17 +31,17 @@ pub struct Page {
     pub shown: Vec<(Duration, u64)>,
 }
 
-/// The last messages of a group, as a node has listed them.
+/// The latest messages of a group, as listed by one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listing {
     pub member: usize,
     pub group: usize,
-    /// When the person has asked.
+    /// When the user requested the list.
     pub at: Duration,
     pub messages: Vec<u64>,
 }
 
-/// All that is known of a run.
+/// All observations of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Evidence {
     pub posts: Vec<Post>,
@@ -49,7 +50,8 @@ pub struct Evidence {
 }
 
 impl Evidence {
-    /// All messages as text, one a line, and when each page has shown them, for those who look for the cause of a violation.
+    /// Formats one line per message, with the time at which each page showed it. This helps to debug a
+    /// violation.
     pub fn messages(&self, groups: &[Group]) -> String {
         let mut pages: BTreeMap<u64, String> = BTreeMap::new();
         for page in &self.pages {
@@ -72,16 +74,16 @@ impl Evidence {
     }
 }
 
-/// The outcomes of requests.
+/// Counts of failed requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Messages without an answer, which may have been written.
+    /// Messages whose request got no response. They may or may not have been written.
     pub unknown: u64,
-    /// Messages that could not be sent, as the node did not run, or did not know the other person yet.
+    /// Messages that could not be sent because the node was down or did not know the recipient yet.
     pub unsent: u64,
 }
 
-/// Collects the evidence while people write.
+/// Collects the evidence while the workload runs.
 #[derive(Debug, Default)]
 pub struct Ledger {
     evidence: Mutex<Evidence>,
@@ -97,14 +99,14 @@ impl Ledger {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes a message that is about to be sent. Returns its number.
+    /// Records a message that is about to be sent, and returns its number.
     pub fn add_post(&self, post: Post) -> u64 {
         let mut evidence = self.evidence();
         evidence.posts.push(post);
         evidence.posts.len() as u64 - 1
     }
 
-    /// Notes that a page is open. Returns its place in [`Evidence::pages`].
+    /// Records that a page was opened, and returns its index in [`Evidence::pages`].
     pub fn add_page(&self, member: usize, opened: Duration) -> usize {
         let mut evidence = self.evidence();
         evidence.pages.push(Page { member, opened, shown: Vec::new() });
@@ -112,7 +114,7 @@ impl Ledger {
     }
 }
 
-/// The text of a message.
+/// Builds the text of a message from its number and its parent's number.
 pub fn text_of(number: u64, answers: Option<u64>) -> String {
     match answers {
         Some(answered) => format!("#{number} answers #{answered}"),
@@ -120,12 +122,12 @@ pub fn text_of(number: u64, answers: Option<u64>) -> String {
     }
 }
 
-/// The number of a message with this text, if it is one of this run.
+/// Parses the number from a message's text. Returns `None` if the workload did not write the message.
 pub fn number_of(text: &str) -> Option<u64> {
     text.strip_prefix('#')?.split(' ').next()?.parse().ok()
 }
 
-/// The numbers of messages.
+/// Parses the numbers of all messages that the workload wrote.
 pub fn numbers_of(messages: &[MessageLine]) -> Vec<u64> {
     messages.iter().filter_map(|message| number_of(&message.text)).collect()
 }

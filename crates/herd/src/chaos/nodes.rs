@@ -1,4 +1,4 @@
-//! The nodes of a run: how they are started, and how the people on their hosts use them.
+//! Starts the nodes of a chaos run, and provides the client through which users access them.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -23,25 +23,25 @@ use crate::groups::console::{Answer, MessageLine};
 use crate::groups::follower::WriteError;
 use crate::groups::node::CommandError;
 
-/// Starts nodes of `ovid herd`.
+/// Starts `ovid herd` nodes.
 ///
-/// The keys of their people are not in the data folders. Somebody whose disk is wiped is the same person afterwards, so the others have to
-/// bring back all that this person has written and may read.
+/// The users' keys are kept outside the data directories. A user therefore keeps their identity after a wipe,
+/// and the other nodes have to restore every message that the user wrote or may read.
 #[derive(Debug)]
 pub struct Nodes {
     keys: PathBuf,
 }
 
-/// A node, for the person on its host.
+/// A client for one node, used by the user on the same host.
 #[derive(Clone, Debug)]
 pub struct Node {
     hosts: Arc<Hosts>,
     member: usize,
-    /// The invitations that the person has got, by the names of the groups.
+    /// The user's invitations, by group name.
     invitations: Arc<BTreeMap<&'static str, String>>,
 }
 
-/// What a page gets when a session begins.
+/// The response to `POST /v1/session`.
 #[derive(Deserialize)]
 struct Session {
     token: String,
@@ -53,7 +53,7 @@ struct Text {
     text: String,
 }
 
-/// The time limit for an answer. Those of frozen nodes do not come.
+/// Requests need a timeout because frozen nodes never respond.
 const ANSWER_LIMIT: Duration = Duration::from_secs(10);
 const STEP: Duration = Duration::from_millis(100);
 
@@ -88,12 +88,12 @@ impl Node {
         Self { hosts: Arc::clone(hosts), member, invitations: Arc::clone(invitations) }
     }
 
-    /// Makes the calling thread one of a program on the node's host.
+    /// Moves the calling thread onto the node's host.
     pub fn enter(&self) -> anyhow::Result<()> {
         self.hosts.enter(self.member)
     }
 
-    /// Sends a command. If the node refuses it, the error has the reason.
+    /// Sends a command. If the node rejects it, the error contains the reason.
     pub fn command(&self, line: &str) -> Result<Answer, HttpError> {
         let body = Bytes::copy_from_slice(line.as_bytes());
         let answer = request(self.hosts.http(self.member), "POST", "/v1/command", body, ANSWER_LIMIT);
@@ -110,7 +110,8 @@ impl Node {
         serde_json::from_slice(&answer).map_err(|error| HttpError::NoAnswer(anyhow!(error)))
     }
 
-    /// The last messages of a group. A person whose node has lost its data follows the group again. Conversations come back by themselves.
+    /// Reads the latest messages of a group. If the node has lost its data, follows the group again. Direct
+    /// conversations are restored automatically.
     pub fn read(&self, group: &Group, count: usize) -> Result<Vec<MessageLine>, HttpError> {
         let name = group.name_for(self.member);
         match self.command(&format!("log {name} {count}")) {
@@ -127,7 +128,8 @@ impl Node {
         }
     }
 
-    /// Opens a page, and calls `on_message` with the number of each message that it shows, until the node or the run ends.
+    /// Subscribes to events as a web page does, and calls `on_message` with the number of each message until
+    /// the node stops or the run ends.
     pub fn watch(&self, is_ending: &AtomicBool, mut on_message: impl FnMut(u64)) -> Result<(), HttpError> {
         let at = self.hosts.http(self.member);
         let session = request(at, "POST", "/v1/session", Bytes::new(), ANSWER_LIMIT)?;
@@ -164,12 +166,13 @@ impl Node {
     }
 }
 
-/// Whether a node refuses something since it does not know the group or the person.
+/// Whether the error says that the node does not know the group or the user.
 fn is_unknown(why: &str) -> bool {
     [CommandError::NotFollowed, CommandError::NobodyKnown].iter().any(|error| error.to_string() == why)
 }
 
-/// Whether a node may refuse a message for this reason until it has learned from others what it had lost: who there is, and who is a member.
+/// Whether the error is temporary. A wiped node may reject messages until it has learned again which users
+/// exist and who is a member.
 pub fn is_for_now(kind: Kind, why: &str) -> bool {
     match kind {
         Kind::Open => false,
@@ -178,7 +181,7 @@ pub fn is_for_now(kind: Kind, why: &str) -> bool {
     }
 }
 
-/// The number of the message that an event shows.
+/// The number of the message in a server-sent event.
 fn message_in(event: &str) -> Option<u64> {
     let mut lines = event.lines().skip_while(|line| *line != "event: message");
     let data = lines.find_map(|line| line.strip_prefix("data: "))?;

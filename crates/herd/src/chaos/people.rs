@@ -1,4 +1,5 @@
-//! The people of a run: one at each node. They write, read and answer, and have a page open that shows what is new.
+//! The workload of a chaos run: one user per node. Users write, read and reply, and keep a web page open that
+//! shows new messages.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,13 +17,13 @@ use super::groups::{Group, Kind};
 use super::ledger::{Ledger, Listing, Post, numbers_of, text_of};
 use super::nodes::{Node, is_for_now};
 
-/// The people while they write.
+/// The running users.
 #[derive(Debug)]
 pub struct People {
     workers: Workers,
 }
 
-/// What everybody needs.
+/// The state that all users share.
 #[derive(Clone, Debug)]
 pub struct Surroundings {
     pub groups: Arc<Vec<Group>>,
@@ -37,13 +38,13 @@ struct Person {
     rng: Rng,
 }
 
-/// How many messages a person reads before writing.
+/// How many messages a user reads before writing.
 const READ: usize = 20;
-/// The pause before a page is opened again.
+/// The delay before a page is reopened.
 const REOPEN: Duration = Duration::from_millis(100);
 
 impl People {
-    /// Lets the person of each node write so many messages a second on average.
+    /// Starts one user per node. Each writes `rate` messages per second on average.
     pub fn start(
         nodes: Vec<Node>,
         around: &Surroundings,
@@ -59,7 +60,7 @@ impl People {
         Ok(Self { workers })
     }
 
-    /// Lets everybody end after the last request.
+    /// Stops all users after their current request.
     pub fn finish(self) -> anyhow::Result<()> {
         self.workers.finish()
     }
@@ -80,9 +81,9 @@ impl Person {
                 Err(HttpError::Refused { text, .. }) if is_for_now(group.kind, &text) => {
                     self.around.ledger.counts().unsent += 1;
                 }
-                // A node under faults still accepts what is right.
+                // Faults never justify rejecting a valid message.
                 Err(HttpError::Refused { status, text }) => bail!(
-                    "{} has refused a message to {} with status {status}: {text}",
+                    "{} rejected a message to {} with status {status}: {text}",
                     name_of(self.member),
                     group.title()
                 ),
@@ -93,7 +94,7 @@ impl Person {
         Ok(())
     }
 
-    /// Reads a group, and writes to it. Every second message answers the last one.
+    /// Reads a group and writes a message to it. Half of the messages reply to the latest message.
     fn write(&mut self, number: usize, group: &Group) -> Result<(), HttpError> {
         let Surroundings { journal, ledger, .. } = &self.around;
         let at = journal.now();
@@ -117,12 +118,12 @@ fn post(
     let verb = if groups[group].kind == Kind::Direct { "to" } else { "say" };
     let text = text_of(number, answers);
     node.command(&format!("{verb} {} {text}", groups[group].name_for(member)))?;
-    let place = usize::try_from(number).expect("it is the place of the message");
+    let place = usize::try_from(number).expect("a message number is an index");
     ledger.evidence().posts[place].accepted = Some(journal.now());
     Ok(())
 }
 
-/// Writes one more message to each group of a person. Returns what the node refuses.
+/// Writes one more message to each of a user's groups, and returns the errors.
 pub fn write_to_all(node: &Node, member: usize, around: &Surroundings) -> anyhow::Result<Vec<String>> {
     node.enter()?;
     let groups = around.groups.iter().enumerate().filter(|(_, group)| group.people.contains(&member));
@@ -133,7 +134,7 @@ pub fn write_to_all(node: &Node, member: usize, around: &Surroundings) -> anyhow
     Ok(groups.filter_map(refusal).collect())
 }
 
-/// Has a page open all the time. After a restart of the node it is a new one.
+/// Keeps a page open throughout the run. Opens a new page after each restart of the node.
 fn watch(member: usize, node: &Node, around: &Surroundings, is_ending: &AtomicBool) -> anyhow::Result<()> {
     let Surroundings { journal, ledger, .. } = around;
     node.enter()?;
@@ -143,7 +144,7 @@ fn watch(member: usize, node: &Node, around: &Surroundings, is_ending: &AtomicBo
             ledger.evidence().pages[page].shown.push((journal.now(), number));
         });
         if let Err(HttpError::Refused { status, text }) = end {
-            bail!("{} has refused a page with status {status}: {text}", name_of(member));
+            bail!("{} rejected a page with status {status}: {text}", name_of(member));
         }
         thread::sleep(REOPEN);
     }

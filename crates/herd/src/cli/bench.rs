@@ -11,13 +11,13 @@ use crate::bench::{Options, run};
 
 #[derive(Debug, Args)]
 pub struct HerdArgs {
-    /// The numbers of nodes to measure with, each with one person.
+    /// The network sizes to measure, in nodes. Each node has one user.
     #[arg(long, value_delimiter = ',', default_values_t = [3, 10, 30], value_name = "LIST")]
     nodes: Vec<usize>,
-    /// How many messages one person writes to the others.
+    /// How many messages one user sends to the others.
     #[arg(long, default_value_t = 300, value_name = "COUNT")]
     messages: usize,
-    /// How many messages that person writes a second.
+    /// How many messages that user sends per second.
     #[arg(long, default_value_t = 20, value_name = "COUNT")]
     rate: u32,
     /// How many messages a new node fetches.
@@ -26,16 +26,17 @@ pub struct HerdArgs {
     /// How many groups one node follows.
     #[arg(long, default_value_t = 10_000, value_name = "COUNT")]
     groups: usize,
-    /// How long idle nodes are watched.
+    /// How long to measure the traffic of idle nodes.
     #[arg(long, default_value_t = 20, value_name = "SECONDS")]
     seconds: u64,
     /// Also measure an IRC server.
     #[arg(long)]
     peer: Option<HerdPeer>,
-    /// The program of ngIRCd.
+    /// The ngIRCd executable.
     #[arg(long, default_value = "ngircd", value_name = "PATH")]
     peer_bin: PathBuf,
-    /// Write every sample, the machine and the command as JSON; `-` writes to standard output instead of the table.
+    /// Write every sample, the machine and the command as JSON; `-` writes to standard output instead of the
+    /// table.
     #[arg(long, value_name = "PATH")]
     json: Option<PathBuf>,
 }

@@ -25,8 +25,8 @@ impl Target for HerdTarget {
 
     fn check(nodes: usize, args: &ChaosArgs, kinds: &[FaultKind]) -> anyhow::Result<()> {
         ensure!(nodes > 3, "--servers {nodes}: expected at least 4, so that private groups have outsiders");
-        ensure!(args.clients.is_none(), "--clients: each node has one person; take --servers or --rate");
-        ensure!(!kinds.contains(&FaultKind::Move), "--faults move: a node keeps its address while it runs");
+        ensure!(args.clients.is_none(), "--clients: each node has exactly one user; use --servers or --rate instead");
+        ensure!(!kinds.contains(&FaultKind::Move), "--faults move: not supported, because a running node cannot change its address");
         hosts::check_ports(nodes, args.base_port)
     }
 
@@ -64,16 +64,16 @@ fn lines(report: &Report, options: &Options) -> Vec<String> {
     let mut lines = vec![
         format!("{} nodes, seed {}: {}", options.servers, options.seed, faults(&report.faults)),
         format!(
-            "{} messages accepted in {:.0} s, {} of them answers to others; {} without an answer, {} not sent",
+            "{} messages accepted in {:.0} s, {} of them replies; {} without a response, {} not sent",
             findings.accepted,
             report.elapsed.as_secs_f64(),
             findings.answers,
             counts.unknown,
             counts.unsent
         ),
-        format!("{} times shown to somebody, after {}", findings.shown, spread(findings.delays)),
+        format!("{} deliveries to users, after {}", findings.shown, spread(findings.delays)),
         format!("accepted messages that only wiped nodes had: {}", findings.wiped),
-        format!("answers shown before a message that was out of reach for 30 s: {}", findings.forced),
+        format!("replies shown before a parent that was unreachable for 30 s: {}", findings.forced),
     ];
     lines.extend(first_violations(&findings.violations));
     lines.push(match report.agreed {

@@ -1,4 +1,4 @@
-//! The commands that ask a running node.
+//! The subcommands that send a request to a running node.
 
 use std::io::{Read as _, Write as _, stdin, stdout};
 use std::net::SocketAddr;
@@ -15,7 +15,8 @@ use ovid_grid::http::{HttpError, request};
 
 use crate::groups::console::{Answer, GroupLine, MessageLine, PersonLine};
 
-// Which node to talk to. (A `///` comment here would replace the descriptions of the commands that use these.)
+// Which node to talk to. (A `///` comment here would replace the descriptions of the commands that embed this
+// struct.)
 #[derive(Debug, Args)]
 pub(super) struct NodeArgs {
     /// The HTTP port of the node
@@ -35,7 +36,7 @@ pub(super) struct GroupArgs {
 pub(super) struct SayArgs {
     #[command(flatten)]
     node: NodeArgs,
-    /// The group or the person
+    /// The group or user to write to
     to: String,
     /// The text
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
@@ -74,7 +75,7 @@ pub(super) struct LogArgs {
 pub(super) struct FoundArgs {
     #[command(flatten)]
     node: NodeArgs,
-    /// Let only invited people in, and encrypt all messages for them
+    /// Admit only invited users, and encrypt all messages for them
     #[arg(long)]
     private: bool,
     /// The name of the group
@@ -85,12 +86,12 @@ pub(super) struct FoundArgs {
 pub(super) struct TellArgs {
     #[command(flatten)]
     node: NodeArgs,
-    /// Such as `topic GROUP TEXT`, `mute GROUP PERSON [MINUTES]` or `nick NAME`
+    /// The command, such as `topic GROUP TEXT`, `mute GROUP PERSON [MINUTES]` or `nick NAME`
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
     command: Vec<String>,
 }
 
-/// How long a node may take to answer. A list of groups takes a while.
+/// Generous, because listing all groups takes a while.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 pub(super) fn group(args: &GroupArgs, verb: &str) -> anyhow::Result<()> {
@@ -114,7 +115,7 @@ pub(super) fn say(args: &SayArgs, verb: &str) -> anyhow::Result<()> {
         text.truncate(text.trim_end().len());
     }
     if args.to.contains(char::is_whitespace) {
-        bail!("{:?} is no name: a name has no spaces", args.to);
+        bail!("{:?} is not a valid name: names cannot contain spaces", args.to);
     }
     show_done(args.node.send(&format!("{verb} {} {text}", args.to))?, false)
 }
@@ -158,7 +159,7 @@ pub(super) fn log(args: &LogArgs) -> anyhow::Result<()> {
     print_lines(&lines)
 }
 
-/// A message as a line. Further lines of its text are indented.
+/// Formats a message for the terminal. Continuation lines are indented.
 fn shown(message: &MessageLine, zone: &TimeZone) -> String {
     let time = i64::try_from(message.time_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
     let time = time
@@ -193,9 +194,9 @@ impl NodeArgs {
     }
 }
 
-const NO_NODE: &str = "this port does not answer as a node of ovid herd does";
+const NO_NODE: &str = "unexpected response: this port does not belong to an ovid herd node";
 
-/// Shows the text of an answer, if it is for people.
+/// Prints the text of a successful response if `is_shown` is set.
 fn show_done(answer: Answer, is_shown: bool) -> anyhow::Result<()> {
     match answer {
         Answer::Done(text) if text.is_empty() || !is_shown => Ok(()),

@@ -16,10 +16,10 @@ use crate::original::manager::Manager;
 
 #[derive(Debug, Args)]
 pub(super) struct ManagerArgs {
-    /// The address of the manager. Its clients connect to port 8338, other managers to 8339
+    /// The address to listen on. Clients connect to port 8338, other managers to port 8339
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1")]
     listen: IpAddr,
-    /// Another manager; can be repeated
+    /// The address of another manager to join; can be repeated
     #[arg(long, value_name = "ADDRESS")]
     join: Vec<IpAddr>,
     /// Log more to standard error

@@ -1,4 +1,4 @@
-//! `ovid herd`: runs the node of this machine.
+//! `ovid herd` without a subcommand: runs the local node.
 
 use std::fs;
 use std::io::Write as _;
@@ -28,40 +28,42 @@ pub(super) struct ServeArgs {
     /// Join through this node, as `host` or `host:port`; can be repeated
     #[arg(long, value_name = "HOST")]
     join: Vec<String>,
-    /// The address for other nodes, as `address` or `address:port` [default: 127.0.0.1:7870; all addresses with --lan, or with --join and another machine]
+    /// The address to listen on for other nodes, as `address` or `address:port` [default: 127.0.0.1:7870; all
+    /// addresses with --lan, or if --join names another machine]
     #[arg(long, value_name = "ADDRESS")]
     listen: Option<String>,
-    /// The address at which others reach this node [default: the one from which packets leave this machine]
+    /// The address at which other nodes reach this node [default: the source address of outgoing packets]
     #[arg(long, value_name = "ADDRESS")]
     advertise: Option<IpAddr>,
-    /// Your nickname at first; `/nick` in a client changes it [default: that of your first client of IRC, or the name of your user]
+    /// Your initial nickname; change it with `/nick` in a client [default: the nickname of your first IRC
+    /// client, or your login name]
     #[arg(long, value_name = "NAME", help_heading = "This machine")]
     nick: Option<String>,
-    /// Follow this group; can be repeated. Groups of former starts are followed as well
+    /// Follow this group; can be repeated. Groups that you followed before a restart stay followed
     #[arg(long, value_name = "GROUP", help_heading = "This machine")]
     follow: Vec<String>,
     /// The folder for your groups and their messages [default: ~/.local/share/ovid-herd]
     #[arg(long, value_name = "DIR", help_heading = "This machine")]
     data: Option<PathBuf>,
-    /// The file with your key, which is made at the first start [default: herd.key in the data folder]
+    /// Your key file, which is created at the first start [default: herd.key in the data folder]
     #[arg(long, value_name = "FILE", help_heading = "This machine")]
     key: Option<PathBuf>,
-    /// The port for clients of IRC; `none` for none
+    /// The port for IRC clients; `none` disables it
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:6667", help_heading = "This machine")]
     irc: Port,
-    /// The file with the password that clients of IRC send; needed if --irc is not on loopback
+    /// A file with the password that IRC clients must send; required if --irc is not on loopback
     #[arg(long, value_name = "FILE", help_heading = "This machine")]
     password: Option<PathBuf>,
-    /// The port for the page and for `ovid herd`; `none` for none
+    /// The port for the web client and the `ovid herd` subcommands; `none` disables it
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8080", help_heading = "This machine")]
     http: Port,
     /// The port for clients of the original Herd, such as 127.0.0.2:8888
     #[arg(long, value_name = "ADDRESS", help_heading = "The original Herd")]
     control: Option<SocketAddr>,
-    /// A manager of the original Herd, as `address:port`, that is told of this node; can be repeated
+    /// Register this node with a manager of the original Herd, given as `address:port`; can be repeated
     #[arg(long, value_name = "ADDRESS", requires = "control", help_heading = "The original Herd")]
     manager: Vec<SocketAddr>,
-    /// Log more to standard error: -v people, -vv each message; `RUST_LOG` overrides it
+    /// Log more to standard error: -v logs users, -vv each message; `RUST_LOG` overrides it
     #[arg(short, long, action = clap::ArgAction::Count, help_heading = "This machine")]
     verbose: u8,
     /// Exit when standard input, a pipe from the parent process, is closed
@@ -69,7 +71,7 @@ pub(super) struct ServeArgs {
     die_with_parent: bool,
 }
 
-/// The address of a port for clients, if there is one.
+/// The address of a client port, or `None` if the port is disabled.
 #[derive(Clone, Copy, Debug)]
 struct Port(Option<SocketAddr>);
 
@@ -92,7 +94,7 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
         Some(data) => data.clone(),
         None => default_data()?,
     };
-    // The folder has a key and private messages, so it is for its owner alone.
+    // The folder holds a key and private messages, so only its owner may access it.
     let folder = fs::DirBuilder::new().recursive(true).mode(0o700).create(&data);
     folder.with_context(|| format!("data folder {}", data.display()))?;
     let join = addresses(&args.join)?;
@@ -100,7 +102,7 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
     check_ports(args, at)?;
     let advertised = args.advertise.unwrap_or_else(|| own_ip(at.ip()));
     if args.lan && advertised.is_loopback() {
-        bail!("--lan: this machine has no address on a network yet; --advertise names one");
+        bail!("--lan: this machine has no network address yet; set one with --advertise");
     }
     let identity = key::find(&args.key.clone().unwrap_or_else(|| data.join("herd.key")))?;
     let on = box_address(at);
@@ -149,19 +151,19 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
     run_box(&run, configuration, registry)
 }
 
-/// The addresses of the nodes to join through.
+/// Resolves the `--join` hosts.
 fn addresses(join: &[String]) -> anyhow::Result<Vec<SocketAddr>> {
     let mut found = Vec::new();
     for host in join {
         let with_port = (host.as_str(), PORT_DEFAULT).to_socket_addrs();
         let addresses = host.to_socket_addrs().or(with_port);
-        let addresses = addresses.with_context(|| format!("--join {host}: there is no such host"))?;
+        let addresses = addresses.with_context(|| format!("--join {host}: cannot resolve the host"))?;
         found.extend(addresses);
     }
     Ok(found)
 }
 
-/// The address for other nodes. Without a reason to do otherwise it is on loopback.
+/// The address to listen on for other nodes. It is on loopback unless an option requires otherwise.
 fn listening(args: &ServeArgs, join: &[SocketAddr]) -> anyhow::Result<SocketAddr> {
     if let Some(listen) = &args.listen {
         let ip = listen.parse().map(|ip: IpAddr| SocketAddr::new(ip, PORT_DEFAULT));
@@ -192,19 +194,19 @@ fn default_data() -> anyhow::Result<PathBuf> {
     let home = || Some(variable("HOME")?.join(".local/share"));
     match variable("XDG_DATA_HOME").or_else(home) {
         Some(folder) => Ok(folder.join("ovid-herd")),
-        None => bail!("there is no home folder: choose a folder by --data"),
+        None => bail!("cannot find the home folder: set the data folder with --data"),
     }
 }
 
-/// The name of the user, if it can be a nickname.
+/// The login name, if it is a valid nickname.
 fn default_nick() -> String {
     let user = std::env::var("USER").or_else(|_| std::env::var("LOGNAME"));
     user.ok().filter(|user| is_nick(user)).unwrap_or_else(|| "somebody".to_owned())
 }
 
-/// Tells the person how to go on.
+/// Prints how to connect to this node.
 ///
-/// Errors are ignored: standard output may be closed.
+/// Write errors are ignored, because standard output may be closed.
 fn print_greeting(args: &ServeArgs, advertised: SocketAddr) {
     let mut out = std::io::stdout().lock();
     if !advertised.ip().is_loopback() {
@@ -215,10 +217,10 @@ fn print_greeting(args: &ServeArgs, advertised: SocketAddr) {
         };
         let _ = writeln!(out, "on other machines: ovid herd --join {host}");
     } else if args.join.is_empty() && args.listen.is_none() {
-        let _ = writeln!(out, "only this machine reaches this node; --lan or --listen 0.0.0.0 changes that");
+        let _ = writeln!(out, "only this machine reaches this node; to accept others, use --lan or --listen 0.0.0.0");
     }
     if let Port(Some(irc)) = args.irc {
-        let _ = writeln!(out, "clients of IRC:    irssi -c {} -p {}", irc.ip(), irc.port());
+        let _ = writeln!(out, "in an IRC client:  irssi -c {} -p {}", irc.ip(), irc.port());
     }
     if let Port(Some(http)) = args.http {
         let _ = writeln!(out, "in a browser:      http://{http}/");

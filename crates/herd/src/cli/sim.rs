@@ -21,7 +21,7 @@ pub const SUITE: Suite =
 fn run(name: &str, args: &SimArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     if let Some(option) = args.of_scenarios().or_else(|| args.experiments.of_overlays(args)) {
         bail!(
-            "{option} does not apply; the experiments of dht have --nodes, --seed, --seeds, --jobs and --json"
+            "{option} does not apply; the dht experiments accept --nodes, --seed, --seeds, --jobs and --json"
         );
     }
     let setup = Setup {

@@ -1,4 +1,4 @@
-//! The requests of others.
+//! Handles incoming requests.
 
 use std::net::SocketAddr;
 
@@ -13,11 +13,13 @@ use super::record::Record;
 use super::requests::Purpose;
 use super::{Dht, Work};
 
-/// How many signatures a node makes and checks for others in a second. A flood of requests can not take up the processor.
+/// The rate limit on creating and verifying signatures for other nodes, so that a request flood cannot
+/// saturate the CPU.
 pub(super) const SIGNATURES_A_SECOND: u32 = 2_000;
-/// The most spares and newcomers that are asked at once who they are. Their addresses may be forged.
+/// Unknown senders are pinged only while fewer requests than this are pending, since their addresses may be
+/// spoofed.
 const CHECKS_MAX: usize = 256;
-/// What an answer for IPv6 is longer by.
+/// The extra bytes that an IPv6 address takes in a proof.
 const IPV6_BYTES: usize = 12;
 
 impl Dht {
@@ -26,7 +28,8 @@ impl Dht {
         let work = question.work();
         let own = u64::try_from(self.key.id().half().0 >> 64).expect("64 bits");
         let asker = Node { half, address: from };
-        // A node that expects another one here has to learn that it is gone, and one that has moved has to learn its address.
+        // A proof tells a sender that expected a different node here that the node is gone, and tells a
+        // sender that has moved its new address.
         let prove = prove || to != 0 && to != own || self.table.has_moved(asker);
         if prove && !self.spend_signatures(1) {
             return;
@@ -58,7 +61,8 @@ impl Dht {
             && self.requests.len() < CHECKS_MAX
             && let Some(key) = self.store.copied_to(now, half)
         {
-            // It looks for its own place, so it has just started, and has none of its records any more. Or the request is forged.
+            // A node that looks up its own id has just started and has lost its records. The request may be
+            // spoofed, so verify that first.
             self.ask(now, asker, Question::Values { key, skip: 0 }, Purpose::Recheck);
         }
         if self.table.wants(asker) && self.requests.len() < CHECKS_MAX {
@@ -90,19 +94,20 @@ impl Dht {
             self.store.records(now, key).skip(skip).take_while(fits).cloned().collect();
         let left = if skip == 0 { room + HEAD_BYTES } else { 0 };
         let Reply::Found { nodes, .. } = self.nodes_close_to(key, asker, left) else {
-            unreachable!("it finds nodes")
+            unreachable!("`nodes_close_to` always returns `Found`")
         };
         Reply::Found { held, records, nodes }
     }
 
-    /// Keeps records for others. `by` has them.
+    /// Handles a `Store` request from the node `by`.
     fn keep(&mut self, now: Time, by: Half, records: Vec<(Id, Record)>) -> Reply {
         let keep = |(key, record)| self.keep_one(now, by, key, record);
         Reply::Stored { outcomes: records.into_iter().map(keep).collect() }
     }
 
     fn keep_one(&mut self, now: Time, by: Half, key: Id, record: Record) -> Outcome {
-        // The nodes that are closer would keep it instead. This is twice as many as needed, since nodes know different ones.
+        // Reject the record if enough closer nodes are known. The threshold is 2k rather than k, because
+        // routing tables differ between nodes.
         let copies = self.settings.copies;
         let own = self.key.id().distance(key);
         let closest = self.table.closest(key, 2 * copies);
@@ -115,7 +120,7 @@ impl Dht {
         let Some(remaining) = record.remaining(key, self.clock.unix_ms(now), self.checker) else {
             return Outcome::Invalid;
         };
-        // Who sends a record sends it to all of the closest.
+        // The sender stores the record on all of the closest nodes, so assume that they have it.
         let others = closest.iter().take(copies).map(|node| node.half).filter(|half| *half != by);
         let holders = others.chain([by]).collect();
         self.store.insert(key, record, now + remaining, holders)
@@ -128,10 +133,10 @@ impl Dht {
     }
 }
 
-/// The tag, the number, and the lengths of an answer.
+/// The size of a response's tag, nonce and length fields.
 const HEAD_BYTES: usize = 14;
 
-/// Whether so many bytes still fit. If not, the room stays for something shorter.
+/// Subtracts `bytes` from `room` if they fit. Otherwise leaves `room` unchanged for a smaller item.
 fn take_room(room: &mut usize, bytes: usize) -> bool {
     let left = room.checked_sub(bytes);
     *room = left.unwrap_or(*room);

@@ -1,4 +1,4 @@
-//! Requests of this node, and what it learns from their answers.
+//! Sends requests and handles their responses.
 
 use std::net::SocketAddr;
 
@@ -21,7 +21,7 @@ impl Dht {
         let prove = !self.table.has_proved(node);
         let work = purpose.work();
         let answer_bytes = match purpose {
-            // The next record may be a long one.
+            // The next record may be large.
             Purpose::More { .. } => PACKET_BYTES_MAX,
             _ => self.answer_bytes(&question) + if prove { PROOF_BYTES } else { 0 },
         };
@@ -30,17 +30,17 @@ impl Dht {
         let request =
             Request { number, to, from: self.key.id().half(), prove, question, padding: Bytes::new() };
         let mut bytes = Packet::Request(request).encoded();
-        // The other node answers with a multiple of this length at most.
+        // Pad the request, because the peer limits its response to a multiple of the request's size.
         let wanted = answer_bytes.min(PACKET_BYTES_MAX).div_ceil(AMPLIFICATION_MAX);
         bytes.resize(bytes.len().max(wanted).max(REQUEST_BYTES_MIN), 0);
         self.transmit(node.address, bytes, work);
     }
 
-    /// How long the answer may become.
+    /// The response size that the request must allow for.
     fn answer_bytes(&self, question: &Question) -> usize {
         match question {
             Question::Ping | Question::Store { .. } => ANSWER_BYTES,
-            // Most keys have one short value or none. A second question gets the others.
+            // Most keys have at most one short value. A follow-up request fetches any others.
             Question::Nodes { .. } | Question::Values { .. } => {
                 ANSWER_BYTES + self.settings.copies * NODE_BYTES
             }
@@ -66,7 +66,7 @@ impl Dht {
             }
             Err(_) => return self.traffic.refused += 1,
         };
-        // Only the node that was asked knows the number. An answer from elsewhere is not from it.
+        // Only the queried node knows the nonce, and its response must come from the queried address.
         if self.requests.of(number).is_none_or(|pending| pending.node.address != from) {
             return self.traffic.refused += 1;
         }
@@ -78,7 +78,7 @@ impl Dht {
             }
             return match self.table.id_at(pending.node) {
                 Some(id) => self.answered(now, id, pending, reply),
-                // It was dropped from the table meanwhile.
+                // The node has been dropped from the routing table in the meantime.
                 None => self.no_answer(now, &pending),
             };
         };
@@ -90,12 +90,13 @@ impl Dht {
         };
         let expected = pending.node;
         if expected.half != Half::default() && expected.half != id.half() {
-            // Another node has the address now.
+            // A different node now has this address.
             self.no_answer(now, &pending);
             self.admit(now, id, from);
             return;
         }
-        // Only now: anyone can make this node ask for a node that does not exist.
+        // Trust the reported time and address only after the id check, since anyone can make this node query
+        // an invented id.
         if self.clock.learn(now, from, proof.unix_s) {
             self.publish_again(now);
         }
@@ -103,12 +104,12 @@ impl Dht {
         self.answered(now, id, pending, reply);
     }
 
-    /// The node with this id has answered.
+    /// Handles an authenticated response from the node `id`.
     fn answered(&mut self, now: Time, id: Id, pending: Pending, reply: Reply) {
         let node = Node { half: id.half(), address: pending.node.address };
         self.admit(now, id, node.address);
         let named: Vec<Node> = match &reply {
-            // A hostile node could name many of its kind.
+            // A malicious node could return many of its accomplices.
             Reply::Found { nodes, .. } => nodes.iter().take(NAMED_MAX).copied().collect(),
             _ => Vec::new(),
         };
@@ -145,14 +146,14 @@ impl Dht {
         }
     }
 
-    /// Whether this node may ask a node that another one has named.
+    /// Whether this node may query the node `named`, which the node `by` returned in a response.
     fn may_ask(&self, by: Node, named: Node) -> bool {
         named.half != self.key.id().half()
             && named.half != Half::default()
             && may_name(by.address, named.address)
     }
 
-    /// A node has proved itself at this address, now or earlier.
+    /// Offers a node to the routing table after it has proved its id at this address.
     fn admit(&mut self, now: Time, id: Id, address: SocketAddr) {
         if self.table.answered(now, id, address) == Admission::New {
             self.store.forget_copies_at(id.half());
@@ -182,7 +183,7 @@ impl Dht {
         }
     }
 
-    /// A request has no answer that counts.
+    /// Handles a request that timed out or got an invalid response.
     fn no_answer(&mut self, now: Time, pending: &Pending) {
         match &pending.purpose {
             Purpose::Lookup { lookup, path } => self.lookup_silent(now, (*lookup, *path), pending.node),
@@ -198,7 +199,8 @@ impl Dht {
         }
     }
 
-    /// Another node sees this one at an address. If most of the last ones agree on a new one, the owner learns it.
+    /// Records the address at which a peer sees this node. Notifies the owner when most recent peers agree on
+    /// a new address.
     fn seen_at(&mut self, by: SocketAddr, address: SocketAddr) {
         if !may_name(by, address) {
             return;
@@ -209,7 +211,7 @@ impl Dht {
     }
 }
 
-/// Any answer can be a proof, even to an address of IPv6.
+/// Large enough that any response can carry a proof, even for an IPv6 address.
 const REQUEST_BYTES_MIN: usize = 44;
-/// The most nodes of one answer that are remembered.
+/// The maximum number of nodes taken from one response.
 const NAMED_MAX: usize = 20;

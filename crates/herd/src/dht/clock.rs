@@ -1,10 +1,12 @@
-//! The time of day, as most nodes have it.
+//! Wall-clock time, corrected by the clocks of other nodes.
 //!
-//! Records say when they were published. A node whose calendar is wrong would publish records that others refuse, and refuse theirs. So each proof
-//! names what its sender's calendar shows, and a node corrects its calendar by the median.
+//! Records carry their publication time. A node with a wrong clock would publish records that others reject,
+//! and would reject theirs. Each proof therefore includes the sender's time, and a node corrects its own
+//! clock by the median offset.
 //!
-//! A site can have two or three machines, and all of them have to agree. So there the node's own calendar is one of few. Of two that differ the earlier one
-//! counts, unless it is impossible.
+//! A local network may have only two or three machines, and they all have to agree. In that case the node's
+//! own clock counts as one of the samples. If two clocks differ, the earlier one wins unless its time is
+//! impossible.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -17,14 +19,15 @@ use super::ranges::{Scope, may_share_owner, scope};
 #[derive(Debug)]
 pub(super) struct Clock {
     calendar: Calendar,
-    /// By how many seconds the clocks of others are ahead of this one. Each owner of addresses has one sample.
+    /// How many seconds each peer's clock is ahead of the local clock. Each address range contributes one
+    /// sample.
     ahead_s: VecDeque<(SocketAddr, i64)>,
 }
 
 const SAMPLES_MAX: usize = 15;
-/// With fewer samples from the Internet a few hostile nodes could set the clock.
+/// With fewer samples from the Internet, a few malicious nodes could set the clock.
 const SAMPLES_MIN: usize = 5;
-/// Smaller differences do no harm.
+/// Smaller offsets are harmless and are not corrected.
 const TOLERATED: Duration = Duration::from_secs(60);
 
 impl Clock {
@@ -32,7 +35,7 @@ impl Clock {
         Self { calendar, ahead_s: VecDeque::new() }
     }
 
-    /// Notes the time of another node. Returns whether this node's own has changed by it.
+    /// Records a peer's time. Returns whether the correction changed by more than the tolerance.
     pub(super) fn learn(&mut self, now: Time, by: SocketAddr, unix_s: u64) -> bool {
         let before_s = self.correction_s(now);
         self.ahead_s.retain(|(other, _)| !may_share_owner(*other, by));
@@ -44,7 +47,8 @@ impl Clock {
         self.correction_s(now).abs_diff(before_s) > TOLERATED.as_secs()
     }
 
-    /// What this machine's calendar shows, for others. If nodes told each other corrected times, one wrong calendar could spread.
+    /// The uncorrected local time, which is sent to peers. If nodes sent corrected times, one wrong clock
+    /// could spread.
     pub(super) fn own_ms(&self, now: Time) -> u64 {
         self.calendar.unix_ms(now)
     }
@@ -54,7 +58,7 @@ impl Clock {
         self.calendar.unix_ms(now).saturating_add_signed(correction_ms)
     }
 
-    /// By how many seconds this machine's calendar is behind.
+    /// How many seconds the local clock is behind.
     fn correction_s(&self, now: Time) -> i64 {
         let mut sorted: Vec<i64> = self.ahead_s.iter().map(|(_, ahead_s)| *ahead_s).collect();
         if sorted.len() < SAMPLES_MIN {
@@ -86,7 +90,7 @@ mod tests {
         for start_ms in [right_ms, right_ms - year_ms, right_ms + year_ms, 0] {
             let mut clock = Clock::new(Calendar::new(start_ms));
             assert_eq!(clock.unix_ms(now), start_ms + 9_000);
-            // A third of the others lies.
+            // A third of the peers lie.
             for (range, lie) in (0..).step_by(3).zip([0, u64::MAX, 0, 1, u64::MAX]) {
                 clock.learn(now, address(range, 1), lie);
                 clock.learn(now, address(range + 1, 1), right_ms / 1_000 + 10);

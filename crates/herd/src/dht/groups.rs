@@ -1,14 +1,18 @@
-//! The list of all groups, without a key that all of them share.
+//! The directory of all groups, spread over many keys to avoid a hot spot.
 //!
-//! **Shape.** The list is a tree of keys. Each stands for the names whose hashes begin with certain bits, the root for all. A name stands at a *leaf*.
-//! When a leaf has [`SPLIT`] names, they move on to its two children, so the tree grows with the number of groups, and no key has many records. That
-//! is a prefix hash tree (Ramabhadran, Ratnasamy, Hellerstein and Shenker, 2004).
+//! **Structure.** The directory is a prefix hash tree (Ramabhadran, Ratnasamy, Hellerstein and Shenker,
+//! 2004). Each tree node is a DHT key that covers the names whose hashes start with a given prefix, and the
+//! root covers all names. Names are stored in the *leaves*. When a leaf reaches [`SPLIT_THRESHOLD`] names,
+//! they move to its two children. The tree therefore grows with the number of groups, and no key holds many
+//! records.
 //!
-//! **Marks.** A reader has to know that a key has children. So the first [`CLIMBERS`] names of a leaf stand at its parent, too, and the first ones
-//! there at the next one, each with the depth of its leaf. These are ordinary records: they expire, and nobody has to maintain inner keys.
+//! **Inner nodes.** A reader needs to know whether a key has children. For that purpose, the first
+//! [`PROMOTED_NAMES`] names of each key are also published at its parent, together with the depth of their
+//! leaf. These are ordinary records that expire, so inner nodes need no maintenance.
 //!
-//! **Load.** Few publishers write to inner keys, the root included. A new publisher begins at a key in the middle of the tree and halves the way.
-//! A reader of the whole list reads each key once. Of a group with many followers only about [`PUBLISHERS`] list it.
+//! **Load.** Few publishers write to inner nodes, including the root. A new publisher finds its leaf by
+//! starting in the middle of the tree and halving the depth. Reading the whole directory reads each key once.
+//! Only about [`PUBLISHERS`] followers of a group list it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -25,7 +29,7 @@ pub(super) struct Groups {
     /// The groups that this node lists, by name.
     listings: BTreeMap<String, Listing>,
     lists: BTreeMap<Search, List>,
-    /// Searches in progress, and what they have found.
+    /// The searches in progress and their results so far.
     searches: BTreeMap<Search, (Reader, Vec<Found>)>,
 }
 
@@ -35,32 +39,32 @@ enum Reader {
     List(Search, Prefix),
 }
 
-/// A group that this node lists.
+/// A group that this node lists in the directory.
 #[derive(Debug)]
 struct Listing {
     /// The hash of the name.
     place: u64,
-    /// The depth of its leaf, as far as it is known.
+    /// The current estimate of the depth of the name's leaf.
     leaf: u8,
     step: Step,
     due: Time,
-    /// Whether it has its records, or needs none because others list it.
+    /// Whether the name has been published, or need not be because other nodes list it.
     is_placed: bool,
-    /// Its records, by depth.
+    /// The key and slot of each published record, by depth.
     records: BTreeMap<u8, (Id, u8)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
-    /// The leaf is searched, and may be above this depth or below.
+    /// Searching for the leaf, which may be above or below the current depth.
     Guess,
-    /// The key above this one is split.
+    /// The parent is known to be split, so the leaf is at this depth or below.
     Descend,
-    /// The name stands at its leaf, and perhaps at the key of this depth.
+    /// The name is published at its leaf, and may also need publishing at the ancestor at this depth.
     Climb(u8),
 }
 
-/// A list of all groups that is being read.
+/// A read of the whole directory in progress.
 #[derive(Debug, Default)]
 struct List {
     waiting: VecDeque<Prefix>,
@@ -69,34 +73,34 @@ struct List {
     names: BTreeSet<String>,
 }
 
-/// The names whose hashes begin with these bits.
+/// A tree node, which covers the names whose hashes start with the first `depth` of these bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Prefix {
     bits: u64,
     depth: u8,
 }
 
-/// How many names a leaf has before it is split.
+/// The number of names at which a leaf splits.
 const SPLIT: usize = 32;
-/// How many names of a key stand at its parent, too.
+/// How many of a key's names are also published at its parent.
 const CLIMBERS: usize = 8;
 /// How many followers list a group.
 const PUBLISHERS: usize = 3;
-/// Where a node begins that does not know the tree.
+/// The starting depth for a node that knows nothing about the tree.
 const FIRST_GUESS: u8 = 4;
 const DEPTH_MAX: u8 = 24;
-/// How often a listing looks whether its leaf is still the right one.
+/// How often a listing checks that it is still at the correct leaf.
 const CHECK: Duration = Duration::from_secs(600);
 const LISTINGS_MAX: usize = 16_384;
 const LISTS_MAX: usize = 16;
-/// More reads than this do not wait at once, so that the owner's searches find room.
+/// Limits the queued directory reads, to leave room for the owner's searches.
 const WAITING_MAX: usize = 256;
-/// The limits of one list.
+/// Per directory read: the limits on concurrent searches and on the total number of keys.
 const READING_MAX: usize = 8;
 const KEYS_MAX: usize = 16_384;
 
 impl Dht {
-    /// Lists a group, as one of its followers.
+    /// Lists a group that this node follows in the directory.
     pub fn list_group(&mut self, now: Time, name: &str) -> Result<(), DhtError> {
         if name.is_empty() || name.len() > GROUP_NAME_BYTES_MAX {
             return Err(DhtError::GroupName);
@@ -104,7 +108,7 @@ impl Dht {
         if self.groups.listings.len() >= LISTINGS_MAX {
             return Err(DhtError::TooManyValues);
         }
-        // Other listings of this node know how deep the tree is.
+        // Start at the depth that this node's other listings have found.
         let leaf = self.groups.listings.values().map(|listing| listing.leaf).max().unwrap_or(FIRST_GUESS);
         let new = || Listing {
             place: place_of(name),
@@ -119,7 +123,7 @@ impl Dht {
         Ok(())
     }
 
-    /// No longer lists a group. Its other followers still do.
+    /// Stops listing a group. Other followers may still list it.
     pub fn unlist_group(&mut self, now: Time, name: &str) {
         if let Some(listing) = self.groups.listings.remove(name) {
             for (key, slot) in listing.records.into_values() {
@@ -128,7 +132,7 @@ impl Dht {
         }
     }
 
-    /// Whether others find a group in the list that this node lists.
+    /// Whether a group that this node lists is now visible in the directory.
     pub fn is_listed(&self, name: &str) -> bool {
         let listing = self.groups.listings.get(name);
         listing.is_some_and(|listing| {
@@ -149,7 +153,7 @@ impl Dht {
         Ok(list)
     }
 
-    /// Starts the searches of listings that are due.
+    /// Starts a search for each listing that is due.
     pub(super) fn list_due(&mut self, now: Time) {
         if !self.has_joined() {
             return;
@@ -157,7 +161,7 @@ impl Dht {
         let due = self.groups.listings.iter_mut().filter(|(_, listing)| listing.due <= now);
         let due: Vec<(String, Prefix)> = due
             .map(|(name, listing)| {
-                // In case that there is never an answer.
+                // Retry later in case the search never completes.
                 listing.due = now + CHECK;
                 (name.clone(), listing.prefix())
             })
@@ -178,7 +182,7 @@ impl Dht {
         Ok(())
     }
 
-    /// The search for the values of a key has ended.
+    /// Handles the end of a search for one directory key.
     pub(super) fn listed(&mut self, now: Time, search: Search) {
         let Some((reader, found)) = self.groups.searches.remove(&search) else { return };
         match reader {
@@ -202,7 +206,7 @@ impl Dht {
             && let Some(prefix) = state.waiting.pop_front()
         {
             state.read += 1;
-            // If this node is too busy, the list lacks the names of this key.
+            // If this node is too busy to search, the result omits this key's names.
             state.reading += 1;
             if self.read(now, prefix, Reader::List(list, prefix)).is_err()
                 && let Some(state) = self.groups.lists.get_mut(&list)
@@ -216,7 +220,7 @@ impl Dht {
         }
     }
 
-    /// Decides where a name stands, now that the records of a key are known.
+    /// Decides where to publish a name, given the records of the key that was just read.
     fn listing_read(&mut self, now: Time, name: &str, found: &[Found]) {
         let own = self.key.public();
         let Some(listing) = self.groups.listings.get_mut(name) else { return };
@@ -239,7 +243,8 @@ impl Dht {
         }
     }
 
-    /// Lists a name at the key that was just read, and goes on to its parent if it is one of the first there.
+    /// Publishes a name at the key that was just read. Continues with the parent if the name is among the
+    /// first at this key.
     fn publish_at(&mut self, now: Time, name: &str, names: &BTreeMap<u64, Entry>) {
         let Some(listing) = self.groups.listings.get(name) else { return };
         let (prefix, place, leaf) = (listing.prefix(), listing.place, listing.leaf);
@@ -247,7 +252,8 @@ impl Dht {
         let rank = names.range(..place).count();
         let record = listing.records.get(&prefix.depth).copied();
         let value: Bytes = [&[leaf], name.as_bytes()].concat().into();
-        // Names that find no slot here stand at deeper keys. Readers look there only if one of them has a record here, too.
+        // A leaf keeps one slot in reserve. Names that get no slot move to deeper keys, and readers descend
+        // only if one of those names also has a record here.
         let slots = if prefix.depth == leaf { SLOTS - 1 } else { SLOTS };
         let place = record.or_else(|| {
             let is_needed = others < PUBLISHERS;
@@ -255,11 +261,12 @@ impl Dht {
         });
         let has_slot = place.is_some() || others >= PUBLISHERS;
         let climbs = prefix.depth > 0 && rank < CLIMBERS;
-        // Records at other depths are of a leaf that has moved, or of a time with fewer names.
+        // Records at other depths are stale if the leaf has moved or the name is no longer promoted.
         let is_old = |depth: &u8| *depth > leaf || has_slot && !climbs && *depth < prefix.depth;
         let old: Vec<u8> = listing.records.keys().copied().filter(is_old).collect();
         if let Some((key, slot)) = place {
-            // The limits of a value are those of a name, so only the number of values can be exceeded. Then others list the group.
+            // A valid name is a valid value, so this fails only if the node has too many publications. Other
+            // followers then list the group.
             let _ = self.publish(now, key, slot, value, LISTED);
         }
         for depth in &old {
@@ -269,7 +276,7 @@ impl Dht {
         listing.records.extend(place.map(|place| (prefix.depth, place)));
         listing.is_placed = true;
         (listing.step, listing.due) = match prefix.depth.checked_sub(1) {
-            // This node has no slot left at the key, since it lists many groups: they need a deeper leaf.
+            // This node lists so many groups that it has no free slot at this key. Move to a deeper leaf.
             _ if !has_slot && prefix.depth == leaf && leaf < DEPTH_MAX => {
                 listing.leaf += 1;
                 (Step::Descend, now)
@@ -296,7 +303,7 @@ impl Groups {
         }
     }
 
-    /// The owner wants no more of a list.
+    /// Cancels a read of the directory.
     pub(super) fn stop(&mut self, list: Search) {
         self.lists.remove(&list);
     }
@@ -311,7 +318,7 @@ impl Listing {
 }
 
 impl List {
-    /// Adds the names at a key, and its children if it has any. Returns new names.
+    /// Adds the names found at a key and queues the key's children, if it has any. Returns the new names.
     fn add(&mut self, at: Prefix, found: &[Found]) -> Vec<String> {
         let entries: Vec<(u8, &str)> = found.iter().filter_map(|found| entry_of(&found.value, at)).collect();
         let has_children = entries.iter().any(|(leaf, _)| *leaf > at.depth);
@@ -341,7 +348,7 @@ impl Prefix {
     }
 }
 
-/// A name at a key.
+/// A name stored at a directory key.
 #[derive(Debug, Default)]
 struct Entry {
     leaf: u8,
@@ -349,7 +356,7 @@ struct Entry {
     others: usize,
 }
 
-/// The names at a key, by the hashes that place them.
+/// The names stored at a key, indexed by their hashes.
 fn names_of(found: &[Found], at: Prefix, own: PublicKey) -> BTreeMap<u64, Entry> {
     let mut names: BTreeMap<u64, Entry> = BTreeMap::new();
     for found in found {
@@ -361,8 +368,8 @@ fn names_of(found: &[Found], at: Prefix, own: PublicKey) -> BTreeMap<u64, Entry>
     names
 }
 
-/// The depth of the leaf and the name that a value at a key stands for. Anyone can publish any value there, so names that belong elsewhere do not
-/// count: eight of them would look like a split.
+/// Decodes a value into its leaf depth and name. Ignores names that do not match the key's prefix: anyone can
+/// publish at any key, and eight such names would look like a split.
 fn entry_of(value: &[u8], at: Prefix) -> Option<(u8, &str)> {
     let (leaf, name) = value.split_first()?;
     let name = std::str::from_utf8(name).ok().filter(|name| !name.is_empty())?;

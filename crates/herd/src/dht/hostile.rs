@@ -1,5 +1,5 @@
-//! Hostile nodes, for simulations. They know each other, and answer every request in a way that is right in form: they name only their own kind,
-//! have no values, and keep no records.
+//! Malicious nodes for simulations. They collude, and their responses are well-formed but useless: they
+//! return only other malicious nodes, return no values and store no records.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -10,7 +10,7 @@ use super::Dht;
 use super::id::{Half, Id, Node};
 use super::packet::{AMPLIFICATION_MAX, NODE_BYTES, Outcome, PROOF_BYTES, Packet, Proof, Question, Reply};
 
-/// The hostile nodes that are online.
+/// The malicious nodes that are online.
 #[derive(Debug, Default)]
 pub(crate) struct Conspiracy(BTreeMap<Half, SocketAddr>);
 
@@ -23,10 +23,10 @@ impl Conspiracy {
         self.0.remove(&node.key.id().half());
     }
 
-    /// Those that are the closest to a place.
+    /// The malicious nodes closest to `to`.
     fn closest(&self, to: Id, count: usize) -> Vec<Node> {
         for bits in (0..24).rev() {
-            // All places that share so many first bits.
+            // The range of ids that share a prefix of `bits` bits with the target.
             let others = u128::MAX >> bits;
             let (low, high) = (to.half().0 & !others, to.half().0 | others);
             let near = self
@@ -45,7 +45,7 @@ impl Conspiracy {
 }
 
 impl Dht {
-    /// Handles a datagram as a hostile node: as usual, if it is an answer, and with a lie, if it is a request.
+    /// Handles a datagram as a malicious node: processes responses normally, but lies in reply to requests.
     pub(crate) fn mislead(&mut self, now: Time, from: SocketAddr, datagram: &[u8], others: &Conspiracy) {
         let Ok(Packet::Request(request)) = Packet::decode(datagram) else {
             return self.received(now, from, datagram);

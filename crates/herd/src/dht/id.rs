@@ -1,4 +1,4 @@
-//! The space of the table: 256 bits, in which nodes and keys have their places.
+//! The 256-bit id space that nodes and keys share.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -6,22 +6,23 @@ use std::net::SocketAddr;
 use ovid_agent::rng::Rng;
 use sha2::{Digest, Sha256};
 
-/// A place in the table's space: the id of a node, or a key.
+/// A node id or a key.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Id {
     high: u128,
     low: u128,
 }
 
-/// How far two places are from each other: the bits in which they differ, as a number (Kademlia, section 2.1).
+/// The XOR distance between two ids (Kademlia, section 2.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Distance(u128, u128);
 
-/// The first half of a node's id. It is enough to find a node and to tell it from others, and saves bytes in answers that name several nodes.
+/// The first 128 bits of a node id. They suffice to locate and distinguish nodes, and they save space in
+/// responses that list several nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Half(pub(super) u128);
 
-/// A node, as another one names it.
+/// A node as it appears in responses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Node {
     pub(super) half: Half,
@@ -38,7 +39,8 @@ impl Id {
         Self { high: half(high), low: half(low) }
     }
 
-    /// The key of a name. Names of different purposes have different keys.
+    /// Hashes a name to a key. `purpose` is a domain separator, so the same name gives different keys for
+    /// different purposes.
     pub fn of(purpose: &str, name: &[u8]) -> Self {
         let mut hash = Sha256::new();
         hash.update((purpose.len() as u64).to_be_bytes());
@@ -58,7 +60,7 @@ impl Id {
         Distance(self.high ^ other.high, self.low ^ other.low)
     }
 
-    /// How many first bits two places have in common.
+    /// The length of the common prefix of two ids, in bits.
     pub fn common_bits(self, other: Self) -> u32 {
         match self.high ^ other.high {
             0 => 128 + (self.low ^ other.low).leading_zeros(),
@@ -66,7 +68,7 @@ impl Id {
         }
     }
 
-    /// The place after this one; `None` after the last.
+    /// The next id in numeric order, or `None` for the largest id.
     pub(super) fn next(self) -> Option<Self> {
         match self.low.checked_add(1) {
             Some(low) => Some(Self { low, ..self }),
@@ -78,7 +80,7 @@ impl Id {
         Half(self.high)
     }
 
-    /// A random place that has exactly so many first bits in common with this one.
+    /// A random id that shares a prefix of exactly `common_bits` bits with this id.
     pub(super) fn somewhere_at(self, common_bits: u32, rng: &mut Rng) -> Self {
         let mut number = || u128::from(rng.number()) << 64 | u128::from(rng.number());
         let (high, low) = (number(), number());
@@ -103,7 +105,8 @@ impl Distance {
 }
 
 impl Half {
-    /// The place that is known of the node. Only the order of nodes that share 128 bits is wrong with it, and there are none.
+    /// Pads the short id with zeros. This could only misorder nodes that share 128 bits, which does not occur
+    /// in practice.
     pub(super) fn place(self) -> Id {
         Id { high: self.0, low: 0 }
     }
@@ -115,7 +118,7 @@ impl fmt::Debug for Id {
     }
 }
 
-/// In hexadecimal digits.
+/// Formats the id in hexadecimal.
 impl fmt::Display for Id {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:032x}{:032x}", self.high, self.low)
@@ -133,7 +136,8 @@ mod tests {
     }
 
     proptest! {
-        /// Kademlia, section 2.1: what makes XOR a metric, and a topology in which lookups of one key converge.
+        /// Kademlia, section 2.1: XOR is a metric, and it is unidirectional, so lookups for the same key
+        /// converge.
         #[test]
         fn xor_is_a_unidirectional_metric(a: [u8; 32], b: [u8; 32], c: [u8; 32]) {
             let (a, b, c) = (Id::new(a), Id::new(b), Id::new(c));

@@ -1,8 +1,8 @@
-//! The keys of nodes. A node's id is the hash of its public key, and the key has to solve a puzzle. So nobody chooses a place in the table, and
-//! many nodes cost much computation.
+//! Node keys. A node's id is the hash of its public key, and the key must solve a crypto puzzle. An attacker
+//! therefore cannot choose an id, and creating many nodes is expensive.
 //!
-//! Source: Baumgart and Mies, "S/Kademlia: A Practicable Approach Towards Secure Key-Based Routing", ICPADS 2007, section 4.1. The puzzle is the
-//! static one: of the hash of the id, the first bits are zero.
+//! Source: Baumgart and Mies, "S/Kademlia: A Practicable Approach Towards Secure Key-Based Routing", ICPADS
+//! 2007, section 4.1. This is the static puzzle: the hash of the id must start with a number of zero bits.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,22 +13,23 @@ use sha2::{Digest, Sha256};
 
 use super::id::Id;
 
-/// The public key of a node, by which its records are known.
+/// A node's public key, which identifies it as the publisher of records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PublicKey(pub [u8; 32]);
 
 pub(super) type Signature = [u8; 64];
 
-/// How nodes sign. All nodes of a table have the same scheme.
+/// The signature scheme. All nodes of one DHT must use the same scheme.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Scheme {
     #[default]
     Ed25519,
-    /// A checksum in place of a signature, of the same size. Anyone can forge it. For simulations with thousands of nodes only.
+    /// A checksum with the size of a signature. Anyone can forge it, so it is only for simulations with
+    /// thousands of nodes.
     StandIn,
 }
 
-/// The key of a node.
+/// A node's key pair and id.
 #[derive(Clone)]
 pub struct NodeKey {
     scheme: Scheme,
@@ -38,17 +39,17 @@ pub struct NodeKey {
     pair: Option<Arc<Ed25519KeyPair>>,
 }
 
-/// How many first bits of the puzzle's hash are zero. A key takes 4,096 tries on average.
+/// The number of leading zero bits that the puzzle requires. Finding a key takes 4,096 attempts on average.
 pub const PUZZLE_BITS: u32 = 12;
 
 impl NodeKey {
-    /// Finds a key that solves the puzzle. The same secret always gives the same key. The search takes a tenth of a second or so, so a node keeps
-    /// the [`seed`](Self::seed) of its key.
+    /// Finds a key that solves the puzzle. The same secret always gives the same key. The search takes about
+    /// 0.1 s, so nodes store the key's [`seed`](Self::seed).
     pub fn find(secret: [u8; 32]) -> Self {
         Self::find_with(Scheme::Ed25519, PUZZLE_BITS, secret)
     }
 
-    /// As [`find`](Self::find), for simulations.
+    /// Like [`find`](Self::find), with a scheme and difficulty chosen for simulations.
     pub fn find_with(scheme: Scheme, puzzle_bits: u32, secret: [u8; 32]) -> Self {
         let (mut seed, checker) = (secret, KeyChecker { scheme, puzzle_bits });
         loop {
@@ -60,7 +61,7 @@ impl NodeKey {
         }
     }
 
-    /// The key that had this seed.
+    /// Restores a key from its seed.
     pub fn of_seed(seed: [u8; 32]) -> Self {
         Self::of_seed_with(Scheme::Ed25519, seed)
     }
@@ -100,7 +101,8 @@ impl NodeKey {
         }
     }
 
-    /// A number that only this node can compute. Requests have such numbers, so nobody else can answer them.
+    /// A pseudorandom number that only this node can compute. Used for request nonces, so that third parties
+    /// cannot forge responses.
     pub(super) fn unguessable(&self, purpose: u64, of: u64) -> u64 {
         if self.scheme == Scheme::StandIn {
             return scramble(word(&self.seed) ^ scramble(of ^ purpose.rotate_left(32)));
@@ -118,7 +120,7 @@ impl fmt::Debug for NodeKey {
     }
 }
 
-/// Checks public keys and signatures of other nodes.
+/// Verifies the public keys and signatures of other nodes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct KeyChecker {
     pub(super) scheme: Scheme,
@@ -154,12 +156,12 @@ impl KeyChecker {
     }
 }
 
-/// The first eight bytes.
+/// The first eight bytes as a big-endian integer.
 fn word(bytes: &[u8]) -> u64 {
     bytes.iter().take(8).fold(0, |word, &byte| word << 8 | u64::from(byte))
 }
 
-/// 32 bytes that depend on a number.
+/// Expands a number into `LEN` pseudorandom bytes.
 fn spread<const LEN: usize>(number: u64) -> [u8; LEN] {
     let (mut bytes, mut state) = ([0; LEN], number);
     for chunk in bytes.chunks_exact_mut(8) {

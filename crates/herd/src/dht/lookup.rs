@@ -1,13 +1,13 @@
-//! A lookup: asks nodes that are closer and closer to a place, until the closest ones have answered.
+//! An iterative lookup: queries nodes that are ever closer to a target until the closest ones have responded.
 //!
-//! It has several paths, which share no node (S/Kademlia, section 4.4): a hostile node names only others of its kind, and leads only its own path
-//! astray. Each path asks one node at a time, and another one if an answer takes long. The paths together ask as many nodes at once as the
-//! parallel lookup of Kademlia (section 2.3).
+//! The lookup runs over disjoint paths (S/Kademlia, section 4.4), so a malicious node that returns only its
+//! accomplices misleads only one path. Each path queries one node at a time, and adds another if a response
+//! is slow. Together, the paths provide the concurrency of Kademlia's parallel lookup (section 2.3).
 //!
-//! A path is done when the closest nodes that it knows have answered, on this path or on another.
+//! A path is done when the closest nodes that it knows have responded, on any path.
 //!
-//! A node that is named at another address is another node here. Otherwise a hostile node could name the closest nodes at false addresses, and the
-//! other paths would not ask them at the right ones.
+//! The same id at a different address counts as a different node. Otherwise a malicious node could return the
+//! closest ids with false addresses, and the other paths would never query the real addresses.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -20,15 +20,15 @@ type Place = (Half, SocketAddr);
 pub(super) struct Lookup {
     pub(super) place: Id,
     paths: Vec<Vec<Candidate>>,
-    /// How many nodes each path has asked.
+    /// The number of nodes queried on each path.
     asked_on: Vec<usize>,
-    /// All nodes that were asked, on any path.
+    /// The nodes queried on any path.
     asked: BTreeSet<Place>,
-    /// Those of them that do not answer.
+    /// The queried nodes that failed to respond.
     silent: BTreeSet<Place>,
-    /// The closest nodes that have answered, the closest first.
+    /// The closest nodes that responded, ordered by distance.
     closest: Vec<(Distance, Node)>,
-    /// How many of the closest nodes have to answer.
+    /// How many of the closest nodes must respond.
     width: usize,
 }
 
@@ -43,17 +43,17 @@ struct Candidate {
 enum State {
     New,
     Asked,
-    /// Asked, but others are not kept waiting for its answer.
+    /// Queried, but the path no longer waits for the response before querying the next node.
     Slow,
     Answered,
-    /// It does not answer, or is not who it was said to be.
+    /// The node did not respond, or has a different id than expected.
     Silent,
-    /// Another path has asked it.
+    /// Another path has queried the node.
     Elsewhere,
 }
 
 impl Lookup {
-    /// Begins with `seeds`, dealt to the paths in turn, the closest first.
+    /// Distributes `seeds`, which are ordered by distance, round-robin over the paths.
     pub(super) fn new(place: Id, paths: usize, width: usize, seeds: &[Node]) -> Self {
         let mut lookup = Self {
             place,
@@ -70,7 +70,7 @@ impl Lookup {
         lookup
     }
 
-    /// The nodes to ask now, each with the number of its path.
+    /// The nodes to query now, each with the index of its path.
     pub(super) fn next(&mut self) -> Vec<(usize, Node)> {
         let mut questions = Vec::new();
         let asked_max = ASKED_MAX / self.paths.len();
@@ -89,7 +89,7 @@ impl Lookup {
                 }
                 match candidate.state {
                     State::Asked | State::Silent => {}
-                    // Hostile nodes can name closer ones without end.
+                    // Malicious nodes could return closer nodes forever.
                     State::New if *asked_here >= asked_max => candidate.state = State::Silent,
                     State::New => {
                         candidate.state = State::Asked;
@@ -108,7 +108,7 @@ impl Lookup {
         questions
     }
 
-    /// Whether nothing is left to ask or to wait for. Call [`next`](Self::next) first.
+    /// Whether no node remains to be queried or waited for. Call [`next`](Self::next) first.
     pub(super) fn is_done(&self) -> bool {
         self.paths.iter().all(|path| {
             let live = path.iter().filter(|candidate| candidate.state != State::Silent).take(self.width);
@@ -116,12 +116,12 @@ impl Lookup {
         })
     }
 
-    /// A node has answered, and named others.
+    /// Records a node's response, and adds the nodes that it returned to its path.
     pub(super) fn answered(&mut self, path: usize, node: Node, named: &[Node]) {
         self.mark(path, node, State::Answered);
         let distance = node.half.place().distance(self.place);
         let place = self.closest.partition_point(|(other, _)| *other < distance);
-        // One key at two addresses is one node.
+        // The same id at two addresses counts once in the result.
         if self.closest.get(place).is_none_or(|(other, _)| *other != distance) {
             self.closest.insert(place, (distance, node));
             self.closest.truncate(CANDIDATES_MAX);
@@ -140,7 +140,7 @@ impl Lookup {
         self.mark(path, node, State::Silent);
     }
 
-    /// The closest nodes that have answered, the closest first.
+    /// The closest nodes that responded, ordered by distance.
     pub(super) fn closest(&self, count: usize) -> impl Iterator<Item = Node> {
         self.closest.iter().take(count).map(|(_, node)| *node)
     }
@@ -156,7 +156,7 @@ impl Lookup {
         }
     }
 
-    /// Gives a path another node to ask.
+    /// Adds a candidate to a path.
     pub(super) fn add(&mut self, path: usize, node: Node) {
         let distance = node.half.place().distance(self.place);
         let path = &mut self.paths[path];
@@ -175,7 +175,8 @@ impl Node {
     }
 }
 
-/// The most nodes that a lookup asks, each path an equal part. A usual one asks some dozens.
+/// The maximum number of nodes that a lookup queries, split equally among its paths. A typical lookup queries
+/// a few dozen.
 const ASKED_MAX: usize = 256;
-/// The most nodes that a path remembers.
+/// The maximum number of candidates per path.
 const CANDIDATES_MAX: usize = 64;

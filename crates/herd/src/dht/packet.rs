@@ -1,7 +1,8 @@
-//! What nodes send to each other: requests, and answers with the number of their request. A packet is one datagram.
+//! The DHT's wire format. Each packet is one datagram: either a request, or a response that echoes the
+//! request's nonce.
 //!
-//! An answer is at most [`AMPLIFICATION_MAX`] times as long as its request, since the address of a request may be forged. So a request that wants
-//! a long answer is padded.
+//! Source addresses can be spoofed, so a response is at most [`AMPLIFICATION_MAX`] times as large as its
+//! request. A request that needs a large response is padded.
 
 use std::net::SocketAddr;
 
@@ -16,12 +17,12 @@ use super::record::Record;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Packet {
     Request(Request),
-    /// An answer to a node that knows the sender by this address.
+    /// A response to a node that has already verified the sender's id at this address.
     Answer {
         number: u64,
         reply: Reply,
     },
-    /// An answer that proves who sent it.
+    /// A response that proves the sender's id.
     Proved {
         number: u64,
         proof: Proof,
@@ -33,11 +34,11 @@ pub(super) enum Packet {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Request {
     pub(super) number: u64,
-    /// The first bits of the id of the node that is asked; zero for whichever node has the address.
+    /// The first 64 bits of the recipient's id, or zero for any node at this address.
     pub(super) to: u64,
-    /// The sender; zero if it does not want to be known.
+    /// The sender's id, or zero for an anonymous request.
     pub(super) from: Half,
-    /// Whether the answer has to prove who sent it.
+    /// Whether the response must prove the responder's id.
     pub(super) prove: bool,
     pub(super) question: Question,
     pub(super) padding: Bytes,
@@ -45,68 +46,70 @@ pub(super) struct Request {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Question {
-    /// Are you alive?
+    /// Checks that the node is alive.
     Ping,
-    /// Which nodes do you know that are close to this place?
+    /// Requests the known nodes closest to `target`.
     Nodes { place: Id },
-    /// Which values has this key, from this one on in your order? If there are none: which nodes are close to it?
+    /// Requests the values of `key`, skipping the first `skip` in the responder's order. A node without
+    /// values returns the closest nodes instead.
     Values { key: Id, skip: usize },
-    /// Please keep these records.
+    /// Asks the node to store these records.
     Store { records: Vec<(Id, Record)> },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Reply {
     Pong,
-    /// Nodes that are close to the place, the closest first. `held` is the number of values that the sender has for the key.
+    /// The response to `FindNode` and `FindValue`. `nodes` is ordered by distance. `held` is the total number
+    /// of values that the responder has for the key.
     Found {
         held: usize,
         records: Vec<Record>,
         nodes: Vec<Node>,
     },
-    /// The result of each record.
+    /// The response to `Store`, with one outcome per record.
     Stored {
         outcomes: Vec<Outcome>,
     },
 }
 
-/// Who answers, and what else a node wants to know from others that it does not know yet.
+/// The responder's public key, with its view of the requester's address and of the time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Proof {
     pub(super) key: PublicKey,
-    /// The address from which the request came.
+    /// The source address of the request.
     pub(super) you_are_at: SocketAddr,
-    /// The time of day, in seconds since 1970.
+    /// Unix time in seconds.
     pub(super) unix_s: u64,
 }
 
-/// The result of a record that a node was asked to keep.
+/// The result of storing one record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     Kept,
-    /// The node has a newer one. The publisher's clock was set back.
+    /// The node has a newer version, which means that the publisher's clock was set back.
     Outdated {
         published_ms: u64,
     },
-    /// Expired, from the future, too long-lived, or not signed by its publisher.
+    /// The record is expired, dated in the future, too long-lived, or not signed by its publisher.
     Invalid,
-    /// There is no room for it.
+    /// The node has no room for the record.
     Full,
-    /// The node knows enough others that are closer to the key.
+    /// The node knows enough nodes that are closer to the key.
     NotClose,
-    /// The node has checked too many signatures in this second.
+    /// The node has reached its rate limit on signature checks.
     Busy,
 }
 
-/// The longest packet: below what every usual network carries in one piece.
+/// The maximum packet size. Common networks carry it without fragmentation.
 pub(super) const PACKET_BYTES_MAX: usize = 1_200;
-/// How many times as long as its request an answer may be. QUIC allows the same (RFC 9000, section 8.1).
+/// The maximum ratio of response size to request size. QUIC uses the same limit (RFC 9000, section 8.1).
 pub(super) const AMPLIFICATION_MAX: usize = 3;
-/// The bytes of a proof with its signature, if the address is one of IPv4.
+/// The size of a proof with its signature, for an IPv4 address.
 pub(super) const PROOF_BYTES: usize = 32 + 7 + 5 + 64;
-/// The bytes of an answer without nodes and records.
+/// The size of a response without nodes and records.
 pub(super) const ANSWER_BYTES: usize = 1 + 8 + 4;
-/// The bytes of a node in an answer, if it has an address of IPv4.
+/// The size of an IPv4 node in a response.
 pub(super) const NODE_BYTES: usize = 16 + 7;
 
 encoded! { struct Node { half, address } }
@@ -146,7 +149,7 @@ encoded! {
     }
 }
 
-/// 16 bytes, the most significant one first.
+/// 16 bytes, big-endian.
 impl Encoded for Half {
     fn put(&self, bytes: &mut Vec<u8>) {
         bytes.extend_from_slice(&self.0.to_be_bytes());
@@ -168,12 +171,12 @@ impl Encoded for Id {
 }
 
 impl Packet {
-    /// The packet that a datagram consists of.
+    /// Decodes a whole datagram.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         Reader::copying(bytes).read_all()
     }
 
-    /// An answer that proves that it comes from the owner of `key`.
+    /// Encodes a response and signs it with `key`.
     pub(super) fn proved(number: u64, proof: Proof, reply: Reply, key: &NodeKey) -> Vec<u8> {
         let mut bytes = Self::Proved { number, proof, reply, signature: [0; SIGNATURE_BYTES] }.encoded();
         let signed = bytes.len() - SIGNATURE_BYTES;
@@ -183,7 +186,8 @@ impl Packet {
     }
 }
 
-/// What the signature at the end of a proved answer covers. The tag of the packet is its first byte, so it is no record.
+/// The bytes that the trailing signature of a signed response covers. They start with the packet's tag, so
+/// they cannot be mistaken for a signed record.
 pub(super) fn signed_part(datagram: &[u8]) -> &[u8] {
     &datagram[..datagram.len().saturating_sub(SIGNATURE_BYTES)]
 }
@@ -199,7 +203,7 @@ mod tests {
 
     fn node() -> impl Strategy<Value = Node> {
         (any::<u128>(), any::<SocketAddr>()).prop_map(|(half, address)| {
-            // Scopes and flows of IPv6 do not travel.
+            // IPv6 scope ids and flow labels are not encoded.
             Node { half: Half(half), address: SocketAddr::new(address.ip(), address.port()) }
         })
     }

@@ -1,4 +1,5 @@
-//! The values of this node. Each is published anew before its record expires, and sooner if the nodes that keep it go away fast.
+//! Publishes this node's values. Each value is republished before its record expires, and sooner under high
+//! churn.
 
 use std::time::Duration;
 
@@ -14,38 +15,40 @@ use super::{Dht, DhtError, DhtEvent};
 
 #[derive(Debug)]
 pub(super) struct Publication {
-    /// Empty if it is withdrawn.
+    /// Empty if the value has been withdrawn.
     value: Bytes,
     lifetime: Duration,
     published_ms: u64,
     state: State,
-    /// How long after one publication the next one follows.
+    /// The republish interval.
     interval: Duration,
-    /// The nodes that kept the last record.
+    /// The nodes that stored the latest record.
     holders: Vec<Node>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 enum State {
-    /// Published anew at this time.
+    /// Waiting to be republished at this time.
     Due(Time),
-    /// Its closest nodes are looked for.
+    /// Looking up the nodes closest to the key.
     FindingNodes,
-    /// They are asked to keep it.
+    /// Waiting for the responses to the `Store` requests.
     Storing { asked: usize, open: usize, refused: usize },
 }
 
-/// The most values of a node.
+/// The maximum number of values that one node publishes.
 const PUBLICATIONS_MAX: usize = 65_536;
 const INTERVAL_FIRST: Duration = Duration::from_secs(120);
 const INTERVAL_MIN: Duration = Duration::from_secs(30);
-/// When a value that nobody has kept is tried again.
+/// The retry delay for a value that no node stored.
 const TRY_AGAIN: Duration = Duration::from_secs(5);
-/// By how much a record may be ahead of the clock: half of the difference between clocks that others tolerate.
+/// How far a record's timestamp may be ahead of the local clock: half of the clock skew that other nodes
+/// tolerate.
 const AHEAD_MS_MAX: u64 = 150_000;
 
 impl Dht {
-    /// Publishes a value, or replaces the one that this node has at this slot of the key. The value vanishes `lifetime` after this node does.
+    /// Publishes a value, replacing any value that this node has in this slot of the key. The value expires
+    /// within `lifetime` after this node goes offline.
     pub fn publish(
         &mut self,
         now: Time,
@@ -70,7 +73,7 @@ impl Dht {
         Ok(())
     }
 
-    /// Withdraws a value. Nodes that cannot be reached now may still show it until its record expires.
+    /// Withdraws a value. Nodes that are currently unreachable may still return it until its record expires.
     pub fn withdraw(&mut self, now: Time, key: Id, slot: u8) {
         if let Some(publication) = self.publications.get(&(key, slot)) {
             let lifetime = publication.lifetime;
@@ -78,12 +81,12 @@ impl Dht {
         }
     }
 
-    /// Whether other nodes have a value of this one.
+    /// Whether another node stores this node's value for this key and slot.
     pub(super) fn is_published(&self, place: &(Id, u8)) -> bool {
         self.publications.get(place).is_some_and(|publication| !publication.holders.is_empty())
     }
 
-    /// The first of so many slots of a key that this node does not use.
+    /// The first of a key's `slots` slots that this node does not use.
     pub(super) fn free_slot(&self, key: Id, slots: u8) -> Option<u8> {
         (0..slots).find(|slot| !self.publications.contains_key(&(key, *slot)))
     }
@@ -98,7 +101,8 @@ impl Dht {
         self.upkeep.next_at = self.upkeep.next_at.min(now);
     }
 
-    /// The clock was wrong: other nodes do not keep what was published with that time, or not for long.
+    /// Republishes all values after a clock correction. Other nodes reject records with a wrong timestamp, or
+    /// expire them early.
     pub(super) fn publish_again(&mut self, now: Time) {
         for publication in self.publications.values_mut() {
             publication.state = State::Due(now);
@@ -128,17 +132,18 @@ impl Dht {
         }
     }
 
-    /// The closest nodes of a record are found.
+    /// Signs the record and stores it on the closest nodes that the lookup found.
     pub(super) fn publish_to(&mut self, now: Time, place: (Id, u8), mut closest: Vec<Node>) {
         let (key, slot) = place;
         let unix_ms = self.clock.unix_ms(now);
         let own = self.key.id().distance(key);
         let Some(publication) = self.publications.get_mut(&place) else { return };
         if publication.state != State::FindingNodes {
-            // The value has changed meanwhile, and has a lookup of its own.
+            // The value changed during the lookup, and the new value gets its own lookup.
             return;
         }
-        // A clock that was set back a little makes no older record. With a time in the future nobody would keep it.
+        // Keep timestamps increasing if the clock was set back slightly, but never use one so far in the
+        // future that nodes would reject it.
         let after_last = publication.published_ms.saturating_add(1);
         publication.published_ms =
             if is_plausible(after_last, unix_ms) { unix_ms.max(after_last) } else { unix_ms };
@@ -163,7 +168,7 @@ impl Dht {
         }
     }
 
-    /// A node has kept a record of this one, or has not.
+    /// Handles the result of one `Store` request for one of this node's records.
     pub(super) fn published_at(
         &mut self,
         now: Time,
@@ -179,7 +184,7 @@ impl Dht {
         let is_last = *open == 0;
         match outcome {
             Some(Outcome::Kept) => publication.holders.extend(by),
-            // A hostile node could name a time at which others refuse the record.
+            // A malicious node could report a timestamp that would make other nodes reject the next record.
             Some(Outcome::Outdated { published_ms }) if is_plausible(published_ms, unix_ms) => {
                 publication.published_ms = publication.published_ms.max(published_ms);
             }
@@ -194,7 +199,8 @@ impl Dht {
         let Some(publication) = self.publications.get_mut(&place) else { return };
         let copies = publication.holders.len();
         let (key, slot) = place;
-        // A node that has the former value does not refuse its successor.
+        // A node that holds the previous version never rejects an update as full, so a rejected withdrawal
+        // needs no retry.
         let is_refused = copies == 0
             && matches!(publication.state, State::Storing { asked, refused, .. } if refused * 2 > asked);
         if publication.value.is_empty() && (copies > 0 || is_refused) {
@@ -202,7 +208,7 @@ impl Dht {
             return;
         }
         let wait = match copies {
-            // The key has enough values. Room comes when others expire.
+            // The key is full. Wait for other values to expire.
             0 if is_refused => publication.lifetime / 3,
             0 => TRY_AGAIN,
             _ => publication.interval,
@@ -212,7 +218,7 @@ impl Dht {
     }
 }
 
-/// Whether others would keep a record of this time.
+/// Whether other nodes would accept a record with this timestamp.
 fn is_plausible(published_ms: u64, unix_ms: u64) -> bool {
     published_ms <= unix_ms.saturating_add(AHEAD_MS_MAX)
 }
@@ -222,7 +228,8 @@ impl Publication {
         matches!(self.state, State::Due(at) if at <= now)
     }
 
-    /// Publishes more often if most of the nodes that kept the last record are no longer among the closest, and less often if most are.
+    /// Adapts the republish interval to churn: halves it if most previous holders are no longer among the
+    /// closest nodes, and doubles it if at least three quarters still are.
     fn adapt(&mut self, closest: &[Node]) {
         if self.holders.is_empty() {
             return;

@@ -1,16 +1,17 @@
-//! Ranges of addresses. A network provider gives each customer a range, so many nodes in one range may have one owner.
+//! Address ranges. An ISP assigns a range to each customer, so many nodes in one range may have the same
+//! owner.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-/// The addresses that share their first 24 bits (IPv4) or 48 bits (IPv6).
+/// A /24 (IPv4) or /48 (IPv6) prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Range {
     V4([u8; 3]),
     V6([u8; 6]),
 }
 
-/// From where an address can be reached: each scope contains those before it.
+/// From where an address is reachable, from the narrowest scope to the widest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Scope {
     /// Only from the same machine.
@@ -20,12 +21,13 @@ pub(super) enum Scope {
     Internet,
 }
 
-/// How many contacts there are in each range.
+/// The number of contacts in each range.
 #[derive(Debug, Default)]
 pub(super) struct RangeCounts(BTreeMap<Range, usize>);
 
 impl Range {
-    /// The range of an address. Addresses of a site have none: nobody gets one there by buying addresses.
+    /// The range of a public address. Private addresses have none, because an attacker cannot buy addresses
+    /// on the local network.
     pub(super) fn of(address: SocketAddr) -> Option<Self> {
         if scope(address) < Some(Scope::Internet) {
             return None;
@@ -43,7 +45,7 @@ impl Range {
     }
 }
 
-/// The scope of an address; `None` if no node can have it.
+/// The scope of an address, or `None` if the address is not valid for a node.
 pub(super) fn scope(address: SocketAddr) -> Option<Scope> {
     let scope = match address.ip().to_canonical() {
         IpAddr::V4(ip) => scope_v4(ip)?,
@@ -56,7 +58,7 @@ fn scope_v4(ip: Ipv4Addr) -> Option<Scope> {
     if ip.octets()[0] == 0 || ip.is_broadcast() || ip.is_multicast() {
         return None;
     }
-    // 100.64.0.0/10 is what providers use behind their own translators (RFC 6598).
+    // 100.64.0.0/10 is the shared address space for carrier-grade NAT (RFC 6598).
     let is_shared = ip.octets()[0] == 100 && ip.octets()[1] & 0xC0 == 64;
     let is_of_site = ip.is_private() || ip.is_link_local() || is_shared;
     Some(if ip.is_loopback() {
@@ -82,12 +84,13 @@ fn scope_v6(ip: Ipv6Addr) -> Option<Scope> {
     })
 }
 
-/// Whether a node at the address `by` may name `address`. A node on the Internet can not make this one send packets into its own site or machine.
+/// Whether a node at `by` may refer this node to `address`. This keeps a node on the Internet from directing
+/// packets into the local network or to loopback.
 pub(super) fn may_name(by: SocketAddr, address: SocketAddr) -> bool {
     scope(address).is_some_and(|named| scope(by).is_some_and(|by| named >= by))
 }
 
-/// Whether one owner may have both addresses.
+/// Whether the two addresses may belong to the same owner.
 pub(super) fn may_share_owner(one: SocketAddr, other: SocketAddr) -> bool {
     one == other || Range::of(one).is_some_and(|range| Range::of(other) == Some(range))
 }

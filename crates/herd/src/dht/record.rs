@@ -1,8 +1,9 @@
-//! Records: a value under a key, signed by the node that publishes it.
+//! A record is a value under a key, signed by its publisher.
 //!
-//! Only the publisher can change a record: a newer one with the same key, publisher and slot replaces it, and the signature covers when it was
-//! published and how long it lives. So a node that passes it on can neither change nor prolong it. A record without a value withdraws the one
-//! before it, and lives as long as that would have.
+//! A newer record with the same key, publisher and slot replaces the older one. The signature covers the
+//! publication time and the lifetime, so a node that forwards a record can neither change nor extend it. A
+//! record with an empty value is a tombstone: it withdraws the previous record and lives as long as that
+//! record would have.
 
 use std::time::Duration;
 
@@ -15,9 +16,9 @@ use super::keys::{KeyChecker, NodeKey, PublicKey, Signature};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) publisher: PublicKey,
-    /// A publisher has a few values for each key. This is the number of the value.
+    /// Distinguishes the values that one publisher has under the same key.
     pub(super) slot: u8,
-    /// When it was published, in milliseconds since 1970. The newest record counts.
+    /// The publication time in Unix milliseconds. The newest record wins.
     pub(super) published_ms: u64,
     pub(super) lifetime_s: u64,
     /// Empty if the value is withdrawn.
@@ -27,13 +28,13 @@ pub(super) struct Record {
 
 encoded! { struct Record { publisher, slot, published_ms, lifetime_s, value, signature } }
 
-/// The longest value. A record with it fits into an answer.
+/// The maximum size of a value, chosen so that its record fits into a response.
 pub const VALUE_BYTES_MAX: usize = 512;
-/// How many values a publisher can have for one key.
+/// How many values a publisher can have under one key.
 pub const SLOTS: u8 = 8;
-/// How long a record can live.
+/// The maximum lifetime of a record.
 pub const LIFETIME_MAX: Duration = Duration::from_secs(24 * 3600);
-/// By how much the clocks of nodes may differ.
+/// The tolerated clock skew between nodes.
 const CLOCK_SKEW: Duration = Duration::from_secs(300);
 
 impl Record {
@@ -52,7 +53,8 @@ impl Record {
         record
     }
 
-    /// How much longer it lives, as far as the clock of this node says; `None` if it should not be kept. Its signature is checked last.
+    /// Validates the record and returns its remaining lifetime at `unix_ms`, or `None` if it is invalid or
+    /// expired. The signature is verified last.
     pub(super) fn remaining(&self, key: Id, unix_ms: u64, checker: KeyChecker) -> Option<Duration> {
         let lifetime = Duration::from_secs(self.lifetime_s);
         let is_right = self.slot < SLOTS && self.value.len() <= VALUE_BYTES_MAX && lifetime <= LIFETIME_MAX;
@@ -65,7 +67,7 @@ impl Record {
         is_signed.then_some(remaining)
     }
 
-    /// The name of the purpose comes first: the key of a node signs other things, too.
+    /// Starts with a domain separator, because the node's key also signs other data.
     fn signed_part(&self, key: Id) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(80 + self.value.len());
         bytes.extend_from_slice(b"ovid dht record");

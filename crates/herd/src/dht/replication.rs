@@ -1,8 +1,9 @@
-//! Copies of records for nodes that have become one of the closest to a key.
+//! Replicates records to nodes that have become one of the closest to a key.
 //!
-//! Kademlia copies each record every hour. With sessions of minutes the closest nodes are gone by then. So a node looks at its records whenever its
-//! neighbours have changed, and sends those that a node among the closest lacks. Only the nodes that are the closest to the key do that
-//! (Kademlia, section 2.5): two, since one may be hostile.
+//! Kademlia replicates each record hourly, but with sessions of minutes the closest nodes are gone by then.
+//! Instead, a node scans its records whenever its neighbours change, and sends each record to those closest
+//! nodes that lack it. Only the nodes closest to the key do this (Kademlia, section 2.5). There are two of
+//! them, since one may be malicious.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,24 +17,24 @@ use super::packet::{PACKET_BYTES_MAX, Question};
 use super::record::Record;
 use super::requests::Purpose;
 
-/// The records that nodes lack.
+/// The records to send, by recipient.
 type Wanted = BTreeMap<Half, (Node, Vec<(Id, Record)>)>;
 
 #[derive(Debug, Default)]
 pub(super) struct Replication {
-    /// When the neighbours first changed after the last pass.
+    /// When the neighbours first changed after the last scan.
     changed_at: Option<Time>,
-    /// The next key to look at.
+    /// The next key of the scan in progress.
     next: Option<Id>,
 }
 
-/// How many of the closest nodes copy a record.
+/// How many of the closest nodes replicate a record.
 const REPLICATORS: usize = 2;
-/// Changes within this time are looked at together.
+/// Neighbour changes within this time are batched into one scan.
 const DELAY: Duration = Duration::from_secs(2);
-/// How many keys are looked at in a second.
+/// The rate limit on scanned keys.
 const KEYS_A_SECOND: usize = 512;
-/// How many copies are sent in a second.
+/// The rate limit on replicated records.
 pub(super) const COPIES_A_SECOND: usize = 256;
 
 impl Replication {
@@ -56,7 +57,7 @@ impl Dht {
                 break;
             };
             if !self.find_missing(now, key, &mut wanted, &mut room) {
-                // The rest of this key follows in the next second.
+                // Resume with this key in the next second.
                 self.replication.next = Some(key);
                 break;
             }
@@ -71,7 +72,8 @@ impl Dht {
         }
     }
 
-    /// Adds the records of a key that one of its closest nodes lacks. Returns whether there was room for all.
+    /// Adds to `wanted` the records of `key` that one of the closest nodes lacks. Returns `false` if the
+    /// budget `room` ran out.
     fn find_missing(&mut self, now: Time, key: Id, wanted: &mut Wanted, room: &mut usize) -> bool {
         let closest = self.table.closest(key, self.settings.copies);
         let own = self.key.id().distance(key);
@@ -81,7 +83,8 @@ impl Dht {
         }
         let others = &closest[..closest.len().min(self.settings.copies - 1)];
         for kept in self.store.kept_mut(key).filter(|kept| now < kept.expires_at) {
-            // A node that is no longer close may only have missed a request, and still has its copy when it comes back.
+            // Forget former holders only lazily. A node that dropped out of the closest may just have missed
+            // a request, and still has its copy when it returns.
             if kept.copies.len() > 2 * self.settings.copies {
                 kept.copies.retain(|copy| closest.iter().any(|node| node.half == *copy));
             }
@@ -98,7 +101,7 @@ impl Dht {
         true
     }
 
-    /// Sends records in as many packets as they need.
+    /// Sends records in as many packets as necessary.
     pub(super) fn send_copies(
         &mut self,
         now: Time,
@@ -126,5 +129,5 @@ impl Dht {
     }
 }
 
-/// More than a request has beside its records.
+/// An upper bound on the size of a `Store` request without its records.
 const REQUEST_BYTES: usize = 48;

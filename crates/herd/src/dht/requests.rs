@@ -1,4 +1,4 @@
-//! The requests that are not answered yet, and how long answers take.
+//! Tracks pending requests and estimates the round-trip time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,26 +8,26 @@ use ovid_agent::time::Time;
 use super::id::{Id, Node};
 use super::keys::NodeKey;
 
-/// What a request is for.
+/// Why a request was sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// To reach the table through an address.
+    /// Contacts a bootstrap node.
     Greet,
-    /// To know whether a contact is alive, or whether a spare can become one.
+    /// Checks whether a contact is alive, or whether a replacement can become a contact.
     Check,
-    /// To learn of nodes for a bucket.
+    /// Finds nodes for a bucket.
     Fill,
     /// A step of a lookup.
     Lookup { lookup: u64, path: usize },
-    /// For more values than one answer has carried.
+    /// Fetches values that did not fit into the previous response.
     More { lookup: u64, skip: usize },
-    /// To publish a record of this node.
+    /// Publishes one of this node's records.
     Publish { key: Id, slot: u8 },
-    /// To copy records to a node that has become one of the closest.
+    /// Replicates records to a node that has become one of the closest.
     Replicate { keys: Vec<Id> },
-    /// To give a record to a node that should have had it.
+    /// Read repair: sends a record to a node that should have had it.
     Repair,
-    /// To know whether a node still has the records that it had.
+    /// Checks whether a node that may have restarted still has its records.
     Recheck,
 }
 
@@ -35,18 +35,18 @@ pub(super) enum Purpose {
 pub(super) struct Pending {
     pub(super) node: Node,
     pub(super) purpose: Purpose,
-    /// Whether the answer has to prove its sender.
+    /// Whether the response must prove the responder's id.
     pub(super) prove: bool,
     sent_at: Time,
     is_slow: bool,
 }
 
-/// The result of a request that has no answer.
+/// A request whose response is overdue.
 #[derive(Debug)]
 pub(super) enum Overdue {
-    /// Most answers would have arrived. It may still come.
+    /// The response is later than usual, but may still arrive.
     Slow(Pending),
-    /// There will be none.
+    /// The request has timed out.
     Silent(Pending),
 }
 
@@ -54,14 +54,13 @@ pub(super) enum Overdue {
 pub(super) struct Requests {
     pending: BTreeMap<u64, Pending>,
     sent: u64,
-    /// Not later than the first pending request is overdue.
+    /// A lower bound on when the first pending request becomes overdue.
     next_due: Option<Time>,
-    /// The usual time until an answer, and how much it varies (RFC 6298).
+    /// The smoothed round-trip time and its variation (RFC 6298).
     round_trip: Duration,
     variation: Duration,
 }
 
-/// After this time a request counts as not answered.
 pub(super) const ANSWER_TIME: Duration = Duration::from_secs(2);
 const PATIENCE_MIN: Duration = Duration::from_millis(50);
 const PATIENCE_MAX: Duration = Duration::from_secs(1);
@@ -76,7 +75,7 @@ impl Requests {
         self.pending.len()
     }
 
-    /// Remembers a request. Returns its number.
+    /// Registers a request and returns its nonce.
     pub(super) fn add(&mut self, now: Time, node: Node, purpose: Purpose, prove: bool, key: &NodeKey) -> u64 {
         self.sent += 1;
         let number = key.unguessable(REQUESTS, self.sent);
@@ -86,7 +85,7 @@ impl Requests {
         number
     }
 
-    /// The request that a packet from this node's address answers.
+    /// The pending request with this nonce.
     pub(super) fn of(&self, number: u64) -> Option<&Pending> {
         self.pending.get(&number)
     }
@@ -103,7 +102,7 @@ impl Requests {
         self.next_due
     }
 
-    /// The requests whose state has changed because time has passed.
+    /// Returns the requests that have just become slow or timed out.
     pub(super) fn overdue(&mut self, now: Time) -> Vec<Overdue> {
         if self.next_due.is_none_or(|due| now < due) {
             return Vec::new();
@@ -128,11 +127,11 @@ impl Requests {
         overdue
     }
 
-    /// How long to wait before another node is asked as well.
+    /// How long to wait for a response before also querying another node.
     fn patience(&self) -> Duration {
         (self.round_trip + self.variation * 2).clamp(PATIENCE_MIN, PATIENCE_MAX)
     }
 }
 
-/// The purpose of the numbers.
+/// The domain separator for deriving nonces.
 const REQUESTS: u64 = 1;

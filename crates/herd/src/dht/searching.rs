@@ -1,7 +1,8 @@
-//! Lookups in progress, and searches for values.
+//! Drives the lookups in progress, including searches for values.
 //!
-//! A search reports values as they arrive, and goes on until its owner stops it or nothing is left to ask. So a hostile node that answers with values
-//! of its own does not end it. After a first lookup comes a second one with more paths, which begin elsewhere.
+//! A search reports values as they arrive, and continues until the owner stops it or no node is left to
+//! query. A malicious node therefore cannot end a search by returning its own values. The first lookup is
+//! followed by a second one, with more paths and different starting nodes.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,15 +21,16 @@ use super::{Dht, DhtError, DhtEvent, DhtSettings, Found, Search};
 pub(super) struct Running {
     lookup: Lookup,
     aim: Aim,
-    /// How many questions for more values of a node are not answered yet.
+    /// The number of pending follow-up requests for more values.
     open: usize,
 }
 
-/// What a lookup is for.
+/// The purpose of a lookup.
 #[derive(Debug)]
 pub(super) enum Aim {
     Join,
-    /// To find the nodes for a record. The second lookup knows what the first one has found.
+    /// Finds the nodes that should store a record. In the second lookup, `first` holds the result of the
+    /// first.
     Publish {
         key: Id,
         slot: u8,
@@ -41,41 +43,41 @@ pub(super) enum Aim {
 #[derive(Debug)]
 pub(super) struct Values {
     search: Search,
-    /// Whether it is part of a list of groups, and not of the owner.
+    /// Whether the group directory started the search, rather than the owner.
     is_inner: bool,
     is_second: bool,
-    /// When the newest record of each value was published.
+    /// The newest publication time seen for each value.
     newest: BTreeMap<Place, u64>,
-    /// A few of the newest records, for nodes that should have them.
+    /// A few of the newest records, kept for read repair.
     repair_records: BTreeMap<Place, Record>,
-    /// Which of these each node has shown, as it was published then.
+    /// The version (publication time) of each of these records that each node returned.
     versions_by_node: BTreeMap<Half, BTreeMap<Place, u64>>,
 }
 
-/// The publisher of a value, and its number there.
+/// Identifies a value under a key by its publisher and slot.
 type Place = (PublicKey, u8);
 
-/// The most lookups at once. More wait.
+/// The maximum number of concurrent lookups. Further searches are queued.
 const RUNNING_MAX: usize = 64;
 const WAITING_MAX: usize = 1_024;
-/// How many more paths the second lookup of a search has.
+/// The number of paths in a second lookup.
 const SECOND_PATHS: usize = 8;
-/// The most values that a search reports.
+/// The maximum number of values that a search reports.
 const VALUES_MAX: usize = 4_096;
-/// A place that shares so many bits with a node has the same closest nodes.
+/// An id that shares this many leading bits with a node has the same closest nodes.
 const NEIGHBOUR_BITS: u32 = 120;
-/// For how many records a search repairs what nodes have.
+/// The maximum number of records that one search repairs.
 const REPAIRED_MAX: usize = 3;
 
 impl Dht {
-    /// Searches the values of a key. Stop it as soon as enough values are found.
+    /// Starts a search for the values of a key. Stop the search as soon as it has found enough values.
     pub fn find(&mut self, now: Time, key: Id) -> Result<Search, DhtError> {
         let search = self.new_search(WAITING_MAX)?;
         self.search(now, key, search, false);
         Ok(search)
     }
 
-    /// The number of a search, unless so many wait already.
+    /// Allocates a search id, or fails if `waiting_max` searches are already queued.
     pub(super) fn new_search(&mut self, waiting_max: usize) -> Result<Search, DhtError> {
         if self.waiting.len() >= waiting_max {
             return Err(DhtError::Busy);
@@ -84,7 +86,8 @@ impl Dht {
         Ok(Search(self.last_search))
     }
 
-    /// Starts a search at the next timeout, which is due at once. So a search that ends at once does not do so inside the one that has led to it.
+    /// Queues a search, which starts at the next timeout (due immediately). Deferring the start avoids
+    /// recursion when a search completes immediately and triggers another.
     pub(super) fn search(&mut self, now: Time, key: Id, search: Search, is_inner: bool) {
         let mut values = Values::new(search, is_inner);
         let records: Vec<Record> = self.store.records(now, key).cloned().collect();
@@ -93,7 +96,7 @@ impl Dht {
         self.waiting.push_back(Running { lookup, aim: Aim::Values(values), open: 0 });
     }
 
-    /// Ends a search. No more events follow.
+    /// Cancels a search. It reports no further events.
     pub fn stop(&mut self, now: Time, search: Search) {
         let is_it =
             |running: &Running| matches!(&running.aim, Aim::Values(values) if values.search == search);
@@ -108,13 +111,14 @@ impl Dht {
         self.events.retain(|event| event.search() != Some(search));
     }
 
-    /// Looks for the nodes close to a place. `known` were the closest before.
+    /// Starts a lookup for `target`. `known` holds the closest nodes from an earlier lookup.
     pub(super) fn start_lookup(&mut self, now: Time, place: Id, aim: Aim, known: &[Node]) {
         let lookup = self.lookup(place, known);
         self.start(now, Running { lookup, aim, open: 0 });
     }
 
-    /// Only the first path begins with the known nodes: if they are hostile, the others are not led astray.
+    /// Only the first path starts with the `known` nodes, so that they cannot mislead the other paths if they
+    /// are malicious.
     fn lookup(&self, place: Id, known: &[Node]) -> Lookup {
         let DhtSettings { paths, copies, .. } = self.settings;
         let mut lookup = Lookup::new(place, paths, copies, &self.table.candidates(place, paths * copies));
@@ -124,7 +128,7 @@ impl Dht {
         lookup
     }
 
-    /// A lookup with more paths, which begin at other nodes than those that were asked before.
+    /// Creates a lookup with more paths, starting from nodes that have not been queried yet.
     fn second_lookup(&self, place: Id, has_asked: impl Fn(Node) -> bool) -> Lookup {
         let seeds = self.table.candidates(place, usize::MAX).into_iter();
         let seeds: Vec<Node> =
@@ -132,9 +136,9 @@ impl Dht {
         Lookup::new(place, SECOND_PATHS, self.settings.copies, &seeds)
     }
 
-    /// Looks for the neighbours of this node on many paths. If hostile nodes have kept them from it when it joined, it finds them now.
+    /// Looks up this node's neighbours over many paths, in case malicious nodes hid them during the join.
     pub(super) fn refresh_neighbours(&mut self, now: Time) {
-        // Not exactly its own place: who asks for that has just started.
+        // Avoid the exact own id, because peers take a lookup for it as a sign of a restart.
         let place = self.key.id().somewhere_at(NEIGHBOUR_BITS, &mut self.rng);
         let lookup = self.second_lookup(place, |_| false);
         self.start(now, Running { lookup, aim: Aim::Join, open: 0 });
@@ -145,7 +149,7 @@ impl Dht {
         self.go_on(now, self.last_search, running);
     }
 
-    /// Whether a search can start now.
+    /// Whether a queued search can start now.
     pub(super) fn is_search_due(&self) -> bool {
         !self.waiting.is_empty() && self.has_room_for_lookups()
     }
@@ -164,7 +168,7 @@ impl Dht {
         self.running.len() < RUNNING_MAX
     }
 
-    /// Asks the next nodes, or ends the lookup.
+    /// Queries the next nodes, or completes the lookup.
     fn go_on(&mut self, now: Time, number: u64, mut running: Running) {
         let place = running.lookup.place;
         for (path, node) in running.lookup.next() {
@@ -237,7 +241,7 @@ impl Dht {
         self.go_on(now, number, running);
     }
 
-    /// The next values of a node that has more than one answer can carry.
+    /// Handles the next page of values from a node whose values do not fit into one response.
     pub(super) fn more_answered(
         &mut self,
         now: Time,
@@ -267,7 +271,7 @@ impl Dht {
     ) -> bool {
         let has_more = skip < held.min(KEY_RECORDS_MAX);
         if has_more {
-            // An answer without a record had no room for the first one.
+            // If the response had no records, the first record did not fit.
             self.ask(now, node, Question::Values { key, skip }, Purpose::More { lookup, skip });
         }
         has_more
@@ -292,7 +296,7 @@ impl Dht {
         }
     }
 
-    /// Reports what is new among the records that a node has, or this one.
+    /// Reports the new values among `records`, which come from the node `by` or from the local store.
     fn found(&mut self, now: Time, key: Id, by: Option<Half>, search: &mut Values, records: Vec<Record>) {
         let unix_ms = self.clock.unix_ms(now);
         if let Some(by) = by {
@@ -334,7 +338,8 @@ impl Dht {
         }
     }
 
-    /// Gives records to nodes that have older ones, and to the closest node that has none (Kademlia, section 2.3).
+    /// Read repair: sends records to nodes that returned older versions, and to the closest node that
+    /// returned none (Kademlia, section 2.3).
     fn repair(&mut self, now: Time, lookup: &Lookup, values: &Values) {
         let is_without =
             |node: &Node| values.versions_by_node.get(&node.half).is_some_and(BTreeMap::is_empty);
@@ -380,15 +385,16 @@ impl Values {
     }
 }
 
-/// How far the closest nodes of the last lookups were from their places.
+/// For each recent lookup, the distance from its target to the k-th closest node.
 ///
-/// All places have about as many nodes around them. If the closest nodes of a lookup are several times as far away as usual, there must be others,
-/// and those that were asked have kept quiet about them.
+/// Node density is about the same throughout the id space. If a lookup's closest nodes are several times
+/// farther away than usual, closer nodes must exist and the queried nodes have hidden them.
 #[derive(Debug, Default)]
 pub(super) struct Spreads(VecDeque<u64>);
 
 const SPREADS_MAX: usize = 9;
-/// By how many times the spread of a lookup may exceed the usual one. With a fifth of the nodes hostile it is five times as large.
+/// A lookup's spread may exceed the median by the ratio `SPREAD_FACTOR / SPREAD_DIVISOR`. If a fifth of the
+/// nodes are malicious, a misled lookup has five times the usual spread.
 const SPREAD_FACTOR: u64 = 5;
 const SPREAD_DIVISOR: u64 = 2;
 

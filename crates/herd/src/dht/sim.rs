@@ -1,13 +1,15 @@
-//! The scenario `dht`: nodes of a distributed hash table, whose users publish and withdraw values and list groups, under all faults.
+//! The `dht` scenario: users of DHT nodes publish and withdraw values and list groups, under all faults.
 //!
-//! Every node searches all keys and reads the list of groups again and again. Rules:
-//! - *authentic*: a search finds only values that their publisher has published for that key.
-//! - *current*: no search finds a value later than its lifetime after it was replaced or withdrawn, or its publisher crashed.
-//! - *found*: within 90 s of simulated time after all faults have ended, the searches of every node find exactly the values that living nodes
-//!   publish.
-//! - *listed*: within that time every node reads all groups that living nodes list.
+//! Every node repeatedly searches all keys and reads the group directory. The checked properties are:
+//! - *authentic*: a search finds only values that their publisher published under that key.
+//! - *current*: once a value is replaced or withdrawn, or its publisher crashes, searches stop finding it
+//!   within its lifetime.
+//! - *found*: within 90 s of simulated time after the last fault, every node's searches find exactly the
+//!   values that live nodes publish.
+//! - *listed*: within the same time, every node reads all groups that live nodes list.
 //!
-//! Signatures are replaced by checksums, since each takes as long as the rest of a step. With `--wire` they are real.
+//! Checksums replace signatures, since one signature costs as much as the rest of a step. `--wire` uses real
+//! signatures.
 
 mod checkers;
 pub(crate) mod experiments;
@@ -39,7 +41,7 @@ impl Scenario for DhtScenario {
     }
 
     fn about(&self) -> &'static str {
-        "a distributed hash table: values that are published, withdrawn and found, and the list of groups"
+        "a distributed hash table: publishing, withdrawing and finding values, and the group directory"
     }
 
     fn default_plan(&self) -> Plan {
@@ -114,7 +116,7 @@ impl Service for Users {
         Delay::uniform_ms(0, 400)
     }
 
-    /// Some faults last longer than it takes to drop a contact.
+    /// Makes some faults last long enough for nodes to drop contacts.
     fn severity(&self, plan: &Plan) -> Severity {
         let usual = Severity::of(plan);
         Severity { longest: usual.longest * 20, ..usual }

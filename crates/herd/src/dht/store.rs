@@ -1,12 +1,15 @@
-//! The records that a node keeps for others.
+//! The records that a node stores for others.
 //!
 //! **Limits**, and what happens when they are reached:
-//! - A publisher has [`SLOTS`](super::record::SLOTS) values for a key, and [`PUBLISHER_RECORDS_MAX`] records at one node. More are refused.
-//! - A key has [`KEY_RECORDS_MAX`] records. If there are more, each node keeps a random sample: the records with the smallest hashes, each node with
-//!   a hash of its own. So late publishers are found as well as early ones, nobody can push out a certain value of others, and all nodes together
-//!   have more values than one.
-//! - All keys together have [`RECORDS_MAX`] records. A full node gives up records of the publishers that have most there, and of each those of the
-//!   farthest keys: other nodes are closer to them. So nobody pushes out the few records of others with many of his own.
+//! - A publisher may have [`SLOTS`](super::record::SLOTS) values per key, and [`PUBLISHER_RECORDS_MAX`]
+//!   records per node. Further records are rejected.
+//! - A key holds at most [`KEY_RECORDS_MAX`] records. Beyond that, each node keeps a random sample: the
+//!   records with the smallest hashes, salted per node. Late publishers are therefore found as often as early
+//!   ones, an attacker cannot evict a specific value, and the nodes together hold more values than any one of
+//!   them.
+//! - A node holds at most [`RECORDS_MAX`] records. A full node evicts records of the publishers that have the
+//!   most, starting with the farthest keys, since other nodes are closer to those. A flood from one publisher
+//!   therefore cannot evict the few records of others.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +24,7 @@ use super::record::Record;
 #[derive(Debug)]
 pub(super) struct Store {
     own: Id,
-    /// A number that only this node knows, for its samples.
+    /// The node's secret salt for sampling.
     salt: u64,
     keys: BTreeMap<Id, Vec<Kept>>,
     publishers: BTreeMap<PublicKey, usize>,
@@ -32,9 +35,9 @@ pub(super) struct Store {
 pub(super) struct Kept {
     pub(super) record: Record,
     pub(super) expires_at: Time,
-    /// The place in the sample of a full key.
+    /// The record's salted hash. A full key keeps the records with the lowest ranks.
     rank: u64,
-    /// Nodes that have the record, as far as this one knows.
+    /// The nodes that are believed to have the record.
     pub(super) copies: Vec<Half>,
 }
 
@@ -52,19 +55,19 @@ impl Store {
         self.len
     }
 
-    /// The number of values of the key that has most.
+    /// The largest number of values under any one key.
     #[cfg(test)]
     pub(super) fn largest(&self) -> usize {
         let values = |kept: &Vec<Kept>| kept.iter().filter(|kept| !kept.record.value.is_empty()).count();
         self.keys.values().map(values).max().unwrap_or(0)
     }
 
-    /// The first key from `from` on.
+    /// The smallest stored key that is at least `from`.
     pub(super) fn key_from(&self, from: Id) -> Option<Id> {
         self.keys.range(from..).next().map(|(key, _)| *key)
     }
 
-    /// The records of a key that have not expired, always in the same order.
+    /// The unexpired records of a key, in a stable order.
     pub(super) fn records(&self, now: Time, key: Id) -> impl Iterator<Item = &Record> {
         let kept = self.keys.get(&key).into_iter().flatten();
         kept.filter(move |kept| now < kept.expires_at).map(|kept| &kept.record)
@@ -74,7 +77,7 @@ impl Store {
         self.keys.get_mut(&key).into_iter().flatten()
     }
 
-    /// Keeps a record that is valid. `copies` are other nodes that have it.
+    /// Stores a record that has already been validated. `copies` lists other nodes that have it.
     pub(super) fn insert(&mut self, key: Id, record: Record, expires_at: Time, copies: Vec<Half>) -> Outcome {
         let rank = self.rank(&record);
         let kept = self.kept_in(key);
@@ -110,7 +113,7 @@ impl Store {
         Outcome::Kept
     }
 
-    /// Removes what has expired.
+    /// Removes expired records.
     pub(super) fn expire(&mut self, now: Time) {
         let mut removed = Vec::new();
         self.keys.retain(|_, kept| {
@@ -128,29 +131,30 @@ impl Store {
         }
     }
 
-    /// A node has not taken a copy.
+    /// Records that replicating a key to `node` failed.
     pub(super) fn forget_copy(&mut self, key: Id, node: Half) {
         self.kept_mut(key).for_each(|kept| kept.copies.retain(|copy| *copy != node));
     }
 
-    /// A key close to a node that should have a record of it.
+    /// Finds a key close to `node` for which that node is believed to have a record.
     pub(super) fn copied_to(&self, now: Time, node: Half) -> Option<Id> {
         let has_copy = |kept: &Kept| now < kept.expires_at && kept.copies.contains(&node);
-        // Neighbours in the order of keys are close to each other. Anyone can make this node search, so it looks at few.
+        // Keys that are adjacent in numeric order are close in XOR distance. Anyone can trigger this scan, so
+        // it examines only a few keys.
         let (after, before) = (self.keys.range(node.place()..), self.keys.range(..node.place()).rev());
         let near = after.take(KEYS_SEARCHED).chain(before.take(KEYS_SEARCHED));
         let copied = near.filter(|(_, kept)| kept.iter().any(has_copy)).map(|(key, _)| *key);
         copied.min_by_key(|key| key.distance(node.place()))
     }
 
-    /// A node has started anew, and has nothing of what it had.
+    /// Records that a node has restarted and lost all its records.
     pub(super) fn forget_copies_at(&mut self, node: Half) {
         for kept in self.keys.values_mut().flatten() {
             kept.copies.retain(|copy| *copy != node);
         }
     }
 
-    /// Gives up a sixteenth of all records at once, since it has to look at all of them.
+    /// Evicts a sixteenth of all records in one batch, because eviction has to scan them all.
     fn make_room(&mut self) {
         let records = self.keys.iter().flat_map(|(key, kept)| {
             let distance = key.distance(self.own);
@@ -159,7 +163,8 @@ impl Store {
         let mut records: Vec<_> = records.collect();
         records.sort_unstable();
         let mut nearer: BTreeMap<PublicKey, usize> = BTreeMap::new();
-        // The first record of each publisher comes first, then the second of each.
+        // Order the records round-robin: each publisher's nearest record, then each publisher's second
+        // nearest, and so on.
         let in_turn = records.into_iter().map(|record| {
             let turn = nearer.entry(record.2).or_default();
             *turn += 1;
@@ -201,7 +206,7 @@ impl Store {
     }
 }
 
-/// Whether one record can replace the other.
+/// Whether the two records are versions of the same value.
 fn is_same(one: &Record, other: &Record) -> bool {
     (one.publisher, one.slot) == (other.publisher, other.slot)
 }

@@ -1,16 +1,17 @@
-//! The contacts of a node, in buckets: one for each number of first bits that their ids have in common with its own.
+//! The routing table: one k-bucket for each length of the prefix that a contact's id shares with this node's
+//! id.
 //!
-//! A contact is in the table only after it has proved its id at its address. Other nodes that this one has read of are *spares*: they take the place
-//! of contacts that do not answer.
+//! A node becomes a contact only after it has proved its id at its address. Other known nodes wait in the
+//! bucket's *replacement cache* until they can replace an unresponsive contact.
 //!
 //! **Rules** (Kademlia, sections 2.2 and 2.4).
-//! - A full bucket keeps its contacts as long as they answer. Nodes that have been online for long are likely to stay, and a flood of new ones
-//!   does not get in.
-//! - A contact is checked when it was silent for a quarter of the time since it is known. So a table of short sessions is checked often, and one
-//!   of long sessions seldom.
-//! - A contact that does not answer gives way to a spare. Without a spare it stays, is named to nobody, and gets more tries: perhaps it was the
-//!   own network that failed.
-//! - A bucket has at most two contacts of one range of addresses, and the table ten (as discv5 does).
+//! - A full bucket keeps its contacts as long as they respond. Long-lived nodes are likely to stay, and a
+//!   flood of new nodes cannot displace them.
+//! - A contact is pinged after it has been silent for a quarter of the time that it has been known. Contacts
+//!   are therefore checked often when sessions are short, and rarely when they are long.
+//! - An unresponsive contact is evicted if a replacement exists. Otherwise it stays and is retried, because
+//!   the local network may be down, but it is not passed on to other nodes.
+//! - As in discv5, one address range may have at most two contacts per bucket and ten in the whole table.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -24,51 +25,51 @@ use super::ranges::{Range, RangeCounts};
 pub(super) struct Contact {
     pub(super) id: Id,
     pub(super) address: SocketAddr,
-    /// Since when it is known.
+    /// When the contact was added.
     since: Time,
-    /// When it last answered.
+    /// When the contact last responded.
     answered_at: Time,
-    /// When it is asked next whether it is alive.
+    /// When the contact is pinged next.
     check_at: Time,
-    /// How many requests in a row it has not answered.
+    /// The number of consecutive requests that timed out.
     silences: u8,
 }
 
 #[derive(Debug, Default)]
 struct Bucket {
     contacts: Vec<Contact>,
-    /// The latest one last.
+    /// The replacement cache, with the most recent node last.
     spares: Vec<Node>,
 }
 
 #[derive(Debug)]
 pub(super) struct Table {
     own: Id,
-    /// How many contacts a bucket has: the k of the paper.
+    /// Kademlia's k.
     bucket_size: usize,
     buckets: Vec<Bucket>,
     ranges: RangeCounts,
 }
 
-/// The result of a node that has answered.
+/// The result of offering a responsive node to the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Admission {
-    /// It was a contact before.
+    /// The node was already a contact.
     Known,
-    /// It is a contact now.
+    /// The node has been added.
     New,
-    /// Its bucket is full, or its range of addresses has enough contacts.
+    /// The node's bucket is full, or its address range has too many contacts.
     Refused,
 }
 
-/// The shortest and the longest time between two checks of a contact.
+/// The bounds on the interval between two pings to a contact.
 const CHECK_MIN: Duration = Duration::from_secs(25);
 const CHECK_MAX: Duration = Duration::from_secs(900);
-/// How long after a first request without an answer the next one follows, halved. It doubles each time.
+/// The base of the exponential backoff. The first retry waits twice this long.
 const TRY_AGAIN: Duration = Duration::from_secs(4);
-/// After how many requests in a row without an answer a contact is dropped, even if there is no spare.
+/// A contact is dropped after this many consecutive timeouts, even if it has no replacement.
 const SILENCES_MAX: u8 = 6;
-/// The buckets in which a node knows everybody, or nearly so.
+/// The number of nearest buckets, in which a node aims to know (nearly) all nodes.
 const NEAR_BUCKETS: usize = 5;
 const RANGE_BUCKET_MAX: usize = 2;
 const RANGE_TABLE_MAX: usize = 10;
@@ -78,7 +79,7 @@ impl Table {
         Self { own, bucket_size, buckets: Vec::new(), ranges: RangeCounts::default() }
     }
 
-    /// All contacts that have answered the last request.
+    /// The contacts that responded to their last request.
     pub(super) fn contacts(&self) -> impl Iterator<Item = &Contact> {
         self.buckets.iter().flat_map(|bucket| &bucket.contacts).filter(|contact| contact.silences == 0)
     }
@@ -97,7 +98,7 @@ impl Table {
         self.find(node.half).filter(|contact| contact.address == node.address).map(|contact| contact.id)
     }
 
-    /// Whether a node was a contact at another address.
+    /// Whether this id is a contact at a different address.
     pub(super) fn has_moved(&self, node: Node) -> bool {
         self.find(node.half).is_some_and(|contact| contact.address != node.address)
     }
@@ -107,7 +108,7 @@ impl Table {
         bucket.contacts.iter().find(|contact| contact.id.half() == half)
     }
 
-    /// The bucket of a node.
+    /// The index of the bucket for this id.
     fn place(&self, half: Half) -> usize {
         (half.place().common_bits(self.own.half().place()).min(127)) as usize
     }
@@ -120,7 +121,7 @@ impl Table {
         &mut self.buckets[place]
     }
 
-    /// A node has proved its id, or a contact has answered.
+    /// Adds or refreshes a node that has sent an authenticated response.
     pub(super) fn answered(&mut self, now: Time, id: Id, address: SocketAddr) -> Admission {
         let (size, node) = (self.bucket_size, Node { half: id.half(), address });
         let range = Range::of(address);
@@ -131,7 +132,8 @@ impl Table {
         let is_crowded = is_crowded || bucket.contacts.iter().filter(near).count() >= RANGE_BUCKET_MAX;
         if let Some(contact) = bucket.contacts.iter_mut().find(|contact| contact.id == id) {
             if contact.address != address {
-                // It has moved. A false address does not get here while the contact answers at the old one.
+                // The node has moved. Keep the old address while it still responds, in case the new one is
+                // false.
                 if contact.silences == 0 || is_crowded {
                     return Admission::Refused;
                 }
@@ -155,7 +157,7 @@ impl Table {
             let former = std::mem::replace(silent, contact);
             self.ranges.remove(former.address);
         } else {
-            // The one that was silent for longest has to answer now, or the new node takes its place.
+            // Ping the least recently seen contact. If it does not respond, the new node replaces it.
             if let Some(stalest) = bucket.contacts.iter_mut().min_by_key(|contact| contact.answered_at)
                 && now.since(stalest.answered_at) >= CHECK_MIN
             {
@@ -168,7 +170,7 @@ impl Table {
         Admission::New
     }
 
-    /// A contact has not answered.
+    /// Records that a request to a node timed out.
     pub(super) fn silent(&mut self, now: Time, node: Node) {
         let bucket = self.bucket(node.half);
         bucket.spares.retain(|spare| *spare != node);
@@ -188,7 +190,7 @@ impl Table {
         }
     }
 
-    /// Another node has named this one.
+    /// Adds a node from another node's response to the replacement cache.
     pub(super) fn named(&mut self, node: Node) {
         let size = self.bucket_size;
         if node.half == self.own.half() {
@@ -200,7 +202,7 @@ impl Table {
         }
     }
 
-    /// Whether a node that has not proved its id would become a contact, or has moved.
+    /// Whether an unverified node is worth a ping: it would become a contact, or it has moved.
     pub(super) fn wants(&self, node: Node) -> bool {
         if node.half == self.own.half() || self.ranges.of(Range::of(node.address)) >= RANGE_TABLE_MAX {
             return false;
@@ -212,12 +214,12 @@ impl Table {
         }
     }
 
-    /// The contacts that are to be asked whether they are alive.
+    /// The contacts that are due for a ping.
     pub(super) fn due_for_check(&mut self, now: Time) -> Vec<Node> {
         let mut due = Vec::new();
         for contact in self.buckets.iter_mut().flat_map(|bucket| &mut bucket.contacts) {
             if contact.check_at <= now {
-                // Until the answer or its absence changes it.
+                // Provisional: the response or the timeout reschedules the ping.
                 contact.check_at = now + CHECK_MIN;
                 due.push(contact.node());
             }
@@ -225,12 +227,14 @@ impl Table {
         due
     }
 
-    /// A spare for each bucket that needs one, the nearest buckets first.
+    /// Takes one replacement for each bucket that has room, nearest buckets first.
     ///
-    /// Only the nearest buckets are filled with nodes that others have named. Of the others half is for nodes that come by themselves: hostile nodes
-    /// name only each other, so there are more of them among the named ones.
+    /// Only the nearest buckets are filled completely from the replacement cache. The other buckets reserve
+    /// half of their space for nodes that contact this node directly. Malicious nodes return only each other,
+    /// so they are overrepresented in the cache.
     pub(super) fn spares_to_prove(&mut self, count: usize) -> Vec<Node> {
-        // Any node can be named, so buckets without contacts say nothing about how near the nearest nodes are.
+        // Responses can contain invented ids, so only buckets with verified contacts show how near the
+        // nearest nodes are.
         let known =
             self.buckets.iter().rposition(|bucket| !bucket.contacts.is_empty()).map_or(0, |last| last + 1);
         let (size, near) = (self.bucket_size, known.saturating_sub(NEAR_BUCKETS));
@@ -240,8 +244,8 @@ impl Table {
         wanting.filter_map(|(_, bucket)| bucket.spares.pop()).take(count).collect()
     }
 
-    /// The buckets that have neither enough contacts nor enough spares, as numbers of common bits. The nearest ones are left out: there are no
-    /// more nodes for them.
+    /// The indexes of the buckets that are short of both contacts and replacements. The nearest buckets are
+    /// skipped, because no more nodes exist for them.
     pub(super) fn buckets_to_fill(&self) -> Vec<u32> {
         let full = self.buckets.iter().rposition(|bucket| !bucket.has_room(self.bucket_size)).unwrap_or(0);
         let with_room = self.buckets[..full.min(self.buckets.len())]
@@ -251,7 +255,7 @@ impl Table {
         with_room.filter_map(|(place, _)| u32::try_from(place).ok()).collect()
     }
 
-    /// The contacts closest to a place, the closest first.
+    /// The responsive contacts closest to `to`, ordered by distance.
     pub(super) fn closest(&self, to: Id, count: usize) -> Vec<Node> {
         self.closest_of(to, count, |bucket, nodes| {
             let answering = bucket.contacts.iter().filter(|contact| contact.silences == 0);
@@ -259,7 +263,8 @@ impl Table {
         })
     }
 
-    /// As [`closest`](Self::closest), and spares: to begin a lookup with.
+    /// The starting nodes for a lookup. Like [`closest`](Self::closest), but includes replacements and
+    /// unresponsive contacts.
     pub(super) fn candidates(&self, to: Id, count: usize) -> Vec<Node> {
         self.closest_of(to, count, |bucket, nodes| {
             nodes.extend(bucket.contacts.iter().map(Contact::node));
@@ -267,8 +272,8 @@ impl Table {
         })
     }
 
-    /// Buckets in the order of their distance to `to`: first the one in which it lies, with the nearer ones, since their nodes share its first bits;
-    /// then those that share fewer and fewer bits.
+    /// Visits the buckets in order of their distance to `to`: first the bucket that covers `to`, then all
+    /// buckets with longer prefixes, then the buckets with ever shorter prefixes.
     fn closest_of(&self, to: Id, count: usize, take: impl Fn(&Bucket, &mut Vec<Node>)) -> Vec<Node> {
         let place = self.place(to.half()).min(self.buckets.len());
         let mut nodes = Vec::with_capacity(2 * self.bucket_size);
@@ -312,7 +317,7 @@ impl Contact {
 }
 
 impl Bucket {
-    /// Whether there is a place, or one of a contact that does not answer.
+    /// Whether the bucket has a free slot or an unresponsive contact.
     fn has_room(&self, size: usize) -> bool {
         self.contacts.iter().filter(|contact| contact.silences == 0).count() < size
     }

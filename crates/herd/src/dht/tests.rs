@@ -1,4 +1,4 @@
-//! What the papers claim, tried with small networks, one test for each claim.
+//! Tests the claims of the papers on small networks, with one test per claim.
 
 mod copies;
 mod groups;

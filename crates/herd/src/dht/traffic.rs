@@ -1,22 +1,22 @@
-//! What a node sends, by the work that it is for.
+//! Counts a node's outgoing traffic by category.
 
-/// The work that a packet is for.
+/// A category of traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Work {
-    /// Joining, and knowing who is alive.
+    /// Joining and liveness checks.
     Contacts,
     /// Finding nodes and values.
     Lookups,
-    /// Publishing and copying records.
+    /// Publishing and replicating records.
     Records,
 }
 
-/// The packets that a node has sent, requests and answers.
+/// The requests and responses that a node has sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
     packets: [u64; 3],
     bytes: [u64; 3],
-    /// Packets that could not be read, or answered no request.
+    /// Received packets that were malformed or matched no request.
     pub refused: u64,
 }
 
@@ -30,7 +30,7 @@ impl Traffic {
         self.packets[work as usize]
     }
 
-    /// Without the headers of UDP and IP.
+    /// The bytes sent, excluding UDP and IP headers.
     pub fn bytes(&self, work: Work) -> u64 {
         self.bytes[work as usize]
     }

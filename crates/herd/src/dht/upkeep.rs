@@ -1,4 +1,5 @@
-//! What a node does each second: it joins, checks its contacts, fills its buckets, and publishes and copies what is due.
+//! Periodic maintenance. Once per second, a node bootstraps if necessary, pings contacts, refreshes buckets,
+//! and republishes and replicates the records that are due.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -17,15 +18,15 @@ use super::{Dht, DhtEvent};
 #[derive(Debug)]
 pub(super) struct Upkeep {
     pub(super) next_at: Time,
-    /// When the contacts of the settings are greeted again.
+    /// When the bootstrap nodes are pinged next.
     greet_at: Time,
-    /// When an incomplete bucket is filled next.
+    /// When an incomplete bucket is refreshed next.
     fill_at: Time,
     expire_at: Time,
-    /// When the node looks for its neighbours again.
+    /// When the node next looks up its neighbours.
     refresh_at: Time,
     state: State,
-    /// How many of the greeted contacts may still answer soon.
+    /// The number of bootstrap pings that are neither answered nor slow yet.
     greeted: usize,
     pub(super) signatures_left: u32,
     pub(super) own_address: OwnAddress,
@@ -33,27 +34,27 @@ pub(super) struct Upkeep {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// Nobody has answered yet, or nobody does any more.
+    /// The node has no responsive contact.
     Alone,
-    /// It looks for its neighbours.
+    /// The node is looking up its own id.
     Joining,
     Joined,
 }
 
-/// How many nodes to join through are remembered.
+/// The maximum number of remembered bootstrap nodes.
 const CONTACTS_MAX: usize = 64;
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How often contacts are greeted while nobody answers.
+/// How often the bootstrap nodes are pinged until the node has joined.
 const GREET_AGAIN: Duration = Duration::from_secs(3);
-/// How often a node that has joined greets its contacts, so that two tables which have lost each other become one.
+/// How often a joined node pings its bootstrap nodes, so that a partitioned DHT merges again.
 const GREET_JOINED: Duration = Duration::from_secs(300);
 const GREETED_AT_ONCE: usize = 3;
 const FILL_INTERVAL: Duration = Duration::from_secs(15);
-/// How long after joining a node looks for its neighbours again, and how often later.
+/// The delay from joining to the first neighbour refresh, and the interval between later ones.
 const REFRESH_FIRST: Duration = Duration::from_secs(60);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(900);
 const EXPIRE_INTERVAL: Duration = Duration::from_secs(10);
-/// How many spares are asked in a second whether they become contacts.
+/// How many replacements are pinged per second in order to become contacts.
 const PROVED_A_SECOND: usize = 4;
 
 impl Upkeep {
@@ -87,7 +88,7 @@ impl Dht {
             self.events.push_back(DhtEvent::Alone);
         }
         if self.upkeep.greeted == 0 {
-            // Perhaps another node has come to this one.
+            // Another node may have contacted this one in the meantime.
             self.join(now);
         }
         if now >= self.upkeep.greet_at {
@@ -119,7 +120,7 @@ impl Dht {
         self.replicate(now);
     }
 
-    /// Adds a node to join through, which was found meanwhile. It is greeted at once.
+    /// Adds a newly discovered bootstrap node and pings it immediately.
     pub fn add_contact(&mut self, now: Time, address: SocketAddr) {
         if self.settings.contacts.contains(&address) {
             return;
@@ -144,8 +145,9 @@ impl Dht {
         }
     }
 
-    /// A greeted contact has answered, or takes long. The node joins when that holds for all: with the first one alone, which may be hostile, all
-    /// paths of its first lookup would begin there.
+    /// Called when a bootstrap ping is answered or becomes slow. The node waits for all of these pings before
+    /// it joins. Otherwise every path of its first lookup would start at the fastest responder, which may be
+    /// malicious.
     pub(super) fn greeting_ended(&mut self, now: Time) {
         self.upkeep.greeted = self.upkeep.greeted.saturating_sub(1);
         if self.upkeep.greeted == 0 {
@@ -153,7 +155,7 @@ impl Dht {
         }
     }
 
-    /// Looks for the own place, if this node knows others. That introduces it to its neighbours.
+    /// Looks up this node's own id once it has a contact. The lookup introduces the node to its neighbours.
     fn join(&mut self, now: Time) {
         if self.upkeep.state == State::Alone && !self.table.is_empty() {
             self.upkeep.state = State::Joining;
@@ -161,7 +163,7 @@ impl Dht {
         }
     }
 
-    /// The lookup of the own place has ended.
+    /// Handles the end of the lookup for this node's own id.
     pub(super) fn joined(&mut self, now: Time) {
         if self.table.is_empty() {
             self.upkeep.state = State::Alone;
@@ -174,8 +176,8 @@ impl Dht {
         self.upkeep.refresh_at = now + REFRESH_FIRST;
         self.upkeep.greet_at = now + GREET_JOINED;
         self.events.push_back(DhtEvent::Joined);
-        // Kademlia, section 2.3: it refreshes all buckets further away than its closest neighbour. One question for each is enough: its answer
-        // names as many nodes as a bucket has.
+        // Kademlia, section 2.3: refresh all buckets farther away than the closest neighbour. One request per
+        // bucket is enough, because a response lists k nodes.
         for bucket in self.table.buckets_to_fill() {
             self.fill(now, bucket);
         }
@@ -189,18 +191,18 @@ impl Dht {
     }
 }
 
-/// The address of this node, as others see it.
+/// This node's external address, as observed by its peers.
 #[derive(Debug, Default)]
 pub(super) struct OwnAddress {
     known: Option<SocketAddr>,
-    /// What the last ones have said. Each owner of addresses has one vote.
+    /// The most recent observations. Each address range has one vote.
     votes: VecDeque<(SocketAddr, SocketAddr)>,
 }
 
 const VOTES_MAX: usize = 5;
 
 impl OwnAddress {
-    /// Returns the address if most of the last nodes agree on another one than before.
+    /// Records an observation. Returns the address if most recent peers now agree on a new one.
     pub(super) fn seen(&mut self, by: SocketAddr, address: SocketAddr) -> Option<SocketAddr> {
         self.votes.retain(|(voter, _)| !may_share_owner(*voter, by));
         if self.votes.len() >= VOTES_MAX {

@@ -1,4 +1,4 @@
-//! The agent `herd`: a node with its clients.
+//! The `herd` agent, which combines a node with its client interfaces.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,33 +23,33 @@ use super::person::Identity;
 use crate::dht::Search;
 use crate::dht::keys::PUZZLE_BITS;
 
-/// The agent `herd`.
+/// The `herd` agent.
 pub struct Herd {
     settings: Settings,
     node: Node,
     rng: Rng,
     clients: Clients,
     original: Original,
-    /// Who waits for the answer to a command, by the number of a message.
+    /// The clients waiting for their message to be stored, by writer token.
     writers: BTreeMap<u64, Asker>,
     commands: u64,
-    /// Who waits for a list of groups.
+    /// The clients waiting for a list of groups.
     lists: BTreeMap<Search, Asker>,
     watcher: Option<Watcher>,
 }
 
-/// Is called with each event of the node.
+/// A callback that receives each event of the node.
 type Watcher = Box<dyn FnMut(&NodeEvent) + Send>;
 
-/// The ports for clients.
+/// The agent's own settings.
 #[derive(Clone, Debug)]
 struct Settings {
     http: Option<SocketAddr>,
-    /// Groups to follow from the start.
+    /// The groups to follow at startup.
     follow: Vec<String>,
 }
 
-/// Who has sent a command.
+/// The origin of a command, where its response goes.
 #[derive(Clone, Copy, Debug)]
 enum Asker {
     Terminal(Request),
@@ -69,10 +69,10 @@ impl Configure for Herd {
         let identity: Option<String> = setup.attr("identity")?;
         let identity = match identity {
             Some(letters) => super::person::bytes_of(&letters)
-                .ok_or_else(|| Mistake::in_attr("identity", "expected the 52 letters of a secret key"))?,
+                .ok_or_else(|| Mistake::in_attr("identity", "expected a secret key of 52 letters and digits"))?,
             None => setup.secret(),
         };
-        // The first client of IRC can replace the default.
+        // The first IRC client can replace the default nickname.
         let nick_default = setup.attr_or("nick_default", setup.id().to_owned())?;
         let nick: String = setup.attr_or("nick", nick_default)?;
         if !super::names::is_nick(&nick) {
@@ -100,7 +100,7 @@ impl Configure for Herd {
         if settings.at.ip().is_unspecified() && settings.advertise.is_none() {
             return Err(Mistake::in_attr(
                 "advertise",
-                "is needed, since others cannot reach this node at `at`",
+                "is required, because `at` is a wildcard address that other nodes cannot connect to",
             ));
         }
         let setup_of_node = NodeSetup {
@@ -126,7 +126,7 @@ impl Configure for Herd {
     }
 }
 
-/// The port of a node, unless a setting says otherwise.
+/// The default port for node-to-node traffic.
 pub const PORT_DEFAULT: u16 = 7870;
 
 impl Agent for Herd {
@@ -194,7 +194,7 @@ impl Herd {
         &self.node
     }
 
-    /// Calls `watcher` with all that clients are notified of.
+    /// Calls `watcher` with every event that clients are notified of.
     pub fn watch(&mut self, watcher: impl FnMut(&NodeEvent) + Send + 'static) {
         self.watcher = Some(Box::new(watcher));
     }
@@ -242,7 +242,7 @@ impl Herd {
         }
     }
 
-    /// The groups that this node follows, and those that others do.
+    /// The groups that this node follows, then the groups in `names`, which other nodes follow.
     fn all_groups(&self, names: Vec<String>) -> Vec<GroupLine> {
         let mut lines = self.node.group_lines();
         lines.extend(names.into_iter().map(|name| GroupLine {
@@ -258,7 +258,7 @@ impl Herd {
     fn command(&mut self, now: Time, line: &str, asker: Asker, out: &mut Outbox<NoMessage>) {
         self.commands += 1;
         let writer = self.commands;
-        // The event of a message can come before the command returns.
+        // Register first, because the message's event can be emitted before the command returns.
         self.writers.insert(writer, asker);
         match self.node.command(now, line, writer) {
             Outcome::Writing => {}
@@ -294,7 +294,7 @@ impl Herd {
         let is_own = request.peer.is_none_or(|peer| peer.ip().to_canonical().is_loopback());
         match (&*request.method, &*request.segments()) {
             ("POST", ["v1", "command"]) if !is_own => {
-                out.respond(exchange, HttpResponse::error(403, "commands come from this machine only"));
+                out.respond(exchange, HttpResponse::error(403, "commands are accepted only from this machine"));
             }
             ("POST", ["v1", "command"]) => match std::str::from_utf8(&request.body) {
                 Ok(line) => self.command(now, line.trim_end(), Asker::Http(exchange), out),
@@ -308,7 +308,7 @@ impl Herd {
 fn answer(asker: Asker, answer: &Answer, out: &mut Outbox<NoMessage>) {
     match asker {
         Asker::Terminal(request) => {
-            let line = serde_json::to_string(answer).expect("texts and numbers");
+            let line = serde_json::to_string(answer).expect("an answer is serializable");
             out.reply(request, line);
         }
         Asker::Http(exchange) => {

@@ -1,20 +1,26 @@
-//! Who may do what in a group: signed settings, which all followers keep for as long as they follow it.
+//! A group's policy: who may do what. It consists of signed settings, which every follower keeps for as long
+//! as it follows the group.
 //!
-//! **Merging.** A setting belongs to a register, such as the topic, or whether some person is muted. Of each author the latest setting of a register is
-//! kept, by its time and then by its hash. So followers may get settings in any order and several times, and end up with the same ones.
+//! **Merging.** Each setting writes one register, such as the topic or whether a given user is muted. For
+//! each author and register, only the latest setting is kept, ordered by time and then by hash. Followers
+//! therefore converge even if settings arrive in any order or more than once.
 //!
-//! **Rights.** The founder names moderators, and both set everything else. A setting counts as long as its author is the founder or a moderator *now*.
-//! So dismissing a moderator undoes what they have set, and nobody gains anything by a wrong time. Of several settings that count the latest holds.
-//! Nobody can mute or remove the founder and the moderators.
+//! **Permissions.** The founder appoints moderators, and both may set all other registers. A setting is valid
+//! only while its author is *currently* the founder or a moderator. Dismissing a moderator therefore undoes
+//! their settings, and a false timestamp gains nothing. Among valid settings, the latest wins. The founder
+//! and the moderators cannot be muted or removed.
 //!
-//! **Private groups** have members. A moderator names them, or they come in by an invitation that is open. An invitation that one moderator has closed
-//! stays closed. Whoever closes it names those who came in by it, and so does a founder who dismisses a moderator: they stay. Only somebody who came
-//! in at the same moment needs a new invitation. Removing a person closes all invitations, since that person may have them.
+//! **Private groups** have members. A user becomes a member by being added by a moderator or by using an open
+//! invitation. Once any moderator closes an invitation, it stays closed. To keep existing members in the
+//! group, the closing moderator explicitly adds everyone who joined through the invitation, and so does a
+//! founder who dismisses a moderator. Only a user who joined concurrently needs a new invitation. Removing a
+//! user closes all invitations, since that user may have them.
 //!
-//! **Limits.** Of each author a limited number of registers of a kind is kept, the ones set last; of the newcomers by one invitation as well. Which
-//! ones these are does not depend on the order of arrival. Who meets a limit gives up only their own settings. A setting whose author has no right to it waits
-//! in a small pool, since the setting that gives the right can arrive later. If the pool forgets it, the followers' fingerprints differ, and they
-//! exchange their settings again.
+//! **Limits.** For each author and kind of register, only a limited number of the most recent settings are
+//! kept. A similar limit applies to the users who joined through one invitation. The retained settings do not
+//! depend on the order of arrival, and an author who reaches a limit loses only their own settings. An
+//! unauthorized setting waits in a small pool, because the setting that authorizes its author may arrive
+//! later. If the pool evicts it, the followers' fingerprints differ and they exchange their settings again.
 
 mod rulings;
 mod setting;
@@ -35,7 +41,7 @@ use super::group::{Access, GroupRef};
 use super::message::GroupId;
 use super::person::{BoxKey, Identity, PersonId};
 
-/// The settings of one group.
+/// The policy of one group: its settings and the state derived from them.
 #[derive(Clone, Debug)]
 pub struct Charter {
     group: GroupRef,
@@ -50,35 +56,35 @@ struct Stored {
     hash: [u8; 32],
 }
 
-/// When something was set, and the hash of the setting. Of two settings the one with the greater place holds.
+/// A setting's time and hash. Of two conflicting settings, the one with the greater version wins.
 type Place = (u64, [u8; 32]);
 
-/// What somebody is in a group.
+/// A user's role in a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
     Founder,
     Moderator,
-    /// In groups that are not private: everybody who was not removed.
+    /// In a public group, every user who has not been removed is a member.
     Member,
     Outsider,
 }
 
-/// Somebody who belongs to a private group.
+/// A member of a private group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     pub box_key: BoxKey,
     pub nick: String,
 }
 
-/// What a setting has changed.
+/// The result of accepting settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changes {
-    /// It was not known, and it counts: other followers should get it, too.
+    /// Whether a setting was both new and valid, so that other followers should receive it too.
     pub is_news: bool,
     pub list: Vec<Change>,
 }
 
-/// Something that people notice.
+/// An effect of a setting that is visible to users.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     Topic(String),
@@ -88,43 +94,46 @@ pub enum Change {
     Member { person: PersonId, yes: bool },
 }
 
-/// Why a setting was not accepted. Nothing has changed.
+/// Why a setting was rejected. The policy is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Refused {
-    #[error("nobody can set anything in this group")]
+    #[error("this group is unmoderated and has no settings")]
     Unmoderated,
-    /// The author's clock is wrong, or ours.
-    #[error("set at a time that is {} minutes ahead", .ahead_ms / 60_000)]
+    /// Either the author's clock or the local clock is wrong.
+    #[error("the timestamp is {} minutes in the future", .ahead_ms / 60_000)]
     Future { ahead_ms: u64 },
-    #[error("not signed by its author for this group, or with too long a text")]
+    #[error("the signature is invalid for this group, or the text is too long")]
     Forged,
 }
 
-/// It changes with every setting that can shut somebody out. So a key that was made in an epoch is not used after it.
+/// The key epoch. It changes with every setting that can revoke access, and a group key is used only during
+/// the epoch in which it was created.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Epoch {
     pub tag: [u8; 16],
-    /// Whom a follower must not give the key, even if their removal has not reached it yet: the last ones.
+    /// The most recently removed users. A follower must not give them the key, even if it has not yet
+    /// received their removal.
     pub removed: Vec<Mark>,
 }
 
-/// The beginning of a person's key.
+/// The first 8 bytes of a user's public key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Mark(pub [u8; 8]);
 
 encoded! { struct Epoch { tag, removed } }
 encoded! { struct Mark(mark) }
 
-/// How far the time of a setting may be ahead of ours.
+/// How far a setting's timestamp may be ahead of the local clock.
 pub const AHEAD_MS_MAX: u64 = 5 * 60 * 1000;
-/// How many settings wait for the one that gives their author the right.
+/// The maximum number of settings that wait for their author to be authorized.
 const POOL_MAX: usize = 100;
-/// How many people can come in by one invitation before a moderator closes it.
+/// The maximum number of users who can join through one open invitation.
 const NEWCOMERS_MAX: usize = 100;
-/// How many removals an epoch names. Earlier ones have reached everybody.
+/// The maximum number of removals that an epoch lists. Older removals are assumed to have reached every
+/// follower.
 pub(super) const EPOCH_REMOVED_MAX: usize = 100;
 
-/// Settings that are limited together.
+/// A class of settings that share one limit.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Drawer {
     Leader(PersonId, u8),
@@ -156,7 +165,7 @@ impl Charter {
         Ok(Changes { is_news, list })
     }
 
-    /// Accepts many settings at once, which takes less time. Those that are refused are left out.
+    /// Accepts a batch of settings, which is faster than accepting them one by one. Skips rejected settings.
     pub fn merge(&mut self, settings: impl IntoIterator<Item = Setting>, now_ms: u64) -> Changes {
         let before = self.fingerprint();
         for setting in settings {
@@ -166,7 +175,8 @@ impl Charter {
         Changes { is_news: self.fingerprint() != before, list }
     }
 
-    /// Sets again what `me` has set while their clock was ahead. Others have refused it.
+    /// Signs again, with the current time, the settings that `me` created while the local clock was ahead.
+    /// Other followers have rejected the originals.
     pub fn set_again(&mut self, me: &Identity, now_ms: u64) -> Vec<Setting> {
         let is_ahead =
             |author, stored: &Stored| author == me.id() && stored.setting.time_ms > now_ms + AHEAD_MS_MAX;
@@ -176,27 +186,30 @@ impl Charter {
         rulings.into_iter().map(|ruling| self.sign(me, now_ms, ruling)).collect()
     }
 
-    /// All settings that count, in an order in which another follower can accept them one by one.
+    /// The valid settings, in an order in which another follower can accept them one by one.
     pub fn settings(&self) -> impl Iterator<Item = &Setting> {
         self.counting().map(|stored| &stored.setting)
     }
 
-    /// All settings, to be stored and exchanged. Some wait for others before they count: what a newcomer says waits for the founder's settings.
-    /// One without effect can be later than a setting of the same author that counts elsewhere: a member has used a closed invitation, for example.
-    /// Without it the followers would never agree.
+    /// All settings, including those that are not valid, for storage and anti-entropy.
+    ///
+    /// Some become valid later: a newcomer's introduction, for example, needs the founder's settings. An
+    /// invalid setting can also supersede an older one by the same author that is still valid on another
+    /// follower, as when a member uses a closed invitation. The followers converge only if they exchange such
+    /// settings too.
     pub fn all_settings(&self) -> impl Iterator<Item = &Setting> {
         self.settings.values().map(|stored| &stored.setting)
     }
 
-    /// Equal for followers who have the same settings.
+    /// A hash of the valid settings, which followers compare to detect differences.
     pub fn fingerprint(&self) -> u64 {
         self.counting().fold(0, |sum, stored| {
-            let part = stored.hash.first_chunk().expect("a hash is longer");
+            let part = stored.hash.first_chunk().expect("a hash has 32 bytes");
             sum.wrapping_add(u64::from_be_bytes(*part))
         })
     }
 
-    /// Empty if there is none.
+    /// The topic, or an empty string if there is none.
     pub fn topic(&self) -> &str {
         self.view.topic.as_ref().map_or("", |(_, topic)| topic)
     }
@@ -227,7 +240,8 @@ impl Charter {
         }
     }
 
-    /// Whether somebody could write at an earlier time. Members of a private group who were removed later could.
+    /// Whether a user was allowed to write at `time_ms`. In a private group, a later removal does not change
+    /// the result.
     pub fn could_write(&self, person: PersonId, time_ms: u64) -> bool {
         let is_public = !matches!(self.group.access(), Access::Private { .. });
         self.view.could_write(person, time_ms) && !(is_public && self.is_removed(person))
@@ -237,7 +251,7 @@ impl Charter {
         self.view.is_removed(person)
     }
 
-    /// The people of a private group, as far as their keys are known.
+    /// The members of a private group whose keys are known.
     pub fn members(&self) -> &BTreeMap<PersonId, Member> {
         &self.view.members
     }
@@ -246,7 +260,8 @@ impl Charter {
         &self.view.epoch
     }
 
-    /// Keeps a setting, if there is no later one by the same author.
+    /// Stores a setting unless its author has a later one for the same register. Returns whether it was
+    /// stored.
     fn store(&mut self, setting: Setting, now_ms: u64) -> Result<bool, Refused> {
         if !self.is_moderated() {
             return Err(Refused::Unmoderated);
@@ -276,14 +291,14 @@ impl Charter {
         matches!(self.group.access(), Access::Founded | Access::Private { .. })
     }
 
-    /// The name of a founded group says only whether somebody is the founder, not who.
+    /// The name of a founded group can confirm a founder but does not reveal one, so test each author.
     fn learn_founder(&mut self, person: PersonId) {
         if self.view.founder.is_none() && self.group.is_founder(person) {
             self.view.founder = Some(person);
         }
     }
 
-    /// Computes the view again after settings were added, and keeps the limits.
+    /// Recomputes the view and enforces the limits after settings have been added.
     fn refresh(&mut self) -> Vec<Change> {
         let founder = self.view.founder;
         let before = std::mem::replace(&mut self.view, View::of(founder, &self.settings));
@@ -317,7 +332,8 @@ impl Charter {
         self.settings.len() < before
     }
 
-    /// What a setting is limited with. A member's word about themselves needs no limit: there is one for each member.
+    /// The limit that applies to a setting. Members' settings about themselves usually need none, since each
+    /// member has only one.
     fn drawer(&self, register: Register, author: PersonId) -> Option<Drawer> {
         if self.view.may_set(author, register) {
             return Some(Drawer::Leader(author, register.kind()));
@@ -346,7 +362,7 @@ impl Stored {
         (self.setting.time_ms, self.hash)
     }
 
-    /// Whether somebody could lose access by it, or by undoing it.
+    /// Whether this setting, or undoing it, can revoke a user's access.
     fn can_shut_out(&self) -> bool {
         matches!(
             self.setting.ruling,
@@ -357,13 +373,13 @@ impl Stored {
 
 impl Epoch {
     fn new(hash: [u8; 32], removed: Vec<PersonId>) -> Self {
-        let tag = *hash.first_chunk().expect("a hash is longer");
+        let tag = *hash.first_chunk().expect("a hash has 32 bytes");
         Self { tag, removed: removed.into_iter().take(EPOCH_REMOVED_MAX).map(Mark::of).collect() }
     }
 }
 
 impl Mark {
     pub(super) fn of(person: PersonId) -> Self {
-        Self(*person.0.first_chunk().expect("a key is longer"))
+        Self(*person.0.first_chunk().expect("a key has 32 bytes"))
     }
 }

@@ -1,12 +1,13 @@
-//! The clients of a node: what its person sees in IRC, and does there.
+//! Presents a node to its IRC and web clients.
 //!
-//! - All clients of a node are one person. What one of them writes the others show as their own message.
-//! - A client that connects is in all groups at once, and gets the messages that the person has not seen in any client, each once ([`reading`]).
-//!   A message counts as seen when the client has confirmed it.
-//! - Closing a client changes nothing. `PART` ends following a group. A private group, into which nobody comes back without a new invitation, is only
-//!   hidden in this client.
-//! - Clients get changes in the order in which the node reports them. So they know people by the nicknames of [`State::people`], which follow
-//!   the node's names event by event.
+//! - All clients of a node belong to the same user. A message sent from one client appears in the others as
+//!   their own.
+//! - A new client joins all groups immediately. It receives, once each, the messages that the user has not
+//!   seen in any client ([`read_state`]). A message counts as seen once a client has confirmed it.
+//! - Closing a client changes nothing. `PART` unfollows a group. A private group is only hidden in that
+//!   client, because rejoining would need a new invitation.
+//! - Clients receive changes in the order in which the node reports them. They therefore know users by the
+//!   nicknames in [`State::people`], which track the node's names one event at a time.
 
 mod answers;
 mod events;
@@ -44,11 +45,11 @@ use crate::dht::Search;
 
 const PORT: PortId = PortId(17);
 const LISTEN_RETRY: Duration = Duration::from_secs(1);
-/// Where it is stored what was seen.
+/// The key prefix under which read markers are stored.
 const STORED: &str = "seen/";
 
 pub(super) struct Clients {
-    /// The address for clients of IRC.
+    /// The address to listen on for IRC clients.
     at: Option<SocketAddr>,
     irc: Irc,
     web: WebChat,
@@ -56,69 +57,70 @@ pub(super) struct Clients {
     listen_at: Option<Time>,
 }
 
-/// What the clients have in common.
+/// The state that all clients share.
 struct State {
     rules: Rules,
     password: Option<Secret>,
-    /// Whether the configuration says how the person is called.
+    /// Whether the configuration sets the user's nickname.
     has_nick: bool,
     sessions: BTreeMap<Conn, Session>,
     readings: BTreeMap<GroupId, Reading>,
-    /// Groups of which something may have to be stored, and those whose old history is arriving.
+    /// The groups whose read marker may need storing, and the groups whose backlog is still arriving.
     touched: BTreeSet<GroupId>,
     arriving: BTreeSet<GroupId>,
     people: BTreeMap<PersonId, Known>,
-    /// Who is there, as the clients know it.
+    /// The online users of each group, as last reported to the clients.
     present: BTreeMap<GroupId, BTreeSet<PersonId>>,
-    /// The person of this node, as the clients know them.
+    /// The local user's nickname and away message, as last reported to the clients.
     own: (Arc<str>, Option<String>),
-    /// Clients whose request is carried out, but what has changed is not reported yet.
+    /// The clients whose request has been executed, but whose resulting events have not been reported yet.
     waiting: VecDeque<Conn>,
-    /// Clients that wait until their message is stored, by its number.
+    /// The clients waiting for their message to be stored, by writer token.
     writers: BTreeMap<u64, Writer>,
     lists: BTreeMap<Search, Listing>,
-    /// The names of groups that the last list has found.
+    /// The group names from the last directory read.
     listed: Vec<String>,
     next_writer: u64,
 }
 
 struct Writer {
     conn: Conn,
-    /// The group to which the client writes; `None` if it has sent a command that writes.
+    /// The target group, or `None` if the message came from a console command.
     group: Option<GroupId>,
-    /// What the client gets afterwards, besides the message.
+    /// An extra reply to send once the message is stored.
     answer: Option<ovid_irc::Event>,
 }
 
-/// A list of groups that is being read.
+/// A directory read in progress.
 struct Listing {
     conn: Conn,
-    /// What a client of IRC wants to see of it; `None` if it was asked for by a command.
+    /// The conditions of an IRC `LIST`, or `None` for a console command.
     conditions: Option<Vec<String>>,
 }
 
 #[derive(Debug, Default)]
 struct Session {
-    /// Whether the client has been greeted.
+    /// Whether the client has completed registration.
     is_in: bool,
-    /// Groups that this client does not show.
+    /// The groups that are hidden in this client.
     hidden: BTreeSet<GroupId>,
-    /// Unseen messages that the client will be sent.
+    /// Unseen messages that are queued for this client.
     missed: BTreeSet<(Place, GroupId)>,
-    /// Messages that were sent and are not confirmed.
+    /// Messages that have been sent but not yet confirmed.
     sent: BTreeMap<GroupId, VecDeque<Place>>,
-    /// Of a page: what was unseen when it came. It reads that by itself, and is never sent it.
+    /// For a web client, the messages that were unseen when it connected. It fetches them itself, so they are
+    /// never pushed.
     listed: BTreeSet<(Place, GroupId)>,
 }
 
-/// The node as a service for its clients, during one input.
+/// Borrows the node and the client state to act as the clients' [`ovid_irc::Service`] during one input.
 struct Chat<'a> {
     node: &'a mut Node,
     state: &'a mut State,
     now: Time,
 }
 
-/// The numbers by which this module's messages come back. Smaller ones belong to other clients of the node.
+/// The first writer token of this module. Smaller tokens belong to the node's other clients.
 const WRITERS_FROM: u64 = 1 << 63;
 
 impl Clients {
@@ -127,7 +129,7 @@ impl Clients {
         let http: Option<SocketAddr> = setup.attr("http")?;
         let password: Option<String> = setup.attr("password")?;
         if [at, http].into_iter().flatten().any(|at| !at.ip().is_loopback()) && password.is_none() {
-            let what = "is needed, since everyone who reaches the ports for clients could speak for you";
+            let what = "is required, because anyone who can reach a client port could otherwise write as you";
             return Err(Mistake::in_attr("password", what));
         }
         let password = password.map(|password| Secret(password.into()));
@@ -136,7 +138,7 @@ impl Clients {
         Ok(Self { at, irc: Irc::default(), web, state: State::new(password, has_nick), listen_at: None })
     }
 
-    /// Opens the port. The node has started.
+    /// Restores the read state and opens the IRC port. Call this after the node has started.
     pub(super) fn start(&mut self, now: Time, node: &mut Node, out: &mut Outbox<NoMessage>) {
         let former = std::mem::take(&mut node.for_clients);
         Chat { node, state: &mut self.state, now }.restore(&former);
@@ -166,13 +168,13 @@ impl Clients {
         chat.show_old_history();
     }
 
-    /// Answers a request of a page or a program, at once or later.
+    /// Handles an HTTP request. The response may be sent later.
     pub(super) fn http(&mut self, now: Time, node: &mut Node, exchange: Exchange, request: &HttpRequest) {
         let at = moment(node, now);
         self.web.request(at, exchange, request, &mut Chat { node, state: &mut self.state, now });
     }
 
-    /// Handles an event of the network. False if it does not concern these clients.
+    /// Handles a network event. Returns `false` if the event does not concern these clients.
     pub(super) fn on_network_event(
         &mut self,
         now: Time,
@@ -184,9 +186,9 @@ impl Clients {
         let Self { irc, state, .. } = self;
         let mut chat = Chat { node, state, now };
         match *event {
-            NetworkEvent::Listening { port: PORT, at } => info!("herd: clients of IRC connect to {at}"),
+            NetworkEvent::Listening { port: PORT, at } => info!("herd: IRC clients connect to {at}"),
             NetworkEvent::NotListening { port: PORT, why } => {
-                warn!("herd: cannot listen for clients of IRC, will retry: {why}");
+                warn!("herd: cannot listen for IRC clients, will retry: {why}");
                 self.listen_at = Some(now + LISTEN_RETRY);
             }
             NetworkEvent::Opened { conn, by: Opening::Accepted(PORT), peer } => {
@@ -207,13 +209,13 @@ impl Clients {
         true
     }
 
-    /// Shows clients what has changed.
+    /// Forwards an event of the node to the clients.
     pub(super) fn on_node_event(&mut self, now: Time, node: &mut Node, event: &NodeEvent) {
         let at = moment(node, now);
         let mut chat = Chat { node, state: &mut self.state, now };
         let mut events = Events::default();
         let writer = chat.on_event(event, &mut events);
-        // What a request has changed belongs to its answer.
+        // Changes caused by a request are part of its response.
         let asker =
             if events.is_empty() { writer } else { writer.or_else(|| chat.state.waiting.pop_front()) };
         match asker {
@@ -222,7 +224,8 @@ impl Clients {
         }
     }
 
-    /// Sends what there is to send, when all events of the node were shown. True if there may be new ones.
+    /// Flushes the output after all events of the node have been forwarded. Returns `true` if there may be
+    /// new events.
     pub(super) fn relay(&mut self, now: Time, node: &mut Node, out: &mut Outbox<NoMessage>) -> bool {
         let at = moment(node, now);
         let Self { irc, web, state, .. } = self;
@@ -248,13 +251,13 @@ impl Clients {
             out.outside(request);
         }
         chat.store();
-        // Requests of clients may have followed.
+        // Finishing a request may have started the client's next request.
         is_busy || node.has_events() || !state.waiting.is_empty()
     }
 }
 
 impl Session {
-    /// A message is on its way to the client.
+    /// Records that a message was sent and awaits confirmation.
     fn expect(&mut self, group: GroupId, place: Place) {
         let sent = self.sent.entry(group).or_default();
         sent.push_back(place);
@@ -285,14 +288,14 @@ impl State {
         }
     }
 
-    /// The clients that show a group.
+    /// The clients in which a group is visible.
     fn viewers(&self, group: GroupId) -> Vec<Conn> {
         let sessions =
             self.sessions.iter().filter(|(_, session)| session.is_in && !session.hidden.contains(&group));
         sessions.map(|(conn, _)| *conn).collect()
     }
 
-    /// All clients that were greeted.
+    /// All registered clients.
     fn all(&self) -> Vec<Conn> {
         self.sessions.iter().filter(|(_, session)| session.is_in).map(|(conn, _)| *conn).collect()
     }
@@ -303,12 +306,12 @@ impl Chat<'_> {
         self.node.at(self.now).unix_ms
     }
 
-    /// Finds out what the person had not seen at the last start.
+    /// Restores which messages the user had not seen before the restart.
     fn restore(&mut self, former: &BTreeMap<String, bytes::Bytes>) {
         let (me, unix_ms) = (self.node.me().identity.id(), self.unix_ms());
         for (id, group) in self.node.groups() {
             let mark = former.get(&stored_name(id)).and_then(|mark| Reader::new(mark).read_all().ok());
-            // Nobody had a client yet: there is only old history.
+            // Without a stored marker, no client has connected yet, so all messages count as backlog.
             let mark = mark.unwrap_or_else(|| reading::Mark::new(unix_ms));
             let messages = group.follower().history().range(Unbounded, Unbounded);
             let others = messages.filter(|message| message.id.stream.author != me);
@@ -317,7 +320,7 @@ impl Chat<'_> {
         self.state.own = (self.node.me().nick.as_str().into(), self.node.me().away.clone());
     }
 
-    /// Stores what was seen, where it has changed.
+    /// Stores the read markers that have changed.
     fn store(&mut self) {
         for id in std::mem::take(&mut self.state.touched) {
             if let Some(mark) = self.state.readings.get_mut(&id).and_then(Reading::take_mark) {
@@ -327,12 +330,12 @@ impl Chat<'_> {
     }
 }
 
-/// What this node offers to its clients.
+/// The IRC features and limits of this node.
 fn rules() -> Rules {
     let greeting = [
-        "You are in all groups that this node follows, and get what you have not seen.",
-        "/join #name follows a group, /part ends that. Closing the client changes nothing.",
-        "/msg herd help has the rest: private groups, invitations, moderators.",
+        "You have joined all groups that this node follows, and will get your unread messages.",
+        "/join #name follows a group and /part unfollows it. Closing the client changes nothing.",
+        "/msg herd help lists more commands: private groups, invitations, moderators.",
     ];
     Rules {
         server: "herd.node".into(),
@@ -343,7 +346,7 @@ fn rules() -> Rules {
         user_modes: "i",
         supports: vec!["CLIENTTAGDENY=*".to_owned()],
         nick_bytes_max: super::presence::NICK_BYTES_MAX,
-        // An invitation can stand in the place of a name.
+        // Long enough for an invitation to be used as a channel name.
         channel_bytes_max: 400,
         without: &[
             Cap::AccountRegistration,
@@ -361,10 +364,11 @@ fn rules() -> Rules {
     }
 }
 
-/// The mode of a group's founder. Nobody can set it.
+/// The channel mode of a group's founder. It cannot be set.
 const FOUNDER: char = 'f';
 const CLIENTS_MAX: usize = 100;
-/// How many messages of a group a client can leave unconfirmed. Earlier ones are shown again.
+/// The maximum number of unconfirmed messages per client and group. Older ones stay unseen and are shown
+/// again.
 const SENT_MAX: usize = 20_000;
 
 fn stored_name(group: GroupId) -> String {

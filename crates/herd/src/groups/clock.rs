@@ -1,38 +1,39 @@
-//! The time of day, corrected if this machine's clock is wrong: neighbours say what theirs show.
+//! Wall-clock time, corrected by the neighbours' clocks if the local clock is wrong.
 //!
-//! Messages carry the time at which they were written, and followers drop what is too old. So a node with a wrong clock would lose what it writes.
-//! It takes the median of its own clock and those of its neighbours. Of two, that is the earlier one, and both choose alike. Machines without a
-//! battery begin in 1970, so clocks from before this program existed do not count.
+//! Messages carry timestamps and followers drop old messages, so a node with a wrong clock would lose what it
+//! writes. A node therefore uses the median of its own clock and those of its neighbours. With two clocks,
+//! both nodes pick the earlier one. Machines without a battery-backed clock start in 1970, so times from
+//! before this program existed are ignored.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use ovid_agent::time::{Calendar, POSSIBLE_FROM_MS, Time};
 
-/// A point in time, by both clocks.
+/// An instant in both monotonic and wall-clock time.
 #[derive(Clone, Copy, Debug)]
 pub struct Moment {
     pub now: Time,
-    /// In milliseconds since 1970 (UTC), corrected.
+    /// The corrected Unix time in milliseconds.
     pub unix_ms: u64,
-    /// What this machine's clock shows, for others.
+    /// The uncorrected local Unix time, which is sent to other nodes.
     pub own_ms: u64,
 }
 
 #[derive(Debug)]
 pub struct Clock {
     calendar: Calendar,
-    /// What the clocks of others have shown when this node's time began.
+    /// The origin of each neighbour's clock: its Unix time at this node's `Time::ZERO`.
     others: BTreeMap<SocketAddr, i64>,
-    /// The same for the clock that counts, if it is not this machine's.
+    /// The origin of the median clock, if it replaces the local clock.
     corrected: Option<i64>,
-    /// What this machine's clock had shown then, at the last comparison.
+    /// The origin of the local clock at the last comparison.
     own: i64,
 }
 
-/// How many neighbours are asked at most.
+/// The maximum number of neighbour clocks that are tracked.
 const OTHERS_MAX: usize = 31;
-/// Smaller differences do no harm, and are not corrected.
+/// Smaller differences are harmless and are not corrected.
 const TOLERANCE_MS: u64 = 30_000;
 
 impl Clock {
@@ -47,12 +48,12 @@ impl Clock {
         Moment { now, unix_ms: corrected.unwrap_or(own_ms), own_ms }
     }
 
-    /// This machine's clock.
+    /// The uncorrected local clock.
     pub fn calendar(&self) -> Calendar {
         self.calendar.clone()
     }
 
-    /// Notes what the clock of another node shows. Returns the new correction in milliseconds if it has changed.
+    /// Records another node's time. Returns the new correction in milliseconds if it has changed.
     pub fn compare(&mut self, now: Time, with: SocketAddr, unix_ms: u64) -> Option<i64> {
         if self.was_set() {
             self.others.clear();
@@ -71,7 +72,7 @@ impl Clock {
         clocks.sort_unstable();
         let median = clocks.get(clocks.len().saturating_sub(1) / 2).copied().unwrap_or(own);
         let corrected = (median.abs_diff(own) > TOLERANCE_MS).then_some(median);
-        // Messages take some time, so the difference is never quite the same.
+        // Ignore small changes, which network delay always causes.
         let has_changed = match (self.corrected, corrected) {
             (Some(before), Some(after)) => before.abs_diff(after) > TOLERANCE_MS,
             (before, after) => before.is_some() != after.is_some(),
@@ -82,7 +83,7 @@ impl Clock {
         })
     }
 
-    /// By how much this machine's clock is corrected, in milliseconds.
+    /// The correction applied to the local clock, in milliseconds.
     pub fn correction_ms(&self) -> i64 {
         self.corrected.filter(|_| !self.was_set()).map_or(0, |began| began.saturating_sub(self.own_began()))
     }
@@ -91,7 +92,7 @@ impl Clock {
         i64::try_from(self.calendar.unix_ms(Time::ZERO)).unwrap_or(i64::MAX)
     }
 
-    /// Whether this machine's clock was set since the last comparison.
+    /// Whether the local clock has been set since the last comparison.
     fn was_set(&self) -> bool {
         self.own.abs_diff(self.own_began()) > TOLERANCE_MS
     }

@@ -1,4 +1,4 @@
-//! Commands as lines of text: for `ovid herd`, for terminals and for simulations.
+//! The text commands used by `ovid herd`, terminals and simulations.
 
 use ovid_agent::time::Time;
 use serde::{Deserialize, Serialize};
@@ -9,11 +9,11 @@ use super::message::{GroupId, Kind};
 use super::node::{CommandError, Node};
 use crate::dht::Search;
 
-/// The answer to a command.
+/// The response to a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Answer {
-    /// It is done. The text is for people, and can be empty.
+    /// The command succeeded. The text is meant for the user and may be empty.
     Done(String),
     Error(String),
     Groups(Vec<GroupLine>),
@@ -24,7 +24,7 @@ pub enum Answer {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupLine {
     pub name: String,
-    /// How many people are there, if this node follows the group.
+    /// The number of online users, if this node follows the group.
     pub people: Option<usize>,
     pub messages: usize,
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -47,33 +47,33 @@ pub struct MessageLine {
     /// In milliseconds since 1970 (UTC).
     pub time_ms: u64,
     pub from: String,
-    /// Whether this says what its author does.
+    /// Whether the message is an action, as sent by `/me`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_action: bool,
     pub text: String,
 }
 
-/// What follows from a command.
+/// The result of starting a command.
 #[derive(Debug)]
 pub enum Outcome {
     Answer(Answer),
-    /// The answer comes when the message is stored.
+    /// The response follows once the message is stored.
     Writing,
-    /// The answer comes when the list is complete.
+    /// The response follows once the group directory has been read.
     Listing(Search),
 }
 
-/// How many messages `log` shows, unless there is a number.
+/// How many messages `log` shows by default.
 const LOG_DEFAULT: usize = 50;
 
 impl Node {
-    /// Carries out a line. `writer` is the number that comes back with the event of a message.
+    /// Runs one command. If it writes a message, the message's event carries the token `writer`.
     pub fn command(&mut self, now: Time, line: &str, writer: u64) -> Outcome {
         let (verb, rest) = split(line);
         let result = match verb {
             "say" | "do" | "to" => self.command_to_write(now, verb, rest, writer).map(|()| Outcome::Writing),
             "groups" => self.list_groups(now).map_or_else(
-                // Without other nodes there is nothing to look for.
+                // If the directory cannot be read, list only the followed groups.
                 |_| Ok(Outcome::Answer(Answer::Groups(self.group_lines()))),
                 |list| Ok(Outcome::Listing(list)),
             ),
@@ -146,7 +146,7 @@ impl Node {
                 done(counters.collect::<Vec<_>>().join(" "))
             }
             "key" => done(self.me().identity.id().to_string()),
-            _ => Err(format!("{verb:?} is no command; there are {COMMANDS}")),
+            _ => Err(format!("unknown command {verb:?}; the commands are {COMMANDS}")),
         }
     }
 
@@ -173,9 +173,9 @@ impl Node {
     }
 }
 
-/// What commands show.
+/// The output of the commands.
 impl Node {
-    /// The name of a group for its person.
+    /// The name under which the user sees a group.
     pub fn label(&self, id: GroupId) -> String {
         let Some(group) = self.group(id) else { return String::new() };
         match group.other(self.me().identity.id()) {
@@ -243,7 +243,7 @@ impl Node {
 const COMMANDS: &str = "follow, leave, found, invite, groups, who, log, say, do, to, topic, mute, unmute, remove, readmit, \
      moderator, dismiss, ignore, unignore, nick, status and key";
 
-/// The first word, and what follows the space after it.
+/// Splits a line into its first word and the rest.
 fn split(line: &str) -> (&str, &str) {
     let line = line.trim_start();
     line.split_once(' ').unwrap_or((line, ""))

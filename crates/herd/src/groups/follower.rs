@@ -1,10 +1,12 @@
-//! One node's part in one group: it takes messages, passes on what others have missed, and knows who is there.
+//! One node's state in one group: it accepts messages, repairs its neighbours' gaps and tracks who is online.
 //!
-//! The followers of a group form one overlay. What is new goes to all of them at once. Besides, each follower compares what it has with a random
-//! neighbour, and both send what the other lacks ([`repair`]). So whoever was away gets everything that one follower has.
+//! The followers of a group form one overlay, over which new messages are broadcast. In addition, each
+//! follower runs anti-entropy with a random neighbour, in which both send what the other lacks ([`repair`]).
+//! A node that was offline therefore receives every message that any follower still has.
 //!
-//! Most comparisons end after two packets with fingerprints. If these differ, the neighbours exchange inventories: authors number their messages, so
-//! the runs of numbers in an inventory are short even if single messages are missing here and there.
+//! Most anti-entropy rounds end after two packets, because the fingerprints match. Otherwise the neighbours
+//! exchange inventories. Authors number their messages, so an inventory is a short list of ranges even if a
+//! few messages are missing.
 
 mod encryption;
 mod repair;
@@ -36,15 +38,15 @@ use super::person::{Identity, PersonId};
 use super::presence::{Change, People, Presence};
 use super::secrets::Secrets;
 
-/// The person of a node, as others see them.
+/// The local user, as presented to other nodes.
 #[derive(Clone, Debug)]
 pub struct Me {
     pub identity: Identity,
-    /// Tells the starts of this person's nodes apart.
+    /// The incarnation, which distinguishes each start of each of the user's nodes.
     pub start: u64,
     pub nick: String,
     pub away: Option<String>,
-    /// Numbers for the people with whom this one wants to talk alone.
+    /// The call tokens of the users with whom this user wants to open a direct conversation.
     pub calls: Vec<u64>,
 }
 
@@ -57,12 +59,12 @@ pub struct Follower {
     encryption: Encryption,
     people: People,
     repair: Repair,
-    /// The messages of this node so far, and the last one.
+    /// The number of messages that this node has written.
     written: u64,
-    /// How many of them were written before the person has left the group and come back.
+    /// How many of those were written before the user last left the group.
     written_before: u64,
     last_own: Option<Place>,
-    /// When the person is announced again.
+    /// When the user's presence is announced next.
     announce_at: Time,
     expire_at: Time,
     sends: VecDeque<Transmission>,
@@ -70,17 +72,17 @@ pub struct Follower {
     counts: Counts,
 }
 
-/// What others have sent in vain.
+/// Counts of rejected input.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     pub forged: u64,
     pub from_future: u64,
     pub misunderstood: u64,
-    /// Messages of people who may not write.
+    /// Messages from users who may not write.
     pub forbidden: u64,
 }
 
-/// Something to send over the overlay.
+/// A packet to send over the overlay.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Transmission {
     ToAll(Bytes),
@@ -89,25 +91,25 @@ pub enum Transmission {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FollowerEvent {
-    /// There is a new message. It is to be stored, and shown if it has contents.
+    /// A new message, which the node must store, and must show if it has content.
     Message(Arc<Message>, Option<Content>),
     People(Change),
-    /// The keys of a private group have changed, and are to be stored.
+    /// The keys of a private group have changed and must be stored.
     Keys,
-    /// Settings have changed, and are to be stored. Some of the changes concern people.
+    /// The settings have changed and must be stored. The list holds the user-visible changes.
     Charter(Vec<charter::Change>),
-    /// Somebody wants to talk with the people of these numbers.
+    /// A user requests direct conversations with the users who recognize these call tokens.
     Calls(PersonId, Vec<u64>),
-    /// What the clock of another node shows.
+    /// Another node's Unix time in milliseconds.
     Clock(SocketAddr, u64),
 }
 
-/// Why somebody cannot write to a group.
+/// Why a message cannot be written to a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum WriteError {
     #[error("there is nothing to send")]
     Empty,
-    #[error("a message has at most {TEXT_BYTES_MAX} bytes, this one {0}")]
+    #[error("a message has at most {TEXT_BYTES_MAX} bytes, but this one has {0}")]
     Long(usize),
     #[error("you may not write to this group")]
     Forbidden,
@@ -161,7 +163,7 @@ impl Follower {
         self.counts
     }
 
-    /// Whether there is another follower to whom this one has a link.
+    /// Whether this follower has a link to another follower.
     pub fn has_neighbours(&self) -> bool {
         self.repair.has_neighbours()
     }
@@ -171,13 +173,13 @@ impl Follower {
         self.written
     }
 
-    /// Goes on behind the messages that this node had written before it left the group: two must not have one number.
+    /// Continues the numbering from before the node left the group, so that no message number is reused.
     pub fn resume_after(&mut self, written: u64) {
         self.written = written;
         self.written_before = written;
     }
 
-    /// Takes what was stored before a restart.
+    /// Restores the state that was stored before a restart.
     pub fn restore(
         &mut self,
         at: Moment,
@@ -187,14 +189,14 @@ impl Follower {
         messages: Vec<Message>,
     ) {
         self.encryption.restore(keys);
-        // None of them is from the future, whatever this machine's clock shows.
+        // Skip the timestamp check: stored settings are valid even if the local clock is wrong now.
         self.charter.merge(settings, u64::MAX);
         self.history.restore(at.unix_ms, messages);
         self.encryption.find_unread(at, me, &self.history);
     }
 
-    /// Writes a message. In a private group a new key can come before it. The node stores the messages, and then calls
-    /// [`Follower::publish`] for each.
+    /// Creates and signs a message. In a private group, messages with a new key may precede it. The caller
+    /// must store the messages and then call [`Follower::publish`] for each.
     pub fn write(&mut self, at: Moment, me: &Me, content: &Content) -> Result<Vec<Message>, WriteError> {
         if content.text.is_empty() {
             return Err(WriteError::Empty);
@@ -212,7 +214,7 @@ impl Follower {
         Ok(bodies.into_iter().map(|body| self.sign(at, me, body)).collect())
     }
 
-    /// Changes a setting of the group, as somebody who may do so.
+    /// Applies and broadcasts a policy change, if the user is allowed to make it.
     pub fn rule(&mut self, at: Moment, me: &Me, ruling: Ruling) -> Result<(), RulingError> {
         let settings = self.charter.set(&me.identity, at.unix_ms, ruling)?;
         self.take_settings(at, settings.clone());
@@ -220,7 +222,7 @@ impl Follower {
         Ok(())
     }
 
-    /// Says in a private group who this person is: its founder, or somebody with an invitation.
+    /// Introduces the user to a private group, as its founder or as the holder of an invitation.
     pub fn introduce(
         &mut self,
         at: Moment,
@@ -233,8 +235,9 @@ impl Follower {
         Ok(())
     }
 
-    /// Writes again what this person has written while the clock was impossible, or, if `is_sure`, ahead. The same goes for settings. The node stores
-    /// the messages, and then calls [`Follower::publish`] for each.
+    /// Rewrites the user's messages that have an impossible timestamp. If `is_sure`, also rewrites the
+    /// messages and settings that are dated in the future. The caller must store the returned messages and
+    /// then call [`Follower::publish`] for each.
     pub fn clock_corrected(&mut self, at: Moment, me: &Me, is_sure: bool) -> Vec<Message> {
         let latest_ms = if is_sure { at.unix_ms + AHEAD_MS_MAX } else { u64::MAX };
         let settings = if is_sure { self.charter.set_again(&me.identity, at.unix_ms) } else { Vec::new() };
@@ -244,19 +247,19 @@ impl Follower {
         }
         let messages = self.history.take_back(me.identity.id(), latest_ms);
         self.last_own = None;
-        // What was refused before may be right now.
+        // Messages that were rejected under the old time may be acceptable now.
         self.repair.hurry(at.now);
         messages.iter().map(|message| self.sign(at, me, message.body.clone())).collect()
     }
 
-    /// Whether this person has just written a message, and so wants to see it.
+    /// Whether the user has just written this message, and therefore expects to see it immediately.
     fn is_fresh(&self, me: &Me, id: MessageId) -> bool {
         id.stream == me.stream() && id.number > self.written_before
     }
 
     fn sign(&mut self, at: Moment, me: &Me, body: Bytes) -> Message {
         let (mut after, mut time_ms) = self.history.heads(at.unix_ms);
-        // The one before may not be stored yet.
+        // The previous message may not be stored yet, in which case it is not in the history.
         if let Some(last) = self.last_own.filter(|last| self.history.get(last.id).is_none()) {
             after.truncate(AFTER_MAX - 1);
             after.push(last);
@@ -269,37 +272,37 @@ impl Follower {
         message
     }
 
-    /// Sends a message of this node to all.
+    /// Broadcasts a local message and adds it to the history.
     pub fn publish(&mut self, at: Moment, me: &Me, message: Message) {
         self.send_to_all(&Packet::Message(message.clone()));
-        // It counts even if the clock was set back meanwhile.
+        // Accept the message even if the clock has been set back since it was written.
         let at = Moment { unix_ms: at.unix_ms.max(message.time_ms), ..at };
         self.take(at, message, false);
         self.settle(at, me);
     }
 
-    /// A message of this node could not be stored, so the next one does not wait for it.
+    /// Records that a local message could not be stored, so that the next one does not depend on it.
     pub fn not_written(&mut self, id: MessageId) {
         self.last_own.take_if(|last| last.id == id);
     }
 
-    /// Announces the person anew, who has another nickname or is away or back.
+    /// Broadcasts the user's presence, for example after a change of nickname or away status.
     pub fn announce(&mut self, at: Moment, me: &Me) {
-        // Whoever comes later is told at once.
+        // A long period is fine without neighbours, because the first link triggers an announcement.
         let period = if self.repair.has_neighbours() { self.people.period() } else { PERIOD_ALONE };
         self.announce_at = at.now + period;
         let lasts = period * 5 / 2 + period / 4;
         self.say_who_is_there(at, me, u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX));
     }
 
-    /// Tells the others that the person leaves.
+    /// Announces that the user is leaving.
     pub fn leave(&mut self, at: Moment, me: &Me) {
         self.say_who_is_there(at, me, 0);
     }
 
     fn say_who_is_there(&mut self, at: Moment, me: &Me, lasts_ms: u64) {
         let known = self.people.get(me.identity.id()).and_then(|person| person.said_by(me.start));
-        // The clock was ahead, or was set back: others have not taken that.
+        // Ignore a previous announcement from the future, which the other followers have rejected.
         let known = known.filter(|known| known.time_ms <= at.unix_ms + AHEAD_MS_MAX);
         let what = Presence {
             from: me.stream(),
@@ -321,7 +324,7 @@ impl Follower {
 impl Follower {
     pub fn link_up(&mut self, at: Moment, me: &Me, neighbour: SocketAddr) {
         if self.repair.link_up(neighbour) {
-            // There was nobody to whom the person could be announced.
+            // This is the first neighbour, so earlier announcements reached no one.
             self.announce(at, me);
         }
         self.expire_at = self.expire_at.min(at.now + EXPIRE_PERIOD);
@@ -333,7 +336,7 @@ impl Follower {
         self.repair.link_down(neighbour);
     }
 
-    /// Takes what another follower has sent to all. Anyone can name any source there, so none is answered.
+    /// Handles a broadcast. Its source can be forged, so it never gets a reply.
     pub fn received_by_all(&mut self, at: Moment, me: &Me, bytes: &Bytes) {
         match self.encryption.read_packet(bytes) {
             Some(Packet::Message(message)) => {
@@ -346,7 +349,7 @@ impl Follower {
         self.settle(at, me);
     }
 
-    /// Takes what another follower has sent to this one. Only neighbours do that.
+    /// Handles a packet that was sent directly. Only neighbours may send such packets.
     pub fn received(&mut self, at: Moment, me: &Me, from: SocketAddr, bytes: &Bytes) {
         let packet = self.encryption.read_packet(bytes).filter(|_| self.repair.is_neighbour(from));
         match packet {
@@ -391,7 +394,7 @@ impl Follower {
         self.settle(at, me);
     }
 
-    /// When [`Follower::timeout`] is to be called.
+    /// When [`Follower::timeout`] must be called next.
     pub fn deadline(&self) -> Time {
         let due = self.announce_at.min(self.expire_at);
         [self.history.deadline(), self.repair.deadline(), self.encryption.deadline()]
@@ -408,17 +411,18 @@ impl Follower {
         self.events.pop_front()
     }
 
-    /// The messages that are no longer kept, to be removed from the disk.
+    /// The messages that were evicted from the history and must be deleted from disk.
     pub fn take_dropped(&mut self) -> Vec<MessageId> {
         self.history.take_dropped()
     }
 }
 
 impl Follower {
-    /// Returns whether the message is new.
+    /// Offers a message to the history, and returns whether it was new.
     fn take(&mut self, at: Moment, message: Message, is_repair: bool) -> bool {
         let author = message.id.stream.author;
-        // What is new has to come from somebody who may write now.
+        // A broadcast requires that its author may write now. A repaired message is checked against the time
+        // when it was written.
         let is_allowed = if is_repair {
             self.charter.could_write(author, message.time_ms)
         } else {
@@ -443,7 +447,8 @@ impl Follower {
     fn take_settings(&mut self, at: Moment, settings: Vec<Setting>) {
         let changes = self.charter.merge(settings, at.unix_ms);
         for change in &changes.list {
-            // Whoever moderates a public group wants to be rid of what was written there. Members of a private one would lose half of a conversation.
+            // In a public group, moderators want a removed user's messages gone. In a private group, dropping
+            // them would leave half of a conversation.
             if let charter::Change::Removed { person, yes: true } = change
                 && *self.group.access() == Access::Founded
             {
@@ -497,7 +502,7 @@ impl Me {
 }
 
 const EXPIRE_PERIOD: Duration = Duration::from_secs(5);
-/// How often a node without neighbours does all of this.
+/// The announcement and expiry period of a node without neighbours.
 const PERIOD_ALONE: Duration = Duration::from_secs(1_800);
-/// How many settings are sent at once.
+/// The maximum number of settings per packet.
 const SETTINGS_MAX: usize = 500;

@@ -1,15 +1,16 @@
-//! What a group is: its name, and who may follow it.
+//! A group's identity: its name and who may follow it.
 //!
-//! - **Open**, such as `mercury`: everybody may follow it and write, and nobody moderates it.
-//! - **Founded**, such as `mercury.k3f5w2m7q4xb`: the letters after the dot are a hash of the founder's key and the first part. So nobody else can
-//!   claim to have founded the group, and two people can found groups of the same first part. To found a false group of the same name one would
-//!   have to try about 2⁶⁰ keys.
-//! - **Private**: only who was invited knows its id, which follows from a random salt.
-//! - **Direct**: two people. Both compute the same id and the same secret from their keys.
+//! - **Open**, such as `mercury`: anyone may follow and write, and there are no moderators.
+//! - **Founded**, such as `mercury.k3f5w2m7q4xb`: the suffix is a hash of the founder's key and the base
+//!   name. No one else can claim to be the founder, and two users can create groups with the same base name.
+//!   Forging a group with the same full name takes about 2⁶⁰ key attempts.
+//! - **Private**: the id is derived from a random salt, so only invited users know it.
+//! - **Direct**: a conversation between two users, who both derive the same id and secret from their keys.
 //!
-//! **Names.** One name can arrive as different characters, as `é` or as `e` and an accent. So a name is normalised to form KC, in lower case:
-//! `#Café` and `#café` are one group. A name has letters and digits of any script, `-` and `_`. So it can be a channel of IRC, a part of a URL and a
-//! word in a shell.
+//! **Names.** The same name can have several encodings, such as `é` or `e` plus a combining accent. Names are
+//! therefore normalised to NFKC and lower case, so `#Café` and `#café` are the same group. A name consists of
+//! letters and digits of any script, `-` and `_`, which makes it safe as an IRC channel, a URL segment and a
+//! shell word.
 
 mod invitation;
 
@@ -28,7 +29,7 @@ pub use self::invitation::{Invitation, InvitationError, NODES_MAX, PREFIX as INV
 use super::message::GroupId;
 use super::person::{BoxKey, Identity, PersonId, letters_of};
 
-/// A group as its followers know it.
+/// Identifies a group by its name and access type.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GroupRef {
     name: Arc<str>,
@@ -41,17 +42,17 @@ pub enum Access {
     Founded,
     Private {
         founder: PersonId,
-        /// Random, and known only to those who were invited.
+        /// A random value that only invited users know.
         salt: GroupSecret,
     },
     Direct {
-        /// In the order of their keys.
+        /// The two users, sorted by key.
         people: (PersonId, PersonId),
         secret: GroupSecret,
     },
 }
 
-/// Something that only the people of one group know. It is never shown in logs.
+/// A secret that only a group's users know. It never appears in log output.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GroupSecret(pub [u8; 32]);
 
@@ -65,28 +66,28 @@ encoded! {
     }
 }
 
-/// Why a text is no name of a group.
+/// Why a group name is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum NameError {
     #[error("a group needs a name")]
     Empty,
-    #[error("the name of a group has at most {NAME_BYTES_MAX} bytes; letters outside of ASCII take 2 to 4")]
+    #[error("a group name has at most {NAME_BYTES_MAX} bytes; non-ASCII letters take 2 to 4 bytes each")]
     Long,
-    #[error("the name of a group begins with a letter or a digit")]
+    #[error("a group name must start with a letter or a digit")]
     Beginning,
-    #[error("the name of a group has letters, digits, `-` and `_`, but no {0:?}")]
+    #[error("a group name may contain letters, digits, `-` and `_`, but not {0:?}")]
     Character(char),
-    #[error("only a founded group has a dot in its name, and {FOUNDER_LETTERS} letters and digits after it")]
+    #[error("a dot in a group name must be followed by a founder's suffix of {FOUNDER_LETTERS} letters and digits")]
     Dot,
 }
 
-/// The longest name without the part of the founder. With it and `#` it is a channel of 64 bytes.
+/// The maximum length of a base name. With the founder suffix and `#`, the channel name has at most 64 bytes.
 pub const NAME_BYTES_MAX: usize = 50;
-/// The part of the founder: 60 bits.
+/// The length of the founder suffix, which encodes 60 bits.
 const FOUNDER_LETTERS: usize = 12;
 
 impl GroupRef {
-    /// The group of this name that `founder` has founded, or founds now.
+    /// The founded group with the base name `first` and this founder.
     pub fn founded(first: &str, founder: PersonId) -> Result<Self, NameError> {
         let first = normalised(first)?;
         let name = format!("{first}.{}", founder_part(&first, founder));
@@ -97,14 +98,15 @@ impl GroupRef {
         Ok(Self { name: normalised(name)?.into(), access: Access::Private { founder, salt } })
     }
 
-    /// The group of `me` and one other person, who must have signed that `box_key` is theirs. `None` if it is no proper key.
+    /// The direct conversation between `me` and `other`. The caller must have verified that `box_key` belongs
+    /// to `other`. Returns `None` if the key is invalid.
     pub fn direct(me: &Identity, other: PersonId, box_key: BoxKey) -> Option<Self> {
         let people = (me.id().min(other), me.id().max(other));
         let secret = GroupSecret(me.common_secret(box_key)?);
         Some(Self { name: "".into(), access: Access::Direct { people, secret } })
     }
 
-    /// The name, as it is compared: in lower case. Direct groups have none.
+    /// The normalised, lower-case name. Empty for direct conversations.
     pub fn name(&self) -> &str {
         &self.name
     }
@@ -134,7 +136,7 @@ impl GroupRef {
         self.secret().is_some()
     }
 
-    /// What all who were invited know, and nobody else.
+    /// The secret that only invited users know, or `None` for a public group.
     pub(super) fn secret(&self) -> Option<&GroupSecret> {
         match &self.access {
             Access::Private { salt: secret, .. } | Access::Direct { secret, .. } => Some(secret),
@@ -143,7 +145,7 @@ impl GroupRef {
     }
 }
 
-/// An open or a founded group by its name.
+/// Parses the name of an open or founded group.
 impl FromStr for GroupRef {
     type Err = NameError;
 
@@ -189,7 +191,7 @@ impl Encoded for GroupRef {
         };
         match again {
             Ok(again) if again == group => Ok(group),
-            _ => Err(WireError::new("the name of a group is not in its usual form")),
+            _ => Err(WireError::new("the group name is not normalised")),
         }
     }
 }
@@ -203,9 +205,9 @@ fn founder_part(first: &str, founder: PersonId) -> String {
     letters
 }
 
-/// The form in which names are compared, if this can be a name.
+/// Validates a name and returns its normalised form.
 fn normalised(text: &str) -> Result<String, NameError> {
-    // Longer texts cannot become short enough, and are not worth the work.
+    // Skip the work for input that is too long to normalise to a valid name.
     if text.len() > 8 * NAME_BYTES_MAX {
         return Err(NameError::Long);
     }
@@ -224,7 +226,7 @@ fn folded(text: &str) -> String {
     text.nfkc().collect::<String>().to_lowercase().nfkc().collect()
 }
 
-/// Letters and digits with their accents and vowel signs, as far as they can be seen.
+/// Allows `-`, `_`, and visible letters, digits and combining marks.
 fn is_allowed(character: char) -> bool {
     let is_invisible = matches!(
         character,
@@ -280,7 +282,7 @@ mod tests {
         }
         assert_eq!(
             refused("a#b").to_string(),
-            "the name of a group has letters, digits, `-` and `_`, but no '#'"
+            "a group name may contain letters, digits, `-` and `_`, but not '#'"
         );
     }
 

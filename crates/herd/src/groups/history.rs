@@ -1,10 +1,12 @@
-//! What a follower has of a group's messages, and the order in which it shows them.
+//! A follower's copy of a group's messages, delivered in causal order.
 //!
-//! **The rules.**
-//! - A message is shown once, and after all that its author had seen. Until then it waits. A follower that has all that its neighbour has shows what
-//!   still waits ([`History::release`]): what is missing is gone. Without such a neighbour it does so after a while.
-//! - Followers keep the latest messages by number, bytes and age. Nobody's messages take more than half of the room. Since all of them know the
-//!   same order, followers with the same limits keep the same messages.
+//! **Rules.**
+//! - A message is shown once, and only after all messages that its author had seen. Until then it waits. Once
+//!   a follower has every message that a neighbour has, it treats the missing ones as lost and shows the
+//!   waiting ones ([`History::release`]). Without such a neighbour, it does so after a timeout.
+//! - Followers keep the most recent messages, limited by count, size and age. No author may use more than
+//!   half of the capacity. All followers order messages identically, so followers with the same limits keep
+//!   the same messages.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -20,7 +22,7 @@ use thiserror::Error;
 use super::message::{AFTER_MAX, GroupId, Message, MessageId, MessageName, Place, Stream};
 use super::person::PersonId;
 
-/// How much a follower keeps of a group.
+/// How much of a group's history a follower keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     pub messages: usize,
@@ -39,21 +41,21 @@ pub struct History {
     group: GroupId,
     limits: Limits,
     held: BTreeMap<MessageId, Held>,
-    /// The messages that were shown, and all of them.
+    /// The positions of the shown messages, and of all messages.
     shown: BTreeSet<Place>,
     all: BTreeSet<Place>,
     bytes: usize,
     authors: BTreeMap<PersonId, Author>,
-    /// What was dropped last. Nothing up to here is taken again.
+    /// The newest evicted position. Messages up to this position are not accepted again.
     horizon: Option<Place>,
-    /// Messages that were shown, and that no other one names.
+    /// The shown messages that have no successor yet.
     heads: BTreeSet<Place>,
-    /// For each message that is missing, those that wait for it.
+    /// Maps each missing message to the messages that wait for it.
     missing: BTreeMap<MessageId, Vec<MessageId>>,
     waiting: usize,
-    /// Since when messages wait, the first one first. Some of them may have been shown meanwhile.
+    /// When each message started waiting, oldest first. Some of these may have been shown since.
     waits: VecDeque<(Time, MessageId)>,
-    /// A number that is equal for equal sets of messages.
+    /// An order-independent hash of the message ids.
     fingerprint: u64,
     to_show: VecDeque<Arc<Message>>,
     to_drop: Vec<MessageId>,
@@ -65,7 +67,7 @@ struct Held {
     is_shown: bool,
 }
 
-/// What one person takes of the history.
+/// One author's share of the history.
 #[derive(Debug, Default)]
 struct Author {
     messages: BTreeSet<Place>,
@@ -73,31 +75,31 @@ struct Author {
     horizon: Option<Place>,
 }
 
-/// Why a message is not taken. Nothing has changed.
+/// Why a message was rejected. The history is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Refused {
-    #[error("it is known")]
+    #[error("the message is a duplicate")]
     Known,
-    #[error("it is older than the history")]
+    #[error("the message is older than the history")]
     Old,
-    #[error("its time is in the future")]
+    #[error("the message's timestamp is in the future")]
     Ahead,
-    #[error("its author has not signed it")]
+    #[error("the message's signature is invalid")]
     Forged,
 }
 
-/// Which messages a follower has, and which ones it has dropped.
+/// Describes which messages a follower has and which it has evicted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Inventory {
-    /// In order. If a neighbour sends them in another one, it gets too many messages or too few.
+    /// Sorted. A neighbour that sends unsorted runs merely receives too many or too few messages.
     pub runs: Vec<Run>,
-    /// Nothing up to here is wanted.
+    /// The follower does not want messages up to this position.
     pub horizon: Option<Place>,
-    /// The same for the messages of single people.
+    /// Like `horizon`, for individual authors.
     pub horizons: BTreeMap<PersonId, Place>,
 }
 
-/// Messages of a stream that follow each other.
+/// A range of consecutive message numbers in one stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Run {
     pub stream: Stream,
@@ -108,11 +110,11 @@ pub struct Run {
 encoded! { struct Run { stream, first, last } }
 encoded! { struct Inventory { runs, horizon, horizons } }
 
-/// How far the time of a message may be ahead of this follower's.
+/// How far a message's timestamp may be ahead of the local clock.
 pub const AHEAD_MS_MAX: u64 = 5 * 60_000;
-/// How long a message waits for those before it.
+/// How long a message waits for its predecessors.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// How many last messages are remembered. An author names only some of them.
+/// The maximum number of tracked heads. A new message refers to only some of them.
 const HEADS_MAX: usize = 64;
 
 impl History {
@@ -136,7 +138,7 @@ impl History {
         }
     }
 
-    /// Takes a message that has come from anywhere.
+    /// Validates and adds a message from any source.
     pub fn accept(&mut self, now: Time, unix_ms: u64, message: Message) -> Result<(), Refused> {
         self.check(unix_ms, &message)?;
         if !message.is_genuine(self.group) {
@@ -152,7 +154,7 @@ impl History {
         Ok(())
     }
 
-    /// Whether a message would be taken. Its signature is not checked.
+    /// Checks everything about a message except its signature.
     fn check(&self, unix_ms: u64, message: &Message) -> Result<(), Refused> {
         let place = message.place();
         if self.held.contains_key(&message.id) {
@@ -166,7 +168,7 @@ impl History {
         }
     }
 
-    /// Whether a place lies behind what was dropped.
+    /// Whether a position is at or before an eviction horizon.
     fn is_past(&self, place: Place) -> bool {
         let author = self.authors.get(&place.id.stream.author).and_then(|author| author.horizon);
         Some(place) <= self.horizon || Some(place) <= author
@@ -203,7 +205,7 @@ impl History {
         }
     }
 
-    /// Shows a message, and all that have waited for it only.
+    /// Shows a message, followed by all messages that it unblocks.
     fn show(&mut self, first: MessageId) {
         let mut ready = VecDeque::from([first]);
         while let Some(id) = ready.pop_front() {
@@ -224,7 +226,7 @@ impl History {
         }
     }
 
-    /// The messages that have waited for this one, and wait for no other.
+    /// Returns the messages whose last missing predecessor was `id`.
     fn take_ready(&mut self, id: MessageId) -> Vec<MessageId> {
         let mut ready = self.missing.remove(&id).unwrap_or_default();
         ready.retain(|waiting| {
@@ -236,7 +238,7 @@ impl History {
         ready
     }
 
-    /// Shows all that waits, in its order: what is missing before it is gone.
+    /// Gives up on all missing messages, and shows the waiting ones in order.
     pub fn release(&mut self) {
         let waiting: Vec<Place> = self.all.difference(&self.shown).copied().collect();
         self.missing.clear();
@@ -246,7 +248,7 @@ impl History {
         }
     }
 
-    /// Shows those waiting messages that are in an inventory.
+    /// Shows the waiting messages that appear in `inventory`.
     pub fn release_all_in(&mut self, inventory: &Inventory) {
         let waiting = self.all.difference(&self.shown).map(|place| place.id);
         for id in waiting.filter(|id| inventory.has(*id)).collect::<Vec<_>>() {
@@ -254,7 +256,7 @@ impl History {
         }
     }
 
-    /// Shows a message even if something before it is missing.
+    /// Shows a message even if some of its predecessors are missing.
     fn show_waiting(&mut self, id: MessageId) {
         if let Some(held) = self.held.get(&id).filter(|held| !held.is_shown) {
             let message = Arc::clone(&held.message);
@@ -263,7 +265,7 @@ impl History {
         }
     }
 
-    /// Drops what is behind the limits.
+    /// Evicts the oldest messages until the history is within its limits.
     pub fn trim(&mut self, unix_ms: u64) {
         let oldest_ms = self.oldest_ms(unix_ms);
         while let Some(place) = self.all.first().copied() {
@@ -276,8 +278,8 @@ impl History {
         }
     }
 
-    /// Drops what one person has written behind half of the limits. This comes first, or else the order in which messages arrive would decide
-    /// which of them stay.
+    /// Evicts an author's oldest messages until they use at most half of the limits. This must run before
+    /// `trim`, or the order of arrival would decide which messages stay.
     fn trim_author(&mut self, id: PersonId) {
         let Limits { messages, bytes, .. } = self.limits;
         let too_many =
@@ -289,14 +291,15 @@ impl History {
         }
     }
 
-    /// Drops all that one person has written.
+    /// Removes all messages of one author.
     pub fn drop_author(&mut self, id: PersonId) {
         while let Some(place) = self.authors.get(&id).and_then(|author| author.messages.first().copied()) {
             self.drop_message(place);
         }
     }
 
-    /// Takes back what one person has written at an impossible time or after `latest_ms`, in order. Others have refused it.
+    /// Removes and returns, in order, an author's messages whose timestamp is impossible or later than
+    /// `latest_ms`. Other followers have rejected them.
     pub fn take_back(&mut self, id: PersonId, latest_ms: u64) -> Vec<Arc<Message>> {
         let is_wrong = |place: &&Place| !(POSSIBLE_FROM_MS..=latest_ms).contains(&place.time_ms);
         let author = self.authors.get(&id).into_iter();
@@ -309,7 +312,7 @@ impl History {
         messages
     }
 
-    /// A message does not wait any more.
+    /// Removes a message from the wait lists.
     fn forget_waiting(&mut self, message: &Message) {
         self.waiting -= 1;
         for before in &message.after {
@@ -341,18 +344,18 @@ impl History {
             }
         }
         self.to_drop.push(place.id);
-        // It was old when it came.
+        // The message may have been evicted as soon as it arrived.
         self.to_show.retain(|message| message.id != place.id);
-        // What has waited for it need not do so any more.
+        // Messages that waited for the evicted message can be shown now.
         for waiting in self.take_ready(place.id) {
             self.show(waiting);
         }
     }
 }
 
-/// Time, and what has happened.
+/// Timeouts and output.
 impl History {
-    /// Shows what has waited for too long, and drops what is too old.
+    /// Shows the messages whose wait has timed out, and evicts expired messages.
     pub fn timeout(&mut self, now: Time, unix_ms: u64) {
         while let Some((_, id)) = self.waits.front().copied().filter(|(since, _)| *since + PATIENCE <= now) {
             self.waits.pop_front();
@@ -361,7 +364,8 @@ impl History {
         self.trim(unix_ms);
     }
 
-    /// When [`History::timeout`] is to be called. What is too old can stay for a while.
+    /// When [`History::timeout`] must be called next. Expired messages set no deadline, since evicting them
+    /// is not urgent.
     pub fn deadline(&self) -> Option<Time> {
         self.waits.front().filter(|_| self.waiting > 0).map(|(since, _)| *since + PATIENCE)
     }
@@ -376,8 +380,8 @@ impl History {
         std::mem::take(&mut self.to_drop)
     }
 
-    /// Takes messages that were stored before a restart. They are not shown again. They can be from the future: this machine's clock may not be
-    /// right yet.
+    /// Loads the messages stored before a restart, without showing them again. Timestamps in the future are
+    /// accepted, because the local clock may not be correct yet.
     pub fn restore(&mut self, unix_ms: u64, messages: Vec<Message>) {
         for message in messages {
             match self.check(unix_ms, &message) {
@@ -386,7 +390,7 @@ impl History {
                     self.insert(Arc::new(message));
                     self.trim_author(author);
                 }
-                // Only what is much too old is removed from the disk now, in case that this machine's clock is wrong.
+                // Delete only messages that are far too old from disk, in case the local clock is wrong.
                 Err(Refused::Old) if message.time_ms < self.oldest_ms(self.oldest_ms(unix_ms)) => {
                     self.to_drop.push(message.id);
                 }
@@ -399,9 +403,10 @@ impl History {
     }
 }
 
-/// Questions.
+/// Queries.
 impl History {
-    /// The last messages, which the next one names, and the time that it has at least. Others would refuse it if it named one from the future.
+    /// The predecessors of the next message, and its minimum timestamp. Skips heads from the future, because
+    /// other followers would reject a message that refers to one.
     pub fn heads(&self, unix_ms: u64) -> (Vec<Place>, u64) {
         let is_possible = |head: &&Place| head.time_ms <= unix_ms + AHEAD_MS_MAX;
         let heads: Vec<Place> =
@@ -422,7 +427,7 @@ impl History {
         self.bytes
     }
 
-    /// How many messages wait for others.
+    /// The number of messages that wait for a predecessor.
     pub fn waiting(&self) -> usize {
         self.waiting
     }
@@ -445,7 +450,7 @@ impl History {
         self.messages().map(|message| &message.body)
     }
 
-    /// The message with this name.
+    /// Looks up a message by its printed id.
     pub fn find(&self, name: &MessageName) -> Option<&Arc<Message>> {
         let authors = self.authors.keys().filter(|author| author.mark() == name.mark);
         let mut ids = authors.map(|author| MessageId {
@@ -455,13 +460,13 @@ impl History {
         ids.find_map(|id| self.get(id))
     }
 
-    /// The messages that were shown, between two places, in order.
+    /// The shown messages between two positions, in order.
     pub fn range(
         &self,
         from: Bound<Place>,
         to: Bound<Place>,
     ) -> impl DoubleEndedIterator<Item = &Arc<Message>> {
-        // A range that begins behind its end is empty.
+        // An inverted range is empty.
         let is_empty = match (from, to) {
             (Bound::Included(from), Bound::Included(to)) => from > to,
             (Bound::Included(from) | Bound::Excluded(from), Bound::Included(to) | Bound::Excluded(to)) => {
@@ -484,13 +489,13 @@ impl History {
         runs
     }
 
-    /// Which messages there are, and up to where they were dropped.
+    /// Describes the stored messages and the eviction horizons.
     pub fn inventory(&self) -> Inventory {
         let horizons = self.authors.iter().filter_map(|(id, author)| Some((*id, author.horizon?)));
         Inventory { runs: self.runs(), horizon: self.horizon, horizons: horizons.collect() }
     }
 
-    /// The messages that somebody with this inventory lacks and would take, the oldest first.
+    /// The messages that a follower with this inventory lacks and would accept, oldest first.
     pub fn beyond(&self, other: &Inventory) -> Vec<&Arc<Message>> {
         let is_past = |place: &Place| {
             let author = other.horizons.get(&place.id.stream.author).copied();

@@ -1,23 +1,26 @@
-//! The encryption of private and direct groups.
+//! End-to-end encryption of private groups and direct conversations.
 //!
-//! **Direct** groups have one key for ever, which follows from the secret that both people compute.
+//! **Direct conversations** have one permanent key, derived from the two users' shared secret.
 //!
-//! **Private** groups change their key whenever somebody may have lost access. Who writes does that: the charter has an epoch, which changes with every
-//! removal, with every invitation that is closed and with every change of the moderators. A writer takes a key of the present epoch by somebody who
-//! is a member now. If there is none, the writer makes one. It goes into the history before the text, with a copy for each member. Of several keys
-//! all take the one with the greatest id.
+//! **Private groups** rotate their key whenever a user may have lost access. The policy's epoch changes with
+//! every removal, closed invitation and change of moderators. A writer uses a key of the current epoch that a
+//! current member created, and creates one if none exists. The new key enters the history ahead of the text,
+//! encrypted once for each member. If several keys qualify, every writer picks the one with the greatest id.
 //!
-//! **What this gives.**
-//! - Somebody who was removed cannot read what is written by those who know of the removal.
-//! - A key that a removed person has made is not used, even if it arrives later.
-//! - Newcomers get the keys of the history from any follower, and can read it. A key is given to members only, and not to somebody who was removed when it
-//!   was made: who comes back cannot read what was written in their absence.
-//! - Keys are kept as long as the history. Who steals a member's disk can read what that disk has.
-//! - Settings, requests and who is there are sealed with a key that follows from the group's salt ([`Envelope`]). Whoever was once invited can read
-//!   those as long as somebody sends them.
+//! **Guarantees and limits.**
+//! - A removed user cannot read messages whose authors knew of the removal.
+//! - A key that a removed user created is not used, even if it arrives after the removal.
+//! - Newcomers can read the history, and get its keys from any follower. A key is given only to members, and
+//!   never to a user who was removed when the key was created. A readmitted user therefore cannot read the
+//!   messages from their absence.
+//! - Keys are kept as long as the messages that use them. An attacker who steals a member's disk can read its
+//!   messages.
+//! - Settings, requests and presence are encrypted with a key derived from the group's salt ([`Envelope`]).
+//!   Anyone who was ever invited can read them, as long as some follower sends them.
 //!
-//! **Copies** are sealed with a one-time key (X25519), not with the writer's own. So the writer's secret key alone opens no copies for others, and no two
-//! keys are sealed with the same secret. The message's signature says whose key it is.
+//! **Key copies** are encrypted with an ephemeral X25519 key, not with the writer's own key. The writer's
+//! secret key alone therefore cannot open other members' copies, and no two group keys are encrypted with the
+//! same secret. The signature of the message identifies the key's creator.
 
 mod exchange;
 mod key;
@@ -40,31 +43,32 @@ use super::group::{Access, GroupRef};
 use super::message::{BODY_BYTES_MAX, Content};
 use super::person::{Identity, PersonId};
 
-/// The keys of one group that a person has. Its encoding contains them: a file with it is for its owner alone.
+/// A user's keys for one group. The encoding contains the secret keys, so only the user may have access to a
+/// file that holds it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Keyring {
     group: GroupRef,
-    /// In the order in which they were learned.
+    /// In the order in which they were received.
     keys: Vec<GroupKey>,
 }
 
-/// What goes into the history for one text.
+/// The message bodies that one text adds to the history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sealed {
-    /// Bodies of messages that have to come before it: a new key.
+    /// Bodies that distribute a new key. They must precede `body`.
     pub keys: Vec<Bytes>,
     pub body: Bytes,
 }
 
-/// What the body of a message is.
+/// The result of decrypting a message body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Opened {
     Content(Content),
-    /// A key that the ring has now. With it other messages may be read.
+    /// The body carried a key that is now in the keyring. It may unlock other messages.
     Learned(KeyId),
-    /// It needs a key that a follower may have: see [`Keyring::request`].
+    /// The body needs a missing key, which another follower may have: see [`Keyring::request`].
     Missing(KeyId),
-    /// Nobody can read it.
+    /// The body is malformed or cannot be decrypted with any key.
     Damaged,
 }
 
@@ -77,7 +81,7 @@ impl Opened {
     }
 }
 
-/// Why a text cannot be written.
+/// Why a text cannot be encrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum SealError {
     #[error("you are not a member of this group")]
@@ -92,9 +96,9 @@ enum Body {
         key: KeyId,
         sealed: Bytes,
     },
-    /// A [`NewKey`] in an [`Envelope`], since it shows who is a member.
+    /// A [`NewKey`], wrapped in an [`Envelope`] because it reveals the members.
     NewKey(Bytes),
-    /// In a direct group.
+    /// A text in a direct conversation.
     Direct(Bytes),
 }
 
@@ -107,9 +111,9 @@ encoded! {
     }
 }
 
-/// How many keys are kept. The one that was learned first is dropped; if a message needs it, it is requested again.
+/// The maximum number of keys. The oldest key is evicted, and requested again if a message needs it.
 const KEYS_MAX: usize = 1_000;
-/// How much longer the body of a text is than the text.
+/// The bytes that encryption and framing add to a text.
 const TEXT_OVERHEAD: usize = 1 + size_of::<KeyId>() + OVERHEAD;
 
 impl Keyring {
@@ -117,7 +121,7 @@ impl Keyring {
         Self { group, keys: Vec::new() }
     }
 
-    /// The body for a text by `me`. In groups that everybody can read it is the content itself.
+    /// Builds the message bodies for a text by `me`. In public groups, the body is the plaintext content.
     pub fn seal(
         &mut self,
         me: &Identity,
@@ -154,7 +158,7 @@ impl Keyring {
         Ok(Sealed { keys, body: body.encoded().into() })
     }
 
-    /// Reads the body of a message that `author` has signed. If it has a key, the ring learns it.
+    /// Decrypts the body of a message signed by `author`. If the body carries a key, adds it to the keyring.
     pub fn open(&mut self, me: &Identity, author: PersonId, body: &Bytes) -> Opened {
         match (Reader::new(body).read_all(), self.group.access()) {
             (Ok(Body::NewKey(sealed)), Access::Private { .. }) => self.learn(me, author, &sealed),
@@ -162,7 +166,7 @@ impl Keyring {
         }
     }
 
-    /// As [`open`](Self::open), for texts. A new key is not learned.
+    /// Like [`open`](Self::open), but only for texts: it never adds a key.
     pub fn read(&self, author: PersonId, body: &Bytes) -> Opened {
         let content = |text: Option<Vec<u8>>| {
             text.and_then(|text| Content::read(&text).ok()).map_or(Opened::Damaged, Opened::Content)
@@ -182,7 +186,8 @@ impl Keyring {
         }
     }
 
-    /// Drops the keys that none of these bodies needs, which are all of the history. The present key stays.
+    /// Drops the keys that none of `bodies` uses, except the current key. `bodies` must cover the whole
+    /// history.
     pub fn keep_used<'b>(&mut self, charter: &Charter, bodies: impl IntoIterator<Item = &'b Bytes>) {
         let mut used: BTreeSet<_> = self.current(charter).map(|key| key.id).into_iter().collect();
         used.extend(bodies.into_iter().filter_map(|body| match Reader::new(body).read_all() {
@@ -192,7 +197,7 @@ impl Keyring {
         self.keys.retain(|key| used.contains(&key.id));
     }
 
-    /// The key for what is written now. All who have the same keys and the same charter take the same one.
+    /// The key for new messages. Followers with the same keys and policy pick the same one.
     fn current(&self, charter: &Charter) -> Option<&GroupKey> {
         let is_current = |key: &&GroupKey| {
             key.epoch.tag == charter.epoch().tag && charter.role(key.maker) != Role::Outsider

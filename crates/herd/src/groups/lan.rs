@@ -1,4 +1,4 @@
-//! Nodes on one local network find each other by multicast: each says where it is when it starts, and now and then.
+//! Peer discovery on the local network. Each node multicasts its address at startup and then periodically.
 
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::time::Duration;
@@ -8,7 +8,7 @@ use ovid_agent::codec::{Encoded, Reader, encoded};
 use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
 
-/// The group to which nodes send. It is one that stays within a site (RFC 2365, section 6.1).
+/// The multicast group, in the site-local scope (RFC 2365, section 6.1).
 pub const GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(239, 255, 78, 69), 7869);
 
 #[derive(Debug)]
@@ -16,14 +16,14 @@ pub struct Lan {
     own: SocketAddr,
     rng: Rng,
     next_at: Time,
-    /// How many announcements there were.
+    /// The number of announcements sent so far.
     said: u32,
 }
 
 struct Announcement {
     magic: [u8; 8],
     address: SocketAddr,
-    /// Whether the sender is new, and wants to know who is there.
+    /// Whether the sender has just started and wants the other nodes to announce themselves.
     is_new: bool,
 }
 
@@ -31,11 +31,11 @@ encoded! { struct Announcement { magic, address, is_new } }
 
 const MAGIC: [u8; 8] = *b"ovidherd";
 const PERIOD: Duration = Duration::from_secs(30);
-/// The first announcements are closer together, since datagrams get lost.
+/// The number of initial announcements, which are sent in quick succession in case some are lost.
 const EARLY: u32 = 3;
 
 impl Lan {
-    /// `own`: the address by which other nodes reach this one.
+    /// `own` is the address at which other nodes reach this node.
     pub fn new(own: SocketAddr, rng: Rng, now: Time) -> Self {
         Self { own, rng, next_at: now, said: 0 }
     }
@@ -44,7 +44,7 @@ impl Lan {
         self.next_at
     }
 
-    /// What has to be sent to the group now.
+    /// Returns the announcement to multicast, if one is due.
     pub fn timeout(&mut self, now: Time) -> Option<Bytes> {
         if self.next_at > now {
             return None;
@@ -56,7 +56,8 @@ impl Lan {
         Some(Announcement { magic: MAGIC, address: self.own, is_new }.encoded().into())
     }
 
-    /// The node that has sent this. It may have a port only on its own machine, and then it is of no use to others.
+    /// Returns the address of the announcing node. Ignores an address that differs from the datagram's source
+    /// IP, such as a loopback address, which is useless to other machines.
     pub fn received(&mut self, now: Time, from: SocketAddr, bytes: &[u8]) -> Option<SocketAddr> {
         let announcement: Announcement = Reader::copying(bytes).read_all().ok()?;
         let address = announcement.address;
@@ -64,7 +65,7 @@ impl Lan {
             return None;
         }
         if announcement.is_new {
-            // All others answer as well, so not all at once.
+            // Add jitter, because all other nodes respond too.
             self.next_at =
                 self.next_at.min(now + self.rng.duration(Duration::ZERO, Duration::from_millis(500)));
         }

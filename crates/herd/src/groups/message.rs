@@ -1,10 +1,11 @@
-//! The messages of a group: signed by their author, in an order that all followers agree on.
+//! A group's messages, which are signed by their authors and ordered identically on all followers.
 //!
-//! **Numbers.** A node numbers the messages that it writes to a group, and begins a new [`Stream`] at each start. So one key can be used on
-//! several machines, a crash loses no number, and a short list of numbers says which messages a follower has.
+//! **Numbering.** A node numbers the messages that it writes to a group, and starts a new [`Stream`] on each
+//! restart. One key can therefore be used on several machines, a crash cannot confuse the numbering, and a
+//! few ranges of numbers describe which messages a follower has.
 //!
-//! **Order.** A message names the last ones that its author had seen, and its time is later than theirs. So the order by time never puts an
-//! answer before what it answers, even if a clock is wrong.
+//! **Order.** A message lists the latest messages that its author had seen, and its timestamp is later than
+//! theirs. Ordering by timestamp therefore never puts a reply before its parent, even if a clock is wrong.
 
 use std::fmt;
 use std::str::FromStr;
@@ -15,19 +16,19 @@ use ovid_agent::codec::{Encoded, Reader, encoded};
 
 use super::person::{Identity, PersonId, Signature, letters_of};
 
-/// What identifies a group.
+/// Identifies a group.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GroupId(pub [u8; 32]);
 
-/// The messages that one node has written to a group since its start.
+/// The messages that one node has written to a group since it started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Stream {
     pub author: PersonId,
-    /// Tells the starts of the author's nodes apart.
+    /// The incarnation, which distinguishes each start of each of the author's nodes.
     pub start: u64,
 }
 
-/// A message of a group, by its number in its stream. The first one is 1.
+/// Identifies a message within a group by its stream and sequence number. Numbers start at 1.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MessageId {
     pub stream: Stream,
@@ -37,20 +38,20 @@ pub struct MessageId {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
     pub id: MessageId,
-    /// In milliseconds since 1970 (UTC), and later than all messages in `after`.
+    /// Unix time in milliseconds. It is later than the times of all messages in `after`.
     pub time_ms: u64,
-    /// The last messages that the author had seen. Earlier ones follow from them.
+    /// The direct predecessors: the latest messages that the author had seen.
     pub after: Vec<Place>,
     /// A [`Content`], encrypted in private groups.
     pub body: Bytes,
     pub signature: Signature,
 }
 
-/// What people read.
+/// The plaintext of a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Content {
     pub kind: Kind,
-    /// The author's nickname at that time.
+    /// The author's nickname at the time of writing.
     pub nick: String,
     pub text: String,
 }
@@ -59,9 +60,9 @@ pub struct Content {
 pub enum Kind {
     #[default]
     Text,
-    /// A message to which programs do not answer.
+    /// A message that bots must not reply to.
     Notice,
-    /// What the author does: "ann waves".
+    /// An action by the author, such as "ann waves".
     Action,
 }
 
@@ -73,15 +74,15 @@ encoded! { struct Message { id, time_ms, after, body, signature } }
 encoded! { struct Content { kind, nick, text } }
 encoded! { enum Kind { 0 => Text, 1 => Notice, 2 => Action } }
 
-/// How many messages one can name as the last ones seen. If there are more, the latest are named.
+/// The maximum number of direct predecessors. If there are more, the latest are listed.
 pub const AFTER_MAX: usize = 8;
-/// The longest text, in bytes.
+/// The maximum length of a text, in bytes.
 pub const TEXT_BYTES_MAX: usize = 16 * 1024;
-/// The longest body: a text with its nickname, encrypted.
+/// The maximum size of a body, which holds a text and a nickname in encrypted form.
 pub const BODY_BYTES_MAX: usize = TEXT_BYTES_MAX + 512;
 
 impl Message {
-    /// A message that `author` signs.
+    /// Creates a message signed by `author`.
     pub fn new(
         group: GroupId,
         author: &Identity,
@@ -95,7 +96,7 @@ impl Message {
         message
     }
 
-    /// Whether it has a possible form, and its author has signed it for this group.
+    /// Whether the message is well-formed and its author signed it for this group.
     pub fn is_genuine(&self, group: GroupId) -> bool {
         self.id.number > 0
             && self.after.len() <= AFTER_MAX
@@ -104,12 +105,12 @@ impl Message {
             && self.id.stream.author.has_signed(&self.signed(group), &self.signature)
     }
 
-    /// The place in the order of the group.
+    /// The message's position in the group's order.
     pub fn place(&self) -> Place {
         Place { time_ms: self.time_ms, id: self.id }
     }
 
-    /// About how much memory it takes.
+    /// The approximate memory use in bytes.
     pub fn size(&self) -> usize {
         256 + self.body.len() + self.after.len() * size_of::<Place>()
     }
@@ -125,7 +126,7 @@ impl Message {
     }
 }
 
-/// The place of a message in its group's order: by time, and then by author and number.
+/// A message's position in its group's order: by time, then by author and number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
     pub time_ms: u64,
@@ -143,7 +144,7 @@ impl Content {
 }
 
 impl fmt::Display for MessageId {
-    /// As people and programs name a message: part of the author's key, the start and the number.
+    /// The id that users and programs see: a prefix of the author's key, the incarnation and the number.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Stream { author, start } = self.stream;
         write!(f, "{}-{start:x}-{}", author.mark(), self.number)
@@ -156,7 +157,7 @@ impl fmt::Debug for MessageId {
     }
 }
 
-/// The parts of a message's name. The author's key is not complete.
+/// A parsed message id, which has only a prefix of the author's key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MessageName {
     pub mark: String,

@@ -1,5 +1,5 @@
-//! The nicknames under which a node shows people. Anyone can choose any nickname, so the first person with one keeps it here. Others are shown with
-//! a part of their key behind it, as `ann^k3f5w2m7`.
+//! Display names. Anyone can choose any nickname, so each node assigns a nickname to the first user it sees
+//! with it. Later users get a prefix of their key appended, as in `ann^k3f5w2m7`.
 
 use std::collections::BTreeMap;
 
@@ -8,25 +8,25 @@ use super::presence::NICK_BYTES_MAX;
 
 #[derive(Debug, Default)]
 pub struct Names {
-    /// Who has a nickname, in lower case.
+    /// The owner of each nickname, keyed in lower case.
     owners: BTreeMap<String, PersonId>,
-    /// How many nicknames each person has.
+    /// How many nicknames each user owns.
     owned: BTreeMap<PersonId, u32>,
-    /// What somebody has called themselves last, and when.
+    /// Each user's latest nickname, with its timestamp.
     nicks: BTreeMap<PersonId, (u64, String)>,
-    /// Nicknames that have a new owner, to be stored.
+    /// The newly claimed nicknames, which still have to be stored.
     new: Vec<(String, PersonId)>,
 }
 
-/// Before the part of a key.
+/// Separates a nickname from the key prefix.
 const MARK: char = '^';
-/// Shown in place of nicknames that are none.
+/// Replaces invalid nicknames.
 const SOMEBODY: &str = "somebody";
 const OWNERS_MAX: usize = 100_000;
-/// Nobody can take all nicknames.
+/// Keeps one user from claiming all nicknames.
 const OWNED_MAX: u32 = 8;
 
-/// Whether somebody can choose this nickname: it can be typed in any client of IRC.
+/// Whether a nickname is valid. Valid nicknames can be typed in any IRC client.
 pub fn is_nick(text: &str) -> bool {
     let is_letter = |byte: u8| byte.is_ascii_alphabetic() || b"[]\\`_{|}".contains(&byte);
     text.len() <= NICK_BYTES_MAX
@@ -35,7 +35,7 @@ pub fn is_nick(text: &str) -> bool {
 }
 
 impl Names {
-    /// Notes what somebody has called themselves at a time. Old messages can arrive late.
+    /// Records the nickname that a user had at `time_ms`. Old messages may arrive late.
     pub fn note(&mut self, person: PersonId, nick: &str, time_ms: u64) {
         let nick = if is_nick(nick) { nick } else { SOMEBODY };
         let folded = nick.to_ascii_lowercase();
@@ -54,7 +54,7 @@ impl Names {
         }
     }
 
-    /// Takes a nickname that was stored before a restart.
+    /// Restores a nickname's owner after a restart.
     pub fn restore(&mut self, folded: String, person: PersonId) {
         *self.owned.entry(person).or_default() += 1;
         self.owners.insert(folded, person);
@@ -64,7 +64,7 @@ impl Names {
         std::mem::take(&mut self.new)
     }
 
-    /// How a person is shown.
+    /// A user's display name.
     pub fn shown(&self, person: PersonId) -> String {
         let nick = self.nicks.get(&person).map_or(SOMEBODY, |(_, nick)| nick);
         if self.owners.get(&nick.to_ascii_lowercase()) == Some(&person) {
@@ -74,14 +74,14 @@ impl Names {
         }
     }
 
-    /// The person who is shown like this, or who has this key.
+    /// Looks up a user by display name or public key.
     pub fn find(&self, text: &str) -> Option<PersonId> {
         if let Ok(person) = text.parse() {
             return Some(person);
         }
         let folded = text.to_ascii_lowercase();
         let Some((_, mark)) = folded.split_once(MARK) else {
-            // Who has changed the nickname meanwhile is found by the new one only.
+            // A user who has changed their nickname is found only by the new one.
             let owner = self.owners.get(&folded).copied()?;
             return (self.shown(owner).to_ascii_lowercase() == folded).then_some(owner);
         };

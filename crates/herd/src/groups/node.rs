@@ -1,9 +1,10 @@
-//! A node: the groups that its person follows, and how it finds others who follow them.
+//! A node: the groups that its user follows, and the discovery of other followers.
 //!
-//! For each group the node has a [`Follower`](super::follower::Follower) and a member of the group's overlay. All overlays of a node share one
-//! address. Nodes find the first other follower of a group by a distributed hash table, whose datagrams have the same port number ([`finding`]).
+//! For each group, the node has a [`Follower`](super::follower::Follower) and a member of the group's
+//! overlay. All overlays of a node share one address. The node finds its first peers in a group through the
+//! DHT, which uses the same port number over UDP ([`discovery`]).
 //!
-//! [`Node`] knows nothing of clients. They give it commands, and show its [events](NodeEvent).
+//! [`Node`] knows nothing about clients. They call its methods and display its [events](NodeEvent).
 
 mod finding;
 mod following;
@@ -40,31 +41,31 @@ use super::stored::Stored;
 use crate::dht::keys::{NodeKey, Scheme};
 use crate::dht::{Dht, DhtSettings, Search};
 
-/// How a node takes part.
+/// The configuration of a node.
 #[derive(Clone, Debug)]
 pub struct NodeSettings {
-    /// The address for other nodes: for connections, and for the datagrams of the hash table.
+    /// The address to listen on for other nodes, for both connections and DHT datagrams.
     pub at: SocketAddr,
-    /// The address by which others reach this node, if it differs.
+    /// The address at which other nodes reach this node, if it differs from `at`.
     pub advertise: Option<SocketAddr>,
-    /// Nodes to begin with.
+    /// The bootstrap nodes.
     pub join: Vec<BoxAddress>,
-    /// Whether nodes on the local network are found by multicast.
+    /// Whether to discover nodes on the local network by multicast.
     pub lan: bool,
     pub limits: Limits,
-    /// The hash table's puzzle. It is the same for all nodes.
+    /// The difficulty of the DHT's key puzzle. It must be the same on all nodes.
     pub puzzle_bits: u32,
 }
 
-/// What a node is made from, besides its settings.
+/// The identity and host resources that a node is created with.
 pub struct NodeSetup {
     pub identity: Identity,
     pub nick: String,
-    /// 32 bytes that nobody can guess, and other ones at each start.
+    /// 32 unguessable bytes, which must differ on each start.
     pub secret: [u8; 32],
     pub rng: Rng,
     pub calendar: Calendar,
-    /// Whether changes are stored, and whether rows are taken.
+    /// Whether the host has a log that stores changes, and whether that log snapshots key-value rows.
     pub has_log: bool,
     pub log_keeps_rows: bool,
 }
@@ -76,46 +77,46 @@ pub struct Node {
     rng: Rng,
     secrets: Secrets,
     groups: BTreeMap<GroupId, Group>,
-    /// The groups by the names that the person sees.
+    /// The groups by their local names.
     labels: BTreeMap<Arc<str>, GroupId>,
     by_member: BTreeMap<MemberId, GroupId>,
-    /// When each group has something to do.
+    /// The groups, ordered by deadline.
     due: BTreeSet<(Time, GroupId)>,
     members: Members,
     dht: Option<Dht>,
     lan: Option<Lan>,
-    /// The searches of the hash table, and the groups whose followers they look for.
+    /// The DHT searches in progress, each with the group whose followers it looks for.
     searches: BTreeMap<Search, GroupId>,
-    /// Lists of groups that clients have asked for, and what they have found.
+    /// The directory reads in progress, with the names found so far.
     lists: BTreeMap<Search, BTreeSet<String>>,
     names: Names,
     ignored: BTreeSet<PersonId>,
     has_log: bool,
     pub(super) stored: Stored,
-    /// What clients had stored before this start, until they take it.
+    /// The state that the clients stored before the restart, until they take it.
     pub(super) for_clients: BTreeMap<String, Bytes>,
     has_chosen_nick: bool,
-    /// How many messages this node has written to the groups that it has left since its start.
+    /// For each group that this node has left since it started, the number of messages that it wrote there.
     left: BTreeMap<GroupId, u64>,
-    /// When messages with a wrong time are written again, and the ones that were.
+    /// When messages with wrong timestamps are rewritten next, and the messages that have been rewritten.
     redate_at: Option<Time>,
     redated: BTreeSet<(GroupId, MessageId)>,
-    /// What is sent once it is stored.
+    /// The messages that must be stored before they are sent, by token.
     unsent: BTreeMap<u64, (GroupId, Message)>,
-    /// The clients that have written messages, until these are shown.
+    /// The writer token of each local message that has not been shown yet.
     writers: BTreeMap<(GroupId, MessageId), u64>,
-    /// The number of the last message to be stored, and the last one that is in a record.
+    /// The token of the last message queued for storage, and of the last one included in a record.
     next_token: u64,
     last_token: u64,
-    /// When the log, which has too much to do, gets the next record.
+    /// When to retry after the log reported that it is busy.
     store_at: Option<Time>,
-    /// When it is found out again who has to be called.
+    /// When the call tokens are recomputed next.
     call_at: Time,
     events: VecDeque<NodeEvent>,
     requests: VecDeque<NetworkRequest>,
 }
 
-/// What clients are notified of.
+/// An event for the node's clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeEvent {
     Followed(GroupId),
@@ -123,14 +124,14 @@ pub enum NodeEvent {
         group: GroupId,
         label: Arc<str>,
     },
-    /// A new message, with the client that has written it if it was written here.
+    /// A new message. `writer` is set if a local client wrote it.
     Message {
         group: GroupId,
         message: Arc<Message>,
         content: Content,
         writer: Option<u64>,
     },
-    /// A message of this node could not be stored, and was not sent.
+    /// A local message could not be stored and was not sent.
     NotWritten {
         group: GroupId,
         writer: u64,
@@ -144,18 +145,18 @@ pub enum NodeEvent {
         group: GroupId,
         change: charter::Change,
     },
-    /// The groups that others follow, and this node does not, in order.
+    /// The sorted names of the groups that other nodes follow and this node does not.
     Listed {
         list: Search,
         names: Vec<String>,
     },
-    /// This machine's clock is wrong by so many milliseconds, and its messages have the time of others.
+    /// The local clock is off by `ms` milliseconds, so messages now use the corrected time.
     ClockCorrected {
         ms: i64,
     },
 }
 
-/// Why a command is not carried out. Nothing has changed.
+/// Why a command failed. The node's state is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum CommandError {
     #[error("{0}")]
@@ -166,29 +167,29 @@ pub enum CommandError {
     Write(#[from] WriteError),
     #[error("{0}")]
     Ruling(#[from] RulingError),
-    #[error("you follow no group of this name")]
+    #[error("you do not follow a group with this name")]
     NotFollowed,
-    #[error("nobody of this name is known here")]
+    #[error("this node knows no user with this name")]
     NobodyKnown,
     #[error("a node follows at most {GROUPS_MAX} groups")]
     TooManyGroups,
     #[error(
-        "a nickname begins with a letter, and has at most {} letters, digits, - and _",
+        "a nickname must start with a letter and have at most {} letters, digits, - and _",
         presence::NICK_BYTES_MAX
     )]
     Nick,
-    #[error("too much at once: try again soon")]
+    #[error("the node is busy: try again soon")]
     Busy,
 }
 
-/// How many groups a node can follow.
+/// The maximum number of groups that a node can follow.
 pub const GROUPS_MAX: usize = 10_000;
-/// The port for the hash table's datagrams, and that for multicast.
+/// The ports for DHT datagrams and for multicast.
 const TABLE: PortId = PortId(1);
 const LAN: PortId = PortId(2);
 
 impl Node {
-    /// A node that has not started. What was stored has to be in [`Node::stored`] before that.
+    /// Creates a node. Its persistent state must be loaded into [`Node::stored`] before it starts.
     pub fn new(settings: NodeSettings, setup: NodeSetup) -> Self {
         let NodeSetup { identity, nick, secret, rng, calendar, has_log, log_keeps_rows } = setup;
         Self {
@@ -230,7 +231,7 @@ impl Node {
         &self.me
     }
 
-    /// The time, as this node and its neighbours see it.
+    /// The current time, corrected by the neighbours' clocks.
     pub fn at(&self, now: Time) -> Moment {
         self.clock.at(now)
     }
@@ -247,12 +248,12 @@ impl Node {
         self.requests.pop_front().or_else(|| self.members.next_request())
     }
 
-    /// How many nodes of the hash table this one knows.
+    /// The number of DHT contacts.
     pub fn contacts(&self) -> usize {
         self.dht.as_ref().map_or(0, Dht::contacts)
     }
 
-    /// Names and values for the server's status.
+    /// The counters for the server's status.
     pub fn counters(&self) -> Vec<(&'static str, u64)> {
         let sum = |of: fn(&Group) -> u64| self.groups.values().map(of).sum();
         vec![
@@ -267,7 +268,7 @@ impl Node {
         ]
     }
 
-    /// The address by which others reach this node.
+    /// The address at which other nodes reach this node.
     pub fn address(&self) -> SocketAddr {
         let at = self.settings.at;
         self.settings.advertise.map_or(at, |host| {
@@ -276,14 +277,14 @@ impl Node {
     }
 }
 
-/// People.
+/// Users.
 impl Node {
-    /// How a person is shown here.
+    /// A user's display name on this node.
     pub fn name_of(&self, person: PersonId) -> String {
         if person == self.me.identity.id() { self.me.nick.clone() } else { self.names.shown(person) }
     }
 
-    /// The person who is shown like this, or who has this key.
+    /// Looks up a user by display name or public key.
     pub fn find_person(&self, name: &str) -> Option<PersonId> {
         if name.eq_ignore_ascii_case(&self.me.nick) {
             return Some(self.me.identity.id());
@@ -295,7 +296,7 @@ impl Node {
         self.ignored.contains(&person)
     }
 
-    /// Hides what a person writes from now on, or shows it again. Others do not notice.
+    /// Hides a user's future messages, or shows them again. This is local and invisible to other nodes.
     pub fn ignore(&mut self, person: PersonId, yes: bool) {
         let has_changed = if yes { self.ignored.insert(person) } else { self.ignored.remove(&person) };
         if has_changed {
@@ -303,7 +304,7 @@ impl Node {
         }
     }
 
-    /// Takes another nickname.
+    /// Changes the local user's nickname.
     pub fn rename(&mut self, now: Time, nick: &str) -> Result<(), CommandError> {
         if !super::names::is_nick(nick) {
             return Err(CommandError::Nick);
@@ -317,19 +318,19 @@ impl Node {
             self.announce(now);
             let ids: Vec<GroupId> = self.groups.keys().copied().collect();
             for id in ids {
-                // Only private groups have a list of members with their nicknames.
+                // Ignore errors, since only private groups have a member list with nicknames.
                 let _ = self.introduce(now, id, None);
             }
         }
         Ok(())
     }
 
-    /// Whether the person has ever chosen a nickname. Before that it is the default.
+    /// Whether the user has ever chosen a nickname, rather than using the default.
     pub fn has_chosen_nick(&self) -> bool {
         self.has_chosen_nick
     }
 
-    /// Says why the person is away, or that they are back.
+    /// Sets or clears the user's away message.
     pub fn set_away(&mut self, now: Time, away: Option<String>) {
         if away != self.me.away {
             self.me.away = away;
@@ -345,19 +346,18 @@ impl fmt::Debug for Node {
     }
 }
 
-/// The key of the node in the hash table. It is kept, since finding it takes a while.
+/// The node's DHT key. It is stored, because solving the puzzle takes a while.
 fn table_key(stored: Option<&Bytes>, secret: [u8; 32], puzzle_bits: u32) -> NodeKey {
     let kept = stored.and_then(|seed| seed.as_ref().try_into().ok()).map(NodeKey::of_seed);
     kept.unwrap_or_else(|| NodeKey::find_with(Scheme::Ed25519, puzzle_bits, secret))
 }
 
-/// The settings of the hash table.
 fn table_settings(settings: &NodeSettings, calendar: Calendar) -> DhtSettings {
     let contacts = settings.join.iter().filter(|contact| !contact.is_named()).map(|contact| contact.socket());
     DhtSettings { puzzle_bits: settings.puzzle_bits, ..DhtSettings::new(contacts.collect(), calendar) }
 }
 
-/// What is kept of a group besides its messages.
+/// The stored metadata of a group.
 struct GroupRecord {
     group: GroupRef,
     label: String,

@@ -1,4 +1,5 @@
-//! The control port of the original Herd (2012), and its managers: their clients use this node like one of theirs.
+//! Connects a node to the control port and the managers of the original Herd (2012), so that the original
+//! clients can use it.
 
 use std::net::SocketAddr;
 
@@ -14,7 +15,7 @@ use crate::original::registration::Registration;
 
 const PORT: PortId = PortId(18);
 
-/// What the node does for clients and managers of the original.
+/// The node's compatibility layer for the original clients and managers.
 #[derive(Debug, Default)]
 pub(super) struct Original {
     at: Option<SocketAddr>,
@@ -22,7 +23,7 @@ pub(super) struct Original {
     running: Option<(Control, Registration)>,
 }
 
-/// The node as these clients see it, during one input.
+/// Adapts the node to the original's interface for the duration of one input.
 struct Groups<'n> {
     node: &'n mut Node,
     now: Time,
@@ -71,7 +72,8 @@ impl Original {
 }
 
 impl Groups<'_> {
-    /// The followed group of this name. These clients see public groups only: anybody can ask the managers for them.
+    /// Looks up a followed public group. Private groups are not exposed, because anyone can query the
+    /// managers.
     fn find(&self, name: &str) -> Option<GroupId> {
         let id = name.parse::<GroupRef>().ok()?.id();
         self.node.group(id).map(|_| id)
@@ -115,5 +117,5 @@ impl control::Node for Groups<'_> {
     }
 }
 
-/// No client waits for the answer to a message of this number.
+/// The writer token for messages that no client waits for.
 const NOBODY: u64 = 0;

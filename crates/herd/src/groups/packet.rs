@@ -1,4 +1,4 @@
-//! What the followers of a group send to each other over its overlay.
+//! The packets that a group's followers exchange over its overlay.
 
 use bytes::Bytes;
 use ovid_agent::codec::{Fixed, encoded};
@@ -10,42 +10,44 @@ use super::presence::Presence;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Packet {
-    /// To all: something new.
+    /// Broadcast: a new message.
     Message(Message),
-    /// To all: who is there.
+    /// Broadcast: a user's presence.
     Presence(Presence),
-    /// To a neighbour: do we have the same?
+    /// Starts an anti-entropy round with a neighbour.
     Compare {
         /// The fingerprints of the messages and of the settings.
         messages: u64,
         settings: u64,
-        /// What the sender's clock shows.
+        /// The sender's uncorrected Unix time.
         unix_ms: u64,
-        /// Whether the sender has just come, and wants to know who is there.
+        /// Whether the link is new, in which case the sender wants the list of online users.
         is_new: bool,
     },
-    /// We have the same messages. `is_settled`: the sender waits for none.
+    /// The reply to `Compare` if the messages match. `is_settled` means that no message is waiting at the
+    /// sender.
     Same {
         is_settled: bool,
     },
-    /// Please send what is not in this inventory.
+    /// Requests the messages that are not in this inventory.
     Want(Inventory),
-    /// Messages that the receiver lacks, the oldest first.
+    /// The reply to `Want`: messages that the receiver lacks, oldest first.
     Missed {
         messages: Vec<Message>,
-        /// Whether these are all.
+        /// Whether the list is complete.
         is_all: bool,
         is_settled: bool,
     },
-    /// Who is there.
+    /// The online users.
     People(Vec<Presence>),
-    /// Who may do what.
+    /// Settings of the group's policy.
     Settings {
         settings: Vec<Setting>,
-        /// Whether the sender wants the receiver's, too.
+        /// Whether the sender wants the receiver's settings in return.
         wants_yours: bool,
     },
-    /// Who sends this lacks keys of a private group ([`Keyring::request`](super::keys::Keyring::request)), and gets some.
+    /// Requests missing keys of a private group ([`Keyring::request`](super::keys::Keyring::request)). The
+    /// reply is `Keys`.
     KeyRequest(Bytes),
     Keys(Bytes),
 }

@@ -1,4 +1,5 @@
-//! People. A name belongs to a key, which its owner keeps in a file: whoever has the key is this person, on any machine.
+//! User identities. A user is a key pair, kept in a file. Anyone who has the key can act as that user, on any
+//! machine.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,17 +12,17 @@ use sha2::{Digest, Sha256};
 use thiserror::Error;
 use x25519_dalek::{PublicKey, StaticSecret};
 
-/// A person: the public key by which their signatures are checked (Ed25519).
+/// Identifies a user by the Ed25519 public key that verifies their signatures.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PersonId(pub [u8; 32]);
 
-/// The public key by which others encrypt something for one person (X25519).
+/// A user's X25519 public key, with which others encrypt data for that user.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BoxKey(pub [u8; 32]);
 
 pub type Signature = [u8; 64];
 
-/// The secret key of a person.
+/// A user's secret keys.
 #[derive(Clone)]
 pub struct Identity {
     seed: [u8; 32],
@@ -33,18 +34,18 @@ pub struct Identity {
 encoded! { struct PersonId(key) }
 encoded! { struct BoxKey(key) }
 
-/// Why a text is no key.
+/// The text is not a valid key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("a key has {KEY_LETTERS} letters and digits")]
+#[error("a key must have {KEY_LETTERS} letters and digits")]
 pub struct KeyError;
 
-/// 32 bytes as letters and digits.
+/// The length of 32 bytes in base32.
 const KEY_LETTERS: usize = 52;
-/// How much of a key is shown behind a nickname that several people have: 40 bits.
+/// The length of the key prefix that disambiguates a nickname. It encodes 40 bits.
 const MARK_LETTERS: usize = 8;
 
 impl PersonId {
-    /// The part of the key that tells people of the same nickname apart.
+    /// The key prefix that distinguishes users with the same nickname.
     pub fn mark(self) -> String {
         let mut text = self.to_string();
         text.truncate(MARK_LETTERS);
@@ -83,7 +84,7 @@ impl FromStr for PersonId {
 }
 
 impl Identity {
-    /// The identity that was made from these 32 secret bytes.
+    /// Derives an identity from 32 secret bytes.
     pub fn of_seed(seed: [u8; 32]) -> Self {
         let pair = Ed25519KeyPair::from_seed_unchecked(&seed).expect("any 32 bytes are a seed");
         let id = PersonId(pair.public_key().as_ref().try_into().expect("32 bytes"));
@@ -97,7 +98,7 @@ impl Identity {
         }
     }
 
-    /// The secret bytes, to be kept in a file.
+    /// The secret seed, for storing in a key file.
     pub fn seed(&self) -> [u8; 32] {
         self.seed
     }
@@ -114,8 +115,8 @@ impl Identity {
         self.pair.sign(message).as_ref().try_into().expect("64 bytes")
     }
 
-    /// The secret that this person and the owner of `other` have in common: both compute the same one, and nobody else can.
-    /// `None` if `other` is no proper key.
+    /// The Diffie-Hellman secret that this user shares with the owner of `other`. Returns `None` if `other`
+    /// is not a valid key.
     pub fn common_secret(&self, other: BoxKey) -> Option<[u8; 32]> {
         let shared = self.box_secret.diffie_hellman(&PublicKey::from(other.0));
         shared.was_contributory().then(|| shared.to_bytes())
@@ -128,27 +129,27 @@ impl fmt::Debug for Identity {
     }
 }
 
-/// Bytes as lower-case letters and digits, as in the names of keys.
+/// Encodes bytes as lower-case base32.
 pub(super) fn letters_of(bytes: &[u8]) -> String {
     letters().encode(bytes)
 }
 
-/// 32 bytes from their letters; upper case counts as lower case.
+/// Decodes 32 bytes from base32, ignoring case.
 pub(super) fn bytes_of(text: &str) -> Option<[u8; 32]> {
     letters().decode(text.to_ascii_lowercase().as_bytes()).ok()?.try_into().ok()
 }
 
-/// The secret bytes of an [`Identity`] as letters, for a file.
+/// Encodes the seed of an [`Identity`] as base32, for a key file.
 pub fn seed_letters(seed: [u8; 32]) -> String {
     letters_of(&seed)
 }
 
-/// The secret bytes from their letters.
+/// Decodes a seed from base32.
 pub fn read_seed(letters: &str) -> Option<[u8; 32]> {
     bytes_of(letters)
 }
 
-/// RFC 4648, base 32, in lower case and without padding.
+/// Base32 (RFC 4648) in lower case, without padding.
 pub(super) fn letters() -> Encoding {
     let mut specification = Specification::new();
     specification.symbols.push_str("abcdefghijklmnopqrstuvwxyz234567");

@@ -1,4 +1,5 @@
-//! Who is there. Each node says so for its person, signed, and again before it is forgotten. The more people there are, the less often.
+//! Tracks which users are online. Each node broadcasts a signed presence for its user and renews it before it
+//! expires. The larger the group, the longer the renewal period.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,64 +9,65 @@ use ovid_agent::codec::{Encoded, encoded};
 use super::message::{GroupId, Stream};
 use super::person::{BoxKey, Identity, PersonId, Signature};
 
-/// What a node says of its person.
+/// A node's signed announcement that its user is online or leaving.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Presence {
-    /// The person, and which of their nodes this is.
+    /// The user and the incarnation of the announcing node.
     pub from: Stream,
     pub nick: String,
     pub box_key: BoxKey,
-    /// Why the person is away, if so.
+    /// The away message, if the user is away.
     pub away: Option<String>,
-    /// For people with whom this one wants to talk alone: a number that only the two can compute.
+    /// One call token for each user with whom this user wants a direct conversation. Only those two users can
+    /// compute the token.
     pub calls: Vec<u64>,
     pub time_ms: u64,
-    /// For how long it holds, in milliseconds; 0 if the person leaves.
+    /// How long the presence is valid, in milliseconds. Zero means that the user is leaving.
     pub lasts_ms: u64,
     pub signature: Signature,
 }
 
 encoded! { struct Presence { from, nick, box_key, away, calls, time_ms, lasts_ms, signature } }
 
-/// The people in one group.
+/// The users of one group.
 #[derive(Debug, Default)]
 pub struct People {
     people: BTreeMap<PersonId, Person>,
-    /// Presences that were not taken, since there are too many people.
+    /// The number of presences that were dropped because there were too many users.
     pub not_listed: u64,
 }
 
-/// Somebody who is there, or was a short while ago.
+/// A user who is online or was online recently.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Person {
     pub nick: String,
     pub box_key: BoxKey,
     pub away: Option<String>,
-    /// What their nodes have said last, by the start of each.
+    /// The latest presence from each of the user's nodes, by incarnation.
     nodes: BTreeMap<u64, Presence>,
     pub is_online: bool,
 }
 
-/// What has changed about a person.
+/// A change in a user's presence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     Came(PersonId),
     Left(PersonId),
-    /// Another nickname, or away, or back.
+    /// The nickname or the away status has changed.
     Changed(PersonId),
 }
 
 pub const NICK_BYTES_MAX: usize = 32;
-/// How many people somebody can call at a time.
+/// The maximum number of call tokens in a presence.
 pub const CALLS_MAX: usize = 16;
 pub const AWAY_BYTES_MAX: usize = 256;
 const PEOPLE_MAX: usize = 10_000;
 const NODES_MAX: usize = 16;
-/// How often a node says that its person is there, while there are few.
+/// The renewal period in small groups.
 const PERIOD: Duration = Duration::from_secs(20);
-/// How many people speak up in a second at most.
+/// The maximum rate of presence announcements in a group.
 const A_SECOND: usize = 5;
-/// How far ahead the clock of a node may be.
+/// How far a presence's timestamp may be ahead of the local clock.
 const AHEAD_MS_MAX: u64 = 5 * 60_000;
 const LASTS_MS_MAX: u64 = 3 * 3_600_000;
 
@@ -75,7 +77,7 @@ impl Presence {
         Self { signature, ..what }
     }
 
-    /// Whether it has a possible form, and its author has signed it for this group.
+    /// Whether the presence is well-formed and its author signed it for this group.
     pub fn is_genuine(&self, group: GroupId) -> bool {
         self.nick.len() <= NICK_BYTES_MAX
             && self.away.as_ref().is_none_or(|away| away.len() <= AWAY_BYTES_MAX)
@@ -97,7 +99,7 @@ impl Presence {
 }
 
 impl People {
-    /// Whether this would change anything. Its signature is not checked.
+    /// Whether accepting this presence would change anything. Does not check the signature.
     pub fn is_new(&self, unix_ms: u64, presence: &Presence) -> bool {
         let known = self.people.get(&presence.from.author);
         let last = known.and_then(|person| person.nodes.get(&presence.from.start));
@@ -107,7 +109,7 @@ impl People {
             })
     }
 
-    /// Takes what somebody has said, if it [is new](Self::is_new) and genuine.
+    /// Applies a presence. The caller must have checked that it [is new](Self::is_new) and authentic.
     pub fn accept(&mut self, unix_ms: u64, presence: Presence) -> Option<Change> {
         let id = presence.from.author;
         if self.people.len() >= PEOPLE_MAX && !self.people.contains_key(&id) {
@@ -141,7 +143,7 @@ impl People {
         }
     }
 
-    /// Notices who has not been heard of for too long.
+    /// Marks the users whose presences have expired as offline.
     pub fn expire(&mut self, unix_ms: u64) -> Vec<Change> {
         let mut left = Vec::new();
         for (id, person) in &mut self.people {
@@ -150,7 +152,7 @@ impl People {
                 left.push(Change::Left(*id));
             }
         }
-        // They are remembered until nobody can repeat what they have said.
+        // Remember each presence until it can no longer be replayed.
         self.people.retain(|_, person| {
             person.nodes.retain(|_, node| node.time_ms + LASTS_MS_MAX > unix_ms);
             !person.nodes.is_empty()
@@ -158,7 +160,7 @@ impl People {
         left
     }
 
-    /// Those who are there.
+    /// The online users.
     pub fn online(&self) -> impl Iterator<Item = (PersonId, &Person)> {
         self.people.iter().filter(|(_, person)| person.is_online).map(|(id, person)| (*id, person))
     }
@@ -167,23 +169,23 @@ impl People {
         self.people.get(&id)
     }
 
-    /// What a newcomer has to know: the last thing that the nodes of those who are there have said.
+    /// The presences to send to a new neighbour: the latest one from each node of each online user.
     pub fn for_newcomer(&self, unix_ms: u64) -> Vec<Presence> {
         let nodes = self.online().flat_map(|(_, person)| person.nodes.values());
         nodes.filter(|node| node.ends_ms() > unix_ms).take(NEWCOMER_MAX).cloned().collect()
     }
 
-    /// How often a node speaks up.
+    /// How often a node renews its presence.
     pub fn period(&self) -> Duration {
         PERIOD.max(Duration::from_secs((self.people.len() / A_SECOND) as u64))
     }
 }
 
-/// How many people a newcomer is told of at once. The others speak up in time.
+/// The maximum number of presences sent to a new neighbour. It learns the rest from their renewals.
 const NEWCOMER_MAX: usize = 500;
 
 impl Person {
-    /// What the node of this person that has begun then has said last.
+    /// The latest presence from the user's node with the incarnation `start`.
     pub fn said_by(&self, start: u64) -> Option<&Presence> {
         self.nodes.get(&start)
     }
@@ -227,7 +229,7 @@ mod tests {
         assert_eq!(accept(says(1, 1, "ann", NOON, 9_000)), Some(Change::Came(id)));
         assert_eq!(accept(says(1, 2, "ann", NOON + 1, 50_000)), None);
         assert_eq!(accept(says(1, 1, "ann", NOON + 2, 0)), None, "the other node is there");
-        assert_eq!(accept(says(1, 1, "ann", NOON, 9_000)), None, "repeated by somebody");
+        assert_eq!(accept(says(1, 1, "ann", NOON, 9_000)), None, "a replay");
         assert_eq!(accept(says(1, 2, "anna", NOON + 3, 50_000)), Some(Change::Changed(id)));
         assert_eq!(people.expire(NOON + 40_000), []);
         assert_eq!(people.expire(NOON + 60_000), [Change::Left(id)]);

@@ -1,17 +1,18 @@
-//! Random bytes for keys. A state machine has no random source of its own, so they follow from 32 secret bytes that the host gives at each start.
+//! Random bytes for keys. A state machine has no entropy source, so the bytes are derived from a 32-byte
+//! secret that the host supplies at each start.
 
 use std::fmt;
 
 use sha2::{Digest, Sha256};
 
-/// Gives 32 bytes at a time that nobody can guess, other ones each time.
+/// A deterministic generator of unguessable 32-byte values.
 pub struct Secrets {
     seed: [u8; 32],
     given: u64,
 }
 
 impl Secrets {
-    /// `seed` has to be new for each start.
+    /// `seed` must be different for each start.
     pub fn new(seed: [u8; 32]) -> Self {
         Self { seed, given: 0 }
     }

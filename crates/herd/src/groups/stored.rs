@@ -1,7 +1,8 @@
-//! What a node keeps over a restart: values with names, in the log of its agent.
+//! A node's persistent state: named values in the agent's log.
 //!
-//! All changes of one input are one record. The log's rows are the values themselves, and the agent has its state besides. So a value is in memory
-//! only until the log has taken it.
+//! All changes from one input form one log record. The log's snapshot rows (key-value pairs) are the values
+//! themselves. The agent has its own in-memory state, so this module keeps a value only until the log has
+//! taken it.
 
 use std::collections::BTreeMap;
 
@@ -11,9 +12,9 @@ use ovid_log::values::{self, Change};
 
 #[derive(Debug)]
 pub struct Stored {
-    /// What was there before this start, until the node takes it.
+    /// The values from before the restart, until the node takes them.
     former: BTreeMap<String, Bytes>,
-    /// What has changed since the rows were taken; `None` if nobody takes rows.
+    /// The changes since rows were last taken, or `None` if the log does not take rows.
     changed: Option<BTreeMap<String, Option<Bytes>>>,
     /// Changes for the next record.
     new: Vec<(String, Option<Bytes>)>,
@@ -26,17 +27,18 @@ impl Stored {
         Self { former: BTreeMap::new(), changed, new: Vec::new(), has_started: false }
     }
 
-    /// Sets a value, or removes it.
+    /// Sets a value, or deletes it if `value` is `None`.
     pub fn set(&mut self, name: String, value: Option<Bytes>) {
         self.new.push((name, value));
     }
 
-    /// Forgets changes that nobody stores.
+    /// Discards the pending changes. Used when there is no log.
     pub fn forget(&mut self) {
         self.new.clear();
     }
 
-    /// The record with all changes since the last one, if there are any. The node has nothing to do when token 0 is stored.
+    /// Builds a record from the pending changes, if there are any. Token 0 means that nothing waits for the
+    /// record.
     pub fn take_record(&mut self, token: u64) -> Option<Vec<u8>> {
         if self.new.is_empty() && token == 0 {
             return None;
@@ -44,7 +46,7 @@ impl Stored {
         Some(Change { token, values: std::mem::take(&mut self.new) }.to_record())
     }
 
-    /// Takes a record that is stored. Returns its token.
+    /// Applies a committed record and returns its token.
     pub fn apply(&mut self, record: &[u8]) -> Option<u64> {
         let Change { token, values } = Change::read(record)?;
         for (name, value) in values {
@@ -58,14 +60,15 @@ impl Stored {
         Some(token)
     }
 
-    /// Takes back the changes of a record that could not be stored now. Later ones of the same values hold.
+    /// Requeues the changes of a record that could not be stored. Later changes to the same values take
+    /// precedence.
     pub fn put_back(&mut self, record: &[u8]) {
         if let Some(change) = Change::read(record) {
             self.new.splice(0..0, change.values);
         }
     }
 
-    /// Takes a part of a snapshot.
+    /// Loads one chunk of a snapshot.
     pub fn restore(&mut self, rows: &[Row], is_first: bool) {
         values::restore(&mut self.former, rows, is_first);
     }
@@ -75,7 +78,7 @@ impl Stored {
         changed.into_iter().map(|(name, value)| Row { key: name.into(), value }).collect()
     }
 
-    /// What was stored before this start.
+    /// Returns the values that were stored before the restart.
     pub fn start(&mut self) -> BTreeMap<String, Bytes> {
         self.has_started = true;
         std::mem::take(&mut self.former)

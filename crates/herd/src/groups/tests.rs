@@ -1,4 +1,4 @@
-//! Whole nodes in a simulated world.
+//! Tests whole nodes in a simulated world.
 
 use std::time::Duration;
 
@@ -14,12 +14,12 @@ const NOON: u64 = 1_800_000_000_000;
 
 struct Nodes {
     world: World<Herd>,
-    /// What their machines show at the beginning.
+    /// Each node's initial wall-clock time.
     clocks: Vec<u64>,
 }
 
 impl Nodes {
-    /// Nodes that know the first one, or find each other by multicast.
+    /// Creates nodes that bootstrap from node 0 or discover each other by multicast.
     fn new(count: u32, is_lan: bool) -> Self {
         Self::with_clocks(vec![NOON; count as usize], is_lan)
     }
@@ -44,7 +44,7 @@ impl Nodes {
         let (id, seed) = (peer.to_string(), self.world.seed_for(peer));
         let calendar = Calendar::new(self.clocks[peer.index()]);
         let mut setup = Setup::new(&id, &attrs, &[], seed).with_calendar(calendar);
-        Herd::configure(&mut setup).expect("nothing is missing")
+        Herd::configure(&mut setup).expect("the attributes are valid")
     }
 
     fn run(&mut self, seconds: u64) {
@@ -52,7 +52,7 @@ impl Nodes {
         self.world.run_until(end);
     }
 
-    /// The answer to a command.
+    /// Sends a command and returns its response.
     fn ask(&mut self, peer: u32, line: &str) -> Answer {
         self.world.command(Peer(peer), Session(0), line);
         for _ in 0..100 {
@@ -100,7 +100,7 @@ fn nodes_that_follow_a_group_find_each_other() {
         }
         nodes.done(5, "follow mercury");
         nodes.run(5);
-        assert_eq!(nodes.log(5, "mercury"), ["n1 hello"], "who comes late gets what was said");
+        assert_eq!(nodes.log(5, "mercury"), ["n1 hello"], "late joiners receive the history");
         let Answer::People(people) = nodes.ask(5, "who mercury") else { panic!("no people") };
         let names: Vec<&str> = people.iter().map(|person| &*person.name).collect();
         assert_eq!(names, ["n1", "n2", "n3", "n5"]);
@@ -120,7 +120,7 @@ fn a_group_in_which_nothing_happens_is_quiet() {
     let before = nodes.world.figures().events;
     nodes.run(60);
     let a_second = (nodes.world.figures().events - before) / 60 / 10;
-    assert!(a_second < 30, "each node handles {a_second} events a second");
+    assert!(a_second < 30, "each node handles {a_second} events per second");
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn who_comes_back_to_a_group_goes_on_there() {
     nodes.world.crash(Peer(1));
     let again = nodes.make(Peer(1), false);
     nodes.world.restart(Peer(1), again);
-    assert_eq!(nodes.log(1, "mercury"), ["n1 one", "n1 two"], "all is on the disk");
+    assert_eq!(nodes.log(1, "mercury"), ["n1 one", "n1 two"], "both messages are on disk");
 }
 
 #[test]
@@ -192,7 +192,7 @@ fn only_invited_people_read_a_private_group() {
     let invitation = nodes.done(1, "invite garden");
     assert_eq!(nodes.done(2, &format!("follow {invitation}")), "you follow garden");
     nodes.run(10);
-    assert_eq!(nodes.log(2, "garden"), ["n1 hello"], "newcomers read what was said");
+    assert_eq!(nodes.log(2, "garden"), ["n1 hello"], "newcomers can read the history");
     nodes.done(2, "say garden thanks");
     nodes.done(3, &format!("follow {invitation}"));
     nodes.run(10);
@@ -202,7 +202,7 @@ fn only_invited_people_read_a_private_group() {
     nodes.done(2, "say garden he has left");
     nodes.run(10);
     assert_eq!(nodes.log(1, "garden"), ["n1 hello", "n2 thanks", "n2 he has left"]);
-    assert_eq!(nodes.log(3, "garden"), ["n1 hello", "n2 thanks"], "removed people cannot read on");
+    assert_eq!(nodes.log(3, "garden"), ["n1 hello", "n2 thanks"], "removed users cannot read new messages");
     assert!(matches!(nodes.ask(3, "say garden let me in"), Answer::Error(_)));
     let Answer::Groups(groups) = nodes.ask(0, "groups") else { panic!("no groups") };
     assert_eq!(groups, [], "private groups are not listed");
@@ -257,7 +257,7 @@ fn a_founder_moderates() {
     nodes.run(10);
     nodes.done(2, &format!("say {name} buy my things"));
     nodes.run(1);
-    assert!(matches!(nodes.ask(1, &format!("mute {name} n2")), Answer::Error(_)), "he is no moderator");
+    assert!(matches!(nodes.ask(1, &format!("mute {name} n2")), Answer::Error(_)), "n1 is not a moderator yet");
     nodes.done(0, &format!("moderator {name} n1"));
     nodes.run(1);
     nodes.done(1, &format!("mute {name} n2 10"));

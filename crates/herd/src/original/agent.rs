@@ -1,4 +1,4 @@
-//! The agent `herd-manager`: a manager that runs by itself, with a table of its own.
+//! The `herd-manager` agent: a standalone manager with its own DHT node.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -15,21 +15,22 @@ use super::manager::Manager;
 use crate::dht::keys::{NodeKey, PUZZLE_BITS, Scheme};
 use crate::dht::{Dht, DhtInput, DhtSettings};
 
-/// The agent.
+/// The `herd-manager` agent.
 pub struct HerdManager {
     at: SocketAddr,
     table_at: SocketAddr,
     join: Vec<SocketAddr>,
     secret: [u8; 32],
-    /// The scheme and the puzzle of the table's keys. Simulations have cheap ones.
+    /// The signature scheme and puzzle difficulty of the DHT keys. Simulations use cheap ones.
     pub(super) keys: (Scheme, u32),
     calendar: Calendar,
     rng: Rng,
-    /// `None` before the start, since it begins at a time.
+    /// `None` until `Input::Start`, because creating the manager needs the current time.
     manager: Option<Manager>,
-    /// `None` until the first input after the start. To find its key takes a while, and clients can connect by then.
+    /// `None` until the first input after the start. Solving the key puzzle takes a while, and clients can
+    /// already connect in the meantime.
     table: Option<Dht>,
-    /// When the table's port is opened again, after a failure.
+    /// When to retry opening the DHT port.
     listen_at: Option<Time>,
 }
 
@@ -50,7 +51,7 @@ impl Configure for HerdManager {
         let join: Vec<String> = setup.attr_or("join", Vec::new())?;
         let mut join: Vec<SocketAddr> =
             join.iter().map(|contact| parsed("join", contact)).collect::<Result<_, _>>()?;
-        // All managers can have the same list.
+        // Skip the own address, so that all managers can share one list.
         join.retain(|contact| *contact != table_at);
         Ok(Self {
             at,
@@ -139,7 +140,7 @@ impl Agent for HerdManager {
     }
 
     fn about(&self) -> Option<String> {
-        Some(format!("clients of Herd connect to {}", self.at))
+        Some(format!("Herd clients connect to {}", self.at))
     }
 }
 

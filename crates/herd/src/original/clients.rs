@@ -1,4 +1,4 @@
-//! A port whose clients send one request each.
+//! A listener whose clients send one request per connection.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -13,10 +13,10 @@ use ovid_agent::{Carries, Conn, Framing, NetworkEvent, NetworkRequest, Opening, 
 pub(super) struct Clients {
     port: PortId,
     at: SocketAddr,
-    /// The bytes that end a request.
+    /// The request terminator.
     end: &'static [u8],
     open: BTreeMap<Conn, Client>,
-    /// When the port is opened again, after a failure.
+    /// When to retry opening the port.
     listen_at: Option<Time>,
     requests: VecDeque<NetworkRequest>,
 }
@@ -25,7 +25,7 @@ pub(super) struct Clients {
 struct Client {
     received: Vec<u8>,
     stage: Stage,
-    /// When the connection is ended.
+    /// When the connection times out.
     due: Option<Time>,
 }
 
@@ -36,20 +36,20 @@ enum Stage {
     Ending,
 }
 
-/// What an event of the network means here.
+/// The result of handling a network event.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ClientEvent {
-    /// It is not about this port.
+    /// The event does not concern this port.
     Foreign,
     Nothing,
-    /// The request of a client, without its end.
+    /// A complete request, without its terminator.
     Asked(Conn, Vec<u8>),
     Gone(Conn),
 }
 
-/// The longest request, in bytes.
+/// The maximum size of a request, in bytes.
 const REQUEST_BYTES_MAX: usize = 64 * 1024;
-/// How long a client has for its request, and afterwards for closing the connection.
+/// How long a client may take to send its request, and later to close the connection.
 const CLIENT_TIME: Duration = Duration::from_secs(10);
 const CLIENTS_MAX: usize = 1_024;
 const LISTEN_RETRY: Duration = Duration::from_secs(1);
@@ -103,7 +103,7 @@ impl Clients {
         let Some(client) = self.open.get_mut(&conn).filter(|client| client.stage == Stage::Asking) else {
             return ClientEvent::Nothing;
         };
-        // The end may have begun in the last read.
+        // The terminator may have started in the previous read.
         let from = client.received.len().saturating_sub(self.end.len() - 1);
         client.received.extend_from_slice(bytes);
         let end = memmem::find(&client.received[from..], self.end).map(|end| from + end);
@@ -118,7 +118,7 @@ impl Clients {
         ClientEvent::Asked(conn, request)
     }
 
-    /// Answers a request. The client closes the connection, or its time ends.
+    /// Sends a response. The connection stays open until the client closes it or times out.
     pub(super) fn answer(&mut self, now: Time, conn: Conn, bytes: Vec<u8>) {
         if let Some(client) = self.open.get_mut(&conn) {
             client.due = Some(now + CLIENT_TIME);
@@ -126,7 +126,7 @@ impl Clients {
         }
     }
 
-    /// Closes a connection, after its answer if there is one.
+    /// Closes a connection after any queued response has been sent.
     pub(super) fn end(&mut self, conn: Conn) {
         if let Some(client) = self.open.get_mut(&conn).filter(|client| client.stage != Stage::Ending) {
             *client = Client { received: Vec::new(), stage: Stage::Ending, due: None };

@@ -1,12 +1,13 @@
-//! The control port of a node: clients follow groups through it, and read and write their messages.
+//! A node's control port, through which the original clients follow groups and read and write messages.
 //!
-//! | request | answer |
-//! |---|---|
-//! | `{"add_group": GROUP}`, `{"remove_group": GROUP}` | `true` or `false` under the same key |
-//! | `{"get_local_data": GROUP}` | the newest message; `null` if there is none or the node does not follow the group |
-//! | `{"update_local_data": "GROUP<===>TEXT"}` | `true`; the connection ends if the node does not follow the group |
-//! | `{"get_seeds": ANYTHING}` | the addresses of other followers |
-//! | another object | `{"null": null}` |
+//! The requests and their responses:
+//! - `{"add_group": GROUP}` and `{"remove_group": GROUP}`: `true` or `false` under the same key.
+//! - `{"get_local_data": GROUP}`: the newest message, or `null` if there is none or the node does not follow
+//!   the group.
+//! - `{"update_local_data": "GROUP<===>TEXT"}`: `true`. If the node does not follow the group, it closes the
+//!   connection instead.
+//! - `{"get_seeds": ANYTHING}`: the addresses of other followers.
+//! - Any other object: `{"null": null}`.
 
 use std::net::SocketAddr;
 
@@ -17,12 +18,12 @@ use serde_json::{Map, Value, json};
 use super::clients::{ClientEvent, Clients};
 use super::json;
 
-/// What the original's clients and managers need of a node.
+/// The operations that the original's clients and managers need from a node.
 pub trait Node {
-    /// Returns whether the node follows the group now.
+    /// Follows a group, and returns whether that succeeded.
     fn follow(&mut self, group: &str) -> bool;
 
-    /// Returns whether the node has followed the group until now.
+    /// Unfollows a group, and returns whether the node was following it.
     fn unfollow(&mut self, group: &str) -> bool;
 
     /// The groups that the node follows.
@@ -34,10 +35,10 @@ pub trait Node {
     /// Sends a message to a group that the node follows. Returns whether it was accepted.
     fn say(&mut self, group: &str, text: &str) -> bool;
 
-    /// The addresses of other followers of the node's groups, as far as it has found them by itself.
+    /// The addresses of other followers that the node has discovered without managers.
     fn seeds(&self) -> Vec<String>;
 
-    /// Managers have named these followers of a group, perhaps the node itself among them.
+    /// Reports the followers of a group that a manager returned. They may include this node.
     fn found(&mut self, group: &str, addresses: &[String]);
 }
 
@@ -50,12 +51,12 @@ pub struct Control {
 impl Control {
     pub const PORT: u16 = 8888;
 
-    /// `port` is a number that the agent uses for nothing else.
+    /// The agent must not use `port` for anything else.
     pub fn new(port: PortId, at: SocketAddr) -> Self {
         Self { clients: Clients::new(port, at, b"\n\n") }
     }
 
-    /// Returns whether the event is about this port. `seeds` are those that managers have named.
+    /// Returns whether the event concerns this port. `seeds` are the addresses that managers returned.
     pub fn network(
         &mut self,
         now: Time,
@@ -92,7 +93,7 @@ impl Control {
 #[derive(Debug, PartialEq, Eq)]
 enum Command {
     Follow(String),
-    /// Without a group if the client has named something else than a text, which no node follows.
+    /// `None` if the client sent a value other than a string, which cannot match any group.
     Unfollow(Option<String>),
     Latest(Option<String>),
     Say {
@@ -106,11 +107,11 @@ enum Command {
 const SEPARATOR: &str = "<===>";
 
 impl Command {
-    /// `None` if the original would fail, and end the connection.
+    /// Returns `None` where the original would fail and close the connection.
     fn read(request: &[u8]) -> Option<Self> {
         let fields: Map<String, Value> = serde_json::from_slice(request).ok()?;
         let text = |value: &Value| value.as_str().map(str::to_owned);
-        // The original looks for the keys in this order.
+        // The original checks the keys in this order.
         Some(if let Some(group) = fields.get("add_group") {
             Self::Follow(text(group)?)
         } else if let Some(group) = fields.get("remove_group") {
@@ -130,7 +131,7 @@ impl Command {
         })
     }
 
-    /// The answer. Without one the connection ends.
+    /// Runs the command and returns its response. `None` closes the connection.
     fn carry_out(self, node: &mut impl Node, seeds: &[String]) -> Option<Value> {
         Some(match self {
             Self::Follow(group) => json!({ "add_group": node.follow(&group) }),

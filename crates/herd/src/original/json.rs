@@ -1,4 +1,4 @@
-//! JSON as Python writes it by default: with a space behind each comma and colon, and in ASCII alone.
+//! Writes JSON in Python's default format: ASCII only, with a space after each comma and colon.
 
 use std::io::{self, Write};
 
@@ -6,10 +6,10 @@ use serde::Serialize as _;
 use serde_json::Value;
 use serde_json::ser::{Formatter, Serializer};
 
-/// A value with the bytes that end it.
+/// Serializes a value and appends the terminator `end`.
 pub(super) fn written(value: &Value, end: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
-    value.serialize(&mut Serializer::with_formatter(&mut bytes, Python)).expect("a value and a buffer");
+    value.serialize(&mut Serializer::with_formatter(&mut bytes, Python)).expect("writing JSON to a buffer cannot fail");
     bytes.extend_from_slice(end.as_bytes());
     bytes
 }
@@ -49,7 +49,7 @@ mod tests {
 
     use super::*;
 
-    /// The expected text is what `json.dumps` of Python 2.7 gives.
+    /// The expected text is the output of `json.dumps` in Python 2.7.
     #[test]
     fn it_is_written_as_by_python() {
         let value =

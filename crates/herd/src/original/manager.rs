@@ -1,17 +1,20 @@
-//! A manager: knows which nodes follow a group.
+//! A manager tracks which nodes follow each group.
 //!
-//! | request | answer |
-//! |---|---|
-//! | `{"command": "ping", "data": {"ip": ADDRESS, "groups": [GROUP, ..]}}` | the connection ends without a byte |
-//! | `{"command": "groups"}` | `{"command": "groups", "data": {"groups": [GROUP, ..]}}`, in the order of their first pings; `null` for none |
-//! | `{"command": "init", "data": {"groups": [GROUP, ..]}}` | `{"command": "init", "data": {"groups": [{GROUP: [ADDRESS, ..]}, ..]}}`, without unknown groups |
-//! | `{"command": "managers"}` | `{"command": "managers", "data": {"managers": [ADDRESS, ..]}}`: the table's ports, its own first |
+//! The requests and their responses:
+//! - `{"command": "ping", "data": {"ip": ADDRESS, "groups": [GROUP, ..]}}` registers a follower. The
+//!   connection closes without a response.
+//! - `{"command": "groups"}` returns `{"command": "groups", "data": {"groups": [GROUP, ..]}}`, ordered by
+//!   each group's first ping. An empty list is `null`.
+//! - `{"command": "init", "data": {"groups": [GROUP, ..]}}` returns `{"command": "init", "data": {"groups":
+//!   [{GROUP: [ADDRESS, ..]}, ..]}}`, without unknown groups.
+//! - `{"command": "managers"}` returns `{"command": "managers", "data": {"managers": [ADDRESS, ..]}}` with
+//!   the managers' DHT addresses, this manager's first.
 //!
-//! **State.** The manager publishes what clients name to it ([`followers`]), and searches the table for what they ask ([`question`]). The table belongs to
-//! the agent, which may use it for other things.
+//! **State.** The manager publishes registrations in the DHT ([`followers`]) and searches the DHT to answer
+//! queries ([`query`]). The DHT node belongs to the agent, which may also use it for other purposes.
 //!
-//! **Invariant.** When the connection of a `ping` ends, other managers know the follower, unless none is reached in time. So a manager that dies loses
-//! nothing.
+//! **Invariant.** By the time the connection of a `ping` closes, other managers know the follower, unless
+//! none could be reached in time. A manager crash therefore loses no registration.
 
 mod followers;
 mod question;
@@ -34,41 +37,42 @@ use super::json;
 use crate::dht::id::Id;
 use crate::dht::{Dht, DhtEvent};
 
-/// The manager's port, beside a table that its agent has.
+/// The manager's client port. The agent supplies the DHT node.
 #[derive(Debug)]
 pub struct Manager {
     clients: Clients,
-    /// The address of the table's port.
+    /// The address of the DHT port.
     table_at: SocketAddr,
     calendar: Calendar,
     named: Named,
     pings: BTreeMap<Conn, Ping>,
     questions: BTreeMap<Conn, Question>,
     first_pings: FirstPings,
-    /// Until then questions wait for the table to reach others.
+    /// Queries wait until this time for the DHT node to join.
     begins_at: Option<Time>,
 }
 
-/// A client that has named a follower.
+/// A `ping` whose registration is still being published.
 #[derive(Debug)]
 struct Ping {
-    /// The values that nobody else has yet.
+    /// The keys and slots that have not been published yet.
     places: BTreeSet<(Id, u8)>,
     groups: Vec<String>,
     due: Time,
 }
 
-/// How long a client waits at most until others know the follower that it has named.
+/// The maximum time that a `ping` waits for its registration to be published.
 const PING_TIME: Duration = Duration::from_secs(3);
-/// How long questions wait after the start.
+/// The maximum time after startup that queries wait for the DHT node to join.
 const BEGINNING: Duration = Duration::from_secs(4);
 
 impl Manager {
     pub const PORT: u16 = 8338;
-    /// The usual port of the table.
+    /// The default DHT port.
     pub const TABLE_PORT: u16 = 8339;
 
-    /// `port` is a number that the agent uses for nothing else. `has_contacts` says whether the table joins others.
+    /// The agent must not use `port` for anything else. `has_contacts` says whether the DHT node has
+    /// bootstrap nodes.
     pub fn new(
         now: Time,
         (port, at): (PortId, SocketAddr),
@@ -88,7 +92,7 @@ impl Manager {
         }
     }
 
-    /// Returns whether the event is about this port.
+    /// Returns whether the event concerns this port.
     pub fn network(&mut self, now: Time, event: &NetworkEvent<'_>, table: &mut Dht) -> bool {
         match self.clients.network(now, event) {
             ClientEvent::Foreign => return false,
@@ -131,7 +135,7 @@ impl Manager {
         self.end_pings(now, table);
     }
 
-    /// Ends the connections of pings whose followers others know.
+    /// Closes the connections of the pings that have been published or have timed out.
     fn end_pings(&mut self, now: Time, table: &Dht) {
         let is_alone = table.contacts() == 0 && self.begins_at.is_none();
         let clients = &mut self.clients;
@@ -154,7 +158,7 @@ impl Manager {
         self.answer_done(now, table);
     }
 
-    /// Answers the questions for which all is found, or whose time has passed.
+    /// Responds to the queries that are complete or have timed out.
     fn answer_done(&mut self, now: Time, table: &mut Dht) {
         let is_done = |question: &Question| question.is_done() || question.due <= now;
         let done = self.questions.iter().filter(|(_, question)| is_done(question));
@@ -171,7 +175,8 @@ impl Manager {
         self.clients.end(conn);
     }
 
-    /// The addresses of managers that are online. They have their tables at the same port; other nodes of the table are no managers.
+    /// The addresses of the online managers. A DHT contact counts as a manager if it uses the same port
+    /// number.
     fn managers(&self, table: &Dht) -> Vec<String> {
         let mut others: Vec<SocketAddr> =
             table.addresses().filter(|address| address.port() == self.table_at.port()).collect();
@@ -180,7 +185,7 @@ impl Manager {
         own.into_iter().chain(others).map(|address| address.to_string()).collect()
     }
 
-    /// Returns whether the event is the result of a search of this manager.
+    /// Returns whether the event belongs to one of this manager's searches.
     pub fn table_event(&mut self, now: Time, event: &DhtEvent, table: &mut Dht) -> bool {
         match event {
             DhtEvent::Published { key, slot, .. } => {
@@ -204,7 +209,7 @@ impl Manager {
         is_own
     }
 
-    /// The table has reached others, or has had enough time to do so.
+    /// Starts the waiting queries once the DHT node has joined or the wait has timed out.
     fn begin(&mut self, now: Time, table: &mut Dht) {
         self.begins_at = None;
         for question in self.questions.values_mut() {

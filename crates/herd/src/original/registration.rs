@@ -1,7 +1,8 @@
-//! How a node names itself to managers: as the original's nodes do.
+//! Registers a node with managers, as the original's nodes do.
 //!
-//! Every [`PERIOD`] it sends a manager its address with its groups (`ping`), and then asks one for the followers of these groups (`init`). Both are
-//! chosen at random, so a dead manager costs one round at most. Each request has a connection of its own.
+//! Every [`PERIOD`], the node sends its address and groups to a manager (`ping`), then asks a manager for the
+//! followers of those groups (`init`). Both managers are chosen at random, so a dead manager costs at most
+//! one round. Each request uses its own connection.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -16,16 +17,16 @@ use serde_json::{Value, json};
 use super::control::Node;
 use super::json;
 
-/// The managers that a node was told of.
+/// A node's periodic registration with its configured managers.
 #[derive(Debug)]
 pub struct Registration {
     managers: Vec<SocketAddr>,
-    /// The node's address, as it is named to others.
+    /// The address that the node registers.
     own: String,
     rng: Rng,
     round_at: Time,
     request: Option<Request>,
-    /// The other followers that the last answer has named.
+    /// The other followers from the last response.
     seeds: Vec<String>,
     requests: VecDeque<NetworkRequest>,
 }
@@ -35,7 +36,7 @@ struct Request {
     kind: Kind,
     conn: Option<Conn>,
     answer: Vec<u8>,
-    /// When the node hangs up.
+    /// When the request times out.
     due: Option<Time>,
 }
 
@@ -45,27 +46,27 @@ enum Kind {
     Init,
 }
 
-/// How often a node names itself.
+/// How often a node registers.
 pub const PERIOD: Duration = Duration::from_secs(5);
-/// The token of connections to managers. The agent uses it for no others.
+/// The token of connections to managers. The agent must not use it for other connections.
 pub const TOKEN: u64 = u64::from_be_bytes(*b"herd2012");
 const REQUEST_TIME: Duration = Duration::from_secs(10);
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 const SEEDS_MAX: usize = 1_024;
 
 impl Registration {
-    /// `own` is the address at which the node's followers reach it, such as `127.0.0.2:14922`.
+    /// `own` is the address at which other followers reach the node, such as `127.0.0.2:14922`.
     pub fn new(now: Time, managers: Vec<SocketAddr>, own: String, rng: Rng) -> Self {
         let (round_at, requests) = (now + PERIOD, VecDeque::new());
         Self { managers, own, rng, round_at, request: None, seeds: Vec::new(), requests }
     }
 
-    /// The addresses that managers have named, without the node's own.
+    /// The addresses that managers returned, excluding the node's own.
     pub fn seeds(&self) -> &[String] {
         &self.seeds
     }
 
-    /// Returns whether the event is about a connection to a manager.
+    /// Returns whether the event concerns a connection to a manager.
     pub fn network(&mut self, now: Time, event: &NetworkEvent<'_>, node: &mut impl Node) -> bool {
         match *event {
             NetworkEvent::Opened { conn, by: Opening::Dialled(TOKEN), .. } => self.opened(now, conn, node),
@@ -133,13 +134,14 @@ impl Registration {
     fn received(&mut self, conn: Conn, bytes: &[u8]) {
         let Some(request) = &mut self.request else { return };
         request.answer.extend_from_slice(bytes);
-        // An answer ends with its connection. Other managers than the original may end it with a newline.
+        // The original ends a response by closing the connection. Other implementations may end it with a
+        // newline.
         if request.answer.len() > ANSWER_BYTES_MAX || bytes.contains(&b'\n') {
             self.requests.push_back(NetworkRequest::HangUp { conn });
         }
     }
 
-    /// A request has ended, with an answer or without.
+    /// Handles the end of a request, whether or not it got a response.
     fn ended(&mut self, node: &mut impl Node) {
         let Some(request) = self.request.take() else { return };
         match request.kind {
@@ -158,14 +160,15 @@ impl Registration {
                 }
             }
         }
-        // As in the original, an answer without others changes nothing: perhaps that manager has just started.
+        // As in the original, keep the old seeds if the response has none, since that manager may have just
+        // started.
         if !seeds.is_empty() {
             self.seeds = seeds;
         }
     }
 }
 
-/// The groups in an answer to `init`, with their followers. What is not right is left out.
+/// Parses the groups and their followers from an `init` response, skipping malformed entries.
 fn followers_of(answer: &[u8]) -> Vec<(String, Vec<String>)> {
     let Ok(answer) = serde_json::from_slice::<Value>(answer) else { return Vec::new() };
     let groups = answer["data"]["groups"].as_array().into_iter().flatten();

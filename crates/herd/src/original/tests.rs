@@ -1,4 +1,4 @@
-//! The wire of both ports, and managers that share a table.
+//! Tests the wire protocol of both ports, and managers that share a DHT.
 
 mod control;
 mod managers;

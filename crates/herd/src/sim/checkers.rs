@@ -1,4 +1,4 @@
-//! Checkers of what nodes show to their people. What nodes have in the end is checked by [`followers`].
+//! Checkers of what nodes show to their users. [`followers`] checks the nodes' final state.
 
 mod followers;
 mod members;
@@ -21,18 +21,18 @@ use crate::groups::message::{Content, GroupId, Message, MessageId};
 use crate::groups::node::NodeEvent;
 use crate::groups::person::PersonId;
 
-/// The rule *once*.
+/// Checks the property *once*.
 pub(super) struct Once {
     journal: Reader,
     nodes: BTreeMap<Peer, Shown>,
 }
 
-/// What a node has shown and not forgotten.
+/// The messages that a node has shown and still remembers.
 #[derive(Default)]
 struct Shown {
-    /// With the last record of the log at that time.
+    /// Each message, with the index of the last log record at the time it was shown.
     messages: BTreeMap<(GroupId, MessageId), Index>,
-    /// The last record of this life that is stored.
+    /// The last record committed since the node started.
     stored: Index,
 }
 
@@ -85,7 +85,7 @@ impl<A: HasHerd> Checker<A> for Once {
     }
 }
 
-/// Whose messages a node forgets with this event.
+/// The group and author whose messages a node deletes on this event.
 fn removal(event: &NodeEvent) -> Option<(GroupId, PersonId)> {
     match event {
         NodeEvent::Charter { group, change: Change::Removed { person, yes: true } } => {
@@ -95,18 +95,19 @@ fn removal(event: &NodeEvent) -> Option<(GroupId, PersonId)> {
     }
 }
 
-/// The rule *order*.
+/// Checks the property *order*.
 pub(super) struct Order {
     journal: Reader,
-    /// When each message was shown first.
+    /// When each message was first shown.
     born: BTreeMap<(GroupId, MessageId), Time>,
-    /// For each node the messages that it must not show any more, with one that was shown instead.
+    /// For each node, the messages that it must no longer show, each with a successor that it has already
+    /// shown.
     passed: BTreeMap<Peer, BTreeMap<(GroupId, MessageId), MessageId>>,
-    /// People who could not write at some time. Not everybody has their messages then.
+    /// The users who were muted or removed at some point. Not every follower has their messages.
     restricted: BTreeSet<(GroupId, PersonId)>,
 }
 
-/// After so long a node shows a message even if an earlier one is missing.
+/// After this time, a node may show a message even if a predecessor is missing.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 impl Order {
@@ -122,7 +123,7 @@ impl Order {
             return Err(format!("node {peer} shows message {} after {later}, which follows it", message.id));
         }
         let born = *self.born.entry((group, message.id)).or_insert(now);
-        // The first one to show it is the author, who perhaps still lacks the key of a message before it.
+        // Skip the first showing. It is by the author, who may still lack the key of a predecessor.
         if (born + Duration::from_nanos(1)..born + PATIENCE).contains(&now) {
             passed.extend(message.after.iter().map(|before| ((group, before.id), message.id)));
         }
@@ -163,7 +164,7 @@ impl<A: HasHerd> Checker<A> for Order {
     }
 }
 
-/// Fails if a follower has messages in another order than the first one, or an answer before what it answers.
+/// Fails if a follower's order differs from the first follower's, or puts a reply before its parent.
 fn same_order(followers: &Followers<'_>) -> Result<(), String> {
     let mut first: Option<BTreeMap<MessageId, usize>> = None;
     for (peer, group) in followers {
@@ -180,22 +181,22 @@ fn same_order(followers: &Followers<'_>) -> Result<(), String> {
         let common: Vec<(usize, MessageId)> =
             log.iter().filter_map(|message| Some((*first.get(&message.id)?, message.id))).collect();
         if let Some(pair) = common.windows(2).find(|pair| pair[0].0 > pair[1].0) {
-            return Err(format!("node {peer} has {} before {}, and another has not", pair[0].1, pair[1].1));
+            return Err(format!("node {peer} has {} before {}, unlike another follower", pair[0].1, pair[1].1));
         }
     }
     Ok(())
 }
 
-/// The rule *for whom*. The texts of private messages say who may read them.
+/// Checks the property *for whom*. The text of each direct message names its two users.
 pub(super) struct ForWhom {
     journal: Reader,
     ids: Vec<PersonId>,
-    /// How much of each disk was searched.
+    /// How much of each disk has been scanned.
     searched: BTreeMap<Peer, usize>,
 }
 
 const PRIVATE: &str = "private-";
-/// How texts for private groups begin. On disks these are as secret as private messages.
+/// The prefix of texts for private groups. Like direct messages, they must not appear on disk.
 const GROUP_SECRET: &str = "private-group-";
 
 impl ForWhom {
@@ -203,7 +204,7 @@ impl ForWhom {
         Self { journal: Reader::new(journal), ids, searched: BTreeMap::new() }
     }
 
-    /// The text of a private message.
+    /// The text of a direct message.
     pub(super) fn text(from: Peer, to: usize, step: u64) -> String {
         format!("{PRIVATE}{from}-{to}-{step}")
     }
@@ -213,7 +214,7 @@ impl ForWhom {
         format!("{GROUP_SECRET}s{step}")
     }
 
-    /// Whether this is a private message between others.
+    /// Whether this is a direct message between two other users.
     fn is_strange(peer: Peer, text: &str) -> bool {
         let Some(people) = text.strip_prefix(PRIVATE) else { return false };
         people.split('-').take(2).all(|person| person != peer.to_string())

@@ -1,4 +1,4 @@
-//! What nodes have shown to their people, in order. Each checker reads it from where it has stopped.
+//! An ordered record of what nodes have shown to their users. Each checker has its own read position.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,22 +15,23 @@ pub(super) type Journal = Arc<Mutex<Vec<Entry>>>;
 pub(super) enum Entry {
     /// A node starts.
     Start(Peer),
-    /// The disk of a node was replaced by an empty one.
+    /// A node's disk was wiped.
     DiskLost(Peer),
     Event(Peer, NodeEvent),
-    /// Somebody writes to a private group.
+    /// A user writes to a private group.
     Secret(Secret),
 }
 
-/// A text for a private group, and who belongs to the group, as far as the author's node knows.
+/// A message to a private group, with the membership as the author's node knew it.
 #[derive(Clone, Debug)]
 pub(super) struct Secret {
     pub(super) text: String,
     pub(super) group: GroupId,
     pub(super) author: PersonId,
-    /// All members but the author.
+    /// All members except the author.
     pub(super) members: BTreeSet<PersonId>,
-    /// Who was removed. `None` if the node was paused: it writes later, and may know of others then.
+    /// The removed users. `None` if the node was paused, because it then writes later and may know of other
+    /// removals.
     pub(super) removed: Option<BTreeSet<PersonId>>,
 }
 
@@ -38,7 +39,7 @@ pub(super) fn add(journal: &Journal, entry: Entry) {
     journal.lock().unwrap_or_else(PoisonError::into_inner).push(entry);
 }
 
-/// One reader of the journal.
+/// A read position in the journal.
 pub(super) struct Reader {
     journal: Journal,
     read: usize,

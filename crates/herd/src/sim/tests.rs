@@ -1,4 +1,4 @@
-//! Runs of correct nodes, and of nodes with one bug each, which prove that the checkers can fail.
+//! Runs correct nodes, and nodes with one injected bug each to prove that the checkers can fail.
 
 use ovid_agent::time::Time;
 use ovid_agent::{Commands, Input, NetworkEvent, NoMessage, Outbox, Request, Taken};
@@ -8,31 +8,32 @@ use crate::groups::node::NodeEvent;
 
 #[test]
 fn correct_nodes_keep_all_rules_under_all_faults() {
-    // With 895 the only node that has a key loses its disk, and others write until the key is back.
+    // With seed 895, the only node that has a key loses its disk, and the others keep writing until the key
+    // is recovered.
     for seed in [1, 2, 895] {
         let plan = Plan { seed, ..HerdScenario.default_plan() };
         assert_eq!(HerdScenario.run(&plan, None).violation, None, "{plan:?}");
     }
 }
 
-/// The duty that a node fails to do.
+/// The injected bug, named after what the node fails to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FailsTo {
-    /// It forgets all at a restart.
+    /// Forgets everything on restart.
     Store,
-    /// It shows the later one of two messages first.
+    /// Swaps two consecutive messages.
     KeepTheOrder,
-    /// After half a minute it takes nothing that others send over connections.
+    /// After 30 s, ignores all data that arrives over connections.
     Listen,
-    /// It sends private messages to a group.
+    /// Sends direct messages to a public group.
     KeepSecrets,
-    /// It sends texts of private groups to a group that everybody can follow.
+    /// Sends private group messages to a public group.
     KeepToMembers,
-    /// It sends texts of private groups to the people who were removed from them.
+    /// Sends private group messages to removed users.
     ShutOut,
-    /// It ignores who wants to talk with its person alone.
+    /// Ignores requests for direct conversations.
     FollowCalls,
-    /// It does nothing by itself after half a minute. Only every other node has this bug.
+    /// After 30 s, ignores all timeouts. Only every second node has this bug.
     StayAwake,
 }
 
@@ -76,7 +77,7 @@ impl Broken {
         people.filter(|id| group.is_some_and(|group| group.follower().charter().is_removed(*id))).collect()
     }
 
-    /// Gives the node another command.
+    /// Passes a substitute command to the node.
     fn command(&mut self, now: Time, line: &str, request: Request, out: &mut Outbox<NoMessage>) {
         let (line, taken) = (format!("{line}\n"), Taken::default());
         let commands = Commands::new(line.as_bytes(), true, request, &taken);
@@ -133,7 +134,7 @@ impl Agent for Broken {
     }
 }
 
-/// The checkers that notice the bug in some runs. Only the runs that are asked for take place.
+/// The checkers that catch the bug, for up to four seeds. The runs are executed lazily.
 fn caught(host: Host<Broken>, faults: &[Fault]) -> impl Iterator<Item = &'static str> {
     let violations = (1..=4).filter_map(move |seed| {
         let faults = faults.iter().copied().collect();
@@ -181,7 +182,7 @@ fn a_node_that_tells_others_what_members_write_is_caught() {
     }
 }
 
-/// The answer to a command, some time after it.
+/// Sends a command, runs for 10 s and returns the response.
 fn done(world: &mut World<Herd>, peer: u32, line: &str) -> String {
     world.command(Peer(peer), Session(0), line);
     let end = world.now() + Duration::from_secs(10);
@@ -192,7 +193,8 @@ fn done(world: &mut World<Herd>, peer: u32, line: &str) -> String {
     text
 }
 
-/// Ben is removed from a private group, and comes back. With wrong notes of who was removed when, the checker complains about correct nodes.
+/// Ben is removed from a private group and readmitted. Given a false record of the removals, the checker must
+/// report the correct nodes as faulty.
 #[test]
 fn the_checker_of_private_groups_notices_who_reads_too_much_or_too_little() {
     let plan = Plan { servers: 2, faults: BTreeSet::new(), ..HerdScenario.default_plan() };

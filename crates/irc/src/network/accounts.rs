@@ -1,4 +1,4 @@
-//! Accounts: a name and a password.
+//! Password-protected accounts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,11 +13,11 @@ use crate::wire::fold;
 pub(super) struct Account {
     name: Arc<str>,
     hash: String,
-    /// How far its user has read, by conversation.
+    /// The account's read markers, by conversation.
     pub(super) read: BTreeMap<String, u64>,
 }
 
-/// What a computation is for.
+/// The request that waits for a password computation.
 #[derive(Debug)]
 pub(super) enum Check {
     LogIn { client: Conn, account: String },
@@ -72,11 +72,11 @@ impl Network {
         let name = name.unwrap_or_default();
         let is_held_by_other = self.conn_of(&name).is_some_and(|holder| holder != client);
         let why = if !super::super::registration::is_nick(&name) || name.len() > ACCOUNT_BYTES_MAX {
-            Some(("BAD_ACCOUNT_NAME", "This cannot be the name of an account"))
+            Some(("BAD_ACCOUNT_NAME", "Invalid account name"))
         } else if self.accounts.contains_key(&fold(&name)) || is_held_by_other {
             Some(("ACCOUNT_EXISTS", "The name is taken"))
         } else if password.0.is_empty() || password.0.len() > PASSWORD_BYTES_MAX {
-            Some(("UNACCEPTABLE_PASSWORD", "A password has 1 to 1024 bytes"))
+            Some(("UNACCEPTABLE_PASSWORD", "A password must have 1 to 1024 bytes"))
         } else if self.accounts.len() >= ACCOUNTS_MAX || self.checks.len() >= CHECKS_MAX {
             Some(("TEMPORARILY_UNAVAILABLE", "Try again later"))
         } else {
@@ -95,7 +95,7 @@ impl Network {
         self.compute(Check::Register { client, name }, work)
     }
 
-    /// A password was hashed or compared. Returns the client that waits for it.
+    /// Handles a finished password hash or check. Returns the client that waits for it.
     pub(crate) fn computed(&mut self, token: u64, done: Done, events: &mut Events) -> Option<Conn> {
         match (self.checks.remove(&token)?, done) {
             (Check::LogIn { client, account }, Done::Matches(true)) => {
@@ -106,7 +106,7 @@ impl Network {
                 Some(client)
             }
             (Check::Register { client, name }, Done::Hash(hash)) => {
-                // Someone else may have been faster.
+                // Another client may have registered the name in the meantime.
                 if self.accounts.contains_key(&fold(&name)) {
                     let (about, text) = (vec![name], "The name is taken".to_owned());
                     events.reply(Event::Fail { command: "REGISTER", code: "ACCOUNT_EXISTS", about, text });
@@ -148,7 +148,7 @@ impl Network {
         }
     }
 
-    /// How far a client's user has read: kept with the account, if there is one.
+    /// The read markers of a client's user. They are kept with the account, if there is one.
     pub(super) fn marks(&self, client: Conn) -> Option<&BTreeMap<String, u64>> {
         let account = self.logged_in.get(&client).and_then(|name| self.accounts.get(&fold(name)));
         account.map(|account| &account.read).or_else(|| self.users.get(&client).map(|user| &user.read))

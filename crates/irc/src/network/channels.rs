@@ -1,4 +1,4 @@
-//! Joining and leaving channels, and what their operators can do.
+//! Joining and leaving channels, and the operator commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -43,7 +43,7 @@ impl Network {
         events.send(members, Event::Joined { who, channel, stamp });
     }
 
-    /// The channel, if the client is in it. Otherwise the client gets an error.
+    /// The channel, if the client is a member. Otherwise replies with an error.
     fn own_channel(&mut self, client: Conn, name: &str, events: &mut Events) -> Option<&mut Channel> {
         match self.channels.get_mut(&fold(name)) {
             None => events.numeric(403, &[name], "No such channel"),
@@ -81,7 +81,7 @@ impl Network {
         }
     }
 
-    /// The channel, if the client is an operator there. Otherwise the client gets an error.
+    /// The channel, if the client is one of its operators. Otherwise replies with an error.
     pub(super) fn operated(&mut self, client: Conn, name: &str, events: &mut Events) -> Option<&mut Channel> {
         let channel = self.own_channel(client, name, events)?;
         if channel.members.get(&client).is_some_and(|status| status.operator) {
@@ -183,7 +183,7 @@ impl Channel {
         }
     }
 
-    /// Why a user cannot join.
+    /// The error numeric if the user may not join.
     fn refuses(&self, who: &Person, key: Option<&str>, invited: bool) -> Option<(u16, &'static str)> {
         if invited || self.members.is_empty() {
             return None;
@@ -201,8 +201,8 @@ impl Channel {
         is_full.then_some((471, "Cannot join channel (+l)"))
     }
 
-    /// Whether a mask of a list names a user. Masks that begin with `a:` name an account. Those that begin with `m:` hold
-    /// only for messages, and have `speaks` set.
+    /// Whether a mask in the list matches the user. An `a:` mask matches an account. An `m:` mask restricts
+    /// only messages, so it applies only if `speaks` is set.
     pub(super) fn is_listed(&self, list: char, who: &Person, speaks: Option<()>) -> bool {
         let source = who.source();
         let names = |mask: &str| match mask.split_once(':') {

@@ -1,4 +1,4 @@
-//! Messages, and what is kept of them.
+//! Message delivery and history.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use super::{Channel, Network};
 use crate::service::{Event, Events, HistoryRequest, Kind, Moment, Part, Person, Place, Said, Stamp, Tags};
 use crate::wire::fold;
 
-/// The last messages of a conversation.
+/// The most recent messages of a conversation.
 #[derive(Debug, Default)]
 pub(super) struct History(VecDeque<Item>);
 
@@ -19,9 +19,9 @@ pub(super) struct Item {
     pub(super) event: Event,
 }
 
-/// As many as one `CHATHISTORY` returns: a client may fill many channels.
+/// No more than one `CHATHISTORY` response holds, because a single client can fill many channels.
 const HISTORY_MAX: usize = 100;
-/// The most pairs of users whose messages are kept.
+/// The maximum number of private conversations with a history.
 const PRIVATE_MAX: usize = 1000;
 
 impl Network {
@@ -52,7 +52,7 @@ impl Network {
                     .history
                     .add(Item { stamp: said.stamp.clone(), event: Event::Said(Arc::clone(&said)) });
             }
-            // `@#channel` reaches its operators, `+#channel` those with a voice as well.
+            // `@#channel` reaches only operators, and `+#channel` also reaches voiced members.
             let reaches = |status: &super::Status| match signs.chars().next() {
                 None => true,
                 Some('@') => status.operator,
@@ -74,7 +74,7 @@ impl Network {
         events.send([target], Event::Said(said));
     }
 
-    /// What identifies a user in a history: the account or, without one, the connection.
+    /// Identifies a user in a history: by account, or by connection if the user has no account.
     fn identity(&self, client: Conn) -> String {
         self.logged_in.get(&client).map_or_else(|| format!("={client}"), |account| fold(account))
     }
@@ -89,7 +89,7 @@ impl Network {
         self.private.entry(pair).or_default().add(item);
     }
 
-    /// The history of a channel in which the client is, or of its messages with a user.
+    /// The history of a channel that the client has joined, or of its private conversation with a user.
     pub(super) fn history(&self, client: Conn, target: &str) -> Option<&History> {
         if target.starts_with('#') {
             let channel = self.channels.get(&fold(target))?;
@@ -193,7 +193,7 @@ impl Network {
 }
 
 impl Channel {
-    /// Whether a client cannot write to the channel.
+    /// Whether the channel's modes forbid this client to send the message.
     fn is_mute(&self, client: Conn, from: &Person, is_ctcp: bool) -> bool {
         let member = self.members.get(&client);
         let has_voice = member.is_some_and(|status| status.operator || status.voice);
@@ -205,7 +205,7 @@ impl Channel {
 }
 
 impl History {
-    /// How many messages are later than `upto_ms`, apart from those of one user.
+    /// Counts the messages after `upto_ms` that were not sent by `own`.
     pub(super) fn after(&self, upto_ms: u64, own: &str) -> u64 {
         let is_new = |item: &&Item| {
             item.stamp.time_ms > upto_ms
@@ -232,9 +232,9 @@ fn subcommand(part: &Part) -> &'static str {
     }
 }
 
-/// The part of a history that is wanted.
+/// Selects the requested part of a history.
 fn select<'a, 'i>(items: &'a [&'i Item], part: &Part, limit: usize) -> &'a [&'i Item] {
-    // The first item at a place or behind it, and the first one behind it.
+    // `first` finds the first item at or after a reference, and `behind` the first item after it.
     let first = |place: &Place| match place {
         Place::Id(id) => {
             items.iter().position(|item| item.stamp.id.as_deref() == Some(id)).unwrap_or(items.len())

@@ -1,4 +1,4 @@
-//! Modes of channels and users.
+//! Channel modes and user modes.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use super::{Channel, Network, Status};
 use crate::service::{Event, Events, ModeChange, Moment};
 use crate::wire::fold;
 
-/// The lists of a channel: the mode, and the numbers of an entry and of the end.
+/// The list modes, each with the numerics for an entry and for the end of the list.
 const LISTS: [(char, u16, u16); 3] = [('b', 367, 368), ('e', 348, 349), ('I', 346, 347)];
 const LIST_MAX: usize = 100;
 const KEY_BYTES_MAX: usize = 32;
@@ -23,7 +23,7 @@ impl Network {
         events: &mut Events,
     ) {
         let Some(by) = self.person(client) else { return };
-        // Anyone can look at a list.
+        // Viewing a list needs no privileges.
         let (shown, changes): (Vec<_>, Vec<_>) = changes.into_iter().partition(|change| {
             change.value.is_none() && LISTS.iter().any(|(letter, ..)| *letter == change.letter)
         });
@@ -112,7 +112,7 @@ impl Channel {
         Some(change)
     }
 
-    /// Changes the key or the limit.
+    /// Changes the channel key (`k`) or the member limit (`l`).
     fn change_value(&mut self, change: ModeChange, events: &mut Events) -> Option<ModeChange> {
         if !change.set {
             let was_set =
@@ -140,7 +140,7 @@ impl Channel {
     }
 }
 
-/// Changes as a line has them: `+o-v ann bob`.
+/// Formats changes as `MODE` parameters, such as `+o-v ann bob`.
 fn words(changes: &[ModeChange]) -> Vec<String> {
     let (mut letters, mut is_set, mut words) = (String::new(), None, vec![String::new()]);
     for ModeChange { set, letter, value } in changes {

@@ -1,4 +1,4 @@
-//! A request of a client on its way through the service: what the service has to do, and how the answer is made of the results.
+//! Jobs: the service requests that one HTTP request needs, and how their results become the response.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,41 +12,41 @@ use crate::{Event, Moment, Request, Service};
 #[derive(Debug)]
 pub(super) struct Job {
     pub(super) exchange: Exchange,
-    /// What is left to do.
+    /// The requests that remain to be executed.
     pub(super) requests: VecDeque<Request>,
-    /// What the service has answered.
+    /// The service's replies so far.
     pub(super) replies: Vec<Event>,
     pub(super) answer: Answer,
 }
 
-/// What the client gets once everything is done.
+/// The kind of response to build once all requests are done.
 #[derive(Debug)]
 pub(super) enum Answer {
-    /// A new session, with its token and the cookie that has it.
+    /// A new session, with its token and the cookie that holds the token.
     Session {
         token: String,
         cookie: String,
     },
-    /// The session as it is now.
+    /// The current state of the session's user.
     Own,
     Channel(String),
-    /// The channel that was joined by this name, which can be an invitation to another one.
+    /// The channel that was joined with this name or invitation.
     Joined(String),
-    /// All channels, once the service has looked for them.
+    /// All channels, once the service has discovered them.
     Channels,
     Conversations,
     Messages {
         with_person: bool,
     },
-    /// The message, and the id under which the client may post it again.
+    /// The posted message. The field is the client's idempotency key.
     Posted(Option<String>),
     Search(Box<Search>),
-    /// What the index of the service has found.
+    /// The results from the service's search index.
     Found,
     Nothing,
 }
 
-/// What comes next.
+/// The next step of a job.
 #[derive(Debug)]
 pub(super) enum Step {
     Request(Request),
@@ -58,15 +58,15 @@ impl Job {
         Self { exchange, requests: requests.into(), replies: Vec::new(), answer }
     }
 
-    /// Goes on after the replies to the last request. `nick` is the client's own nickname.
+    /// Advances the job after the replies to the last request have arrived. `nick` is the client's nickname.
     pub(super) fn step(&mut self, at: Moment, client: Conn, nick: &str, service: &dyn Service) -> Step {
         let error = self.replies.iter().find_map(error);
         match (&mut self.answer, error) {
-            // A conversation that cannot be read does not end the search in the others.
+            // One unreadable conversation does not abort a search across all of them.
             (Answer::Search(search), error) if error.is_none() || search.is_in_all() => {
                 return search.step(at, std::mem::take(&mut self.replies));
             }
-            // Nobody has written yet.
+            // A direct conversation without messages is empty, not an error.
             (Answer::Messages { with_person: true }, Some(HttpResponse { status: 404, .. })) | (_, None) => {}
             (_, Some(error)) => return Step::Respond(error),
         }
@@ -105,19 +105,20 @@ impl Job {
         }
     }
 
-    /// The answer about the channel that the client has joined by a name or an invitation.
+    /// The response for the channel that the client has joined by name or by invitation.
     fn joined(&self, client: Conn, nick: &str, asked: &str, service: &dyn Service) -> HttpResponse {
         let joined = self.replies.iter().rev().find_map(|event| match event {
             Event::Joined { who, channel, .. } if *who.nick == *nick => Some(&**channel),
             _ => None,
         });
         if joined.is_none() && service.channel(client, asked).is_none() {
-            return HttpResponse::error(409, "you are in this channel already; it has another name");
+            return HttpResponse::error(409, "you are already in this channel, under another name");
         }
         channel(client, joined.unwrap_or(asked), service)
     }
 
-    /// The answer to a message that the service has not posted: it was for the service itself, or is lost.
+    /// The response if the service posted no message, either because it was a command for the service or
+    /// because it was lost.
     fn without_message(&self) -> HttpResponse {
         let why = self.replies.iter().find_map(|event| match event {
             Event::Remark(why) => Some(why),
@@ -127,7 +128,7 @@ impl Job {
     }
 }
 
-/// The messages among some events.
+/// Extracts the messages from a list of events.
 pub(super) fn messages<'a>(events: impl IntoIterator<Item = &'a Event>) -> Vec<MessageView> {
     let said = events.into_iter().filter_map(|event| match event {
         Event::Said(said) => MessageView::of(said),
@@ -136,19 +137,19 @@ pub(super) fn messages<'a>(events: impl IntoIterator<Item = &'a Event>) -> Vec<M
     said.collect()
 }
 
-/// The client's own user.
+/// The user with this nickname, as the client sees them.
 pub(super) fn own(client: Conn, nick: &str, service: &dyn Service) -> Option<PersonView> {
     service.find(client, nick).map(|person| PersonView::of(&person))
 }
 
-/// The channels that are listed for the client.
+/// The response with the list of channels.
 pub(super) fn channels(client: Conn, service: &dyn Service) -> HttpResponse {
     let channels = service.channels(client);
     let channels: Vec<_> = channels.iter().take(LIST_MAX).map(ChannelView::of).collect();
     HttpResponse::json(&channels)
 }
 
-/// The answer about one channel.
+/// The response with one channel and its members.
 pub(super) fn channel(client: Conn, name: &str, service: &dyn Service) -> HttpResponse {
     let Some(channel) = service.channel(client, name) else {
         return HttpResponse::error(404, "there is no such channel");
@@ -157,7 +158,7 @@ pub(super) fn channel(client: Conn, name: &str, service: &dyn Service) -> HttpRe
     HttpResponse::json(&ChannelView { members: Some(members), ..ChannelView::of(&channel) })
 }
 
-/// The conversations of a client, the one with the newest message first.
+/// A client's conversations, most recently active first.
 fn conversations(client: Conn, replies: &[Event], service: &dyn Service) -> Vec<ConversationView> {
     let targets = replies.iter().find_map(|event| match event {
         Event::Targets(targets) => Some(targets),
@@ -170,7 +171,7 @@ fn conversations(client: Conn, replies: &[Event], service: &dyn Service) -> Vec<
         last.entry(channel.name.to_string()).or_default();
         channels.insert(channel.name.to_string(), ChannelView::of(&channel));
     }
-    // Channels that the client has left are not among its conversations.
+    // Omit the channels that the client has left.
     last.retain(|name, _| !name.starts_with('#') || channels.contains_key(name));
     let mut all: Vec<_> = last.into_iter().collect();
     all.sort_by(|(one, one_ms), (other, other_ms)| other_ms.cmp(one_ms).then(one.cmp(other)));
@@ -189,11 +190,11 @@ fn conversations(client: Conn, replies: &[Event], service: &dyn Service) -> Vec<
     all.into_iter().map(view).collect()
 }
 
-/// The response to an error of the service. `None` if the event is none.
+/// Maps an error event to an HTTP response. Returns `None` for other events.
 pub(super) fn error(event: &Event) -> Option<HttpResponse> {
     let (status, text) = match event {
         Event::NotLoggedIn(why) | Event::Rejected(why) | Event::Closing(why) => (403, why),
-        // The numbers of IRC: RFC 2812, section 5.2.
+        // IRC error numerics: RFC 2812, section 5.2.
         Event::Numeric { code, text, .. } if *code >= 400 => {
             let status = match code {
                 401 | 403 | 406 | 441 => 404,
@@ -222,5 +223,5 @@ pub(super) fn error(event: &Event) -> Option<HttpResponse> {
 }
 
 const CONVERSATIONS_MAX: usize = 1000;
-/// The most channels or people in one answer.
+/// The maximum number of channels or users in one response.
 pub(super) const LIST_MAX: usize = 2000;

@@ -1,4 +1,4 @@
-//! Paths and bodies of requests, as requests to the service.
+//! Routes HTTP requests and translates them into service requests.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -17,42 +17,43 @@ use crate::{
     is_channel, is_nick,
 };
 
-/// What a request leads to.
+/// How to handle an HTTP request.
 #[derive(Debug)]
 pub(super) enum Plan {
     Now(HttpResponse),
     Do(VecDeque<Request>, Answer),
-    /// A message that may have been posted already under this id of the client.
+    /// Posts a message, unless it was already posted with this idempotency key.
     Post(Request, Option<String>),
     Listen,
-    /// The session ends.
+    /// Ends the session.
     End,
 }
 
-/// How somebody enters. What is needed depends on the service: `/v1/service` says it.
+/// The credentials for a new session. `/v1/service` says which of them the service requires.
 #[derive(Default, Deserialize, ToSchema)]
 pub(super) struct NewSession {
     pub(super) nick: Option<String>,
-    /// The account, if it is not the nickname.
+    /// The account name, if it differs from the nickname.
     pub(super) account: Option<String>,
-    /// The password of the account.
+    /// The account's password.
     pub(super) password: Option<String>,
-    /// Whether the account is new.
+    /// Whether to create the account.
     #[serde(default)]
     pub(super) register: bool,
-    /// The password of the server, if it has one.
+    /// The server password, if one is required.
     pub(super) server_password: Option<String>,
 }
 
 /// A new message.
 #[derive(Debug, Deserialize, ToSchema)]
 pub(super) struct NewMessage {
-    /// It may have several lines.
+    /// The text, which may have several lines.
     pub(super) text: String,
-    /// `message`, unless it is a `notice` or an `action`.
+    /// `message` (the default), `notice` or `action`.
     #[serde(default)]
     pub(super) kind: NewKind,
-    /// Chosen by the client, at most 64 bytes. A message is posted once, however often it is sent with the same id in one session.
+    /// An idempotency key of at most 64 bytes, chosen by the client. Within a session, a message that is
+    /// resent with the same id is posted only once.
     pub(super) id: Option<String>,
 }
 
@@ -65,7 +66,7 @@ pub(super) enum NewKind {
     Action,
 }
 
-/// The last message that was read.
+/// The last message that you have read.
 #[derive(Debug, Deserialize, ToSchema)]
 pub(super) struct ReadMark {
     pub(super) id: Option<String>,
@@ -80,20 +81,20 @@ pub(super) struct JoinOptions {
 
 #[derive(Debug, Deserialize, ToSchema)]
 pub(super) struct NewTopic {
-    /// Without a text the channel has no topic.
+    /// The topic. An empty text removes it.
     pub(super) text: String,
 }
 
-/// What changes about yourself.
+/// Changes to your own user.
 #[derive(Debug, Deserialize, ToSchema)]
 pub(super) struct OwnChanges {
     pub(super) nick: Option<String>,
-    /// Why you are away; empty if you are back.
+    /// Your away message. An empty text marks you as back.
     pub(super) away: Option<String>,
 }
 
 impl NewSession {
-    /// What the service has to do. The client comes from `peer`.
+    /// The service requests that log in a client from `peer`.
     pub(super) fn requests(
         self,
         peer: IpAddr,
@@ -104,7 +105,7 @@ impl NewSession {
         let name = |name: Option<String>| name.filter(|name| !name.trim().is_empty());
         let (nick, account) = (name(nick), name(account));
         let nick = given.map(|nick| nick.to_string()).or(nick).or_else(|| account.clone());
-        let nick = nick.ok_or_else(|| HttpResponse::error(400, "a nickname is missing: nick"))?;
+        let nick = nick.ok_or_else(|| HttpResponse::error(400, "a nickname is required: set the field `nick`"))?;
         let secret = |password: String| Secret(Bytes::from(password));
         let mut requests = VecDeque::new();
         match password.filter(|password| !password.is_empty()) {
@@ -121,11 +122,11 @@ impl NewSession {
                 });
             }
             None if register || accounts == Accounts::Required => {
-                return Err(HttpResponse::error(400, "a password is missing: password"));
+                return Err(HttpResponse::error(400, "a password is required: set the field `password`"));
             }
             None => {}
         }
-        // Otherwise the nickname is that of the account.
+        // If accounts are required, the account determines the nickname.
         if accounts != Accounts::Required {
             valid_nick(&nick, service)?;
         }
@@ -143,12 +144,12 @@ impl NewSession {
 const PASSWORD_BYTES_MAX: usize = 1024;
 const MESSAGES_MAX: usize = 100;
 const MESSAGES_DEFAULT: usize = 50;
-/// The longest topic or reason.
+/// The maximum length of a topic or reason.
 const WORDS_BYTES_MAX: usize = 390;
 const ID_BYTES_MAX: usize = 64;
 const NAME_BYTES_MAX: usize = 256;
 
-/// Decides what a request of a client leads to. An error is the response.
+/// Routes a request. An error is the HTTP response to send.
 pub(super) fn plan(
     at: Moment,
     client: Conn,
@@ -199,7 +200,7 @@ pub(super) fn plan(
             conversation(target, rest, request, service)
         }
         _ if is_path(&parts) => {
-            Err(HttpResponse::error(405, format!("{method} is not possible here; see /v1/openapi.json")))
+            Err(HttpResponse::error(405, format!("{method} is not allowed for this path; see /v1/openapi.json")))
         }
         _ => Err(HttpResponse::error(404, "there is no such path; see /v1/openapi.json")),
     }
@@ -231,7 +232,7 @@ fn channel(
     }
 }
 
-/// What belongs to a channel or to a person in the same way.
+/// Routes the paths that channels and direct conversations have in common.
 fn conversation(
     target: String,
     rest: &[&str],
@@ -246,7 +247,7 @@ fn conversation(
                 (Some(place), None, None) => Part::Before(place),
                 (None, Some(place), None) => Part::After(place),
                 (None, None, Some(place)) => Part::Around(place),
-                _ => return Err(HttpResponse::error(400, "expected one of before, after and around")),
+                _ => return Err(HttpResponse::error(400, "expected at most one of before, after and around")),
             };
             let (limit, with_person) = (limit(request, MESSAGES_DEFAULT)?, !target.starts_with('#'));
             let wanted = HistoryRequest { target, part, limit, events: false };
@@ -267,7 +268,7 @@ fn conversation(
             Ok(Plan::Do(arrived.into_iter().chain([read]).collect(), Answer::Nothing))
         }
         (_, ["messages" | "read"]) => {
-            Err(HttpResponse::error(405, "this method is not possible here; see /v1/openapi.json"))
+            Err(HttpResponse::error(405, "this method is not allowed for this path; see /v1/openapi.json"))
         }
         _ => Err(HttpResponse::error(404, "there is no such path; see /v1/openapi.json")),
     }
@@ -275,7 +276,7 @@ fn conversation(
 
 fn post(to: String, request: &HttpRequest, service: &dyn Service) -> Result<Plan, HttpResponse> {
     let NewMessage { text, kind, id } = request.json()?;
-    // A text must not be taken for a command between clients (CTCP).
+    // Remove control characters, so that the text cannot be taken for a CTCP command.
     let text = text.replace("\r\n", "\n").replace(['\u{1}', '\0', '\r'], " ");
     let text = text.trim_end();
     if text.trim().is_empty() {
@@ -286,7 +287,7 @@ fn post(to: String, request: &HttpRequest, service: &dyn Service) -> Result<Plan
         return Err(HttpResponse::error(413, format!("a message has at most {bytes_max} bytes")));
     }
     if id.as_ref().is_some_and(|id| id.is_empty() || id.len() > ID_BYTES_MAX) {
-        return Err(HttpResponse::error(400, format!("an id has 1 to {ID_BYTES_MAX} bytes")));
+        return Err(HttpResponse::error(400, format!("an id must have 1 to {ID_BYTES_MAX} bytes")));
     }
     let kind = match kind {
         NewKind::Message => Kind::Message,
@@ -300,7 +301,7 @@ fn search(at: Moment, request: &HttpRequest, service: &dyn Service) -> Result<Pl
     let text = request.param("q").unwrap_or_default();
     let only = request.param("in").filter(|name| !name.is_empty());
     let search = Search::new(at.now, &text, only, limit(request, MESSAGES_DEFAULT)?);
-    let search = search.ok_or_else(|| HttpResponse::error(400, "expected words to search for, as q"))?;
+    let search = search.ok_or_else(|| HttpResponse::error(400, "expected the search words in the parameter q"))?;
     if service.has_index() {
         return Ok(Plan::Do([search.into_request()].into(), Answer::Found));
     }
@@ -315,19 +316,19 @@ fn change_own(request: &HttpRequest, service: &dyn Service) -> Result<Plan, Http
     Ok(Plan::Do(nick.into_iter().chain(away).collect(), Answer::Own))
 }
 
-/// Fails if this cannot be a nickname.
+/// Fails if `nick` is not a valid nickname.
 pub(super) fn valid_nick(nick: &str, service: &dyn Service) -> Result<(), HttpResponse> {
     let bytes_max = service.rules().nick_bytes_max;
     if is_nick(nick) && nick.len() <= bytes_max {
         return Ok(());
     }
     let why = format!(
-        "a nickname has 1 to {bytes_max} letters without accents, digits and signs such as - and _, and begins with no digit"
+        "a nickname must have 1 to {bytes_max} ASCII letters, digits or symbols such as - and _, and cannot start with a digit"
     );
     Err(HttpResponse::error(400, why))
 }
 
-/// The name of a channel. In paths its `#` can be left out.
+/// Validates a channel name from a path, where the `#` is optional.
 fn channel_name(name: &str, service: &dyn Service) -> Result<String, HttpResponse> {
     let name = if name.starts_with('#') { name.to_owned() } else { format!("#{name}") };
     if is_channel(&name) && name.len() <= service.rules().channel_bytes_max {
@@ -335,16 +336,16 @@ fn channel_name(name: &str, service: &dyn Service) -> Result<String, HttpRespons
     }
     Err(HttpResponse::error(
         400,
-        "this cannot be the name of a channel: it is too long, or has spaces or commas",
+        "invalid channel name: it is too long, or contains spaces or commas",
     ))
 }
 
 fn person(name: &str) -> Result<String, HttpResponse> {
     let is_name = !name.is_empty() && name.len() <= NAME_BYTES_MAX && !name.starts_with(['#', '@', '+']);
-    if is_name { Ok(name.to_owned()) } else { Err(HttpResponse::error(400, "this cannot be a nickname")) }
+    if is_name { Ok(name.to_owned()) } else { Err(HttpResponse::error(400, "invalid nickname")) }
 }
 
-/// A topic or a reason: one line.
+/// Validates a topic or reason and reduces it to one line.
 fn words(text: &str) -> Result<String, HttpResponse> {
     if text.len() > WORDS_BYTES_MAX {
         return Err(HttpResponse::error(413, format!("the text has more than {WORDS_BYTES_MAX} bytes")));
@@ -356,11 +357,11 @@ fn limit(request: &HttpRequest, default: usize) -> Result<usize, HttpResponse> {
     let Some(limit) = request.param("limit") else { return Ok(default) };
     match limit.parse::<usize>() {
         Ok(limit @ 1..) => Ok(limit.min(MESSAGES_MAX)),
-        _ => Err(HttpResponse::error(400, "the limit has to be a number above 0")),
+        _ => Err(HttpResponse::error(400, "the limit must be a positive number")),
     }
 }
 
-/// Reads a body that may be missing.
+/// Parses an optional JSON body.
 pub(super) fn body<T: DeserializeOwned + Default>(request: &HttpRequest) -> Result<T, HttpResponse> {
     if request.body.is_empty() { Ok(T::default()) } else { request.json() }
 }

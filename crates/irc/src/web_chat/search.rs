@@ -1,5 +1,5 @@
-//! Searching messages: the client's conversations are read backwards, each a part at a time, until enough is found or the search has
-//! taken its share.
+//! Message search without an index. It scans the client's conversations backwards, one page at a time, until
+//! it has enough results or runs out of budget.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,11 +13,11 @@ use crate::{Event, HistoryRequest, Moment, Part, Place, Request};
 
 #[derive(Debug)]
 pub(super) struct Search {
-    /// In lower case. A message has to have all of them, in its text or in the name of its sender.
+    /// The search words in lower case. Each must occur in a message's text or in its sender's name.
     words: Vec<String>,
     limit: usize,
     is_in_all: bool,
-    /// Conversations, and the message before which they are to be read on.
+    /// The conversations to scan, each with the id of the message before which to continue.
     ahead: VecDeque<(String, Option<String>)>,
     reading: Option<String>,
     found: Vec<MessageView>,
@@ -25,7 +25,7 @@ pub(super) struct Search {
     until: Time,
 }
 
-/// How many messages are read at a time, and how often.
+/// The page size, and the maximum number of pages per search.
 const PART: usize = 100;
 const READS_MAX: usize = 200;
 const TIME_MAX: Duration = Duration::from_secs(5);
@@ -42,7 +42,8 @@ pub(super) fn found(replies: &[Event]) -> HttpResponse {
 }
 
 impl Search {
-    /// A search in one conversation or, without one, in all. `None` if there are no words.
+    /// Creates a search in one conversation, or in all if `only` is `None`. Returns `None` if there are no
+    /// words.
     pub(super) fn new(now: Time, text: &str, only: Option<String>, limit: usize) -> Option<Self> {
         let words: Vec<String> =
             text.to_lowercase().split_whitespace().take(WORDS_MAX).map(str::to_owned).collect();
@@ -58,7 +59,7 @@ impl Search {
         })
     }
 
-    /// The same search for a service that has an index.
+    /// Converts the search into a request for a service that has an index.
     pub(super) fn into_request(mut self) -> Request {
         let only = self.ahead.pop_front().map(|(name, _)| name);
         Request::Search { words: self.words.join(" "), only, limit: self.limit }
@@ -68,7 +69,7 @@ impl Search {
         self.is_in_all
     }
 
-    /// Takes the replies to the last request.
+    /// Handles the replies to the last request and returns the next step.
     pub(super) fn step(&mut self, at: Moment, replies: Vec<Event>) -> Step {
         for event in replies {
             match event {
@@ -88,7 +89,8 @@ impl Search {
         let has_time = self.reads < READS_MAX && at.now < self.until;
         let has_enough = self.found.len() >= self.limit;
         match self.ahead.pop_front() {
-            // Each conversation has its turn, since its messages may be newer than those that were found.
+            // Even with enough results, read the first page of every conversation, since it may have newer
+            // matches.
             Some((target, before)) if has_time && !(has_enough && before.is_some()) => {
                 self.reads += 1;
                 self.reading = Some(target.clone());
@@ -106,7 +108,7 @@ impl Search {
 
     fn look_through(&mut self, items: &[Event]) {
         let all = messages(items);
-        // All conversations have their turn before one is read on.
+        // Queue the next page last, so that the conversations are scanned round-robin.
         if let (Some(target), true) = (self.reading.take(), items.len() >= PART)
             && let Some(first) = all.iter().find_map(|message| message.id.clone())
         {

@@ -1,4 +1,4 @@
-//! One session: its requests, its events, and the streams on which it listens.
+//! One web session: its queued requests, recent events and open event streams.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -12,24 +12,24 @@ use super::calls::Job;
 #[derive(Debug)]
 pub(super) struct Session {
     pub(super) conn: Conn,
-    /// The nickname, once the client has entered.
+    /// The nickname, once the login has completed.
     pub(super) nick: Option<Arc<str>>,
-    /// Requests that wait for the earlier ones.
+    /// The jobs that wait for the current one.
     pub(super) jobs: VecDeque<Job>,
     pub(super) current: Option<Job>,
-    /// Whether the service carries out a request for it.
+    /// Whether the service is still executing a request of this session.
     pub(super) waits: bool,
     pub(super) streams: BTreeSet<Exchange>,
-    /// The last events, for streams that break off.
+    /// Recent events, which are replayed to streams that reconnect.
     events: VecDeque<(u64, Bytes)>,
     events_bytes: usize,
     last: u64,
-    /// Messages that were posted with an id of the client, and their answers.
+    /// The idempotency keys of recently posted messages, with their responses.
     posted: VecDeque<(String, HttpResponse)>,
     pub(super) used_at: Time,
 }
 
-/// How many events a stream can miss, and their bytes.
+/// The limits of the replay buffer.
 const EVENTS_MAX: usize = 1000;
 const EVENTS_BYTES_MAX: usize = 256 * 1024;
 const POSTED_MAX: usize = 100;
@@ -51,7 +51,7 @@ impl Session {
         }
     }
 
-    /// Keeps an event. Returns it with its id, for the streams.
+    /// Adds an event to the replay buffer, and returns it with its id for the open streams.
     pub(super) fn push(&mut self, event: Bytes) -> Bytes {
         self.last += 1;
         let bytes = self.with_id(self.last, &event);
@@ -64,8 +64,8 @@ impl Session {
         bytes
     }
 
-    /// The beginning of a stream: what it has missed behind the event `after` or, if that is not known any more, a demand to read
-    /// everything anew.
+    /// Starts a stream by replaying the events after `after`. If those are no longer buffered, tells the
+    /// client to reload everything.
     pub(super) fn begin_stream(&self, after: Option<&str>) -> HttpResponse {
         let after = after.and_then(|id| self.number_of(id)).filter(|after| {
             let first = self.events.front().map_or(self.last + 1, |(number, _)| *number);
@@ -92,7 +92,7 @@ impl Session {
         (u64::from_str_radix(conn, 16) == Ok(self.conn.0)).then(|| number.parse().ok())?
     }
 
-    /// The answer to the message that the client has posted under this id.
+    /// The cached response for a message that was already posted with this idempotency key.
     pub(super) fn posted(&self, id: &str) -> Option<HttpResponse> {
         let (_, answer) = self.posted.iter().find(|(known, _)| known == id)?;
         let status = if answer.status == 201 { 200 } else { answer.status };
@@ -110,7 +110,7 @@ impl Session {
     }
 }
 
-/// The id of an event. The number 0 stands for the beginning of the session.
+/// The id of an event. Number 0 denotes the start of the session.
 pub(super) fn event_id(session: Conn, number: u64) -> String {
     format!("{:x}-{number}", session.0)
 }
@@ -145,6 +145,6 @@ mod tests {
             assert_eq!(text.contains("\"anew\":true"), anew, "{id}");
         }
         session.push(vec![b'x'; EVENTS_BYTES_MAX].into());
-        assert_eq!(session.events.len(), 1, "long events take the place of others");
+        assert_eq!(session.events.len(), 1, "a large event evicts older ones");
     }
 }

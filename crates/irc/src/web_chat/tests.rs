@@ -1,4 +1,4 @@
-//! Tests of the interface, with the network in memory behind it and clients of IRC beside it.
+//! Tests the web front end against the in-memory network, together with IRC clients.
 
 use ovid_agent::{Agent, Conn, Exchange, HttpRequest, Input, NetworkEvent, PortId};
 use serde_json::{Value, json};
@@ -14,7 +14,7 @@ impl Lab {
         exchange
     }
 
-    /// Sends a request, and returns the status and the body of the response.
+    /// Sends a request and returns the response's status and body.
     fn ask(&mut self, token: &str, method: &str, target: &str, body: &Value) -> (u16, Value) {
         let request =
             HttpRequest::new(method, target).with_header("authorization", format!("Bearer {token}"));
@@ -43,7 +43,7 @@ impl Lab {
         body
     }
 
-    /// Opens a stream of events, behind one of them.
+    /// Opens an event stream that resumes after the event `after`.
     fn listen(&mut self, token: &str, after: &str) -> Exchange {
         let request = HttpRequest::new("GET", "/v1/events")
             .with_header("authorization", format!("Bearer {token}"))
@@ -54,7 +54,7 @@ impl Lab {
         exchange
     }
 
-    /// The events that have come on a stream: ids, types and data.
+    /// The id, type and data of each event received since the last call.
     fn events(&mut self, stream: Exchange) -> Vec<(String, String, Value)> {
         let text = self.streams.insert(stream, String::new()).unwrap_or_default();
         let part = |event: &str, name: &str| {
@@ -143,7 +143,7 @@ fn messages_are_read_in_parts_and_found_by_their_words() {
     let carl = lab.enter("carl");
     assert_eq!(texts(&lab.get(&carl, "/v1/people/ann/messages")), [""; 0]);
     assert_eq!(lab.ask(&carl, "GET", "/v1/search?q=number&in=%23tea", &Value::Null).0, 404);
-    assert_eq!(texts(&lab.get(&carl, "/v1/search?q=number")), [""; 0], "only what one may read");
+    assert_eq!(texts(&lab.get(&carl, "/v1/search?q=number")), [""; 0], "a search finds only readable messages");
     assert_eq!(lab.ask(&carl, "GET", "/v1/channels/tea/messages", &Value::Null).0, 404);
 
     let all = lab.get(&bob, "/v1/conversations");
@@ -176,7 +176,7 @@ fn a_stream_that_reconnects_gets_what_it_has_missed() {
     let last = lab.events(stream).pop().expect("a message").0;
     lab.input(Input::Outside(NetworkEvent::HttpClosed { exchange: stream }));
     lab.post(&bob, "people/ann", "two");
-    assert_eq!(lab.events(stream), [], "nothing is sent to who has gone");
+    assert_eq!(lab.events(stream), [], "a closed stream receives nothing");
     let stream = lab.listen(&ann, &last);
     let events = lab.events(stream);
     assert_eq!((events[0].2["anew"].as_bool(), &events[1].2["text"]), (Some(false), &json!("two")));
@@ -198,7 +198,7 @@ fn who_has_an_account_logs_in_and_the_session_begins_afterwards() {
         assert_eq!(response.status, status);
         if status == 201 {
             assert_eq!(response.read::<Value>().expect("JSON")["own"]["account"], "ann");
-            // The cookie does as well as the token, which is how pages do it.
+            // Browsers send the cookie instead of the token.
             let cookie = response.header("set-cookie").and_then(|cookie| cookie.split(';').next());
             let request =
                 HttpRequest::new("DELETE", "/v1/session").with_header("cookie", cookie.expect("one"));
@@ -270,7 +270,7 @@ fn sessions_that_nobody_uses_end_and_all_have_limits() {
     assert_eq!(lab.ask(&bob, "GET", "/v1/channels", &Value::Null).0, 401);
     assert_eq!(lab.ask(&ann, "GET", "/v1/channels", &Value::Null).0, 200, "its page is open");
 
-    // Nobody waits for this answer any longer, so nobody could use the session.
+    // The client abandons the login, so no one could use the session.
     let log_in = HttpRequest::new("POST", "/v1/session")
         .with_json(&json!({ "nick": "eve", "password": "sesame", "register": true }));
     let exchange = lab.send(&log_in);

@@ -1,4 +1,4 @@
-//! Tokens of sessions, and the cookies that have them.
+//! Session tokens and the cookies that carry them.
 
 use std::fmt;
 
@@ -8,15 +8,16 @@ use hmac::{Hmac, KeyInit as _, Mac as _};
 use ovid_agent::{Conn, HttpRequest};
 use sha2::Sha256;
 
-/// Makes tokens and checks them. A token has the number of its session, and a signature. So nothing has to be stored.
+/// Issues and verifies tokens. A token consists of the session number and an HMAC, so no token has to be
+/// stored.
 pub(super) struct Tokens {
     secret: [u8; 32],
-    /// Whether cookies are sent by encrypted connections only.
+    /// Whether cookies get the `Secure` attribute.
     tls: bool,
 }
 
 impl fmt::Debug for Tokens {
-    /// Leaves out the secret.
+    /// Omits the secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Tokens").finish_non_exhaustive()
     }
@@ -32,7 +33,7 @@ impl Tokens {
         format!("{:x}.{}", session.0, URL_SAFE_NO_PAD.encode(signature))
     }
 
-    /// The session whose token a request has.
+    /// The session that a request's bearer token or cookie identifies.
     pub(super) fn client_of(&self, request: &HttpRequest) -> Option<Conn> {
         let bearer = request.header("authorization").and_then(|value| value.split_once(' '));
         let token = match bearer {
@@ -45,12 +46,12 @@ impl Tokens {
         };
         let (number, signature) = token.split_once('.')?;
         let session = Conn(u64::from_str_radix(number, 16).ok()?);
-        // Compared in constant time.
+        // `verify_slice` compares in constant time.
         self.signature(session).verify_slice(&URL_SAFE_NO_PAD.decode(signature).ok()?).ok()?;
         Some(session)
     }
 
-    /// The cookie with a token. Without a token it removes the cookie.
+    /// The `Set-Cookie` value for a token. An empty token deletes the cookie.
     pub(super) fn cookie(&self, request: &HttpRequest, token: &str) -> String {
         let age = if token.is_empty() { 0 } else { COOKIE_SECONDS };
         let secure = if self.tls { "; Secure" } else { "" };
@@ -59,21 +60,21 @@ impl Tokens {
     }
 
     fn signature(&self, session: Conn) -> Hmac<Sha256> {
-        let mut mac = Hmac::<Sha256>::new_from_slice(&self.secret).expect("any length is a key");
+        let mut mac = Hmac::<Sha256>::new_from_slice(&self.secret).expect("HMAC accepts keys of any length");
         mac.update(b"ovid page 1");
         mac.update(&session.0.to_be_bytes());
         mac
     }
 }
 
-/// Browsers send cookies to all ports of a host, so the name has the port: each server has its own.
+/// Browsers send a cookie to all ports of a host, so the name includes the port to keep servers apart.
 fn cookie_name(request: &HttpRequest) -> String {
     let port = request.header("host").and_then(|host| host.rsplit_once(':')).map_or("", |(_, port)| port);
     let port: String = port.chars().filter(char::is_ascii_digit).take(5).collect();
     format!("chat-{port}")
 }
 
-/// The session may end earlier.
+/// The cookie's lifetime. The session may expire earlier.
 const COOKIE_SECONDS: u32 = 30 * 24 * 3600;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What clients get as JSON.
+//! The JSON types of the responses and events.
 
 use bytes::Bytes;
 use ovid_agent::HttpResponse;
@@ -7,41 +7,41 @@ use utoipa::ToSchema;
 
 use crate::{Channel, Event, Kind, Member, Person, Said};
 
-/// The service, before anybody enters.
+/// Information about the service, available without a session.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(super) struct ServiceView {
     pub(super) name: String,
     pub(super) server: String,
     pub(super) version: &'static str,
     pub(super) greeting: Vec<String>,
-    /// Whether one logs in to an account: `none`, `optional` or `required`.
+    /// Whether users log in to an account: `none`, `optional` or `required`.
     pub(super) accounts: &'static str,
-    /// Whether the server has a password of its own.
+    /// Whether a server password is required.
     pub(super) password: bool,
-    /// The nickname that everyone gets, if nobody chooses one.
+    /// The nickname of every client, if clients cannot choose one.
     pub(super) nick: Option<String>,
-    /// The longest text of a message.
+    /// The maximum size of a message's text, in bytes.
     pub(super) text_bytes_max: usize,
     /// Whether channels have topics.
     pub(super) topics: bool,
-    /// Who you are, if you have a session.
+    /// Your user, if you have a session.
     pub(super) own: Option<PersonView>,
 }
 
 /// A message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub(super) struct MessageView {
-    /// By which it is found, if it is kept.
+    /// The message id, if the service stores the message.
     pub(super) id: Option<String>,
     /// In milliseconds since 1970 (UTC).
     pub(super) time_ms: u64,
-    /// The nickname of its sender.
+    /// The sender's nickname.
     pub(super) from: String,
     /// A channel or a nickname.
     pub(super) to: String,
-    /// `message`, `notice`, or `action`: what its sender does, as in "ann waves".
+    /// `message`, `notice` or `action`. An action describes what the sender does, as in "ann waves".
     pub(super) kind: &'static str,
-    /// It may have several lines.
+    /// The text, which may have several lines.
     pub(super) text: String,
 }
 
@@ -49,13 +49,13 @@ pub(super) struct MessageView {
 pub(super) struct ChannelView {
     pub(super) name: String,
     pub(super) topic: Option<String>,
-    /// How many are in it.
+    /// The number of members.
     pub(super) size: usize,
-    /// Whether you are in it.
+    /// Whether you are a member.
     pub(super) joined: bool,
-    /// Whether others have to be invited.
+    /// Whether the channel is invite-only.
     pub(super) by_invitation: bool,
-    /// Who is in it. Only in answers about one channel.
+    /// The members. Present only in responses about a single channel.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) members: Option<Vec<MemberView>>,
 }
@@ -64,7 +64,7 @@ pub(super) struct ChannelView {
 pub(super) struct MemberView {
     #[serde(flatten)]
     pub(super) person: PersonView,
-    /// Whether the member manages the channel.
+    /// Whether the member is a channel operator.
     pub(super) operator: bool,
 }
 
@@ -74,12 +74,12 @@ pub(super) struct PersonView {
     pub(super) name: String,
     pub(super) account: Option<String>,
     pub(super) online: bool,
-    /// Why the person is away, if so.
+    /// The away message, if the user is away.
     pub(super) away: Option<String>,
     pub(super) bot: bool,
 }
 
-/// A channel in which you are, or a person with whom you have written.
+/// One of your channels or direct conversations.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(super) struct ConversationView {
     /// A channel or a nickname.
@@ -88,16 +88,16 @@ pub(super) struct ConversationView {
     pub(super) last_ms: Option<u64>,
     /// How many messages you have not read, if the service counts them.
     pub(super) unread: Option<u64>,
-    /// Whether the other person is online. Only for persons.
+    /// Whether the other user is online. Present only for direct conversations.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) online: Option<bool>,
-    /// The channel, if it is one.
+    /// The channel's details. Present only for channels.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) channel: Option<ChannelView>,
 }
 
 impl MessageView {
-    /// `None` if it is no text for people, but a signal between programs.
+    /// Returns `None` for messages that are not meant for display: `TAGMSG`, and CTCP other than `ACTION`.
     pub(super) fn of(said: &Said) -> Option<Self> {
         let (kind, text) = match (said.kind, said.text.strip_prefix('\u{1}')) {
             (Kind::Tags, _) => return None,
@@ -149,7 +149,8 @@ impl PersonView {
     }
 }
 
-/// An event for streams, without its id. `None` if it is not for them.
+/// Encodes an event as a server-sent event without an id. Returns `None` if streams do not carry this kind of
+/// event.
 pub(super) fn stream_event(event: &Event) -> Option<Bytes> {
     let (name, data) = match event {
         Event::Said(said) => ("message", serde_json::json!(MessageView::of(said)?)),

@@ -1,16 +1,16 @@
-//! Names, masks, times and long texts of IRC.
+//! Text helpers for IRC: case folding, masks, line splitting and timestamps.
 
 use jiff::Timestamp;
 
-/// The form in which names are compared: case does not count (`CASEMAPPING=ascii`).
+/// Case-folds a name for comparison (`CASEMAPPING=ascii`).
 pub fn fold(name: &str) -> String {
     name.to_ascii_lowercase()
 }
 
-/// Whether a text matches a mask, in which `*` stands for any letters and `?` for one. Case does not count.
+/// Whether `text` matches a mask, ignoring case. `*` matches any sequence and `?` matches one character.
 pub fn matches_mask(mask: &str, text: &str) -> bool {
     let (mask, text) = (mask.as_bytes(), text.as_bytes());
-    // Where to continue if the letters behind the last `*` do not match.
+    // `star` is where to backtrack to if the text after the last `*` does not match.
     let (mut at_mask, mut at_text, mut star) = (0, 0, None);
     while at_text < text.len() {
         match mask.get(at_mask) {
@@ -33,7 +33,7 @@ pub fn matches_mask(mask: &str, text: &str) -> bool {
     mask[at_mask..].iter().all(|letter| *letter == b'*')
 }
 
-/// The beginning of a text, cut between two letters.
+/// Truncates a text to at most `bytes_max` bytes, at a character boundary.
 pub fn beginning(text: &str, bytes_max: usize) -> &str {
     let mut end = text.len().min(bytes_max);
     while !text.is_char_boundary(end) {
@@ -42,8 +42,8 @@ pub fn beginning(text: &str, bytes_max: usize) -> &str {
     &text[..end]
 }
 
-/// A text as pieces that fit into lines: cut at line breaks and, where a line is too long, at a space or between two
-/// letters. Empty lines are left out.
+/// Splits a text into pieces that fit into lines. It splits at line breaks, and splits long lines at a space
+/// or a character boundary. Empty lines are dropped.
 pub fn pieces(text: &str, bytes_max: usize) -> Vec<&str> {
     let mut pieces = Vec::new();
     for mut line in text.split(['\r', '\n', '\0']) {
@@ -63,13 +63,13 @@ pub fn pieces(text: &str, bytes_max: usize) -> Vec<&str> {
     pieces
 }
 
-/// A time in milliseconds since 1970, as tags have it: `2026-12-21T21:56:01.123Z`.
+/// Formats Unix milliseconds as in the `time` tag: `2026-12-21T21:56:01.123Z`.
 pub fn time_of(unix_ms: u64) -> String {
     let time = i64::try_from(unix_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
     format!("{:.3}", time.unwrap_or(Timestamp::MAX))
 }
 
-/// The reverse of [`time_of`]. Times before 1970 count as 1970.
+/// The inverse of [`time_of`]. Times before 1970 become 0.
 pub fn parse_time(text: &str) -> Option<u64> {
     let time: Timestamp = text.parse().ok()?;
     Some(u64::try_from(time.as_millisecond()).unwrap_or(0))

@@ -1,4 +1,4 @@
-//! The rules of the scenario.
+//! The checkers of the `dht` scenario.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,12 +10,12 @@ use ovid_sim::{Checker, Happened, World};
 use super::node::{KEYS, LIFETIME, Node, Values, key_of};
 use crate::dht::keys::{PublicKey, Scheme};
 
-/// What users have published, as the commands say that nodes have received.
+/// A model of the published values, built from the commands that the nodes received.
 #[derive(Debug)]
 struct Published {
     scheme: Scheme,
     keys: BTreeMap<Peer, PublicKey>,
-    /// The present values, by key and publisher.
+    /// The current values, by key and publisher.
     present: BTreeMap<(u64, Peer), Bytes>,
 }
 
@@ -28,7 +28,7 @@ impl Published {
         *self.keys.entry(peer).or_insert_with(|| key_of(peer, self.scheme).public())
     }
 
-    /// Returns the values that have ended: their key, publisher and value.
+    /// Applies one step. Returns the key, publisher and value of each value that is no longer published.
     fn follow(&mut self, happened: &Happened) -> Vec<(u64, PublicKey, Bytes)> {
         let mut ended = Vec::new();
         for command in &happened.told {
@@ -70,11 +70,11 @@ impl Published {
     }
 }
 
-/// The rules *authentic* and *current*.
+/// Checks the properties *authentic* and *current*.
 #[derive(Debug)]
 pub(super) struct Authentic {
     published: Published,
-    /// When each value that is no longer published has ended.
+    /// When each former value stopped being published.
     ended: BTreeMap<(u64, PublicKey, Bytes), Time>,
 }
 
@@ -103,11 +103,11 @@ impl Checker<Node> for Authentic {
                             "node {peer} has found {value:?} under key {key}, where nobody has published it"
                         ));
                     };
-                    // The last search may have ended before the value did.
+                    // The node may still show the result of a search that finished before the value expired.
                     let late = world.now().since(*ended);
                     if late > LIFETIME + SEARCH_TIME_MAX {
                         return Err(format!(
-                            "node {peer} still finds {value:?} under key {key}, {late:?} after its end"
+                            "node {peer} still finds {value:?} under key {key}, {late:?} after it stopped being published"
                         ));
                     }
                 }
@@ -117,10 +117,10 @@ impl Checker<Node> for Authentic {
     }
 }
 
-/// The longest time for which a node shows the result of a search, a long pause included.
+/// An upper bound on how long a node shows a search result, even if the node is paused for a long time.
 const SEARCH_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(45);
 
-/// The rule *found*.
+/// Checks the property *found*.
 #[derive(Debug)]
 pub(super) struct Found(Published);
 
@@ -161,7 +161,7 @@ impl Checker<Node> for Found {
     }
 }
 
-/// The rule *listed*.
+/// Checks the property *listed*.
 #[derive(Debug, Default)]
 pub(super) struct Listed(BTreeSet<(Peer, String)>);
 

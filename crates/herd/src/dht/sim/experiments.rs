@@ -1,4 +1,4 @@
-//! How many searches find a value, how long they take and what they cost, while nodes come and go as in real networks.
+//! Measures the success rate, latency and cost of searches under realistic churn.
 
 mod network;
 
@@ -11,19 +11,19 @@ use ovid_overlay::sim::experiments::{
 
 use self::network::{Conditions, Measured};
 
-/// The experiments of the table, in the order of their page.
+/// The DHT experiments, in the order of their results page.
 pub(crate) fn all() -> [&'static dyn Experiment; 2] {
     [&Churn { name: "sessions", hostile: 0 }, &Churn { name: "hostile", hostile: 20 }]
 }
 
-/// Nodes that come and go.
+/// An experiment in which nodes continually join and leave.
 struct Churn {
     name: &'static str,
-    /// How many percent of them are hostile.
+    /// The percentage of malicious nodes.
     hostile: u32,
 }
 
-/// The median times that nodes are online, in seconds.
+/// The median session lengths, in seconds.
 const SESSIONS_S: [u64; 3] = [84, 600, 3_600];
 const SEARCH_INTERVAL: Duration = Duration::from_secs(60);
 const WARM_UP: Duration = Duration::from_secs(120);
@@ -63,8 +63,8 @@ impl Experiment for Churn {
         ]);
         let mut cost = Table::new([
             "median session",
-            "packets a node and second",
-            "B a node and second",
+            "packets/s per node",
+            "B/s per node",
             "contacts",
             "lookups",
             "records",
@@ -103,7 +103,7 @@ impl Experiment for Churn {
             }
             if self.hostile == 0 {
                 goals.push(Goal::at_most(
-                    format!("bytes a node and second, sessions of {name}"),
+                    format!("bytes per node per second, sessions of {name}"),
                     900.0,
                     " B",
                     samples.mean("bytes", session),
@@ -111,9 +111,9 @@ impl Experiment for Churn {
             }
         }
         let method = format!(
-            "Nodes are online for exponentially distributed times, and a new one with another key takes the place of each that ends. {} Each publishes one value \
-             when it has joined, and each honest one searches the value of a random living node once a minute. Packets take 10 to 150 ms, and 1 % are lost. \
-             The network grows for {} s, runs for {} s, and is then measured for {} s. Bytes are those that a node sends, with 28 bytes of IP and UDP headers a packet.",
+            "Session lengths are exponentially distributed, and a node with a new key replaces each node that leaves. {} Each node publishes one value \
+             after joining, and each honest node searches for the value of a random live node once a minute. Packets take 10 to 150 ms, and 1 % are lost. \
+             The network grows for {} s, runs for {} s, and is then measured for {} s. Traffic counts sent bytes, including 28 bytes of IP and UDP headers per packet.",
             self.about_hostile(),
             network::FOUNDING.as_secs(),
             WARM_UP.as_secs(),
@@ -124,7 +124,7 @@ impl Experiment for Churn {
 }
 
 impl Churn {
-    /// The least share of searches that have to find a value, in percent.
+    /// The minimum percentage of searches that must find their value.
     fn goal(&self, session_s: u64) -> Option<f64> {
         match (self.hostile, session_s) {
             (0, 84) => Some(99.0),
@@ -139,7 +139,7 @@ impl Churn {
             return String::new();
         }
         format!(
-            "{} % are hostile and know each other: they name only their own kind, have no values, and drop the records that they say they keep.",
+            "{} % are hostile and collude: they return only other hostile nodes, return no values, and drop the records that they acknowledge.",
             self.hostile
         )
     }

@@ -1,4 +1,4 @@
-//! A node of the table as an agent of the simulated world, with a user who searches all keys again and again.
+//! Wraps a DHT node as an agent of the simulated world, with a user who repeatedly searches all keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -14,33 +14,33 @@ use crate::dht::id::Id;
 use crate::dht::keys::{NodeKey, PublicKey, Scheme};
 use crate::dht::{Dht, DhtEvent, DhtInput, DhtSettings, Search};
 
-/// How many keys there are.
+/// The number of keys in the scenario.
 pub(super) const KEYS: u64 = 4;
-/// How long a value lives after its publisher.
+/// The lifetime of the published records.
 pub(super) const LIFETIME: Duration = Duration::from_secs(20);
-/// How long after a search the next one follows.
+/// The delay between rounds of searches.
 const PAUSE: Duration = Duration::from_secs(2);
 const PORT: u16 = 7946;
 const UNIX_MS: u64 = 1_700_000_000_000;
 
-/// A deliberate bug, for the tests of the checkers.
+/// An injected bug, used to test the checkers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Flaw {
-    /// It reports values with a letter changed.
+    /// Corrupts the values that it reports.
     Misreads,
-    /// It reports values under the next key.
+    /// Reports values under the next key.
     Confuses,
-    /// It never forgets a value that it has found.
+    /// Never forgets a value that it has found.
     Clings,
-    /// It does not publish values.
+    /// Ignores `publish` commands.
     Keeps,
-    /// It does not withdraw values.
+    /// Ignores `withdraw` commands.
     Insists,
-    /// It does not list groups.
+    /// Ignores `list` commands.
     Secretive,
 }
 
-/// The values of a key: publisher and value.
+/// The values of a key, each with its publisher.
 pub(super) type Values = BTreeSet<(PublicKey, Bytes)>;
 
 /// The newest value of each publisher and slot.
@@ -52,18 +52,18 @@ pub(super) struct Node {
     rng: Rng,
     key: NodeKey,
     flaw: Option<Flaw>,
-    /// There is none before the start, since it begins at a time.
+    /// `None` until `Input::Start`, because creating the node needs the current time.
     dht: Option<Dht>,
-    /// The searches in progress, and what they have found.
+    /// The searches in progress and their results so far.
     searches: BTreeMap<Search, (u64, Newest)>,
     list: Option<(Search, BTreeSet<String>)>,
     again_at: Time,
-    /// What the last search for each key has found, and when it began.
+    /// The result of the last search for each key.
     pub(super) found: BTreeMap<u64, Values>,
     pub(super) groups: BTreeSet<String>,
 }
 
-/// The key of a node. It has the same one after a restart.
+/// A node's key, which stays the same across restarts.
 pub(super) fn key_of(peer: Peer, scheme: Scheme) -> NodeKey {
     let mut secret = [9; 32];
     secret[..4].copy_from_slice(&peer.0.to_be_bytes());
@@ -121,15 +121,15 @@ impl Node {
             ["publish", key, value] => {
                 let value = Bytes::copy_from_slice(value.as_bytes());
                 dht.publish(now, id_of(key.parse().expect("a number")), 0, value, LIFETIME)
-                    .expect("a right value");
+                    .expect("a valid value");
             }
             ["withdraw", key] => dht.withdraw(now, id_of(key.parse().expect("a number")), 0),
-            ["list", name] => dht.list_group(now, name).expect("a right name"),
-            _ => unreachable!("users know no command {command:?}"),
+            ["list", name] => dht.list_group(now, name).expect("a valid name"),
+            _ => unreachable!("unknown command {command:?}"),
         }
     }
 
-    /// Starts the next searches when all others have ended.
+    /// Starts the next round of searches once the previous round has finished.
     fn search_again(&mut self, now: Time) {
         let Some(dht) = &mut self.dht else { return };
         if now < self.again_at || !self.searches.is_empty() || self.list.is_some() {

@@ -1,4 +1,4 @@
-//! When nodes send each other copies of records, and how many.
+//! Tests when nodes replicate records, and how many they send.
 
 use std::time::Duration;
 
@@ -11,19 +11,19 @@ use crate::dht::packet::{Packet, Question, Request};
 use crate::dht::record::Record;
 use crate::dht::replication::COPIES_A_SECOND;
 
-/// A network in which nodes keep ten long values of a key, and the two nodes that are the closest to it.
+/// Returns a network that stores ten large values under one key, and the two nodes closest to that key.
 fn with_values() -> (Network, usize, usize) {
     let (mut network, key) = (Network::new(20), Id::of("test", b"key"));
     let closest = network.closest(key, 20);
     for &number in &closest[10..] {
         let now = network.sim.now;
-        network.node(number).publish(now, key, 0, vec![b'x'; 300].into(), HOUR).expect("a right value");
+        network.node(number).publish(now, key, 0, vec![b'x'; 300].into(), HOUR).expect("a valid value");
     }
     network.run(Duration::from_secs(20));
     (network, closest[0], closest[1])
 }
 
-/// How many long packets one node sends to another within some seconds.
+/// Counts the large packets that one node sends to another in the next 8 s.
 fn copies(network: &mut Network, from: usize, to: usize) -> usize {
     let before = network.sent.len();
     network.run(Duration::from_secs(8));
@@ -77,5 +77,5 @@ fn a_node_sends_a_limited_number_of_copies_in_a_second() {
     network.node(1).replicate(now + Duration::from_secs(2));
     assert!((1..=COPIES_A_SECOND).contains(&copies(&mut network)));
     network.run(Duration::from_secs(20));
-    assert!(copies(&mut network) >= 600, "the others follow");
+    assert!(copies(&mut network) >= 600, "the remaining copies are sent later");
 }

@@ -1,4 +1,4 @@
-//! The list of all groups.
+//! Tests the group directory.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -27,7 +27,7 @@ fn every_follower_sees_the_few_groups_of_a_small_network() {
     assert_eq!(network.groups(3), BTreeSet::new());
     for (follower, name) in [(0, "mercury"), (1, "mercury"), (2, "venus"), (3, "ümlaut & <b>")] {
         let now = network.sim.now;
-        network.node(follower).list_group(now, name).expect("a right name");
+        network.node(follower).list_group(now, name).expect("a valid name");
     }
     network.run(Duration::from_secs(60));
     let expected = ["mercury", "venus", "ümlaut & <b>"].map(str::to_owned);
@@ -46,7 +46,7 @@ fn a_node_can_list_more_groups_than_it_has_values_for_a_key() {
     let names: BTreeSet<String> = (0..30).map(|number| format!("group {number}")).collect();
     for name in &names {
         let now = network.sim.now;
-        network.node(1).list_group(now, name).expect("a right name");
+        network.node(1).list_group(now, name).expect("a valid name");
         network.run(Duration::from_secs(3));
     }
     network.run(Duration::from_secs(60));
@@ -60,12 +60,12 @@ fn the_list_grows_with_the_number_of_groups_and_no_key_has_many_records() {
     let names: BTreeSet<String> = (0..600).map(|number| format!("group {number}")).collect();
     for (number, name) in names.iter().enumerate() {
         let now = network.sim.now;
-        network.node(number % 30).list_group(now, name).expect("a right name");
+        network.node(number % 30).list_group(now, name).expect("a valid name");
         if number % 10 == 0 {
             network.run(Duration::from_secs(2));
         }
     }
-    // Names that came early move on when they look at their leaf again.
+    // Early names move to deeper leaves when they recheck their position.
     network.run(Duration::from_secs(1_500));
     let missing: Vec<String> = names.difference(&network.groups(7)).cloned().collect();
     assert_eq!(missing, Vec::<String>::new());
@@ -80,7 +80,7 @@ fn a_group_with_many_followers_is_listed_by_a_few() {
     let mut network = Network::new(30);
     for follower in 0..30 {
         let now = network.sim.now;
-        network.node(follower).list_group(now, "mercury").expect("a right name");
+        network.node(follower).list_group(now, "mercury").expect("a valid name");
         network.run(Duration::from_secs(10));
     }
     assert_eq!(network.groups(7), ["mercury".to_owned()].into());

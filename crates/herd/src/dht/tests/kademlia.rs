@@ -1,4 +1,5 @@
-//! Maymounkov and Mazières, "Kademlia: A Peer-to-peer Information System Based on the XOR Metric", 2002.
+//! Tests the claims of Maymounkov and Mazières, "Kademlia: A Peer-to-peer Information System Based on the XOR
+//! Metric", 2002.
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ fn at(seconds: u64) -> Time {
     Time::ZERO + Duration::from_secs(seconds)
 }
 
-/// A table with a full bucket, and its contacts.
+/// Returns a table with a full bucket, and the bucket's three contacts plus a fourth node.
 fn full_bucket() -> (Table, Vec<(Id, Node)>) {
     let (own, mut rng) = (Id::of("test", b"own"), Rng::new(1));
     let mut table = Table::new(own, 3);
@@ -34,7 +35,7 @@ fn section_2_2_a_full_bucket_keeps_contacts_that_answer() {
     let (id, new) = nodes[3];
     assert_eq!(table.answered(at(100), id, new.address), Admission::Refused);
     let asked = table.due_for_check(at(100));
-    assert!(!asked.is_empty(), "the contact that was silent for longest is asked");
+    assert!(!asked.is_empty(), "the least recently seen contact is pinged");
     for (id, node) in &nodes[..3] {
         table.answered(at(101), *id, node.address);
     }
@@ -56,8 +57,8 @@ fn section_4_1_a_contact_that_does_not_answer_stays_while_nobody_could_replace_i
     let (mut table, nodes) = full_bucket();
     table.silent(at(100), nodes[1].1);
     table.silent(at(110), nodes[1].1);
-    assert!(table.has_proved(nodes[1].1), "perhaps only the own network has failed");
-    assert!(!table.closest(nodes[1].0, 9).contains(&nodes[1].1), "but nobody else learns of it");
+    assert!(table.has_proved(nodes[1].1), "the local network may be down");
+    assert!(!table.closest(nodes[1].0, 9).contains(&nodes[1].1), "the contact is not passed on");
     assert_eq!(table.answered(at(111), nodes[1].0, nodes[1].1.address), Admission::Known);
     assert!(table.closest(nodes[1].0, 9).contains(&nodes[1].1));
 }
@@ -82,7 +83,7 @@ fn section_2_3_a_lookup_asks_several_nodes_at_once_and_does_not_wait_for_slow_on
     assert_eq!(asked.len(), 3);
     assert!(lookup.next().is_empty(), "it waits for answers");
     lookup.slow(asked[1].0, asked[1].1);
-    assert_eq!(lookup.next().len(), 1, "another one in place of the slow one");
+    assert_eq!(lookup.next().len(), 1, "another node is queried in place of the slow one");
     assert!(!lookup.is_done());
 }
 
@@ -96,7 +97,7 @@ fn section_2_3_a_search_copies_a_value_to_the_closest_node_that_lacked_it() {
     network.node(lacking).store.expire(now + HOUR * 2);
     assert!(!network.holders(key).contains(&lacking));
     let searcher = (0..30).find(|number| !network.holders(key).contains(number) && *number != lacking);
-    network.find(searcher.expect("most have none"), key);
+    network.find(searcher.expect("most nodes lack the value"), key);
     assert!(network.holders(key).contains(&lacking));
 }
 
@@ -132,14 +133,14 @@ fn section_2_5_a_value_outlives_all_nodes_that_first_had_it() {
     let mut network = Network::new(40);
     let key = Id::of("test", b"key");
     network.publish(1, key, "value");
-    // The publisher is gone, too, so only copies keep the value.
+    // Kill the publisher too, so that only replication keeps the value alive.
     network.sim.kill(1);
     for first in network.holders(key) {
         network.sim.kill(first);
         network.run(Duration::from_secs(60));
         assert!(network.holders(key).len() >= 4, "{:?}", network.holders(key));
     }
-    let searcher = network.sim.nodes().last().expect("some live").0;
+    let searcher = network.sim.nodes().last().expect("some nodes are alive").0;
     assert!(network.find(searcher, key).contains("value"));
 }
 

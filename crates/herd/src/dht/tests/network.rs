@@ -1,4 +1,4 @@
-//! A few nodes that exchange datagrams, each after some milliseconds.
+//! A small test network that delivers datagrams after a few milliseconds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -15,12 +15,12 @@ use crate::dht::packet::{Outcome, Packet, Proof, Question, Reply, Request};
 use crate::dht::{Dht, DhtEvent, DhtInput, DhtSettings, Found, Search};
 
 pub(super) struct Network {
-    /// Each packet carries the addresses of its sender and receiver, which may move meanwhile.
+    /// Each packet carries its source and destination address, because nodes may move while it is in flight.
     pub(super) sim: network::Network<Dht, (SocketAddr, SocketAddr, Bytes)>,
     pub(super) events: Vec<(usize, DhtEvent)>,
     /// Every datagram so far: sender, receiver and length.
     pub(super) sent: Vec<(usize, SocketAddr, usize)>,
-    /// Nodes that keep no records, and what they say about each.
+    /// Nodes that drop all records, each with the outcome that it reports.
     pub(super) liars: BTreeMap<usize, Outcome>,
     pub(super) addresses: Vec<SocketAddr>,
     last_sent: Bytes,
@@ -35,7 +35,7 @@ impl Network {
         Self::with(Scheme::StandIn, nodes)
     }
 
-    /// A network whose nodes have joined through the first one.
+    /// Creates a network whose nodes have joined through node 0.
     pub(super) fn with(scheme: Scheme, nodes: usize) -> Self {
         let sim = network::Network::new(7, Delay::uniform_ms(5, 40), |node: &Dht| Some(node.deadline()));
         let (events, sent, liars, addresses, last_sent) = Default::default();
@@ -55,7 +55,7 @@ impl Network {
         number
     }
 
-    /// Starts a node, always with the same key.
+    /// Starts a node. Its key stays the same across restarts.
     pub(super) fn start(&mut self, number: usize) {
         let contacts = if number == 0 { Vec::new() } else { vec![self.addresses[0]] };
         let mut settings = DhtSettings::new(contacts, Calendar::new(UNIX_MS));
@@ -78,7 +78,7 @@ impl Network {
         self.sim.node_mut(number)
     }
 
-    /// The living nodes that are the closest to a place.
+    /// The live nodes closest to `target`.
     pub(super) fn closest(&self, place: Id, count: usize) -> Vec<usize> {
         let mut nodes: Vec<_> =
             self.sim.nodes().map(|(number, node)| (node.id().distance(place), number)).collect();
@@ -86,7 +86,7 @@ impl Network {
         nodes.into_iter().take(count).map(|(_, number)| number).collect()
     }
 
-    /// The nodes that keep a record of a key.
+    /// The nodes that store a value for a key.
     pub(super) fn holders(&self, key: Id) -> Vec<usize> {
         let holds = |node: &Dht| node.store.records(self.sim.now, key).any(|record| !record.value.is_empty());
         self.sim.nodes().filter(|(_, node)| holds(node)).map(|(number, _)| number).collect()
@@ -96,7 +96,7 @@ impl Network {
         let now = self.sim.now;
         self.node(number)
             .publish(now, key, 0, Bytes::from_static(value.as_bytes()), HOUR)
-            .expect("a right value");
+            .expect("a valid value");
         self.run(Duration::from_secs(5));
     }
 
@@ -163,7 +163,7 @@ impl Network {
 
     /// The packet that was sent last.
     pub(super) fn last_packet(&self) -> Packet {
-        Packet::decode(&self.last_sent).expect("it is right")
+        Packet::decode(&self.last_sent).expect("nodes send valid packets")
     }
 
     fn send(&mut self, number: usize, to: SocketAddr, bytes: Bytes) {
@@ -175,7 +175,7 @@ impl Network {
     }
 }
 
-/// Nodes are in ranges of their own.
+/// Gives each node its own address range.
 pub(super) fn address(number: usize) -> SocketAddr {
     let [high, low] = u16::try_from(number).expect("few").to_be_bytes();
     SocketAddr::from(([50, high, low, 1], 7_946))

@@ -1,4 +1,4 @@
-//! How long values live, who can change them, and what happens when there are too many.
+//! Tests record lifetimes, updates and storage limits.
 
 use std::time::Duration;
 
@@ -21,10 +21,10 @@ fn a_value_lives_on_with_its_publisher_and_ends_soon_after_it() {
     let key = Id::of("test", KEY);
     network.publish(1, key, "value");
     network.run(HOUR * 3);
-    assert!(network.find(5, key).contains("value"), "it is published anew");
+    assert!(network.find(5, key).contains("value"), "the value is republished");
     network.sim.kill(1);
     network.run(HOUR + Duration::from_secs(60));
-    assert!(network.find(5, key).is_empty(), "copies do not prolong it");
+    assert!(network.find(5, key).is_empty(), "replication does not extend the lifetime");
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn a_search_gets_more_values_than_one_packet_carries() {
     for number in 0..40 {
         let now = network.sim.now;
         let value = Bytes::from(vec![b'0' + u8::try_from(number).expect("few"); 300]);
-        network.node(number).publish(now, key, 0, value, HOUR).expect("a right value");
+        network.node(number).publish(now, key, 0, value, HOUR).expect("a valid value");
     }
     network.run(Duration::from_secs(20));
     let reader = network.closest(key, 40)[15];
@@ -72,7 +72,7 @@ fn nodes_that_keep_no_records_of_a_key_find_long_values_too() {
     let mut network = Network::new(40);
     for len in [60, 90, 300, 512] {
         let (now, key) = (network.sim.now, Id::of("test", &[u8::try_from(len % 251).expect("a byte")]));
-        network.node(1).publish(now, key, 0, vec![b'x'; len].into(), HOUR).expect("a right value");
+        network.node(1).publish(now, key, 0, vec![b'x'; len].into(), HOUR).expect("a valid value");
         network.run(Duration::from_secs(5));
         for reader in [15, 20, 39].map(|rank| network.closest(key, 40)[rank]) {
             assert_eq!(network.find(reader, key), ["x".repeat(len)].into(), "{len} bytes, node {reader}");

@@ -1,4 +1,4 @@
-//! What a node does with packets that no honest node sends.
+//! Tests how a node handles malformed and malicious packets.
 
 use std::time::Duration;
 
@@ -129,7 +129,7 @@ fn one_range_of_addresses_gets_two_places_in_a_bucket_and_ten_in_the_table() {
         }
     }
     assert_eq!(added, [0, 0, 1, 1, 2, 2, 3, 3, 4, 4]);
-    // Those of a local network have no limit.
+    // Private addresses have no limit.
     for host in 0..8 {
         let id = own.somewhere_at(7, &mut rng);
         assert_eq!(table.answered(Time::ZERO, id, ([192, 168, 0, host], 7_946).into()), Admission::New);

@@ -1,4 +1,5 @@
-//! Baumgart and Mies, "S/Kademlia: A Practicable Approach Towards Secure Key-Based Routing", 2007. What it claims of ids is tried in `keys`.
+//! Tests the claims of Baumgart and Mies, "S/Kademlia: A Practicable Approach Towards Secure Key-Based
+//! Routing", 2007. The claims about ids are tested in `keys`.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +25,7 @@ fn section_4_4_paths_of_a_lookup_share_no_node() {
     while !lookup.is_done() {
         for (path, question) in lookup.next() {
             assert!(asked.insert(question.half), "{question:?} is asked twice");
-            // Every node names the same others.
+            // Every node returns the same nodes.
             let named: Vec<Node> = (0..40).map(node).collect();
             lookup.answered(path, question, &named);
         }
@@ -36,7 +37,7 @@ fn section_4_4_paths_of_a_lookup_share_no_node() {
 fn section_4_4_a_hostile_node_leads_only_its_own_path_astray() {
     let honest: Vec<Node> = (0..100).map(node).collect();
     let is_hostile = |node: Node| node.address.port() == 666;
-    // Hostile nodes are closer to the place than all others.
+    // The malicious nodes are closer to the target than all others.
     let hostile = |number: u128| Node { half: Half(number), address: ([66, 0, 0, 1], 666).into() };
     let seeds = [hostile(1), honest[0], honest[1]];
     let mut lookup = Lookup::new(Id::ZERO, 3, 8, &seeds);
@@ -98,7 +99,7 @@ fn hostile_nodes_that_name_closer_ones_without_end_do_not_keep_a_lookup_going() 
     }
     assert!(!lookup.is_done());
     lookup.answered(1, honest, &[next]);
-    assert_eq!(lookup.next(), [(1, next)], "another path still has its part");
+    assert_eq!(lookup.next(), [(1, next)], "another path still has its share of queries");
     lookup.answered(1, next, &[]);
     assert!(lookup.next().is_empty() && lookup.is_done());
 }
@@ -119,7 +120,7 @@ fn one_node_with_many_invented_ids_sets_neither_the_clock_nor_the_address_of_ano
             padding: Bytes::new(),
         };
         network.deliver(1, thief, &Packet::Request(request).encoded());
-        let Packet::Request(asked) = network.last_packet() else { panic!("it is not asked who it is") };
+        let Packet::Request(asked) = network.last_packet() else { panic!("the sender was not asked to prove its id") };
         let proof = Proof { key: key.public(), you_are_at: false_address, unix_s: 1 };
         network.deliver(1, thief, &Packet::proved(asked.number, proof, Reply::Pong, &key));
     }
@@ -133,7 +134,7 @@ fn section_4_1_a_node_counts_only_after_it_has_proved_its_id() {
     let mut network = Network::with(Scheme::Ed25519, 4);
     let thief = ([66, 0, 0, 1], 666).into();
     let victim = network.node(2).id().half();
-    // It says that it is node 2, which is at another address.
+    // The attacker claims to be node 2, which has a different address.
     let ping = Request {
         number: 9,
         to: 0,
@@ -143,7 +144,7 @@ fn section_4_1_a_node_counts_only_after_it_has_proved_its_id() {
         padding: Bytes::new(),
     };
     network.deliver(1, thief, &Packet::Request(ping).encoded());
-    let (from, to, _) = *network.sent.last().expect("it is asked who it is");
+    let (from, to, _) = *network.sent.last().expect("the sender is asked to prove its id");
     assert_eq!((from, to), (1, thief));
     network.run(std::time::Duration::from_secs(5));
     let place = network.key(2).id();

@@ -1,4 +1,4 @@
-//! Writing settings: whether somebody may, and what has to be set with it.
+//! Creates settings: checks the author's permission, and adds the other settings that a change implies.
 
 use thiserror::Error;
 
@@ -7,14 +7,14 @@ use super::{Charter, Member, Place, Role};
 use crate::groups::group::{Access, Invitation};
 use crate::groups::person::{Identity, PersonId};
 
-/// Why somebody cannot set this, for people.
+/// Why a policy change is not allowed. The messages are shown to users.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum RulingError {
-    #[error("nobody moderates an open group; found one of your own")]
+    #[error("nobody moderates an open group; create your own with `found`")]
     Open,
-    #[error("nobody moderates a conversation of two people")]
+    #[error("nobody moderates a direct conversation")]
     Direct,
-    #[error("only the founder names moderators")]
+    #[error("only the founder can appoint or dismiss moderators")]
     Founder,
     #[error("only the founder and the moderators can do this")]
     Moderator,
@@ -26,27 +26,27 @@ pub enum RulingError {
     MuteModerator,
     #[error("you were removed from this group; a moderator can let you in again")]
     Removed,
-    #[error("everybody may follow this group: it needs no invitations and has no list of members")]
+    #[error("this group is public, so it has no invitations and no member list")]
     Public,
-    #[error("this person is not a member of the group")]
+    #[error("this user is not a member of the group")]
     Outsider,
     #[error("this invitation is closed: ask for a new one")]
     Closed,
     #[error("a private group has at most {MEMBERS_MAX} members")]
     Crowded,
-    #[error("a text of this kind is one line of at most {0} bytes")]
+    #[error("the text must be a single line of at most {0} bytes")]
     Text(usize),
     #[error(
-        "a group keeps at most {0} settings of this kind by one person, and all of yours are still in effect"
+        "a group keeps at most {0} settings of this kind per user, and all of yours are still in effect"
     )]
     Full(usize),
 }
 
-/// The most members of a private group.
+/// The maximum number of members of a private group.
 pub const MEMBERS_MAX: usize = 500;
 
 impl Charter {
-    /// The settings that `me` has to send for a ruling, in this order. They are not accepted yet.
+    /// Returns the settings that `me` must send, in order, to make a change. Does not apply them.
     pub fn set(&self, me: &Identity, now_ms: u64, ruling: Ruling) -> Result<Vec<Setting>, RulingError> {
         self.check(me.id(), &ruling)?;
         let rulings = self.with_consequences(ruling);
@@ -58,8 +58,8 @@ impl Charter {
         Ok(draft.settings)
     }
 
-    /// What somebody says about themselves: the founder of a private group at its founding, a newcomer with an invitation, a member with a new
-    /// nickname.
+    /// Creates the membership setting by which users introduce themselves to a private group: the founder
+    /// when creating it, a newcomer with an invitation, or a member with a new nickname.
     pub fn introduce(
         &self,
         me: &Identity,
@@ -136,13 +136,13 @@ impl Charter {
         }
     }
 
-    /// A ruling together with those that it needs.
+    /// Expands a change into itself and the changes that it requires.
     fn with_consequences(&self, ruling: Ruling) -> Vec<Ruling> {
         match ruling {
             Ruling::Removed { person, yes: true } => {
                 let dismissal = Ruling::Moderator { person, yes: false };
                 let dismissal = (self.role(person) == Role::Moderator).then_some(dismissal);
-                // The person may have the invitations, and could come back as somebody else.
+                // The removed user may have the invitations, and could rejoin under a new identity.
                 let invitations = self.view.open_invitations();
                 let closings = invitations.map(|key| Ruling::Invitation { key, is_open: false });
                 dismissal.into_iter().chain([ruling]).chain(closings).collect()
@@ -156,7 +156,8 @@ impl Charter {
         }
     }
 
-    /// Names the members who would no longer belong to the group after these rulings, although none is about them.
+    /// Explicitly adds the members who would otherwise lose their membership as a side effect of these
+    /// changes.
     fn namings(&self, me: &Identity, now_ms: u64, rulings: &[Ruling]) -> Vec<Ruling> {
         let mut after = self.clone();
         after.learn_founder(me.id());
@@ -176,7 +177,7 @@ impl Charter {
         .collect()
     }
 
-    /// A setting that is later than all others of its register that count.
+    /// Signs a change with a timestamp later than that of every valid setting for its register.
     pub(super) fn sign(&self, me: &Identity, now_ms: u64, ruling: Ruling) -> Setting {
         let register = ruling.register();
         let before = self.settings.range((register, PersonId([0; 32]))..=(register, PersonId([255; 32])));
@@ -186,7 +187,7 @@ impl Charter {
     }
 }
 
-/// Settings that are being written.
+/// A batch of settings under construction.
 struct Draft<'a> {
     charter: Charter,
     me: &'a Identity,
@@ -203,7 +204,8 @@ impl Draft<'_> {
         Ok(())
     }
 
-    /// The limit drops the author's oldest setting of a kind. What is still in effect is set again before, until the oldest one is not.
+    /// Prepares for the limit to evict the author's oldest setting of this kind: renews the oldest settings
+    /// that are still in effect, until the oldest one has no effect.
     fn make_room(&mut self, register: Register) -> Result<(), RulingError> {
         let is_mine = |other: Register, author| author == self.me.id() && other.kind() == register.kind();
         let mine = self.charter.settings.iter().filter(|((other, author), _)| is_mine(*other, *author));
@@ -226,7 +228,7 @@ impl Draft<'_> {
         match ruling {
             Ruling::Moderator { yes, .. } => *yes,
             Ruling::Invitation { key, is_open: true } => !view.closed.contains(key),
-            // Another moderator has opened it.
+            // A closing matters only if another moderator opened the invitation.
             Ruling::Invitation { key, is_open: false } => view.opened.contains(key),
             Ruling::Removed { person, yes } => *yes && view.is_removed(*person),
             Ruling::Muted { person, until_ms } => {

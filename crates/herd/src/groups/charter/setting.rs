@@ -1,4 +1,4 @@
-//! One signed setting: who has set what, and when.
+//! A setting: one policy change with its author, timestamp and signature.
 
 use ovid_agent::codec::{Encoded, encoded};
 use sha2::{Digest, Sha256};
@@ -22,7 +22,7 @@ pub enum Ruling {
         person: PersonId,
         yes: bool,
     },
-    /// Whether newcomers can use an invitation. `key` is the public key of its seed.
+    /// Opens or closes an invitation. `key` is the public key derived from the invitation's seed.
     Invitation {
         key: PersonId,
         is_open: bool,
@@ -31,13 +31,14 @@ pub enum Ruling {
         person: PersonId,
         yes: bool,
     },
-    /// The person cannot write until this time. 0 lets them write again, and [`FOR_GOOD`] has no end.
+    /// The user cannot write until `until_ms`. Zero unmutes the user, and [`FOR_GOOD`] mutes them
+    /// indefinitely.
     Muted {
         person: PersonId,
         until_ms: u64,
     },
     Topic(String),
-    /// Somebody belongs to a private group: a moderator names them, or they came in by an invitation.
+    /// A membership in a private group, granted by a moderator or claimed with an invitation.
     Member {
         person: PersonId,
         box_key: BoxKey,
@@ -46,16 +47,16 @@ pub enum Ruling {
     },
 }
 
-/// Proves that somebody has an invitation: its key has signed theirs.
+/// Proves that a user has an invitation: the invitation's key has signed the user's key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ticket {
     pub invitation: PersonId,
     pub signature: Signature,
 }
 
-/// What a setting sets. Of each author only the latest setting of a register is kept.
+/// The piece of state that a setting writes. Only each author's latest setting for a register is kept.
 ///
-/// Each register depends on those before it alone: this order is the one in which settings are read and sent.
+/// Each register depends only on those declared before it, so settings are evaluated and sent in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Register {
     Moderator(PersonId),
@@ -79,7 +80,7 @@ encoded! {
     }
 }
 
-/// A mute without an end.
+/// The `until_ms` of an indefinite mute.
 pub const FOR_GOOD: u64 = u64::MAX;
 pub const TOPIC_BYTES_MAX: usize = 400;
 pub const NICK_BYTES_MAX: usize = 64;
@@ -91,7 +92,7 @@ impl Setting {
         setting
     }
 
-    /// Whether its author has signed it for this group. The same for the ticket, if there is one.
+    /// Verifies the author's signature, and that of the ticket if there is one, for this group.
     pub(super) fn is_genuine(&self, group: GroupId) -> bool {
         let has_ticket = match &self.ruling {
             Ruling::Member { person, ticket: Some(ticket), .. } => ticket.is_genuine(group, *person),
@@ -126,7 +127,7 @@ impl Ruling {
         }
     }
 
-    /// Whether its texts are short, and can be shown in one line.
+    /// Whether the change's texts are within their limits and free of control characters.
     pub(super) fn has_proper_text(&self) -> bool {
         let is_proper = |text: &str, max| text.len() <= max && !text.chars().any(char::is_control);
         match self {
@@ -138,7 +139,7 @@ impl Ruling {
 }
 
 impl Ticket {
-    /// The proof that `newcomer` has the invitation of this seed.
+    /// Creates the proof that `newcomer` has the invitation with this seed.
     pub(super) fn new(group: GroupId, seed: GroupSecret, newcomer: PersonId) -> Self {
         let invitation = Identity::of_seed(seed.0);
         Self { invitation: invitation.id(), signature: invitation.sign(&Self::signed(group, newcomer)) }
@@ -157,7 +158,7 @@ impl Ticket {
 }
 
 impl Register {
-    /// How many registers of this kind are kept of one author: the ones set last.
+    /// How many registers of this kind are kept per author. The most recently written ones are kept.
     pub(super) fn limit(self) -> usize {
         match self {
             Self::Moderator(_) => 100,
@@ -166,7 +167,7 @@ impl Register {
         }
     }
 
-    /// Groups the registers for their limits.
+    /// Registers of the same kind share a limit.
     pub(super) fn kind(self) -> u8 {
         match self {
             Self::Moderator(_) => 0,

@@ -6,7 +6,7 @@ use crate::groups::person::Identity;
 
 const NOW: u64 = 1_000_000_000;
 
-/// Ann founds the groups.
+/// Five users. The first, Ann, is the founder of the groups.
 fn people() -> [Identity; 5] {
     [1, 2, 3, 4, 5].map(|byte| Identity::of_seed([byte; 32]))
 }
@@ -15,7 +15,7 @@ fn founded() -> Charter {
     Charter::new(GroupRef::founded("mercury", people()[0].id()).expect("a name"))
 }
 
-/// A private group with its founder in it.
+/// A private group whose only member is its founder.
 fn private() -> Charter {
     let [ann, ..] = people();
     let mut charter =
@@ -26,7 +26,7 @@ fn private() -> Charter {
 }
 
 impl Charter {
-    /// Somebody sets something at their own node.
+    /// Makes a change and applies it locally.
     fn rule(&mut self, me: &Identity, now_ms: u64, ruling: Ruling) -> Vec<Change> {
         let settings = self.set(me, now_ms, ruling).expect("allowed");
         settings.into_iter().flat_map(|setting| self.accept(setting, now_ms).expect("genuine").list).collect()
@@ -50,7 +50,7 @@ impl Charter {
         nicks
     }
 
-    /// Two followers compare their settings.
+    /// Exchanges the settings of two followers and asserts that they converge.
     fn exchange(&mut self, other: &mut Self) {
         other.merge(self.all_settings().cloned().collect::<Vec<_>>(), NOW);
         self.merge(other.all_settings().cloned().collect::<Vec<_>>(), NOW);
@@ -76,7 +76,7 @@ fn nobody_moderates_an_open_group() {
     let [ann, ben, ..] = people();
     let mut charter = Charter::new("mercury".parse().expect("a name"));
     let why = charter.set(&ann, NOW, remove(&ben)).expect_err("an open group").to_string();
-    assert_eq!(why, "nobody moderates an open group; found one of your own");
+    assert_eq!(why, "nobody moderates an open group; create your own with `found`");
     let setting = Setting::new(charter.id, &ann, NOW, topic("mine"));
     assert_eq!(charter.accept(setting, NOW), Err(Refused::Unmoderated));
     assert!(charter.may_write(ben.id(), NOW));
@@ -110,7 +110,7 @@ fn dismissing_a_moderator_undoes_what_he_has_set() {
     assert_eq!(charter.topic(), "ben is great");
     charter.rule(&ann, NOW, Ruling::Moderator { person: ben.id(), yes: false });
     assert!(charter.topic() == "planets" && !charter.is_removed(eve.id()));
-    // A wrong time helps nobody.
+    // A false timestamp does not help the dismissed moderator.
     for time_ms in [1, NOW, NOW + AHEAD_MS_MAX] {
         let setting = Setting::new(charter.id, &ben, time_ms, topic("I am back"));
         assert!(!charter.accept(setting, NOW).expect("kept for a while").is_news);
@@ -124,7 +124,7 @@ fn forged_settings_and_those_from_the_future_are_refused() {
     let mut charter = founded();
     let ahead = Setting::new(charter.id, &ann, NOW + AHEAD_MS_MAX + 60_000, topic("later"));
     let refused = charter.accept(ahead, NOW).expect_err("too early");
-    assert_eq!(refused.to_string(), "set at a time that is 6 minutes ahead");
+    assert_eq!(refused.to_string(), "the timestamp is 6 minutes in the future");
 
     let elsewhere = Setting::new(GroupId([1; 32]), &ann, NOW, topic("of another group"));
     let by_eve = Setting { author: ann.id(), ..Setting::new(charter.id, &eve, NOW, topic("by ann")) };
@@ -145,12 +145,12 @@ fn an_old_invitation_lets_nobody_in_after_a_removal() {
         assert_eq!(changes.list, [Change::Member { person: person.id(), yes: true }]);
     }
     let changes = charter.rule(&ann, NOW, remove(&eve));
-    assert_eq!(changes, [Change::Removed { person: eve.id(), yes: true }], "and nobody else is concerned");
+    assert_eq!(changes, [Change::Removed { person: eve.id(), yes: true }], "no other user is affected");
     assert_eq!(charter.nicks(), ["ann", "ben"]);
 
     assert_eq!(charter.introduce(&eve, NOW, "eve", Some(&invitation)), Err(RulingError::Removed));
     assert_eq!(charter.introduce(&dan, NOW, "eve again", Some(&invitation)), Err(RulingError::Closed));
-    // Eve's own program does not ask, and antedates.
+    // Eve's modified client skips the checks and backdates the setting.
     let ticket = Some(Ticket::new(charter.id, invitation.seed, dan.id()));
     let (person, box_key, nick) = (dan.id(), dan.box_key(), "dan".to_owned());
     let setting = Setting::new(charter.id, &dan, 1, Ruling::Member { person, box_key, nick, ticket });
@@ -171,7 +171,7 @@ fn followers_agree_about_a_member_who_comes_again_by_a_closed_invitation() {
     here.rule(&ann, NOW, Ruling::Invitation { key, is_open: false });
     let open = here.invite(&ann, 2);
     here.join(&ben, "ben", &open);
-    // After he has left the group his node knows nothing of it. Only one follower gets what it sends.
+    // Ben's node forgot the group when he left. Only one follower receives his new introduction.
     let new = Charter::new(here.group.clone());
     let again = new.introduce(&ben, NOW + 1, "ben", Some(&closed)).expect("it may be open");
     let mut there = here.clone();
@@ -206,7 +206,7 @@ fn members_stay_when_the_moderator_who_invited_them_is_dismissed() {
     let changes = charter.rule(&ann, NOW, Ruling::Moderator { person: ben.id(), yes: false });
     assert_eq!(changes, [Change::Moderator { person: ben.id(), yes: false }]);
     assert_eq!(charter.nicks(), ["ann", "ben", "dan", "eve"]);
-    // A member gives himself another name, and stays one.
+    // A member who changes his nickname stays a member.
     let setting = charter.introduce(&ben, NOW + 1, "benedict", None).expect("a member");
     charter.accept(setting, NOW + 1).expect("genuine");
     assert_eq!(charter.nicks(), ["ann", "benedict", "dan", "eve"]);
@@ -241,7 +241,7 @@ fn a_removed_person_who_is_named_again_is_back() {
     charter.rule(&ann, NOW, Ruling::Member { person, box_key, nick, ticket: None });
     assert_eq!(charter.nicks(), ["ann", "ben"]);
     charter.rule(&ann, NOW, remove(&ben));
-    assert_ne!(charter.epoch(), &before, "a key that was made before could be known to him");
+    assert_ne!(charter.epoch(), &before, "Ben may know a key from the earlier epoch");
 }
 
 #[test]
@@ -298,7 +298,7 @@ fn what_is_still_in_effect_is_set_again_before_the_limit_drops_it() {
     assert_eq!(charter.settings().count() as u64, limit);
 }
 
-/// Some ruling by some person, at some follower.
+/// A random change by a random user at a random follower.
 fn step() -> impl Strategy<Value = (usize, usize, usize, u8, u64)> {
     (0..3_usize, 0..5_usize, 0..5_usize, 0..10_u8, 0..4_u64)
 }
@@ -337,7 +337,7 @@ proptest! {
             charter.merge(settings.clone(), now);
             all.extend(settings);
         }
-        // One after the other, in any order, and some of them twice.
+        // Deliver the settings one by one in random order, with some duplicates.
         for (follower, charter) in followers.iter_mut().enumerate() {
             let mut rest = all.clone();
             for (index, twice) in order.iter().cycle().skip(follower * 7) {

@@ -1,4 +1,5 @@
-//! What the settings say together. It follows from them alone, so whoever has the same settings has the same view.
+//! The state derived from a group's settings. It depends on nothing else, so followers with the same settings
+//! have the same view.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +15,7 @@ pub(super) struct View {
     pub moderators: BTreeSet<PersonId>,
     pub topic: Option<(Place, String)>,
     pub members: BTreeMap<PersonId, Member>,
-    /// The members whom only an invitation lets in, which is named here.
+    /// Maps each member who was admitted only by an invitation to that invitation's key.
     pub newcomers: BTreeMap<PersonId, PersonId>,
     pub epoch: Epoch,
     pub opened: BTreeSet<PersonId>,
@@ -23,12 +24,12 @@ pub(super) struct View {
     muted: BTreeMap<PersonId, (Place, u64)>,
 }
 
-/// What is known about somebody who may be a member.
+/// The membership settings about one user.
 #[derive(Default)]
 struct Candidate<'s> {
-    /// What a moderator has said last.
+    /// The latest setting by a moderator or the founder.
     named: Option<&'s Stored>,
-    /// What they have said themselves.
+    /// The user's own introduction.
     own: Option<&'s Stored>,
 }
 
@@ -37,7 +38,7 @@ impl View {
         let mut view = Self { founder, ..Self::default() };
         let mut candidates = BTreeMap::<PersonId, Candidate<'_>>::new();
         let mut narrowing = Sha256::new();
-        // In the order of the registers: each depends on those before it alone.
+        // Iterate in register order, because each register depends only on earlier ones.
         for ((register, author), stored) in settings {
             let may_set = view.may_set(*author, *register);
             if let Register::Member(person) = register {
@@ -66,7 +67,7 @@ impl View {
         self.founder == Some(person) || self.moderators.contains(&person)
     }
 
-    /// Whether a setting of this register counts because of its author's role.
+    /// Whether the author's role permits writing this register.
     pub(super) fn may_set(&self, author: PersonId, register: Register) -> bool {
         match register {
             Register::Moderator(_) => self.founder == Some(author),
@@ -78,12 +79,12 @@ impl View {
         !self.leads(person) && self.removed.get(&person).is_some_and(|(_, yes)| *yes)
     }
 
-    /// Until when somebody cannot write.
+    /// When a user's mute ends.
     pub(super) fn muted_until(&self, person: PersonId) -> u64 {
         if self.leads(person) { 0 } else { self.muted.get(&person).map_or(0, |(_, until_ms)| *until_ms) }
     }
 
-    /// Whether somebody could write at a time, as far as removals and mutes say.
+    /// Whether a user was neither removed nor muted at `time_ms`.
     pub(super) fn could_write(&self, person: PersonId, time_ms: u64) -> bool {
         let was_removed =
             self.removed.get(&person).is_some_and(|((since_ms, _), yes)| *yes && *since_ms <= time_ms);
@@ -98,7 +99,7 @@ impl View {
         self.opened.difference(&self.closed).copied()
     }
 
-    /// What people would notice of the step from `before` to this view.
+    /// The user-visible differences between `before` and this view.
     pub(super) fn changes_since(&self, before: &Self) -> Vec<Change> {
         let mut changes = Vec::new();
         let topic = |view: &Self| view.topic.as_ref().map(|(_, topic)| topic.clone()).unwrap_or_default();
@@ -136,7 +137,7 @@ impl View {
                 self.moderators.insert(*person);
             }
             Ruling::Invitation { key, is_open } => {
-                // Closing holds whatever the times are: nobody opens an invitation again by antedating.
+                // A closing wins regardless of timestamps, so a false timestamp cannot reopen an invitation.
                 if *is_open { &mut self.opened } else { &mut self.closed }.insert(*key);
             }
             Ruling::Removed { person, yes } => keep_latest(&mut self.removed, *person, place, *yes),
@@ -149,7 +150,7 @@ impl View {
     }
 
     fn add_candidate(&mut self, person: PersonId, candidate: &Candidate<'_>) {
-        // Their own word about their key and nickname is worth more than a moderator's.
+        // For the key and nickname, the user's own setting takes precedence over a moderator's.
         let Some(Stored { setting, .. }) = candidate.own.or(candidate.named) else { return };
         let Ruling::Member { box_key, nick, ticket, .. } = &setting.ruling else { return };
         if self.is_removed(person) {
@@ -165,7 +166,7 @@ impl View {
         self.members.insert(person, Member { box_key: *box_key, nick: nick.clone() });
     }
 
-    /// Who was removed, the last one first.
+    /// The removed users, most recent first.
     fn removals(&self) -> Vec<PersonId> {
         let mut removals: Vec<_> =
             self.removed.iter().map(|(person, (place, _))| (*place, *person)).collect();

@@ -1,4 +1,4 @@
-//! Answers and errors as clients of IRC know them, and the commands of the service `herd`.
+//! Translates errors to IRC numerics, and runs the commands of the `herd` service bot.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::groups::follower::WriteError;
 use crate::groups::keys::SealError;
 use crate::groups::node::CommandError;
 
-/// Answers by an error. `about` is the channel or nickname that it concerns.
+/// Replies with the numeric for an error. `about` is the channel or nickname concerned.
 pub(super) fn refuse(about: &str, error: &CommandError, events: &mut Events) {
     let code = match error {
         CommandError::Name(_) => 403,
@@ -37,26 +37,26 @@ pub(super) fn refuse(about: &str, error: &CommandError, events: &mut Events) {
 }
 
 const HELP: [&str; 16] = [
-    "follow mercury, leave mercury: as /join and /part",
-    "found tea: a group that you moderate. found private tea: only for people whom you invite",
-    "invite tea: a line that lets others into a private group. /invite ann #tea sends it to ann",
-    "follow herd-invite-...: come into a private group. /join #tea herd-invite-... does the same",
-    "groups: all groups that can be found, as /list",
-    "who tea: the people in a group and their keys",
-    "log tea 20: the last messages",
-    "say tea hello, do tea waves, to ann hello: write",
-    "topic tea Earl Grey: as /topic",
-    "moderator tea ann, dismiss tea ann: as /op and /deop",
-    "mute tea ann 10: ann cannot write for 10 minutes, or for good without a number. unmute tea ann",
-    "remove tea ann: as /kick, and ann cannot come back. readmit tea ann",
-    "ignore ann: hides what ann writes, for you alone. unignore ann",
-    "nick ann: your name in all clients, as /nick",
-    "key: your public key, by which others can be sure that it is you",
-    "help: this list",
+    "follow mercury, leave mercury: same as /join and /part",
+    "found tea: create a group that you moderate. found private tea: create it for invited users only",
+    "invite tea: show an invitation to a private group. /invite ann #tea sends it to ann",
+    "follow herd-invite-...: join a private group. /join #tea herd-invite-... does the same",
+    "groups: list all known groups, same as /list",
+    "who tea: list the users in a group and their keys",
+    "log tea 20: show the last 20 messages",
+    "say tea hello, do tea waves, to ann hello: send a message",
+    "topic tea Earl Grey: same as /topic",
+    "moderator tea ann, dismiss tea ann: same as /op and /deop",
+    "mute tea ann 10: ann cannot write for 10 minutes, or indefinitely without a number. unmute tea ann",
+    "remove tea ann: same as /kick, and ann cannot rejoin. readmit tea ann",
+    "ignore ann: hide ann's messages, only for you. unignore ann",
+    "nick ann: set your nickname in all clients, same as /nick",
+    "key: show your public key, with which others can verify your identity",
+    "help: show this list",
 ];
 
 impl Chat<'_> {
-    /// Carries out a line for the console.
+    /// Runs a console command for a client.
     pub(super) fn console(&mut self, client: Conn, line: &str, writer: u64, events: &mut Events) -> Progress {
         let line = line.trim();
         if line.is_empty() || line.eq_ignore_ascii_case("help") {
@@ -79,7 +79,8 @@ impl Chat<'_> {
         }
     }
 
-    /// Looks for all groups. Without other nodes there is nothing to look for.
+    /// Starts reading the group directory. If that is not possible, replies with the known groups
+    /// immediately.
     pub(super) fn look_for_groups(
         &mut self,
         client: Conn,
@@ -95,7 +96,7 @@ impl Chat<'_> {
         Progress::Later
     }
 
-    /// A list of groups is complete.
+    /// Sends the result of a completed directory read, and returns the client that requested it.
     pub(super) fn listed(&mut self, list: Search, names: &[String], events: &mut Events) -> Option<Conn> {
         let Listing { conn, conditions } = self.state.lists.remove(&list)?;
         if let Some(conditions) = conditions {
@@ -142,12 +143,12 @@ impl Chat<'_> {
         }
     }
 
-    /// A line of the service.
+    /// Sends a notice from the service bot.
     fn notice(&self, client: Conn, text: &str, events: &mut Events) {
         let text = text.replace('\u{1}', "");
         let (to, stamp) = (Arc::clone(&self.state.own.0), Stamp { id: None, time_ms: self.unix_ms() });
         let said = Said { from: self.service(), to, kind: Kind::Notice, text, tags: Tags::new(), stamp };
-        // As an answer it would count as the client's own message.
+        // Do not use `reply`, which would treat the notice as the client's own message.
         events.send([client], Event::Said(Arc::new(said)));
     }
 }

@@ -1,4 +1,4 @@
-//! Events of the node, as events for clients.
+//! Translates the node's events into events for clients.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,11 +17,11 @@ use crate::groups::node::NodeEvent;
 use crate::groups::person::PersonId;
 use crate::groups::presence;
 
-/// How many missed messages a client is sent at once.
+/// The maximum number of missed messages sent to a client in one batch.
 const MISSED_AT_ONCE: usize = 100;
 
 impl Chat<'_> {
-    /// Returns the client whose request is complete by this event.
+    /// Translates one event. Returns the client whose request it completes, if any.
     pub(super) fn on_event(&mut self, event: &NodeEvent, events: &mut Events) -> Option<Conn> {
         match event {
             NodeEvent::Followed(id) => self.followed(*id, events),
@@ -47,7 +47,7 @@ impl Chat<'_> {
             NodeEvent::Listed { list, names } => return self.listed(*list, names, events),
             NodeEvent::ClockCorrected { ms } => {
                 let text =
-                    format!("The clock of this machine is wrong by {} seconds", ms.unsigned_abs() / 1000);
+                    format!("This machine's clock is off by {} seconds", ms.unsigned_abs() / 1000);
                 events.send(self.state.all(), Event::Remark(text));
             }
         }
@@ -56,7 +56,7 @@ impl Chat<'_> {
 
     fn followed(&mut self, id: GroupId, events: &mut Events) {
         let Some(group) = self.node.group(id) else { return };
-        // Somebody may have written to this person for a while, so nothing there is old history.
+        // The other user may have been writing for a while, so no direct message counts as backlog.
         let is_direct = matches!(group.follower().group().access(), Access::Direct { .. });
         let since_ms = if is_direct { 0 } else { self.unix_ms() };
         self.state.readings.insert(id, Reading::new(since_ms));
@@ -66,7 +66,7 @@ impl Chat<'_> {
         }
     }
 
-    /// Lets a client join the channel of a group.
+    /// Joins a client to a group's channel.
     pub(super) fn show_group(&mut self, conn: Conn, id: GroupId, events: &mut Events) {
         let Some(channel) = self.channel_name(id) else { return };
         let stamp = Stamp { id: None, time_ms: self.unix_ms() };
@@ -130,7 +130,8 @@ impl Chat<'_> {
         None
     }
 
-    /// A message that was written here is stored and sent. The client that has written it gets it as the answer.
+    /// Handles a local message that has been stored and sent. The client that wrote it receives it as its
+    /// response.
     fn own_message(
         &mut self,
         id: GroupId,
@@ -158,14 +159,14 @@ impl Chat<'_> {
         conn
     }
 
-    /// Sends the clients what they still lack of a group, before something that may answer it.
+    /// Sends the clients their missing messages of a group, ahead of a message that may reply to them.
     fn show_answerable(&mut self, id: GroupId, events: &mut Events) {
         let is_arriving = self.state.readings.get_mut(&id).is_some_and(Reading::end_arrival);
         for conn in self.state.viewers(id) {
             if is_arriving {
                 self.catch_up(conn, id);
             }
-            // Who lacks more than that gets it in parts, as fast as the client reads.
+            // A client that is further behind catches up in batches, as fast as it reads.
             let session = self.state.sessions.get(&conn);
             if session.is_some_and(|session| session.missed.len() <= MISSED_AT_ONCE) {
                 self.send_missed(conn, events);
@@ -173,7 +174,7 @@ impl Chat<'_> {
         }
     }
 
-    /// Sends a new message to the clients, or lets it wait behind older ones.
+    /// Sends a new message to each client, or queues it behind the client's older missed messages.
     fn show_new(&mut self, id: GroupId, place: Place, said: &Arc<Said>, events: &mut Events) {
         let mut at_once = Vec::new();
         for conn in self.state.viewers(id) {
@@ -188,7 +189,7 @@ impl Chat<'_> {
         events.send(at_once, Event::Said(Arc::clone(said)));
     }
 
-    /// A message as clients show it.
+    /// Converts a message to the form that clients display.
     pub(super) fn said(&self, id: GroupId, message: &Message, content: &Content) -> Option<Arc<Said>> {
         let (author, group) = (message.id.stream.author, self.node.group(id)?);
         let to = match group.other(self.me()) {
@@ -201,7 +202,7 @@ impl Chat<'_> {
             HerdKind::Notice => Kind::Notice,
             HerdKind::Action => Kind::Action,
         };
-        // Between these characters clients expect commands of other clients, and carry them out.
+        // Strip the CTCP delimiter. Clients would execute the text between two of them as a command.
         let mut text = content.text.replace('\u{1}', "");
         if group.other(self.me()).is_some() && text.contains(INVITATION_PREFIX) {
             text = with_short_invitations(&text, &self.person(author).nick);
@@ -210,12 +211,12 @@ impl Chat<'_> {
         Some(Arc::new(Said { from: self.person(author), to, kind, text, tags: Tags::new(), stamp }))
     }
 
-    /// Sends a client some of the messages that it has missed.
+    /// Sends a client the next batch of missed messages.
     pub(super) fn send_missed(&mut self, conn: Conn, events: &mut Events) {
         for _ in 0..MISSED_AT_ONCE {
             let Some(session) = self.state.sessions.get_mut(&conn) else { return };
             let Some((place, id)) = session.missed.pop_first() else { return };
-            // Another client may have shown it meanwhile, and old ones are dropped.
+            // Another client may have shown the message in the meantime, or it may have expired.
             let is_unseen = self.state.readings.get(&id).is_some_and(|reading| reading.is_unseen(place));
             let group = self.node.group(id).filter(|_| is_unseen);
             let message = group.and_then(|group| group.follower().history().get(place.id)).map(Arc::clone);
@@ -229,7 +230,7 @@ impl Chat<'_> {
         }
     }
 
-    /// A client will get what the person has not seen of a group, and what it was not sent yet.
+    /// Queues the unseen messages of a group that have not been sent to this client yet.
     pub(super) fn catch_up(&mut self, conn: Conn, id: GroupId) {
         let reading = self.state.readings.get(&id).filter(|reading| reading.deadline().is_none());
         if let (Some(reading), Some(session)) = (reading, self.state.sessions.get_mut(&conn)) {
@@ -239,7 +240,7 @@ impl Chat<'_> {
         }
     }
 
-    /// Old history that has become complete is shown.
+    /// Queues each backlog that has finished arriving.
     pub(super) fn show_old_history(&mut self) {
         for id in self.state.arriving.clone() {
             let reading = self.state.readings.get_mut(&id);
@@ -254,7 +255,7 @@ impl Chat<'_> {
     }
 }
 
-/// Who is there.
+/// Presence.
 impl Chat<'_> {
     fn is_present_anywhere(&self, person: PersonId) -> bool {
         self.state.present.values().any(|people| people.contains(&person))
@@ -306,7 +307,7 @@ impl Chat<'_> {
         }
     }
 
-    /// Shows changes of this node's person, whoever has made them.
+    /// Reports changes to the local user's nickname or away status, from whichever client they came.
     pub(super) fn follow_own_changes(&mut self, events: &mut Events) {
         let me = self.node.me();
         if *self.state.own.0 == *me.nick && self.state.own.1 == me.away {
@@ -317,7 +318,7 @@ impl Chat<'_> {
         let (nick, away) = std::mem::replace(&mut self.state.own, new);
         if nick != self.state.own.0 {
             events.send(all.iter().copied(), Event::Nick { who, nick: Arc::clone(&self.state.own.0) });
-            // Somebody else may have been shown by this name.
+            // Another user may have been displayed under this nickname.
             let people: BTreeSet<PersonId> = self.state.people.keys().copied().collect();
             for person in people {
                 self.show_name(person, events);
@@ -329,7 +330,7 @@ impl Chat<'_> {
     }
 }
 
-/// Who may do what.
+/// Policy changes.
 impl Chat<'_> {
     fn charter_changed(&mut self, id: GroupId, change: &Change, events: &mut Events) {
         use crate::groups::charter::Ruling;
@@ -370,7 +371,7 @@ impl Chat<'_> {
                     self.readmitted(id, *person, events);
                 }
             }
-            // They are seen when they come.
+            // New members appear when they come online.
             Change::Member { .. } => {}
         }
     }
@@ -408,7 +409,7 @@ impl Chat<'_> {
         }
     }
 
-    /// Shows a group again that a client did not show.
+    /// Makes a hidden group visible in a client again.
     pub(super) fn unhide(&mut self, conn: Conn, id: GroupId, events: &mut Events) {
         let session = self.state.sessions.get_mut(&conn);
         if session.is_some_and(|session| session.hidden.remove(&id)) {

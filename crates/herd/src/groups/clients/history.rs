@@ -1,4 +1,4 @@
-//! Older messages, and what was read.
+//! Serves `CHATHISTORY` requests and updates the read state.
 
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::sync::Arc;
@@ -10,7 +10,8 @@ use super::Chat;
 use crate::groups::message::{GroupId, MessageId, MessageName, Place, Stream};
 use crate::groups::person::PersonId;
 
-/// A part of a history: from where to where, and which end counts if there are too many messages.
+/// A range of the history. If it has too many messages, `is_backwards` keeps the newest instead of the
+/// oldest.
 struct Range {
     from: Bound<Place>,
     to: Bound<Place>,
@@ -18,7 +19,7 @@ struct Range {
 }
 
 impl Chat<'_> {
-    /// The group behind a channel, or the conversation with a person.
+    /// Resolves a channel name to its group, or a nickname to the direct conversation.
     pub(super) fn find_target(&self, target: &str) -> Option<GroupId> {
         if target.starts_with('#') {
             return self.find_channel(target);
@@ -60,7 +61,7 @@ impl Chat<'_> {
         items
     }
 
-    /// `None` if a message is not known.
+    /// Returns `None` if the request refers to an unknown message.
     fn ranges(&self, id: GroupId, part: &Part) -> Option<Vec<Range>> {
         let behind = |place: &irc::Place| self.bound(id, place, true);
         let before = |place: &irc::Place| self.bound(id, place, false);
@@ -93,7 +94,7 @@ impl Chat<'_> {
         })
     }
 
-    /// The end of a part that lies behind a place or before it.
+    /// The bound that selects the messages after an anchor, or those before it.
     fn bound(&self, id: GroupId, place: &irc::Place, is_behind: bool) -> Option<Bound<Place>> {
         match place {
             irc::Place::Id(id_of_message) => {
@@ -105,7 +106,7 @@ impl Chat<'_> {
         }
     }
 
-    /// The conversations with their last message between two times.
+    /// The conversations whose latest message lies between the two times.
     pub(super) fn targets(&self, (after, before): (u64, u64), limit: usize) -> Vec<(Arc<str>, u64)> {
         let all = self.node.groups().filter_map(|(id, group)| {
             let last = group.follower().history().range(Unbounded, Unbounded).next_back()?.time_ms;
@@ -120,7 +121,7 @@ impl Chat<'_> {
         all.into_iter().take(limit).map(|(last, name)| (name, last)).collect()
     }
 
-    /// The person has read a conversation up to this time.
+    /// Marks a conversation as read up to `upto_ms`.
     pub(super) fn read_until(&mut self, target: &str, upto_ms: u64) {
         let Some(id) = self.find_target(target) else { return };
         let Some(reading) = self.state.readings.get_mut(&id) else { return };
@@ -131,7 +132,7 @@ impl Chat<'_> {
         self.state.touched.insert(id);
     }
 
-    /// A client has these messages, and all that it was sent before them.
+    /// Records that a client has received these messages and all that were sent before them.
     pub(super) fn confirmed(&mut self, client: Conn, ids: &[Arc<str>]) {
         let Some(session) = self.state.sessions.get_mut(&client) else { return };
         for name in ids.iter().filter_map(|id| id.parse::<MessageName>().ok()) {
@@ -150,7 +151,7 @@ impl Chat<'_> {
     }
 }
 
-/// The first place at this time.
+/// The smallest position with this timestamp.
 fn first_at(time_ms: u64) -> Place {
     let stream = Stream { author: PersonId([0; 32]), start: 0 };
     Place { time_ms, id: MessageId { stream, number: 0 } }

@@ -1,12 +1,13 @@
-//! Invitations in messages. Their letters fill several lines of a window. So clients see `#tea@bob` instead, the group `tea` to which bob invites,
-//! and can join that. No group and no person has a name with `@`.
+//! Abbreviates invitations in messages, since a full invitation fills several lines. Clients see and can join
+//! `#tea@bob`, meaning Bob's invitation to the group `tea`. This is unambiguous because names cannot contain
+//! `@`.
 
 use std::ops::Bound::Unbounded;
 
 use super::Chat;
 use crate::groups::group::Invitation;
 
-/// A text of somebody in which invitations are short.
+/// Abbreviates the invitations in a message from `nick`.
 pub(super) fn with_short_invitations(text: &str, nick: &str) -> String {
     let words = text.split(' ').map(|word| match word.parse::<Invitation>() {
         Ok(invitation) => format!("#{}@{nick}", invitation.group().name()),
@@ -16,7 +17,7 @@ pub(super) fn with_short_invitations(text: &str, nick: &str) -> String {
 }
 
 impl Chat<'_> {
-    /// The last invitation that a name such as `tea@bob` stands for.
+    /// Expands an abbreviation such as `tea@bob` to the most recent matching invitation.
     pub(super) fn find_invitation(&self, short: &str) -> Option<String> {
         let (name, nick) = short.split_once('@')?;
         let person = self.find_person(nick)?;

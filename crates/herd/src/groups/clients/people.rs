@@ -1,4 +1,4 @@
-//! People, as the clients know them.
+//! How users are presented to the clients.
 
 use std::sync::Arc;
 
@@ -9,14 +9,14 @@ use crate::groups::charter::{Role, Ruling};
 use crate::groups::message::GroupId;
 use crate::groups::person::PersonId;
 
-/// Somebody who is there.
+/// An online user, as last reported to the clients.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Known {
     pub(super) nick: Arc<str>,
     pub(super) away: Option<Arc<str>>,
 }
 
-/// The nickname that answers commands. Nobody else is shown with it.
+/// The nickname of the service bot that answers commands. No user is displayed under it.
 pub(super) const SERVICE: &str = "herd";
 
 impl Chat<'_> {
@@ -24,7 +24,7 @@ impl Chat<'_> {
         self.node.me().identity.id()
     }
 
-    /// The person of this node.
+    /// The local user.
     pub(super) fn own(&self) -> Arc<Person> {
         self.person(self.me())
     }
@@ -41,7 +41,7 @@ impl Chat<'_> {
             realname: Arc::clone(&nick),
             nick,
             host: id.mark().into(),
-            // Clients would show the whole key whenever somebody comes.
+            // Omitted, because clients would print the whole key each time the user joins.
             account: None,
             away,
             is_bot: false,
@@ -51,7 +51,7 @@ impl Chat<'_> {
         })
     }
 
-    /// The nickname that stands for this module.
+    /// The service bot.
     pub(super) fn service(&self) -> Arc<Person> {
         let nick: Arc<str> = SERVICE.into();
         Arc::new(Person {
@@ -68,7 +68,7 @@ impl Chat<'_> {
         })
     }
 
-    /// How somebody is called now. The clients may still know another name.
+    /// A user's current display name. The clients may still know an older one.
     pub(super) fn name_of(&self, id: PersonId) -> Arc<str> {
         let name = self.node.name_of(id);
         let own = &self.node.me().nick;
@@ -81,12 +81,12 @@ impl Chat<'_> {
             return Some(self.me());
         }
         let person = self.node.find_person(nick)?;
-        // A nickname that has changed belongs to nobody.
+        // A nickname that its user has given up no longer resolves.
         let is_key = nick.parse() == Ok(person);
         (is_key || nick.contains('^') || self.name_of(person).eq_ignore_ascii_case(nick)).then_some(person)
     }
 
-    /// Shows another nickname, if somebody has one.
+    /// Reports a user's new nickname, if it has changed.
     pub(super) fn show_name(&mut self, id: PersonId, events: &mut Events) {
         if let Some(known) = self.state.people.get(&id) {
             let away = known.away.clone();
@@ -94,7 +94,7 @@ impl Chat<'_> {
         }
     }
 
-    /// Shows another nickname, and whether somebody is away or back.
+    /// Reports changes to a user's nickname and away status.
     pub(super) fn refresh(&mut self, id: PersonId, away: Option<Arc<str>>, events: &mut Events) {
         let Some(known) = self.state.people.get(&id) else { return };
         let nick = self.name_of(id);
@@ -112,7 +112,7 @@ impl Chat<'_> {
         }
     }
 
-    /// The prefixes of somebody in a group.
+    /// A user's membership prefix in a group's channel.
     pub(super) fn prefixes(&self, group: GroupId, person: PersonId) -> &'static str {
         match self.node.group(group).map(|group| group.role(person)) {
             Some(Role::Founder) => "~",
@@ -121,7 +121,7 @@ impl Chat<'_> {
         }
     }
 
-    /// The letter of somebody's mode in a group.
+    /// A user's channel mode letter in a group.
     pub(super) fn mode(&self, group: GroupId, person: PersonId) -> Option<char> {
         match self.prefixes(group, person) {
             "~" => Some(FOUNDER),
@@ -130,7 +130,7 @@ impl Chat<'_> {
         }
     }
 
-    /// Who has set something in a group last.
+    /// The author and time of the latest setting that matches `is_it`.
     pub(super) fn setter(&self, group: GroupId, is_it: impl Fn(&Ruling) -> bool) -> Option<(PersonId, u64)> {
         let settings = self.node.group(group)?.follower().charter().settings();
         let setting =
@@ -138,18 +138,18 @@ impl Chat<'_> {
         Some((setting.author, setting.time_ms))
     }
 
-    /// The same as somebody whom clients can show.
+    /// Like [`setter`](Self::setter), but returns a displayable user and falls back to the service bot.
     pub(super) fn setter_or_service(&self, group: GroupId, is_it: impl Fn(&Ruling) -> bool) -> Arc<Person> {
         self.setter(group, is_it).map_or_else(|| self.service(), |(author, _)| self.person(author))
     }
 }
 
-/// A mask that fits one person, whatever their nickname is.
+/// A hostmask that matches one user under any nickname.
 pub(super) fn mask_of(person: PersonId) -> String {
     format!("*!*@{}", person.mark())
 }
 
-/// The nickname without the part of a key.
+/// The nickname without its key suffix.
 fn username(nick: &str) -> Arc<str> {
     nick.split('^').next().unwrap_or_default().into()
 }

@@ -1,9 +1,10 @@
-//! Which messages of a group the person has seen in any client of this node.
+//! Tracks which messages of a group the user has seen in any client of this node.
 //!
-//! Messages do not always arrive in their order: somebody who was cut off has written meanwhile. So one place in the history does not say what was
-//! seen, and messages before it can be missing there.
+//! Messages can arrive out of order, for example from an author who wrote during a partition. A single
+//! position is therefore not enough to describe what was seen, because earlier messages may still be missing.
 //!
-//! Who begins to follow a group gets its history from the others. Only the end of it counts as unseen.
+//! A new follower receives the group's existing history, its *backlog*. Only the end of the backlog counts as
+//! unseen.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,26 +17,26 @@ use crate::groups::message::Place;
 #[derive(Debug)]
 pub(super) struct Reading {
     unseen: BTreeSet<Place>,
-    /// The last message that was seen. Those before it were seen as well, unless they are in `unseen`.
+    /// The latest seen message. Earlier messages have been seen too, unless they are in `unseen`.
     last_seen: Option<Place>,
-    /// When the person has begun to follow the group. What was written earlier is its old history.
+    /// When the user started following the group. Older messages are backlog.
     since_ms: u64,
-    /// Old history is arriving. It is complete at the first time, or at the second one at the latest.
+    /// Set while the backlog is arriving: when it will count as complete, and the upper bound on that time.
     arrival: Option<(Time, Time)>,
     has_changed: bool,
 }
 
-/// What is stored of it.
+/// The persistent form of the read state.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Mark {
     since_ms: u64,
     last_seen: Option<Place>,
-    /// Messages up to the last seen one that were not.
+    /// The unseen messages before `last_seen`.
     missed: Vec<Place>,
 }
 
 impl Mark {
-    /// All that there is was written before the person has begun to read.
+    /// A marker that treats all messages before `since_ms` as backlog.
     pub(super) fn new(since_ms: u64) -> Self {
         Self { since_ms, last_seen: None, missed: Vec::new() }
     }
@@ -43,21 +44,22 @@ impl Mark {
 
 encoded! { struct Mark { since_ms, last_seen, missed } }
 
-/// How many messages of the old history a newcomer sees.
+/// How many messages of the backlog a new follower sees.
 pub(super) const OLD_MAX: usize = 50;
-/// The old history is complete when none of it has come for this long.
+/// The backlog counts as complete once none of it has arrived for this long.
 const PAUSE: Duration = Duration::from_secs(1);
 const ARRIVAL_MAX: Duration = Duration::from_secs(10);
-/// How many missed messages are stored by themselves. If there are more, some are shown again after a restart.
+/// The maximum number of unseen messages that a marker lists. If there are more, some seen messages are shown
+/// again after a restart.
 const MISSED_MAX: usize = 200;
 
 impl Reading {
-    /// The reading of a group that the person follows from now on.
+    /// The read state of a group that the user has just started following.
     pub(super) fn new(since_ms: u64) -> Self {
         Self { unseen: BTreeSet::new(), last_seen: None, since_ms, arrival: None, has_changed: true }
     }
 
-    /// Continues after a restart. `messages` are those that others have written.
+    /// Restores the state after a restart. `messages` are the messages of other users.
     pub(super) fn restore(mark: &Mark, messages: impl Iterator<Item = Place>) -> Self {
         let is_unseen = |place: &Place| Some(*place) > mark.last_seen || mark.missed.contains(place);
         let mut reading = Self {
@@ -87,7 +89,7 @@ impl Reading {
         self.last_seen
     }
 
-    /// Somebody else's message has arrived. False if it is shown later, together with others of the old history.
+    /// Adds another user's message. Returns `false` if it must be shown later, together with the backlog.
     pub(super) fn add(&mut self, now: Time, place: Place) -> bool {
         self.has_changed |= Some(place) < self.last_seen;
         self.unseen.insert(place);
@@ -98,17 +100,17 @@ impl Reading {
         self.arrival.is_none()
     }
 
-    /// When the old history is complete.
+    /// When the arriving backlog will count as complete.
     pub(super) fn deadline(&self) -> Option<Time> {
         self.arrival.map(|(at, _)| at)
     }
 
-    /// Whether the old history has become complete.
+    /// Ends the wait for the backlog if its deadline has passed, and returns whether it did.
     pub(super) fn has_arrived(&mut self, now: Time) -> bool {
         self.arrival.is_some_and(|(at, _)| at <= now) && self.end_arrival()
     }
 
-    /// Shows the old history as far as it has arrived. False if none is arriving.
+    /// Stops waiting for more backlog. Returns `false` if none was arriving.
     pub(super) fn end_arrival(&mut self) -> bool {
         let was_arriving = self.arrival.take().is_some();
         if was_arriving {
@@ -117,7 +119,7 @@ impl Reading {
         was_arriving
     }
 
-    /// Counts all but the end of the old history as seen.
+    /// Marks all but the end of the backlog as seen.
     fn skip_old(&mut self) {
         let since_ms = self.since_ms;
         let old = self.unseen.iter().take_while(|place| place.time_ms < since_ms).count();
@@ -128,19 +130,19 @@ impl Reading {
         }
     }
 
-    /// The person has seen this message, or written it.
+    /// Marks a message that the user has seen or written.
     pub(super) fn saw(&mut self, place: Place) {
         let was_unseen = self.unseen.remove(&place);
         self.has_changed |= was_unseen || Some(place) > self.last_seen;
         self.last_seen = self.last_seen.max(Some(place));
     }
 
-    /// Forgets messages that are not kept any longer.
+    /// Forgets messages that are no longer in the history.
     pub(super) fn retain(&mut self, is_kept: impl Fn(Place) -> bool) {
         self.unseen.retain(|place| is_kept(*place));
     }
 
-    /// What has to be stored, if it has changed.
+    /// The marker to store, if it has changed.
     pub(super) fn take_mark(&mut self) -> Option<Mark> {
         std::mem::take(&mut self.has_changed).then(|| self.mark())
     }

@@ -1,4 +1,4 @@
-//! What clients want done.
+//! Executes client requests.
 
 use ovid_agent::Conn;
 use ovid_irc::wire::{beginning, matches_mask};
@@ -48,12 +48,12 @@ impl Chat<'_> {
         if let Err((about, error)) = result {
             refuse(&about, &error, events);
         }
-        // What has changed comes as events of the node, and belongs to the answer.
+        // The resulting changes arrive as node events, which are part of the response.
         self.state.waiting.push_back(client);
         Progress::Later
     }
 
-    /// Requests that are answered at once.
+    /// Handles the requests that can be answered immediately.
     fn settle(&mut self, client: Conn, request: Request, events: &mut Events) {
         match request {
             Request::LogIn { .. } => events.reply(Event::NotLoggedIn(NO_ACCOUNTS.to_owned())),
@@ -93,7 +93,7 @@ impl Chat<'_> {
         }
         if client < WEB_CLIENTS_FROM && !self.state.has_nick && !self.node.has_chosen_nick() {
             let is_free = self.nick_error(&entry.nick).is_none();
-            // The default may be the name of the service.
+            // Always rename, because the default nickname may be that of the service bot.
             let nick = if is_free { entry.nick.clone() } else { format!("{SERVICE}_") };
             let _ = self.node.rename(self.now, &nick);
             self.follow_own_changes(events);
@@ -123,7 +123,7 @@ impl Chat<'_> {
         for id in groups {
             if self.state.viewers(id).contains(&client) {
                 self.show_group(client, id, events);
-                // A page reads the history by itself.
+                // Web clients fetch the history themselves.
                 if client < WEB_CLIENTS_FROM {
                     self.catch_up(client, id);
                 }
@@ -131,7 +131,7 @@ impl Chat<'_> {
         }
     }
 
-    /// Why the person cannot take a nickname, if so.
+    /// The numeric and text for a nickname that the user cannot take.
     fn nick_error(&self, nick: &str) -> Option<(u16, &'static str)> {
         let owner = self.node.find_person(nick);
         if nick.eq_ignore_ascii_case(SERVICE) || owner.is_some_and(|owner| owner != self.me()) {
@@ -139,7 +139,7 @@ impl Chat<'_> {
         } else if names::is_nick(nick) {
             None
         } else {
-            Some((432, "A nickname begins with a letter, and has letters, digits, - and _"))
+            Some((432, "A nickname must start with a letter and may contain letters, digits, - and _"))
         }
     }
 
@@ -209,7 +209,7 @@ impl Chat<'_> {
         Ok(())
     }
 
-    /// Changes a setting of a group.
+    /// Changes the policy of a channel's group.
     fn rule(&mut self, channel: &str, ruling: Ruling) -> Result<(), (String, CommandError)> {
         let refused = |error| (channel.to_owned(), error);
         let id = self.find_channel(channel).ok_or_else(|| refused(CommandError::NotFollowed))?;
@@ -227,20 +227,20 @@ impl Chat<'_> {
             _ => self.find_masked(id, value),
         };
         let Some(person) = person else {
-            return events.numeric(401, &[value], "Name one person who is known in this group");
+            return events.numeric(401, &[value], "This must match exactly one known user of this group");
         };
         let ruling = match letter {
             'o' => Ruling::Moderator { person, yes: *set },
             'b' => Ruling::Removed { person, yes: *set },
             'q' => Ruling::Muted { person, until_ms: if *set { FOR_GOOD } else { 0 } },
-            _ => return events.numeric(482, &[channel], "A group keeps its founder, and these modes"),
+            _ => return events.numeric(482, &[channel], "The founder and the modes of a group cannot be changed"),
         };
         if let Err((about, error)) = self.rule(channel, ruling) {
             refuse(&about, &error, events);
         }
     }
 
-    /// The removed people of a group, or the muted ones.
+    /// Lists a group's removed users (mode `b`) or muted users (mode `q`).
     fn list_mode(&self, channel: &str, letter: char, events: &mut Events) {
         let id = self.find_channel(channel);
         for (person, by, at_ms) in id.map(|id| self.restricted(id, letter)).unwrap_or_default() {
@@ -253,11 +253,11 @@ impl Chat<'_> {
         match letter {
             'b' => events.numeric(368, &[channel], "End of the list of removed people"),
             'q' => events.numeric(729, &[channel, "q"], "End of the list of muted people"),
-            _ => events.numeric(482, &[channel], "This mode does not change"),
+            _ => events.numeric(482, &[channel], "This mode cannot be changed"),
         }
     }
 
-    /// Who was removed or muted, by whom and when.
+    /// The removed or muted users, each with the author and time of the setting.
     fn restricted(&self, id: GroupId, letter: char) -> Vec<(PersonId, PersonId, u64)> {
         let (Some(group), now_ms) = (self.node.group(id), self.unix_ms()) else { return Vec::new() };
         let charter = group.follower().charter();
@@ -281,7 +281,7 @@ impl Chat<'_> {
         found
     }
 
-    /// The one person whom a nickname or a mask such as `*!*@k3f5w2m7` fits.
+    /// Resolves a nickname or a mask such as `*!*@k3f5w2m7`, if it matches exactly one user.
     fn find_masked(&self, id: GroupId, mask: &str) -> Option<PersonId> {
         if !mask.contains(['!', '@', '*']) {
             return self.find_person(mask);
@@ -306,7 +306,7 @@ impl Chat<'_> {
             return self.command(client, text, events);
         }
         let Some((kind, text)) = content_of(kind, text) else {
-            events.numeric(404, &[to], "This network passes on no CTCP");
+            events.numeric(404, &[to], "This network does not relay CTCP");
             return Progress::Done;
         };
         let id = if to.starts_with('#') {
@@ -317,20 +317,20 @@ impl Chat<'_> {
         self.write(client, to, id, kind, text, None, events)
     }
 
-    /// The conversation with a person. The client is told if they are away.
+    /// Opens the direct conversation with a user, and tells the client if that user is away.
     fn conversation(&mut self, nick: &str, events: &mut Events) -> Result<GroupId, CommandError> {
         let person = self.find_person(nick).filter(|person| *person != self.me());
         let person = person.ok_or(CommandError::NobodyKnown)?;
         let id = self.node.follow_person(self.now, person)?;
         let known = self.person(person);
-        let why = if known.is_online { known.away.as_deref() } else { Some("offline: messages wait") };
+        let why = if known.is_online { known.away.as_deref() } else { Some("offline: messages are delivered later") };
         if let Some(why) = why {
             events.numeric(301, &[&known.nick], why);
         }
         Ok(id)
     }
 
-    #[expect(clippy::too_many_arguments, reason = "a message, its place and what follows it")]
+    #[expect(clippy::too_many_arguments, reason = "a message, its destination and the reply")]
     fn write(
         &mut self,
         client: Conn,
@@ -344,7 +344,7 @@ impl Chat<'_> {
         self.state.next_writer += 1;
         let writer = self.state.next_writer;
         let written = id.and_then(|id| {
-            // The event can come before the node returns.
+            // Register first, because the event can be emitted before `write` returns.
             self.state.writers.insert(writer, Writer { conn: client, group: Some(id), answer });
             self.node.write(self.now, id, kind, text, writer)
         });
@@ -354,7 +354,7 @@ impl Chat<'_> {
         Progress::Done
     }
 
-    /// Sends somebody a message that says how to join.
+    /// Sends a user a direct message that explains how to join a group.
     fn invite(&mut self, client: Conn, nick: &str, channel: &str, events: &mut Events) -> Progress {
         let invitation = self.find_channel(channel).ok_or(CommandError::NotFollowed).and_then(|id| {
             let is_private = self.node.group(id).is_some_and(|group| group.follower().group().is_sealed());
@@ -377,7 +377,7 @@ impl Chat<'_> {
         self.write(client, nick, id, HerdKind::Text, &text, Some(answer), events)
     }
 
-    /// A message to the service.
+    /// Handles a message to the service bot.
     fn command(&mut self, client: Conn, line: &str, events: &mut Events) -> Progress {
         self.state.next_writer += 1;
         let writer = self.state.next_writer;
@@ -390,7 +390,7 @@ impl Chat<'_> {
     }
 }
 
-/// What a client writes, unless it is a command for another client (CTCP).
+/// The kind and text of a client's message. Returns `None` for CTCP commands other than `ACTION`.
 fn content_of(kind: Kind, text: &str) -> Option<(HerdKind, &str)> {
     if let Some(command) = text.strip_prefix('\u{1}') {
         return Some((HerdKind::Action, command.trim_end_matches('\u{1}').strip_prefix("ACTION ")?));

@@ -1,4 +1,4 @@
-//! What clients ask.
+//! Implements [`Service`], which answers the clients' queries.
 
 use std::sync::Arc;
 
@@ -15,13 +15,13 @@ use crate::groups::message::{GroupId, TEXT_BYTES_MAX};
 use crate::groups::person::PersonId;
 
 impl Chat<'_> {
-    /// The channel of a group, unless it is a conversation of two people.
+    /// The channel name of a group, or `None` for a direct conversation.
     pub(super) fn channel_name(&self, id: GroupId) -> Option<Arc<str>> {
         let label = self.node.group(id)?.label();
         (!label.is_empty()).then(|| format!("#{label}").into())
     }
 
-    /// The followed group with this channel.
+    /// The followed group with this channel name.
     pub(super) fn find_channel(&self, channel: &str) -> Option<GroupId> {
         channel.starts_with('#').then(|| self.node.find_group(channel).ok()).flatten()
     }
@@ -94,7 +94,7 @@ impl Service for Chat<'_> {
 
     fn channels(&self, client: Conn) -> Vec<Channel> {
         let own = self.node.groups().filter_map(|(id, _)| self.info(client, id));
-        // Nobody here knows who is there.
+        // This node does not know the members of groups that it does not follow.
         let others = self.state.listed.iter().filter(|name| self.node.find_group(name).is_err());
         let others = others.map(|name| Channel {
             name: format!("#{name}").into(),

@@ -1,4 +1,4 @@
-//! Whole nodes in a simulated world, with clients of IRC.
+//! Tests whole nodes with IRC clients in a simulated world.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,13 +13,13 @@ use crate::groups::Herd;
 const NOON: u64 = 1_800_000_000_000;
 const IRC: u16 = 6667;
 
-/// Nodes with their clients, and what these were sent.
+/// The nodes, their clients, and the lines that the clients received.
 struct Lab {
     world: World<Herd>,
     received: BTreeMap<Conn, Vec<String>>,
     closed: BTreeSet<Conn>,
     tokens: u64,
-    /// Whether clients confirm what they were sent.
+    /// Whether clients confirm the messages that they receive.
     confirms: bool,
 }
 
@@ -47,7 +47,7 @@ impl Lab {
         let attrs: Attrs = serde_json::from_value(attrs).expect("an object");
         let (id, seed) = (format!("node{peer}"), self.world.seed_for(peer));
         let mut setup = Setup::new(&id, &attrs, &[], seed).with_calendar(Calendar::new(NOON));
-        Herd::configure(&mut setup).expect("nothing is missing")
+        Herd::configure(&mut setup).expect("the attributes are valid")
     }
 
     fn run(&mut self, ms: u64) {
@@ -59,7 +59,7 @@ impl Lab {
                     let line = String::from_utf8(bytes.to_vec()).expect("text");
                     let line = line.trim_end_matches('\r').to_owned();
                     if let Some((_, token)) = line.split_once("PING :arrived") {
-                        // As every client does.
+                        // Answer the PING, as every real client does.
                         let bytes = format!("PONG :arrived{token}\r\n").into();
                         if self.confirms {
                             self.world.outside(NetworkRequest::Frames { conn, bytes });
@@ -75,7 +75,7 @@ impl Lab {
         }
     }
 
-    /// Connects a client. Its lines up to the end of the greeting are left out.
+    /// Connects and registers a client, and discards the welcome lines.
     fn client(&mut self, node: u32, nick: &str) -> Conn {
         let conn = self.connect(node);
         self.say(
@@ -112,14 +112,14 @@ impl Lab {
         self.run(500);
     }
 
-    /// A line for the console of a node, which may have several lines.
+    /// Sends a console command, which may contain newlines, to a node.
     fn command(&mut self, node: u32, line: &str) -> String {
         let request = HttpRequest::new("POST", "/v1/command").with_body(line.to_owned());
         let response = self.world.fetch(Peer(node), 8080, request).expect("an answer");
         String::from_utf8(response.body.to_vec()).expect("text")
     }
 
-    /// Two people in a group.
+    /// Sets up two users in the group `mercury`.
     fn in_mercury() -> (Self, Conn, Conn) {
         let mut lab = Self::new(3);
         let (ann, bob) = (lab.client(0, "ann"), lab.client(1, "bob"));
@@ -132,7 +132,7 @@ impl Lab {
         (lab, ann, bob)
     }
 
-    /// What a client was sent since the last time, without tags.
+    /// The lines that a client received since the last call, without tags.
     fn lines(&mut self, conn: Conn) -> Vec<String> {
         let lines = std::mem::take(self.received.get_mut(&conn).expect("a client"));
         let plain = |line: String| match line.strip_prefix('@').and_then(|rest| rest.split_once(' ')) {
@@ -142,14 +142,14 @@ impl Lab {
         lines.into_iter().map(plain).collect()
     }
 
-    /// Sends lines, and returns the answers.
+    /// Sends lines and returns the replies.
     fn ask(&mut self, conn: Conn, lines: &str) -> Vec<String> {
         self.lines(conn);
         self.say(conn, lines);
         self.lines(conn)
     }
 
-    /// The messages that a client was sent since the last time: who has written what.
+    /// The messages that a client received since the last call, as `sender>target :text`.
     fn messages(&mut self, conn: Conn) -> Vec<String> {
         let lines = self.lines(conn).into_iter();
         let messages = lines.filter_map(|line| {
@@ -276,7 +276,7 @@ fn nicknames_belong_to_who_had_them_first() {
     let (mut lab, ann, bob) = Lab::in_mercury();
     assert!(lab.ask(bob, "NICK Ann")[0].contains(" 433 bob Ann :"));
     assert!(lab.ask(bob, "NICK herd")[0].contains(" 433 "));
-    // This node does not know ann yet.
+    // This node does not know the first Ann yet.
     let eve = lab.client(2, "ann");
     lab.say(eve, "JOIN #mercury");
     lab.run(5_000);
@@ -296,7 +296,7 @@ fn nicknames_belong_to_who_had_them_first() {
     let renamed = |line: &String| line.starts_with(&format!(":{name}!")) && line.ends_with(" NICK eve");
     assert_eq!(lines.iter().filter(|line| line.contains(" NICK ")).count(), 1, "{lines:?}");
     assert!(lines.iter().any(renamed), "{lines:?}");
-    // A second client has the nickname of its person, and changes it for both.
+    // A second client gets the user's nickname, and renaming it affects both clients.
     let other = lab.connect(0);
     let greeting = lab.ask(other, "PASS x\nNICK zoe\nUSER u 0 * :u");
     assert!(greeting[0].starts_with(":herd.node 001 ann "), "{greeting:?}");

@@ -1,4 +1,4 @@
-//! What a follower does with the keys of a private group. In a public one nothing is encrypted.
+//! A follower's encryption and key requests in a private group. Public groups are not encrypted.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -25,25 +25,26 @@ use crate::groups::secrets::Secrets;
 #[derive(Debug)]
 pub(super) struct Encryption {
     keys: Keyring,
-    /// For everything that followers send to each other.
+    /// Encrypts every packet between followers.
     envelope: Option<Envelope>,
     secrets: Secrets,
     unread: Unread,
-    /// The keys of the last request, and when it was sent.
+    /// The keys in the last request, and when it was sent.
     requested: BTreeSet<KeyId>,
     requested_at: Option<Time>,
-    /// The neighbours that were asked since the last pause. All have their turn before it: perhaps only one of them has the key.
+    /// The neighbours asked in the current round. Each is asked before backing off, since only one of them
+    /// may have the key.
     asked: BTreeSet<SocketAddr>,
-    /// When keys are requested next, and the pause after all neighbours were asked.
+    /// When keys are requested next, and the backoff after the current round.
     request_at: Option<Time>,
     request_pause: Duration,
     clean_at: Time,
 }
 
-/// The pauses between requests. A key may be one that nobody has.
+/// The bounds of the backoff between key requests. It is possible that no follower has the key.
 const REQUEST_PAUSE_MIN: Duration = Duration::from_secs(3);
 const REQUEST_PAUSE_MAX: Duration = Duration::from_secs(600);
-/// How often keys are dropped that no message needs.
+/// How often unused keys are dropped.
 const CLEAN_PERIOD: Duration = Duration::from_secs(3600);
 
 impl Encryption {
@@ -75,7 +76,7 @@ impl Encryption {
         }
     }
 
-    /// `None` if it is no packet, or not from somebody who was invited.
+    /// Returns `None` if the bytes are not a valid packet, or the sender was never invited.
     pub(super) fn read_packet(&self, bytes: &Bytes) -> Option<Packet> {
         match &self.envelope {
             Some(envelope) => Reader::copying(&envelope.open(bytes)?).read_all().ok(),
@@ -83,7 +84,7 @@ impl Encryption {
         }
     }
 
-    /// The bodies of the messages for a text. The last one has the text itself.
+    /// Returns the message bodies for a text. The last holds the text, and any others distribute a new key.
     pub(super) fn seal(
         &mut self,
         me: &Identity,
@@ -100,7 +101,7 @@ impl Encryption {
         keys.answer(charter, request, &mut || secrets.fresh())
     }
 
-    /// Drops keys that no message needs.
+    /// Drops the keys that no message needs.
     pub(super) fn clean(&mut self, now: Time, charter: &Charter, history: &History) {
         if self.envelope.is_some() && self.clean_at <= now {
             self.clean_at = now + CLEAN_PERIOD;
@@ -108,11 +109,13 @@ impl Encryption {
         }
     }
 
-    /// Finds the messages that a start before this one could not show. Those of this person were shown at once.
+    /// After a restart, finds the messages that could not be shown earlier. The user's own messages were
+    /// always shown immediately.
     pub(super) fn find_unread(&mut self, at: Moment, me: PersonId, history: &History) {
         let waits_until = at.now + PATIENCE;
         for message in history.range(Unbounded, Unbounded) {
-            // An older message may have been shown without the key. The others begin to wait anew.
+            // An older message may already have been shown after a timeout. Recent messages restart their
+            // wait.
             let age = Duration::from_millis(at.unix_ms.saturating_sub(message.time_ms));
             let is_behind = self.unread.is_behind(message, age < PATIENCE);
             match self.keys.read(message.id.stream.author, &message.body) {
@@ -131,16 +134,16 @@ impl Encryption {
         self.request_at = (!self.unread.is_unlocked()).then_some(at.now);
     }
 
-    /// A message cannot be read without this key.
+    /// Records that a message needs a missing key.
     fn lacks_key(&mut self, now: Time, message: &Arc<Message>, key: KeyId) {
         self.unread.lock(Arc::clone(message), key, now + PATIENCE);
-        // There can be keys that nobody gives to this person. They must not delay the others.
+        // Request a new key soon. It must not inherit the backoff of keys that this user will never receive.
         if self.request_at.is_none() || !self.requested.contains(&key) {
             self.hurry(now);
         }
     }
 
-    /// Requests the missing keys soon, for example because there is another neighbour.
+    /// Resets the backoff for the missing keys, for example because a new neighbour has appeared.
     pub(super) fn hurry(&mut self, now: Time) {
         if !self.unread.is_unlocked() {
             let earliest = self.requested_at.map_or(now, |last| now.max(last + REQUEST_PAUSE_MIN));
@@ -155,12 +158,12 @@ impl Encryption {
 }
 
 impl Follower {
-    /// The keys, to be stored.
+    /// The encoded keyring, for storage.
     pub fn keys(&self) -> Bytes {
         self.encryption.keys.encoded().into()
     }
 
-    /// The contents of a message, if people can read them.
+    /// The content of a message, if it can be decrypted and is not held back.
     pub fn read(&self, message: &Message) -> Option<Content> {
         if self.encryption.unread.is_held(message.place()) {
             return None;
@@ -168,7 +171,7 @@ impl Follower {
         self.encryption.keys.read(message.id.stream.author, &message.body).content()
     }
 
-    /// Reads the messages that can be shown.
+    /// Decrypts the messages that the history has released, and emits their events.
     pub(super) fn settle(&mut self, at: Moment, me: &Me) {
         let mut has_learned = false;
         while let Some(message) = self.history.next_shown() {
@@ -206,7 +209,7 @@ impl Follower {
         }
     }
 
-    /// Reads the messages again that have waited for a key.
+    /// Retries the messages that were waiting for a key.
     fn keys_learned(&mut self, now: Time, me: &Me) {
         self.events.push_back(FollowerEvent::Keys);
         self.encryption.request_pause = REQUEST_PAUSE_MIN;
@@ -228,7 +231,7 @@ impl Follower {
         self.show_ready(now);
     }
 
-    /// Shows the messages that need not wait for keys any longer.
+    /// Shows the messages that no longer wait for a key.
     fn show_ready(&mut self, now: Time) {
         let ready = self.encryption.unread.take_ready(now).into_iter();
         let kept = ready.filter(|(message, _)| self.history.get(message.id).is_some());
@@ -241,7 +244,7 @@ impl Follower {
             return;
         }
         let Encryption { keys, unread, secrets, requested, requested_at, asked, .. } = &mut self.encryption;
-        // Messages that were dropped need no keys.
+        // Evicted messages no longer need their keys.
         unread.retain(|place| self.history.get(place.id).is_some());
         let wanted = unread.missing_keys();
         if wanted.is_empty() {
@@ -276,7 +279,7 @@ mod tests {
     use crate::groups::history::Limits;
     use crate::groups::message::{Kind, MessageId};
 
-    /// A follower of a private group who lacks the key of this number.
+    /// Gives the follower a message whose key `number` is missing. Returns the time of the next key request.
     fn lacks(follower: &mut Follower, me: &Me, now: Time, number: u8) -> Time {
         let id = MessageId { stream: me.stream(), number: number.into() };
         let message = Message::new(follower.id(), &me.identity, id, 1, Vec::new(), Bytes::new());
@@ -320,7 +323,7 @@ mod tests {
         let [key, question] = &say(&mut elsewhere, at, &me, "is it?")[..] else { panic!("a key and a text") };
         let (mut here, mut me) = follower();
         me.start = 2;
-        // So that both do not make the same key.
+        // Advance the random stream so that the two followers create different keys.
         here.encryption.secrets.fresh();
         here.history.accept(at.now, at.unix_ms, question.clone()).expect("it is new");
         here.history.release();
@@ -364,7 +367,7 @@ mod tests {
             if restarts {
                 let (keys, stored) = (reader.keys(), answer.iter().chain([question]).cloned().collect());
                 reader = follower().0;
-                // As somebody who has not written the answer.
+                // Restore as a user other than the author of the reply.
                 reader.restore(at(110), Identity::of_seed([2; 32]).id(), Some(&keys), Vec::new(), stored);
                 reader.introduce(at(110), &me, None).expect("this is the founder");
             }

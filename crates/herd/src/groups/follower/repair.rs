@@ -1,4 +1,4 @@
-//! Neighbours compare what they have, and send each other what is missing.
+//! Anti-entropy: neighbours compare their histories and send each other the missing messages.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -17,32 +17,32 @@ use crate::groups::packet::Packet;
 pub(super) struct Repair {
     rng: Rng,
     neighbours: BTreeSet<SocketAddr>,
-    /// Neighbours to ask soon, and whether they are new.
+    /// The neighbours to compare with next, each with a flag for whether it is new.
     next: VecDeque<(SocketAddr, bool)>,
     asked: Option<Asked>,
-    /// How often neighbours were asked for messages and have not answered. Others send none.
+    /// The number of unanswered `Want` packets per neighbour. Unsolicited messages are ignored.
     senders: BTreeMap<SocketAddr, u32>,
     next_at: Time,
-    /// How long nothing was missing.
+    /// The current interval between rounds. It grows while no messages are missing.
     quiet: Duration,
 }
 
-/// The neighbour that is asked, and until when it may answer.
+/// The round in progress: the neighbour and the deadline for its response.
 #[derive(Debug)]
 struct Asked {
     neighbour: SocketAddr,
     until: Time,
-    /// The fingerprint of the messages here when it was asked.
+    /// The local history's fingerprint at the start of the round.
     messages: u64,
-    /// What it has, if that is not the same. Then it sends what is missing here.
+    /// The neighbour's inventory, which it sends if the fingerprints differ.
     inventory: Option<Inventory>,
 }
 
-/// How often a follower compares, at first and after a long time without a difference.
+/// The interval between rounds: initially, and after a long time without differences.
 const PERIOD_MIN: Duration = Duration::from_secs(5);
 const PERIOD_MAX: Duration = Duration::from_secs(60);
 const PATIENCE: Duration = Duration::from_secs(5);
-/// How much is sent at once. Checking a signature takes a tenth of a millisecond, and meanwhile the node does nothing else.
+/// The limits of one repair packet. Verifying a signature takes about 0.1 ms and blocks the node.
 const MESSAGES_MAX: usize = 200;
 const BYTES_MAX: usize = 256 * 1024;
 
@@ -73,7 +73,7 @@ impl Repair {
         self.asked.take_if(|asked| asked.neighbour == neighbour);
     }
 
-    /// Whether a neighbour answers a request for messages now.
+    /// Returns whether a `Want` to this neighbour is unanswered, and counts it as answered.
     fn is_awaited(&mut self, neighbour: SocketAddr) -> bool {
         let open = self.senders.get_mut(&neighbour).filter(|open| **open > 0);
         open.map(|open| *open -= 1).is_some()
@@ -83,7 +83,7 @@ impl Repair {
         self.neighbours.contains(&address)
     }
 
-    /// A neighbour by chance that is not among these.
+    /// A random neighbour that is not in `asked`.
     pub(super) fn any_neighbour_except(&mut self, asked: &BTreeSet<SocketAddr>) -> Option<SocketAddr> {
         let others: Vec<SocketAddr> = self.neighbours.difference(asked).copied().collect();
         self.rng.pick(&others).copied()
@@ -101,7 +101,7 @@ impl Repair {
         Some(self.asked.as_ref().map_or(next_at, |asked| asked.until))
     }
 
-    /// The next neighbour to compare with, and whether it is a new one.
+    /// The next neighbour to compare with, and whether it is new.
     fn choose(&mut self, now: Time) -> Option<(SocketAddr, bool)> {
         if self.asked.as_ref().is_some_and(|asked| asked.until > now) {
             return None;
@@ -117,20 +117,20 @@ impl Repair {
         self.neighbours.iter().nth(place).map(|neighbour| (*neighbour, false))
     }
 
-    /// A message has come, so others may be missing.
+    /// Resets the interval. A message has arrived, so others may have been lost.
     pub(super) fn hurry(&mut self, now: Time) {
         self.quiet = PERIOD_MIN;
         self.next_at = self.next_at.min(now + self.rng.duration(PERIOD_MIN * 3 / 4, PERIOD_MIN * 5 / 4));
     }
 
-    /// The neighbour has answered completely.
+    /// Ends the round and schedules the next one.
     fn done(&mut self, now: Time) {
         self.quiet = (self.quiet * 2).min(PERIOD_MAX);
         self.asked = None;
         self.next_at = now + self.rng.duration(self.quiet * 3 / 4, self.quiet * 5 / 4);
     }
 
-    /// A neighbour has sent what was missing here. It may be missing at the others, too.
+    /// Schedules rounds with all other neighbours, since they may lack the messages that were just repaired.
     fn ask_others(&mut self, except: SocketAddr) {
         let is_next = |other: &SocketAddr| self.next.iter().any(|(next, _)| next == other);
         let others = self.neighbours.iter().filter(|other| **other != except && !is_next(other));
@@ -138,14 +138,14 @@ impl Repair {
         self.next.extend(others);
     }
 
-    /// The neighbour's part in what this follower has asked for, if it is the one that was asked.
+    /// The round in progress, if it is with this neighbour.
     fn asked(&mut self, neighbour: SocketAddr) -> Option<&mut Asked> {
         self.asked.as_mut().filter(|asked| asked.neighbour == neighbour)
     }
 }
 
 impl Follower {
-    /// Compares with a neighbour if it is time to do so.
+    /// Starts a round if one is due.
     pub(super) fn compare(&mut self, at: Moment) {
         let Some((neighbour, is_new)) = self.repair.choose(at.now) else { return };
         let until = at.now + PATIENCE;
@@ -176,7 +176,8 @@ impl Follower {
             }
             Packet::Same { is_settled } => {
                 let Some(asked) = self.repair.asked(from) else { return };
-                // A message that has come since the question may wait for one that is on its way.
+                // A message that arrived during the round may depend on one that is still in flight, so
+                // release only if nothing changed.
                 if is_settled && asked.messages == self.history.fingerprint() {
                     self.history.release();
                 }
@@ -190,7 +191,7 @@ impl Follower {
         }
     }
 
-    /// Asks a neighbour for the messages that are missing here.
+    /// Asks a neighbour for the messages that this follower lacks.
     fn want(&mut self, neighbour: SocketAddr) {
         *self.repair.senders.entry(neighbour).or_default() += 1;
         let inventory = self.history.inventory();
@@ -208,7 +209,8 @@ impl Follower {
         let is_all = messages.len() == lacking.len();
         let is_settled = self.history.waiting() == 0;
         self.send(from, &Packet::Missed { messages, is_all, is_settled });
-        // The neighbour was asked whether it has the same, and it has not.
+        // If this node started the round, the `Want` means that the histories differ, so request messages
+        // too.
         if let Some(asked) = self.repair.asked(from).filter(|asked| asked.inventory.is_none()) {
             asked.inventory = Some(inventory);
             asked.until = at.now + PATIENCE;
@@ -230,7 +232,8 @@ impl Follower {
         }
         let Some(asked) = self.repair.asked(from).filter(|asked| asked.inventory.is_some()) else { return };
         if is_all || new == 0 {
-            // What the neighbour has shown need not wait here, since all that it has is here.
+            // This node now has all of the neighbour's messages, so those that the neighbour has shown need
+            // not wait here.
             if let Some(inventory) = asked.inventory.take().filter(|_| is_all && is_settled) {
                 self.history.release_all_in(&inventory);
             }

@@ -1,4 +1,4 @@
-//! Followers that talk over a network that loses much of what goes to all.
+//! Tests followers on a network that loses many broadcasts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::groups::message::Kind;
 const NOON: u64 = 1_800_000_000_000;
 
 struct Network {
-    /// Each packet says whether it is a broadcast.
+    /// Each packet has a flag for whether it is a broadcast.
     sim: network::Network<Node, (bool, Bytes)>,
     /// The percentage of broadcasts that are lost.
     loss: u64,
@@ -156,7 +156,7 @@ fn who_comes_late_gets_what_was_said_and_sees_who_is_there() {
     assert_eq!(net.sim.node(0).people.get("n2"), Some(&true));
     net.unlink(1, 2);
     net.run(Duration::from_secs(70));
-    assert_eq!(net.sim.node(0).people.get("n2"), Some(&false), "it is not heard of any more");
+    assert_eq!(net.sim.node(0).people.get("n2"), Some(&false), "the presence has expired");
 }
 
 #[test]
@@ -190,7 +190,7 @@ fn somebody_who_leaves_is_gone_at_once() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(12))]
 
-    /// Half of all broadcasts are lost, and a node is away for a while.
+    /// Half of all broadcasts are lost, and the network is partitioned for a while.
     #[test]
     fn everybody_gets_everything_once(seed: u64, writers in prop::collection::vec(0..5_usize, 1..40)) {
         let mut net = Network::new(5, 50, seed);

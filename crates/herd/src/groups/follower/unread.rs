@@ -1,8 +1,8 @@
-//! Messages that cannot be shown yet because a key is missing, for them or for one before them.
+//! Holds back messages whose key is missing, and the messages that depend on them.
 //!
-//! An answer is not shown before the message that it answers. So whatever follows an unread message waits for its key,
-//! but not for long: there are keys that nobody gives to this person. Each message has its own time to wait, from
-//! its arrival on. How long the key has been missing before does not count.
+//! A reply must not be shown before its parent, so the successors of an undecryptable message wait for its
+//! key. The wait is limited, because this user may never receive some keys. Each message's timeout starts at
+//! its own arrival, no matter how long the key has been missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,11 +15,11 @@ use crate::groups::message::{Content, Message, Place};
 
 #[derive(Debug, Default)]
 pub(super) struct Unread {
-    /// Messages for which a key is missing.
+    /// The messages whose key is missing.
     locked: BTreeMap<Place, Locked>,
-    /// Messages that follow one of those.
+    /// The messages that depend on a locked message.
     behind: BTreeMap<Place, Behind>,
-    /// When the first of those behind has waited long enough.
+    /// When the first dependent message times out.
     due_at: Option<Time>,
 }
 
@@ -27,39 +27,41 @@ pub(super) struct Unread {
 struct Locked {
     message: Arc<Message>,
     key: KeyId,
-    /// Once it can be read, it waits until then for the keys of messages before it.
+    /// Once decrypted, the message waits until this time for the keys of its predecessors.
     waits_until: Time,
 }
 
 #[derive(Debug)]
 struct Behind {
     message: Arc<Message>,
-    /// `None` if there is nothing to show: it has a key, or this person has written it. What follows it waits all the same.
+    /// `None` if there is nothing to show, because the message carries a key or the local user wrote it. Its
+    /// successors still wait.
     content: Option<Content>,
     waits_until: Time,
 }
 
-/// How long messages wait for the key of one before them.
+/// How long a message waits for a predecessor's key.
 pub(super) const PATIENCE: Duration = Duration::from_secs(30);
-/// How many messages wait. Of the others only the log has the texts, once the keys have come.
+/// The maximum number of waiting messages. Any others appear only in the history once their keys have
+/// arrived.
 const UNREAD_MAX: usize = 10_000;
 
 impl Unread {
-    /// A message cannot be read without this key.
+    /// Records that a message needs a missing key.
     pub(super) fn lock(&mut self, message: Arc<Message>, key: KeyId, waits_until: Time) {
         if self.locked.len() < UNREAD_MAX {
             self.locked.insert(message.place(), Locked { message, key, waits_until });
         }
     }
 
-    /// Whether a message has to wait for one before it. Only one that `is_patient` waits for a missing key.
+    /// Whether a message must wait for a predecessor. It waits for a missing key only if `is_patient` is set.
     pub(super) fn is_behind(&self, message: &Message, is_patient: bool) -> bool {
         let holds_up =
             |place| self.behind.contains_key(place) || (is_patient && self.locked.contains_key(place));
         message.after.iter().any(holds_up)
     }
 
-    /// Lets a message wait. Returns its content if there is no room.
+    /// Holds a message back. Returns its content if the queue is full.
     pub(super) fn hold(
         &mut self,
         waits_until: Time,
@@ -80,22 +82,22 @@ impl Unread {
         }
     }
 
-    /// Whether a message can be read, but is not shown yet.
+    /// Whether a message has been decrypted but is held back.
     pub(super) fn is_held(&self, place: Place) -> bool {
         self.behind.get(&place).is_some_and(|behind| behind.content.is_some())
     }
 
-    /// Takes the messages that lack a key, to try them again.
+    /// Removes the locked messages so that the caller can retry them.
     pub(super) fn take_locked(&mut self) -> Vec<(Arc<Message>, Time)> {
         let locked = std::mem::take(&mut self.locked);
         locked.into_values().map(|locked| (locked.message, locked.waits_until)).collect()
     }
 
-    /// Takes what need not wait any longer, in order.
+    /// Removes the messages that no longer need to wait, in order.
     pub(super) fn take_ready(&mut self, now: Time) -> Vec<(Arc<Message>, Content)> {
         let mut ready = Vec::new();
         self.due_at = None;
-        // Those that a message names stand before it.
+        // Predecessors sort first, so one pass is enough.
         for place in self.behind.keys().copied().collect::<Vec<_>>() {
             let Behind { message, waits_until, .. } = &self.behind[&place];
             let (message, waits_until) = (Arc::clone(message), *waits_until);
@@ -109,7 +111,7 @@ impl Unread {
         ready
     }
 
-    /// Forgets messages that are not kept any longer.
+    /// Forgets messages that are no longer in the history.
     pub(super) fn retain(&mut self, is_kept: impl Fn(Place) -> bool) {
         self.locked.retain(|place, _| is_kept(*place));
         self.behind.retain(|place, _| is_kept(*place));
@@ -119,12 +121,12 @@ impl Unread {
         self.locked.values().map(|locked| locked.key).collect()
     }
 
-    /// Whether all keys are there.
+    /// Whether no key is missing.
     pub(super) fn is_unlocked(&self) -> bool {
         self.locked.is_empty()
     }
 
-    /// When [`Unread::take_ready`] is to be called, if no key comes before.
+    /// When [`Unread::take_ready`] must be called, unless a key arrives first.
     pub(super) fn due_at(&self) -> Option<Time> {
         self.due_at
     }
@@ -140,7 +142,7 @@ mod tests {
 
     const KEY: KeyId = KeyId([1; 16]);
 
-    /// The message of this number, which follows others.
+    /// Creates a message with this number and these predecessors.
     fn message(number: u64, after: &[&Arc<Message>]) -> Arc<Message> {
         let author = Identity::of_seed([1; 32]);
         let id = MessageId { stream: Stream { author: author.id(), start: 1 }, number };
@@ -156,7 +158,7 @@ mod tests {
         unread.take_ready(now).iter().map(|(message, _)| message.id.number).collect()
     }
 
-    /// A question without its key, a key, an answer that came with it, and one more answer.
+    /// Four messages: a question whose key is missing, a new key, and two replies that use the new key.
     fn conversation() -> (Unread, [Arc<Message>; 4]) {
         let mut unread = Unread::default();
         let question = message(1, &[]);

@@ -1,4 +1,4 @@
-//! Invitations to private groups: one line for a chat or a shell.
+//! Invitations to private groups, encoded as one word that can be pasted into a chat or a shell.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -11,28 +11,28 @@ use thiserror::Error;
 use super::{Access, GroupRef, GroupSecret};
 use crate::groups::person::{PersonId, letters, letters_of};
 
-/// Lets whoever has it into a private group, as long as the group's charter says that it is open.
+/// Admits its holder to a private group for as long as the group's policy keeps it open.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Invitation {
     group: GroupRef,
-    /// The seed of the invitation's key, with which newcomers prove that they have it.
+    /// The seed of the key pair with which newcomers prove that they have the invitation.
     pub seed: GroupSecret,
-    /// Where the group's followers can be found.
+    /// The addresses of some followers of the group.
     pub nodes: Vec<SocketAddr>,
 }
 
-/// Why a text is no invitation.
+/// Why an invitation cannot be parsed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum InvitationError {
-    #[error("an invitation begins with {PREFIX}")]
+    #[error("an invitation must start with {PREFIX}")]
     Other,
     #[error("this invitation is cut off or mistyped: copy all of it again")]
     Damaged,
-    #[error("this invitation is of a later version of ovid")]
+    #[error("this invitation was created by a newer version of ovid")]
     Later,
 }
 
-/// What the letters stand for, after the version and before the checksum.
+/// The encoded payload, between the version byte and the checksum.
 struct Contents {
     name: String,
     founder: PersonId,
@@ -43,15 +43,15 @@ struct Contents {
 
 encoded! { struct Contents { name, founder, salt, seed, nodes } }
 
-/// How many addresses an invitation has at most.
+/// The maximum number of addresses in an invitation.
 pub const NODES_MAX: usize = 4;
-/// How each invitation begins.
+/// The prefix of every invitation.
 pub const PREFIX: &str = "herd-invite-";
 const VERSION: u8 = 1;
 const CHECKSUM_BYTES: usize = 4;
 
 impl Invitation {
-    /// `None` if the group is not private: to others nobody needs an invitation. Addresses after the first [`NODES_MAX`] are left out.
+    /// Returns `None` unless the group is private. Keeps only the first [`NODES_MAX`] addresses.
     pub fn new(group: &GroupRef, seed: GroupSecret, mut nodes: Vec<SocketAddr>) -> Option<Self> {
         nodes.truncate(NODES_MAX);
         matches!(group.access, Access::Private { .. }).then(|| Self { group: group.clone(), seed, nodes })
@@ -77,7 +77,7 @@ impl fmt::Display for Invitation {
 impl FromStr for Invitation {
     type Err = InvitationError;
 
-    /// Spaces and ends of lines are left out: a mail may have cut the line into several.
+    /// Ignores whitespace, because an email client may have wrapped the line.
     fn from_str(text: &str) -> Result<Self, InvitationError> {
         let text: String = text.split_whitespace().collect::<String>().to_ascii_lowercase();
         let text = text.strip_prefix(PREFIX).ok_or(InvitationError::Other)?;
@@ -99,7 +99,7 @@ impl FromStr for Invitation {
 
 fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
     let hash = Sha256::digest(bytes);
-    *hash.first_chunk().expect("a hash is longer")
+    *hash.first_chunk().expect("a hash has 32 bytes")
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The rules of histories.
+//! Tests the ordering and eviction rules of the history.
 
 use proptest::prelude::*;
 use proptest::sample::Index as Pick;
@@ -11,7 +11,7 @@ const GROUP: GroupId = GroupId([5; 32]);
 const NOON: u64 = 1_700_000_000_000;
 const FEW: Limits = Limits { messages: 8, bytes: 1 << 20, age: Duration::from_secs(3600) };
 
-/// A person with a history, who writes.
+/// An author with a local history.
 struct Writer {
     identity: Identity,
     history: History,
@@ -23,7 +23,7 @@ impl Writer {
         Self { identity: Identity::of_seed([number; 32]), history: History::new(GROUP, limits), written: 0 }
     }
 
-    /// Writes a message at this time by the writer's own clock.
+    /// Writes a message at `unix_ms` on the author's own clock.
     fn write(&mut self, unix_ms: u64) -> Message {
         self.written += 1;
         let stream = Stream { author: self.identity.id(), start: 1 };
@@ -49,7 +49,8 @@ impl Writer {
     }
 }
 
-/// Three people write; each message reaches some of the others at once. Returns all messages in the order in which they were written.
+/// Three users write, and each message immediately reaches some of the others. Returns all messages in the
+/// order of writing.
 fn conversation(steps: &[(u8, u8)], limits: Limits) -> Vec<Message> {
     let mut writers: Vec<Writer> = (1..=3).map(|number| Writer::new(number, limits)).collect();
     let mut all = Vec::new();
@@ -164,7 +165,7 @@ fn what_was_stored_is_not_shown_again() {
     let mut ann = Writer::new(1, Limits::default());
     let messages = vec![ann.write(NOON), ann.write(NOON + 1)];
     let mut again = Writer::new(1, Limits::default());
-    // The clock of a machine without a battery begins in 1970.
+    // A machine without a battery-backed clock starts in 1970.
     again.history.restore(5, messages.clone());
     assert!(again.shown().is_empty());
     assert_eq!(again.history.heads(NOON), (vec![messages[1].place()], NOON + 2));

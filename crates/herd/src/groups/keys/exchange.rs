@@ -1,4 +1,4 @@
-//! Keys for those who lack them: newcomers, and who had not come in yet when a key was made.
+//! Key requests, for members who joined after a key was created.
 
 use bytes::Bytes;
 use ovid_agent::codec::{Encoded as _, Reader, Rest, encoded};
@@ -10,16 +10,16 @@ use crate::groups::charter::{Charter, Mark, Role};
 use crate::groups::message::GroupId;
 use crate::groups::person::{BoxKey, Identity, PersonId, Signature};
 
-/// The asker lacks these keys, or all if there are none.
+/// Requests the keys in `wanted`, or all keys if the list is empty.
 struct Request {
     asker: PersonId,
     wanted: Vec<KeyId>,
     signature: Signature,
 }
 
-/// Some keys, sealed for the asker.
+/// A batch of keys, encrypted for the requester.
 struct Answer {
-    /// The public part of a key that seals this answer.
+    /// The ephemeral public key for this response.
     once: BoxKey,
     sealed: Bytes,
 }
@@ -27,13 +27,14 @@ struct Answer {
 encoded! { struct Request { asker, wanted, signature } }
 encoded! { struct Answer { once, sealed as Rest } }
 
-/// How many keys one can request by their ids.
+/// The maximum number of key ids in a request.
 const WANTED_MAX: usize = 100;
-/// How many keys an answer has. For more there are several answers.
+/// The maximum number of keys in one response. More keys take several responses.
 const ANSWER_KEYS_MAX: usize = 16;
 
 impl Keyring {
-    /// A request to any follower of a private group for these keys, or for all if the list is empty. In other groups nobody lacks a key.
+    /// Builds a request to any follower for the keys in `wanted`, or for all keys if the list is empty.
+    /// Returns `None` in a public group, which has no keys.
     pub fn request(&self, me: &Identity, wanted: &[KeyId], fresh: [u8; 32]) -> Option<Bytes> {
         let wanted = wanted[..wanted.len().min(WANTED_MAX)].to_vec();
         let signature = me.sign(&signed(self.group.id(), &wanted));
@@ -41,7 +42,8 @@ impl Keyring {
         Some(Envelope::of(&self.group)?.seal(&request.encoded(), fresh))
     }
 
-    /// Answers a request. There is no answer for somebody who is not a member, and none without a key for them.
+    /// Builds the responses to a request. There are none if the requester is not a member or may not have any
+    /// of the keys.
     pub fn answer(
         &self,
         charter: &Charter,
@@ -56,7 +58,7 @@ impl Keyring {
         if wanted.len() > WANTED_MAX || !asker.has_signed(&signed(self.group.id(), &wanted), &signature) {
             return Vec::new();
         }
-        // The charter may lack a removal that the key's maker knew of.
+        // The local policy may lack a removal that the key's creator knew about.
         let may_have = |key: &&GroupKey| !key.epoch.removed.contains(&Mark::of(asker));
         let is_wanted = |key: &&GroupKey| wanted.is_empty() || wanted.contains(&key.id);
         let keys: Vec<_> = self.keys.iter().filter(may_have).filter(is_wanted).cloned().collect();
@@ -70,8 +72,8 @@ impl Keyring {
             .collect()
     }
 
-    /// Takes the keys of an answer, whoever it is from: each key is signed by its maker. Returns those that are new. If there is no room, they are
-    /// left out: nobody can displace the keys of others by answers.
+    /// Adds the keys from a response and returns the new ones. The sender does not matter, because each key
+    /// is signed by its creator. A full keyring skips the keys, so that responses cannot evict existing ones.
     pub fn take_answer(&mut self, me: &Identity, answer: &[u8]) -> Vec<KeyId> {
         let Ok(Answer { once, sealed }) = Reader::copying(answer).read_all() else { return Vec::new() };
         let keys = answer_key(me, once).and_then(|secret| secret.open(b"", &sealed));

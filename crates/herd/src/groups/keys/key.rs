@@ -1,4 +1,4 @@
-//! The keys of a private group, and how they travel.
+//! The keys of a private group and their wire format.
 
 use std::fmt;
 
@@ -9,28 +9,29 @@ use crate::groups::charter::{Epoch, Mark, Member};
 use crate::groups::message::GroupId;
 use crate::groups::person::{BoxKey, Identity, PersonId, Signature, letters_of};
 
-/// Names a key. It is a hash of the key with its maker and epoch, so nobody can give out another key under this name.
+/// Identifies a key. It is a hash of the key, its creator and its epoch, so no other key can be passed off
+/// under this id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyId(pub [u8; 16]);
 
-/// A key, as those who have it keep it and give it to others.
+/// A group key, as it is stored and passed to other members.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct GroupKey {
     pub id: KeyId,
     pub secret: [u8; 32],
     pub maker: PersonId,
     pub epoch: Epoch,
-    /// The maker's, so that a key from anybody can be trusted as far as its maker.
+    /// The creator's signature, which makes the key verifiable no matter who relays it.
     pub signature: Signature,
 }
 
-/// A new key in the group's history. Its maker is the author of the message.
+/// A new key as published in the group's history. The author of the message is its creator.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct NewKey {
     pub id: KeyId,
     pub epoch: Epoch,
     pub signature: Signature,
-    /// The public part of a key that seals these copies and nothing else.
+    /// The ephemeral public key, used only for these copies.
     pub once: BoxKey,
     pub copies: Vec<(Mark, [u8; COPY_BYTES])>,
 }
@@ -39,9 +40,9 @@ encoded! { struct KeyId(id) }
 encoded! { struct GroupKey { id, secret, maker, epoch, signature } }
 encoded! { struct NewKey { id, epoch, signature, once, copies } }
 
-/// The key of a group, sealed.
+/// The size of an encrypted group key.
 pub(super) const COPY_BYTES: usize = 32 + 16;
-/// How many copies have room in the body of a message. For more members a key takes several messages.
+/// The number of copies that fit into one message body. Larger groups need several messages per key.
 pub(super) const COPIES_MAX: usize = 250;
 
 impl GroupKey {
@@ -50,13 +51,14 @@ impl GroupKey {
         Self { id, secret, maker: maker.id(), epoch, signature: maker.sign(&signed(group, id)) }
     }
 
-    /// Whether it has its own name, and its maker has signed that for this group.
+    /// Checks that the id matches the key, and that the creator signed the id for this group.
     pub(super) fn is_genuine(&self, group: GroupId) -> bool {
         self.id == KeyId::of(&self.secret, self.maker, &self.epoch)
             && self.maker.has_signed(&signed(group, self.id), &self.signature)
     }
 
-    /// The key with a copy for each of these people, in as many parts as it takes. From `fresh` follows the key that seals the copies.
+    /// Encrypts the key for each member, split into as many messages as necessary. The ephemeral key is
+    /// derived from `fresh`.
     pub(super) fn sealed_for<'m>(
         &self,
         members: impl Iterator<Item = (&'m PersonId, &'m Member)>,
@@ -82,7 +84,7 @@ impl GroupKey {
 }
 
 impl NewKey {
-    /// The key, if there is a copy for `me`.
+    /// Decrypts the key, if there is a copy for `me`.
     pub(super) fn open(self, group: GroupId, me: &Identity, maker: PersonId) -> Option<GroupKey> {
         let mut mine = self.copies.iter().filter(|(mark, _)| *mark == Mark::of(me.id()));
         let sealed = copy_key(me, self.once, self.once, me.box_key())?;
@@ -95,7 +97,7 @@ impl NewKey {
 impl KeyId {
     fn of(secret: &[u8; 32], maker: PersonId, epoch: &Epoch) -> Self {
         let hash = Secret(*secret).derive(b"id", &[&maker.0, &epoch.encoded()]);
-        Self(*hash.0.first_chunk().expect("a hash is longer"))
+        Self(*hash.0.first_chunk().expect("a hash has 32 bytes"))
     }
 }
 
@@ -103,7 +105,7 @@ fn signed(group: GroupId, key: KeyId) -> Vec<u8> {
     [b"ovid herd key".as_slice(), &group.0, &key.0].concat()
 }
 
-/// What seals one copy: the common secret of `me` and `other`, bound to both public keys.
+/// The key that encrypts one copy: the shared secret of `me` and `other`, bound to both public keys.
 fn copy_key(me: &Identity, other: BoxKey, once: BoxKey, member: BoxKey) -> Option<Secret> {
     let common = Secret(me.common_secret(other)?);
     Some(common.derive(b"copy", &[&once.0, &member.0]))

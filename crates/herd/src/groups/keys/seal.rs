@@ -1,8 +1,10 @@
-//! Sealing bytes with a secret that several machines use.
+//! Authenticated encryption with a secret that several machines share.
 //!
-//! **Nonces.** ChaCha20-Poly1305 must never use a nonce twice with one key, and machines that share a key cannot count together. So each text is
-//! sealed with a key of its own, which follows from the secret and 24 bytes before the text. Those bytes are a keyed hash of fresh random bytes and
-//! the text. Even a machine that gets its random bytes again, as after a snapshot, repeats them only for the same text.
+//! **Nonces.** ChaCha20-Poly1305 must never reuse a nonce with the same key, and machines that share a key
+//! cannot share a counter. Each plaintext is therefore encrypted with its own subkey, derived from the secret
+//! and a 24-byte salt that precedes the ciphertext. The salt is a keyed hash of fresh random bytes and the
+//! plaintext. Even if a machine's random bytes repeat, as after restoring a snapshot, the salt repeats only
+//! for the same plaintext.
 
 use std::fmt;
 
@@ -13,11 +15,11 @@ use ring::hmac;
 use crate::groups::group::GroupRef;
 
 const SALT_BYTES: usize = 24;
-/// How much longer a text gets by sealing it.
+/// The bytes that encryption adds to a plaintext.
 pub(super) const OVERHEAD: usize = SALT_BYTES + 16;
 
-/// For what travels between the followers of a private or direct group beside its messages: settings, who is there, requests. Whoever was ever
-/// invited can read it.
+/// Encrypts the control traffic of a private or direct group: settings, presence and requests. Anyone who was
+/// ever invited can decrypt it.
 #[derive(Clone)]
 pub struct Envelope(Secret);
 
@@ -27,12 +29,12 @@ impl fmt::Debug for Envelope {
     }
 }
 
-/// 32 bytes, from which others follow.
+/// A 32-byte secret from which subkeys are derived.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Secret(pub [u8; 32]);
 
 impl Envelope {
-    /// `None` if the group is open to everybody.
+    /// Returns `None` for a public group.
     pub fn of(group: &GroupRef) -> Option<Self> {
         group.secret().map(|secret| Self(Secret(secret.0).derive(b"envelope", &[])))
     }
@@ -41,14 +43,15 @@ impl Envelope {
         self.0.seal(b"", content, fresh).into()
     }
 
-    /// `None` if it was not sealed for this group.
+    /// Returns `None` if the data was not encrypted for this group.
     pub fn open(&self, sealed: &[u8]) -> Option<Bytes> {
         self.0.open(b"", sealed).map(Bytes::from)
     }
 }
 
 impl Secret {
-    /// A secret for another purpose. From it nobody can compute this one. All parts but the last have the same length for one purpose.
+    /// Derives a subkey for `purpose` with a one-way function. For a given purpose, all parts except the last
+    /// must have a fixed length.
     pub(super) fn derive(&self, purpose: &[u8], parts: &[&[u8]]) -> Self {
         let mut context = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, &self.0));
         context.update(b"ovid herd ");
@@ -60,7 +63,7 @@ impl Secret {
         Self(context.sign().as_ref().try_into().expect("32 bytes"))
     }
 
-    /// Encrypts `text`. Only with the same `context` can it be opened.
+    /// Encrypts `text`. Decryption needs the same `context` as associated data.
     pub(super) fn seal(&self, context: &[u8], text: &[u8], fresh: [u8; 32]) -> Vec<u8> {
         let hash = self.derive(b"salt", &[&fresh, text]);
         let mut sealed = hash.0[..SALT_BYTES].to_vec();
@@ -73,7 +76,7 @@ impl Secret {
         self.derive(b"text", &[salt]).open_once(context, sealed)
     }
 
-    /// For a secret that seals nothing else.
+    /// Encrypts with a fixed nonce, so the secret must not encrypt anything else.
     pub(super) fn seal_once(&self, context: &[u8], text: &[u8]) -> Vec<u8> {
         let mut sealed = text.to_vec();
         let nonce = Nonce::assume_unique_for_key([0; NONCE_LEN]);

@@ -8,17 +8,17 @@ use crate::groups::message::{Kind, TEXT_BYTES_MAX};
 
 const NOW: u64 = 1_000_000_000;
 
-/// Somebody's node, with what it knows of the group.
+/// A user's node and its view of the group.
 #[derive(Clone)]
 struct Node {
     me: Identity,
     charter: Charter,
     ring: Keyring,
-    /// Counts instead of drawing random bytes.
+    /// A counter that stands in for random bytes.
     drawn: u64,
 }
 
-/// The history that all followers have.
+/// The history that all followers share.
 type History = Vec<(PersonId, Bytes)>;
 
 impl Node {
@@ -33,7 +33,7 @@ impl Node {
         [drawn.to_be_bytes(); 4].concat().try_into().expect("32 bytes")
     }
 
-    /// Writes a text, and says how many new keys that took.
+    /// Writes a text and returns the number of key messages that preceded it.
     fn write(&mut self, text: &str, history: &mut History) -> usize {
         let content = Content { kind: Kind::Text, nick: "ann".to_owned(), text: text.to_owned() };
         let drawn = &mut self.drawn;
@@ -44,7 +44,7 @@ impl Node {
         count
     }
 
-    /// The texts that this person can read.
+    /// The texts that this user can read.
     fn read(&mut self, history: &History) -> Vec<String> {
         let opened = history.iter().map(|(author, body)| self.ring.open(&self.me, *author, body));
         let texts = opened.filter_map(|opened| match opened {
@@ -54,7 +54,7 @@ impl Node {
         texts.collect()
     }
 
-    /// Requests all keys from a follower, and says how many came.
+    /// Requests all keys from a follower and returns how many were received.
     fn ask(&mut self, other: &mut Self) -> usize {
         let request =
             self.ring.request(&self.me, &[], Self::fresh(&mut self.drawn)).expect("a private group");
@@ -82,7 +82,7 @@ fn group() -> GroupRef {
     GroupRef::private("mercury", founder, GroupSecret([9; 32])).expect("a name")
 }
 
-/// Ann has founded the group and invited the others.
+/// A group that Ann has founded and the others have joined by invitation.
 fn nodes<const COUNT: usize>() -> [Node; COUNT] {
     let mut nodes: [Node; COUNT] =
         std::array::from_fn(|index| Node::new(u8::try_from(index + 1).expect("few"), &group()));
@@ -120,7 +120,7 @@ fn members_read_what_members_write_and_nobody_else_does() {
     assert_eq!(ben.write("hello ann", &mut history), 0, "ann's key serves all");
     assert_eq!(ann.read(&history), ["hello", "hello ann"]);
 
-    // Eve follows the group, and even knows its salt.
+    // Eve is not a member, but follows the group and even knows its salt.
     let mut eve = Node::new(7, &group());
     eve.hear_from(&ann);
     assert_eq!(eve.read(&history), [""; 0]);
@@ -136,7 +136,7 @@ fn a_removed_member_cannot_read_on() {
     ann.write("eve is here", &mut history);
     assert_eq!(eve.read(&history), ["eve is here"]);
     ann.remove(&eve);
-    // Ben does not know of it yet.
+    // Ben does not know about the removal yet.
     ben.read(&history);
     assert_eq!(ben.write("is she?", &mut history), 0);
     ben.hear_from(&ann);
@@ -144,7 +144,7 @@ fn a_removed_member_cannot_read_on() {
     assert_eq!(ann.write("yes", &mut history), 1, "ann has not read ben's key yet");
     assert_eq!(ann.read(&history), ["eve is here", "is she?", "she was", "yes"]);
     assert_eq!(eve.read(&history), ["eve is here", "is she?"]);
-    // Neither a follower that knows of the removal gives her the key, nor one that does not.
+    // No follower gives Eve the key, whether or not it knows about the removal.
     assert_eq!(eve.ask(&mut ben), 0);
     let mut dan = nodes::<4>()[3].clone();
     dan.ring = ben.ring.clone();
@@ -157,7 +157,7 @@ fn a_key_by_somebody_who_was_removed_is_not_used() {
     let ([mut ann, mut ben, mut eve], mut history) = (nodes(), History::new());
     ann.remove(&eve);
     ben.hear_from(&ann);
-    // Eve's own program makes a key for the present epoch, with copies for all.
+    // Eve's modified client creates a key for the current epoch, with copies for all members.
     let key = GroupKey::new(group().id(), &eve.me, ann.charter.epoch().clone(), [66; 32]);
     let bodies = eve.ring.bodies_of(&key, &ann.charter, &mut || [67; 32]);
     eve.ring.keep(key);
@@ -186,7 +186,7 @@ fn two_moderators_remove_two_people_at_the_same_time() {
     let before = history.len();
     ann.write("without both", &mut history);
     ben.read(&history);
-    assert_eq!(ben.write("yes", &mut history), 0, "both have the same charter, so one key is enough");
+    assert_eq!(ben.write("yes", &mut history), 0, "both have the same policy, so one key is enough");
     let history = history.split_off(before);
     assert_eq!((eve.read(&history), dan.read(&history)), (vec![], vec![]));
     assert_eq!(ann.read(&history), ["without both", "yes"]);
@@ -240,13 +240,13 @@ fn forged_bodies_and_answers_change_nothing() {
     ring.open(&ben.me, ann.me.id(), key);
     assert_eq!(ring.open(&ben.me, eve.me.id(), text), Opened::Damaged, "eve repeats ann's text as hers");
 
-    // A key that says it is ann's.
+    // A key that falsely names Ann as its creator.
     let mut forged = GroupKey::new(group().id(), &eve.me, ann.charter.epoch().clone(), [66; 32]);
     forged.maker = ann.me.id();
     let mut liar = eve.clone();
     liar.ring.keep(forged);
     assert_eq!(ben.ask(&mut liar), 0);
-    // A request in the name of another.
+    // A request that impersonates another user.
     let request = eve.ring.request(&eve.me, &[], [1; 32]).expect("a private group");
     let mut bytes = Envelope::of(&group()).expect("private").open(&request).expect("sealed").to_vec();
     bytes[..32].copy_from_slice(&ben.me.id().0);
@@ -313,7 +313,8 @@ fn open_groups_are_not_encrypted() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(8))]
 
-    /// Whatever members write and whoever is removed: a member reads all that was written by those who knew that they are one.
+    /// For any sequence of writes and removals, a user can read exactly the messages whose authors considered
+    /// that user a member.
     #[test]
     fn members_read_everything_and_removed_people_nothing_new(steps in prop::collection::vec((0..5_usize, 0..8_u8), 1..20)) {
         let (mut nodes, mut history) = (nodes::<5>(), History::new());

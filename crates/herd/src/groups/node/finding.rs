@@ -1,7 +1,7 @@
-//! How a node finds others: those on the local network by multicast, and followers of a group by the hash table.
+//! Peer discovery: multicast finds nodes on the local network, and the DHT finds the followers of a group.
 //!
-//! Each follower publishes its address under the group's key. A node that follows a group asks the table at once, and again now and then: its own
-//! overlay may have lost the others.
+//! Each follower publishes its address under the group's key. A node searches the DHT as soon as it follows a
+//! group, and then periodically, because its part of the overlay may have been cut off.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -19,19 +19,20 @@ use crate::dht::{Dht, DhtEvent, DhtInput, Found, Search};
 use crate::groups::lan::{GROUP, Lan};
 use crate::groups::message::GroupId;
 
-/// The pause between two searches for the followers of a group, at first, and the greatest ones without and with a neighbour.
+/// The backoff between searches for a group's followers: its initial value, and its maximum without and with
+/// a neighbour.
 pub(super) const PAUSE_FIRST: Duration = Duration::from_secs(1);
 const PAUSE_ALONE: Duration = Duration::from_secs(30);
 const PAUSE_LINKED: Duration = Duration::from_secs(300);
-/// All groups together make so many searches a second at most.
+/// The rate limit on searches, across all groups.
 const SEARCHES_A_SECOND: u32 = 4;
-/// How long the address of a node that has died is found.
+/// How long the address of a crashed node stays in the DHT.
 const LIFETIME: Duration = Duration::from_secs(900);
-/// How many of the followers that a search has found are asked.
+/// The maximum number of search results that are contacted.
 const ASKED_MAX: usize = 3;
 
 impl Node {
-    /// Opens the ports for the hash table and for multicast.
+    /// Opens the DHT and multicast ports.
     pub(super) fn start_finding(&mut self, now: Time, key: Option<&Bytes>) {
         let key = table_key(key, self.secrets.fresh(), self.settings.puzzle_bits);
         self.stored.set("table-key".to_owned(), Some(Bytes::copy_from_slice(&key.seed())));
@@ -50,11 +51,12 @@ impl Node {
         }
     }
 
-    /// Makes this node's address known to those who look for followers of a group.
+    /// Publishes this node's address as a follower of a group.
     pub(super) fn publish_group(&mut self, now: Time, id: GroupId) {
         let address = self.address().encoded();
         let (Some(dht), Some(group)) = (&mut self.dht, self.groups.get(&id)) else { return };
-        // The table holds fewer values than a node can have groups only if its limits change.
+        // This cannot fail with the current limits, because the DHT allows more values than a node can have
+        // groups.
         let _ = dht.publish(now, key_of(id), 0, address.into(), LIFETIME);
         let group = group.follower.group();
         if !group.is_sealed() {
@@ -74,7 +76,7 @@ impl Node {
         }
     }
 
-    /// Looks for the names of all groups. They come as an event.
+    /// Starts reading the group directory. The names arrive as [`NodeEvent::Listed`].
     pub fn list_groups(&mut self, now: Time) -> Result<Search, CommandError> {
         let list = self.dht.as_mut().and_then(|dht| dht.groups(now).ok()).ok_or(CommandError::Busy)?;
         self.lists.insert(list, BTreeSet::new());
@@ -82,7 +84,7 @@ impl Node {
         Ok(list)
     }
 
-    /// Looks for other followers of a group.
+    /// Starts a search for other followers of a group.
     pub(super) fn find_followers(&mut self, now: Time, id: GroupId) {
         let groups = u32::try_from(self.groups.len()).unwrap_or(u32::MAX);
         let Some(group) = self.groups.get_mut(&id) else { return };
@@ -109,7 +111,7 @@ impl Node {
         }
     }
 
-    /// Sends what the table wants to send, and handles what it has found.
+    /// Handles the DHT's events and sends its datagrams.
     pub(super) fn settle_table(&mut self, now: Time) {
         while let Some(event) = self.dht.as_mut().and_then(Dht::next_event) {
             match event {
@@ -136,7 +138,7 @@ impl Node {
         }
     }
 
-    /// There are other nodes now: each group looks for its followers soon.
+    /// Schedules a search for each group's followers, now that the node has joined the DHT.
     fn table_joined(&mut self, now: Time) {
         let ids: Vec<GroupId> = self.groups.keys().copied().collect();
         for (place, id) in (0_u32..).zip(ids) {
@@ -161,7 +163,7 @@ impl Node {
         others.retain(|address| *address != own);
         self.rng.shuffle(&mut others);
         self.members.act(group.member, |member| {
-            // One is enough to find a part of the overlay that was lost.
+            // With a neighbour already, one contact is enough to reconnect a separated part of the overlay.
             let asked = if member.peers().is_empty() { ASKED_MAX } else { 1 };
             let new = others.into_iter().filter(|other| !member.peers().contains(other));
             for other in new.take(asked).collect::<Vec<_>>() {
@@ -171,7 +173,7 @@ impl Node {
     }
 }
 
-/// Where the table has the followers of a group.
+/// The DHT key for the followers of a group.
 fn key_of(group: GroupId) -> Id {
     Id::of("herd followers", &group.0)
 }

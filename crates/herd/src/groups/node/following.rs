@@ -1,4 +1,4 @@
-//! Beginning to follow a group, and ending it.
+//! Following and unfollowing groups.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -22,7 +22,7 @@ use crate::groups::person::{PersonId, letters_of};
 use crate::groups::secrets::Secrets;
 
 impl Node {
-    /// Follows a group by its name or by an invitation. Following it again changes nothing.
+    /// Follows a group by name or by invitation. This is idempotent.
     pub fn follow(&mut self, now: Time, text: &str) -> Result<GroupId, CommandError> {
         let text = text.trim();
         if text.starts_with(INVITATION_PREFIX) {
@@ -30,14 +30,14 @@ impl Node {
             return self.follow_invitation(now, &invitation);
         }
         let group: GroupRef = text.strip_prefix('#').unwrap_or(text).parse()?;
-        // A private group can have the label of an open one.
+        // The label may belong to a private group with the same name as an open one.
         if let Some(id) = self.labels.get(group.name()) {
             return Ok(*id);
         }
         self.add_new(now, group, &[])
     }
 
-    /// Founds a group: public, with the founder's part in its name, or private.
+    /// Creates a group, either private or public. A public group's name gets the founder suffix.
     pub fn found(&mut self, now: Time, name: &str, is_private: bool) -> Result<GroupId, CommandError> {
         let me = self.me.identity.id();
         if !is_private {
@@ -52,7 +52,7 @@ impl Node {
     fn follow_invitation(&mut self, now: Time, invitation: &Invitation) -> Result<GroupId, CommandError> {
         let id = self.add_new(now, invitation.group().clone(), &invitation.nodes)?;
         self.introduce(now, id, Some(invitation))?;
-        // It is no news for anybody before the founder's settings have come.
+        // Store the introduction explicitly: it triggers no event until the founder's settings have arrived.
         self.store_settings(id);
         Ok(id)
     }
@@ -63,7 +63,7 @@ impl Node {
         self.stored.set(settings_name(id), Some(settings.encoded().into()));
     }
 
-    /// Opens the conversation with another person, who is known from a common group.
+    /// Opens the direct conversation with a user who is known from a shared group.
     pub fn follow_person(&mut self, now: Time, person: PersonId) -> Result<GroupId, CommandError> {
         if let Some(id) = self.find_direct(person) {
             return Ok(id);
@@ -91,13 +91,13 @@ impl Node {
         Ok(id)
     }
 
-    /// A label that no group has: the name itself if it is free.
+    /// An unused label: the name itself if it is free, or the name with a numeric suffix.
     fn free_label(&self, name: &str) -> String {
         let further = (2..).map(|number| format!("{name}-{number}"));
         let mut labels = std::iter::once(name.to_owned()).chain(further);
         labels
             .find(|label| !self.labels.contains_key(label.as_str()))
-            .expect("there is always a further number")
+            .expect("the suffixes are unbounded")
     }
 
     fn add(
@@ -146,13 +146,13 @@ impl Node {
         Ok(())
     }
 
-    /// No longer follows a group, and forgets its messages.
+    /// Unfollows a group and deletes its messages.
     pub fn unfollow(&mut self, now: Time, id: GroupId) -> Result<(), CommandError> {
         let at = self.at(now);
         let group = self.groups.get_mut(&id).ok_or(CommandError::NotFollowed)?;
         group.follower.leave(at, &self.me);
         self.settle_group(now, id);
-        let group = self.groups.remove(&id).expect("it was there");
+        let group = self.groups.remove(&id).expect("the group was found above");
         self.left.insert(id, group.follower.written());
         self.due.remove(&(group.due_at, id));
         self.members.remove(now, group.member);
@@ -169,7 +169,7 @@ impl Node {
         Ok(())
     }
 
-    /// Takes what was stored before this start.
+    /// Restores the state that was stored before the restart.
     pub(super) fn restore(&mut self, now: Time, former: &BTreeMap<String, Bytes>) {
         let at = self.at(now);
         for (person, _) in under(former, "ignored/") {
@@ -199,7 +199,7 @@ impl Node {
                     settings.unwrap_or_default(),
                     messages,
                 );
-                // People who are not there now have the nicknames under which they have written.
+                // Recover the nicknames of offline users from their messages.
                 for (message, content) in group.messages(Unbounded, Unbounded) {
                     self.names.note(message.id.stream.author, &content.nick, message.time_ms);
                 }
@@ -208,23 +208,23 @@ impl Node {
     }
 }
 
-/// Where a group is stored.
+/// The storage key of a group.
 fn group_name(group: GroupId) -> String {
     format!("group/{}", letters_of(&group.0))
 }
 
-/// Where a message is stored.
+/// The storage key of a message.
 pub(super) fn message_name(group: GroupId, id: MessageId) -> String {
     let stream = letters_of(&id.stream.encoded());
     format!("message/{}/{stream}/{}", letters_of(&group.0), id.number)
 }
 
-/// Where the settings of a group are stored.
+/// The storage key of a group's settings.
 fn settings_name(group: GroupId) -> String {
     format!("settings/{}", letters_of(&group.0))
 }
 
-/// Where the keys of a private group are stored.
+/// The storage key of a private group's keyring.
 pub(super) fn keys_name(group: GroupId) -> String {
     format!("keys/{}", letters_of(&group.0))
 }

@@ -1,4 +1,4 @@
-//! The groups of a node, as clients see them.
+//! Read access to a node's groups, for clients.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -18,15 +18,15 @@ use crate::groups::person::PersonId;
 #[derive(Debug)]
 pub struct Group {
     pub(super) follower: Follower,
-    /// The name by which the person knows the group. No other group of this node has it.
+    /// The group's local name, which is unique on this node.
     pub(super) label: Arc<str>,
     pub(super) member: MemberId,
-    /// When its place in the order of deadlines is.
+    /// The deadline under which the group is filed in `Node::due`.
     pub(super) due_at: Time,
-    /// When other followers are looked for again, and the pause after that.
+    /// When to search for other followers next, and the current backoff.
     pub(super) find_at: Time,
     pub(super) find_pause: Duration,
-    /// When somebody has come or written last, in milliseconds since 1970.
+    /// The time of the latest activity, in Unix milliseconds.
     pub(super) active_ms: u64,
 }
 
@@ -35,12 +35,12 @@ impl Group {
         &self.follower
     }
 
-    /// The name by which the person knows the group; empty for a conversation of two.
+    /// The group's local name; empty for a direct conversation.
     pub fn label(&self) -> &Arc<str> {
         &self.label
     }
 
-    /// The other person in a conversation of two.
+    /// The other user of a direct conversation.
     pub fn other(&self, me: PersonId) -> Option<PersonId> {
         match self.follower.group().access() {
             Access::Direct { people: (one, other), .. } => Some(if *one == me { *other } else { *one }),
@@ -52,7 +52,7 @@ impl Group {
         self.follower.charter().role(person)
     }
 
-    /// The messages between two places that have something to read, in order.
+    /// The readable messages between two positions, in order.
     pub fn messages(
         &self,
         from: Bound<Place>,
@@ -72,7 +72,7 @@ impl Node {
         self.groups.get(&id)
     }
 
-    /// The followed group with this label, or the conversation with the person of this name.
+    /// Looks up a followed group by its label, or a direct conversation by the other user's name.
     pub fn find_group(&self, label: &str) -> Result<GroupId, CommandError> {
         let name = label.strip_prefix('#').unwrap_or(label);
         if let Some(id) = self.labels.get(name) {
@@ -82,7 +82,7 @@ impl Node {
         if let Some(id) = person.and_then(|person| self.find_direct(person)) {
             return Ok(id);
         }
-        // A name can be typed in several ways.
+        // Retry with the normalised name.
         let group: GroupRef = name.parse().map_err(|error| match person {
             Some(_) => CommandError::NotFollowed,
             None => CommandError::Name(error),
@@ -90,7 +90,7 @@ impl Node {
         self.labels.get(group.name()).copied().ok_or(CommandError::NotFollowed)
     }
 
-    /// The conversation with a person, if there is one.
+    /// The direct conversation with a user, if there is one.
     pub fn find_direct(&self, person: PersonId) -> Option<GroupId> {
         let me = self.me.identity.id();
         self.groups.iter().find(|(_, group)| group.other(me) == Some(person)).map(|(id, _)| *id)

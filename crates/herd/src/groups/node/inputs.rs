@@ -1,4 +1,4 @@
-//! Inputs of the node, and what follows from them.
+//! Handles the node's inputs: start, network events, timeouts and shutdown.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use crate::groups::presence::Change;
 impl Node {
     pub fn start(&mut self, now: Time) {
         let former = self.stored.start();
-        // The last part is chosen by chance: two starts differ even if the clock was set back in between.
+        // The low bits are random, so that two starts differ even if the clock was set back between them.
         self.me.start = self.at(now).unix_ms.max(1) << 16 | self.rng.below(1 << 16);
         if let Some(nick) = former.get("nick").and_then(|nick| std::str::from_utf8(nick).ok()) {
             nick.clone_into(&mut self.me.nick);
@@ -36,7 +36,7 @@ impl Node {
         self.settle(now);
     }
 
-    /// Handles an event of the network. Returns it if it does not concern this node.
+    /// Handles a network event, or returns it if it does not concern this node.
     pub fn on_event<'e>(&mut self, now: Time, event: NetworkEvent<'e>) -> Option<NetworkEvent<'e>> {
         match event {
             NetworkEvent::Datagram { port: TABLE, from, bytes } => self.table_datagram(now, from, bytes),
@@ -84,7 +84,7 @@ impl Node {
             }
             self.settle_group(now, id);
             if self.due.first().is_some_and(|first| first.1 == id && first.0 <= now) {
-                // Whatever is still due has its turn at the next input.
+                // Leave the remaining work for the next input.
                 break;
             }
         }
@@ -101,7 +101,7 @@ impl Node {
             .min()
     }
 
-    /// Tells the others that this node ends.
+    /// Announces in all groups that this node is shutting down.
     pub fn stop(&mut self, now: Time) {
         let ids: Vec<GroupId> = self.groups.keys().copied().collect();
         for id in ids {
@@ -113,7 +113,7 @@ impl Node {
         }
     }
 
-    /// Passes events of the table and of the overlays on.
+    /// Dispatches the events of the DHT and of the overlays.
     pub(super) fn settle(&mut self, now: Time) {
         self.settle_table(now);
         while let Some((member, event)) = self.members.next_event() {
@@ -124,7 +124,8 @@ impl Node {
                 MemberEvent::LinkUp(peer) => group.follower.link_up(at, &self.me, peer),
                 MemberEvent::LinkDown(peer, why) => {
                     group.follower.link_down(peer);
-                    // Who was replaced finds another neighbour without the table. A search would replace somebody else, and so on for ever.
+                    // A demoted node finds a new neighbour without the DHT. A search would displace another
+                    // node, which would search in turn, and so on forever.
                     if why != Reason::Demoted.to_string() || !group.follower.has_neighbours() {
                         group.find_at = group.find_at.min(now + PAUSE_FIRST);
                         group.find_pause = PAUSE_FIRST;
@@ -146,12 +147,12 @@ impl Node {
         }
     }
 
-    /// Sends what a group has to send, and stores and shows what is new there.
+    /// Sends a group's pending packets, and stores and shows its new messages.
     pub(super) fn settle_group(&mut self, now: Time, id: GroupId) {
         let Some(group) = self.groups.get_mut(&id) else { return };
         while let Some(sent) = group.follower.next_transmission() {
             self.members.act(group.member, |member| match sent {
-                // What is lost is repaired later.
+                // Ignore send errors, since anti-entropy repairs losses.
                 Transmission::ToAll(bytes) => drop(member.broadcast(now, bytes)),
                 Transmission::To(peer, bytes) => drop(member.send(peer, &bytes)),
             });
@@ -169,7 +170,7 @@ impl Node {
         match event {
             FollowerEvent::Message(message, content) => {
                 let writer = self.writers.remove(&(id, message.id));
-                // What is written here is stored before it is sent.
+                // Local messages were already stored before they were sent.
                 if writer.is_none() || !self.has_log {
                     self.stored.set(message_name(id, message.id), Some(message.encoded().into()));
                 }
@@ -211,7 +212,8 @@ impl Node {
         }
     }
 
-    /// The table knows the clocks of more nodes. With those of its neighbours alone each node would choose another time.
+    /// Adds the DHT's time as a sample, since it reflects more clocks. With only its neighbours' clocks, each
+    /// node might choose a different time.
     fn ask_table_for_time(&mut self, now: Time) {
         if let Some(unix_ms) = self.dht.as_ref().map(|dht| dht.unix_ms(now)) {
             self.compare_clocks(now, SocketAddr::from(([0, 0, 0, 0], 0)), unix_ms);
@@ -223,13 +225,14 @@ impl Node {
             log::warn!("herd: this machine's clock is wrong: corrected by {} s", ms / 1000);
             self.events.push_back(NodeEvent::ClockCorrected { ms });
             self.redate(now, false);
-            // The first neighbour may be the one whose clock is wrong.
+            // Check again later, because the first neighbour may be the one with the wrong clock.
             self.redate_at = Some(now + CLOCKS_PERIOD);
             self.announce(now);
         }
     }
 
-    /// Somebody wants to talk with some people alone. If this one is among them, the node follows the conversation.
+    /// Handles a user's call tokens. If one of them is meant for the local user, follows the direct
+    /// conversation.
     fn called(&mut self, now: Time, id: GroupId, person: PersonId, calls: &[u64]) {
         if self.is_ignored(person) || self.find_direct(person).is_some() {
             return;
@@ -247,7 +250,7 @@ impl Node {
         }
     }
 
-    /// Notes when a group has something to do next.
+    /// Reschedules a group's deadline.
     pub(super) fn plan(&mut self, id: GroupId) {
         let Some(group) = self.groups.get_mut(&id) else { return };
         let due_at = group.follower.deadline().min(group.find_at);
@@ -259,9 +262,9 @@ impl Node {
     }
 }
 
-/// How long a node compares its clock before it relies on the result.
+/// How long a node compares clocks before it trusts the result.
 const CLOCKS_PERIOD: Duration = Duration::from_secs(15);
-/// How often it is found out who has not come to a conversation yet.
+/// How often the node checks which users have not joined their direct conversation yet.
 const CALL_PERIOD: Duration = Duration::from_secs(20);
-/// How many conversations others can open with this person.
+/// The maximum number of direct conversations that other users can open with this user.
 const CALLERS_MAX: usize = 500;

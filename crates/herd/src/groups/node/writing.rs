@@ -1,4 +1,4 @@
-//! Writing to a group: a message is stored first, and sent then.
+//! Writing to a group. Each message is stored before it is sent.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::groups::person::{BoxKey, Identity, PersonId};
 use crate::groups::presence::CALLS_MAX;
 
 impl Node {
-    /// Writes a message. It comes back as an event with `writer` when it is stored and sent.
+    /// Writes a message. Once it is stored and sent, the node emits an event with the token `writer`.
     pub fn write(
         &mut self,
         now: Time,
@@ -33,7 +33,7 @@ impl Node {
         }
         let content = Content { kind, nick: self.me.nick.clone(), text: text.to_owned() };
         let messages = group.follower.write(at, &self.me, &content)?;
-        let written = messages.last().expect("the text itself").id;
+        let written = messages.last().expect("the last message holds the text").id;
         self.writers.insert((id, written), writer);
         self.send(now, id, messages);
         if !self.has_log {
@@ -42,7 +42,7 @@ impl Node {
         Ok(written)
     }
 
-    /// Sends messages to a group when they are stored.
+    /// Sends messages to a group as soon as they are stored.
     fn send(&mut self, now: Time, id: GroupId, messages: Vec<Message>) {
         let at = self.at(now);
         for message in messages {
@@ -57,7 +57,7 @@ impl Node {
         self.settle_group(now, id);
     }
 
-    /// The clock was wrong: what was written meanwhile gets the right time.
+    /// After a clock correction, rewrites the messages that got a wrong timestamp.
     pub(super) fn redate(&mut self, now: Time, is_sure: bool) {
         let ids: Vec<GroupId> = self.groups.keys().copied().collect();
         for id in ids {
@@ -69,7 +69,7 @@ impl Node {
         }
     }
 
-    /// The record with all that has changed, for the log.
+    /// The next log record, which holds all pending changes.
     pub fn take_record(&mut self, now: Time) -> Option<Vec<u8>> {
         if !self.has_log {
             self.stored.forget();
@@ -84,7 +84,7 @@ impl Node {
         self.stored.take_record(token)
     }
 
-    /// A record is stored. The messages up to its token can be sent.
+    /// Handles a committed record by sending the messages up to its token.
     pub fn committed(&mut self, now: Time, record: &[u8]) {
         let Some(token) = self.stored.apply(record) else { return };
         let later = self.unsent.split_off(&(token + 1));
@@ -101,12 +101,13 @@ impl Node {
             }
         }
         if is_mine {
-            // Perhaps it is the first message to somebody.
+            // This may be the first message of a direct conversation.
             self.call_others(now);
         }
     }
 
-    /// A record could not be stored. If the log has too much to do, it is tried again, and otherwise its messages are not sent.
+    /// Handles a record that could not be stored. Retries if the log was busy, and otherwise fails the
+    /// record's messages.
     pub fn not_committed(&mut self, now: Time, record: &[u8], why: &Refusal) {
         if *why == Refusal::Busy {
             self.stored.put_back(record);
@@ -132,7 +133,7 @@ impl Node {
         }
     }
 
-    /// Changes a setting of a group, as somebody who may do so.
+    /// Changes a group's policy, if the user is allowed to.
     pub fn rule(&mut self, now: Time, id: GroupId, ruling: Ruling) -> Result<(), CommandError> {
         let at = self.at(now);
         let group = self.groups.get_mut(&id).ok_or(CommandError::NotFollowed)?;
@@ -141,7 +142,7 @@ impl Node {
         Ok(())
     }
 
-    /// A line that lets others into a private group.
+    /// Creates and opens an invitation to a private group.
     pub fn invite(&mut self, now: Time, id: GroupId) -> Result<Invitation, CommandError> {
         let group = self.groups.get(&id).ok_or(CommandError::NotFollowed)?;
         let group = group.follower.group().clone();
@@ -152,7 +153,7 @@ impl Node {
         Invitation::new(&group, seed, nodes).ok_or(CommandError::Ruling(RulingError::Public))
     }
 
-    /// Says in a private group who this person is.
+    /// Introduces the user to a private group.
     pub(super) fn introduce(
         &mut self,
         now: Time,
@@ -166,7 +167,7 @@ impl Node {
         Ok(())
     }
 
-    /// Announces the person anew in all groups.
+    /// Announces the user's presence in all groups.
     pub(super) fn announce(&mut self, now: Time) {
         let ids: Vec<GroupId> = self.groups.keys().copied().collect();
         for id in ids {
@@ -182,7 +183,8 @@ impl Node {
         self.settle_group(now, id);
     }
 
-    /// Calls the people who do not follow the conversation with this one yet, in all groups.
+    /// Calls the users who have not joined their direct conversation with this user yet, by adding call
+    /// tokens to the user's presence.
     pub(super) fn call_others(&mut self, now: Time) {
         let me = self.me.identity.id();
         let waiting = self.groups.values().filter_map(|group| {
@@ -208,7 +210,7 @@ impl Node {
         }
         let is_new = calls.iter().any(|call| !self.me.calls.contains(call));
         self.me.calls = calls;
-        // Groups in which none of them is known have nothing to learn.
+        // Announce only in the groups in which one of the called users is known.
         let knows =
             |group: &Group| called.iter().any(|person| group.follower.people().get(*person).is_some());
         let ids: Vec<GroupId> =
@@ -218,7 +220,7 @@ impl Node {
         }
     }
 
-    /// The number by which somebody notices that this person wants to talk with them.
+    /// The call token for a user. Only the two users can compute it.
     pub(super) fn call_of(&self, other: BoxKey) -> Option<u64> {
         let mut hash = Sha256::new_with_prefix(b"ovid herd call");
         hash.update(self.me.identity.common_secret(other)?);
@@ -226,7 +228,7 @@ impl Node {
     }
 }
 
-/// How long a log that has too much to do gets no further record.
+/// The retry delay when the log is busy.
 const STORE_AGAIN: Duration = Duration::from_millis(100);
-/// How many messages can wait for the disk.
+/// The maximum number of messages that wait to be stored.
 const UNSENT_MAX: usize = 1000;

@@ -1,7 +1,7 @@
-//! The followers of groups: those that clients have named to this manager, and their records in the table.
+//! The followers that have registered with this manager, and their DHT records.
 //!
-//! A publisher has few values for a key, so each value has the addresses of many followers. They stay in the value in which they are, and a value is
-//! published anew only if its addresses change.
+//! A publisher has only a few slots per key, so each value packs the addresses of many followers. An address
+//! never moves to another slot, and a value is updated only when its addresses change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,12 +13,12 @@ use ovid_agent::time::Time;
 use crate::dht::id::Id;
 use crate::dht::{Dht, DhtError, SLOTS, VALUE_BYTES_MAX};
 
-/// Followers of a group, as a record has them.
+/// The followers of a group, as stored in one DHT value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Followers {
-    /// When the group was named first, in milliseconds since 1970.
+    /// When the group was first registered, in Unix milliseconds.
     pub(super) first_ms: u64,
-    /// The addresses, each with the time when it was named first.
+    /// The addresses, each with the time of its first registration.
     pub(super) addresses: Vec<(u64, String)>,
 }
 
@@ -29,7 +29,7 @@ impl Followers {
         Id::of("herd manager", group.as_bytes())
     }
 
-    /// `None` if a value is not right: anyone can publish under the key.
+    /// Returns `None` for a malformed value, since anyone can publish under the key.
     pub(super) fn read(value: &[u8]) -> Option<Self> {
         Reader::copying(value).read_all().ok()
     }
@@ -39,7 +39,7 @@ impl Followers {
 #[derive(Debug, Default)]
 pub(super) struct Named {
     groups: BTreeMap<String, Group>,
-    /// The time of the last new name or address. Each has a time of its own, so that their order is known.
+    /// The timestamp of the latest new group or address. Timestamps are unique, so that they define an order.
     last_ms: u64,
     expire_at: Option<Time>,
 }
@@ -58,16 +58,17 @@ struct Follower {
     slot: u8,
 }
 
-/// How long an address is known after a client has named it. Nodes name themselves every 5 s, each time to any manager.
+/// How long a registration lasts. Nodes register every 5 s, each time with a random manager.
 pub(super) const FOLLOWER_LIFETIME: Duration = Duration::from_secs(60);
-/// How long the others know the followers of a manager that has died.
+/// How long the followers of a crashed manager remain in the DHT.
 const RECORD_LIFETIME: Duration = Duration::from_secs(120);
 const EXPIRE_INTERVAL: Duration = Duration::from_secs(5);
 const GROUPS_MAX: usize = 4_096;
 const ADDRESS_BYTES_MAX: usize = 100;
 
 impl Named {
-    /// A client has named a follower of a group. Returns the place of the value that is published for it, unless the follower is known already.
+    /// Registers a follower of a group. Returns the key and slot of the updated value, or `None` if the
+    /// follower was already known.
     pub(super) fn add(
         &mut self,
         (now, unix_ms): (Time, u64),
@@ -103,7 +104,7 @@ impl Named {
         Ok(Some((Followers::key(name), slot)))
     }
 
-    /// Forgets the followers that no client has named for a while.
+    /// Removes the followers whose registration has expired.
     pub(super) fn expire(&mut self, now: Time, table: &mut Dht) {
         if self.expire_at.is_none_or(|at| now < at) {
             return;
@@ -111,7 +112,7 @@ impl Named {
         self.groups.retain(|name, group| {
             let expired = group.followers.extract_if(.., |follower| follower.expires_at <= now);
             for slot in expired.map(|follower| follower.slot).collect::<BTreeSet<_>>() {
-                // The value was published before, and is shorter now.
+                // This cannot fail, because the value was published before and is now shorter.
                 let _ = group.publish(now, name, slot, table);
             }
             if group.followers.is_empty() {
@@ -136,14 +137,14 @@ impl Named {
 }
 
 impl Group {
-    /// The followers of one value, or all.
+    /// The followers in one slot, or in all slots.
     fn record(&self, slot: Option<u8>) -> Followers {
         let chosen = self.followers.iter().filter(|follower| slot.is_none_or(|slot| slot == follower.slot));
         let addresses = chosen.map(|follower| (follower.since_ms, follower.address.clone())).collect();
         Followers { first_ms: self.first_ms, addresses }
     }
 
-    /// The first value that has room for another address.
+    /// The first slot that has room for this address.
     fn slot_for(&self, address: &str) -> Option<u8> {
         (0..SLOTS).find(|slot| {
             let mut record = self.record(Some(*slot));
@@ -162,7 +163,7 @@ impl Group {
     }
 }
 
-/// What several records say together: each address once, in the order in which they were named first.
+/// Merges several records. Each address appears once, in order of first registration.
 pub(super) fn merged(records: impl IntoIterator<Item = Followers>) -> Option<Followers> {
     let (mut first_ms, mut since) = (None, BTreeMap::new());
     for record in records {

@@ -1,4 +1,4 @@
-//! A question of a client that the table answers: the names of all groups, or the followers of some.
+//! A client query that is answered from the DHT: the names of all groups, or the followers of given groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,15 +13,15 @@ use crate::dht::{Dht, DhtEvent, Found, Search};
 
 #[derive(Debug)]
 pub(super) struct Question {
-    /// The groups whose followers the client wants to know; `None` if it wants to know the names of all groups.
+    /// The groups whose followers are requested, or `None` for the names of all groups.
     groups: Option<Vec<String>>,
-    /// When the client gets what is found so far.
+    /// When the client gets the partial results.
     pub(super) due: Time,
     is_started: bool,
     open: BTreeMap<Search, Subject>,
-    /// The names of groups that are found, with the records of their followers.
+    /// The group names found so far, each with the records of its followers.
     found: BTreeMap<String, BTreeMap<(PublicKey, u8), Followers>>,
-    /// How many groups were searched.
+    /// The number of groups searched so far.
     searched: usize,
 }
 
@@ -31,14 +31,15 @@ enum Subject {
     Followers(String),
 }
 
-/// When groups were named first, as far as this manager has found out.
+/// When each group was first registered, as far as this manager knows.
 pub(super) type FirstPings = BTreeMap<String, u64>;
 
-/// How long a client waits for followers at most. They arrive one by one, so most are known by then. Only dead nodes take longer.
+/// The timeout of a query for followers. Results arrive one by one and most are in by then; only dead nodes
+/// take longer.
 const FOLLOWERS_TIME: Duration = Duration::from_millis(1_500);
-/// How long a client waits for the names of groups at most. The original's client gives up after 10 s.
+/// The timeout of a query for group names. The original client gives up after 10 s.
 const NAMES_TIME: Duration = Duration::from_secs(5);
-/// For how many groups one question searches the table.
+/// The maximum number of groups that one query searches for.
 const SEARCHED_MAX: usize = 128;
 const FOLLOWERS_MAX: usize = 1_024;
 
@@ -59,7 +60,7 @@ impl Question {
             }
             return;
         }
-        // If the table is too busy, the client gets the names that this manager knows.
+        // If the DHT is too busy, the client gets only the names that this manager knows.
         self.open.extend(table.groups(now).ok().map(|search| (search, Subject::Names)));
         self.add_names(now, named.names().cloned().collect(), table, known);
     }
@@ -68,7 +69,7 @@ impl Question {
         for name in names {
             let is_new = !self.found.contains_key(&name);
             self.found.entry(name.clone()).or_default();
-            // The records say when the group was named first.
+            // Fetch the group's records to learn when it was first registered.
             if is_new && !known.contains_key(&name) {
                 self.search(now, name, table);
             }
@@ -84,7 +85,7 @@ impl Question {
         }
     }
 
-    /// Returns whether the event is about this question.
+    /// Returns whether the event belongs to this query.
     pub(super) fn table_event(
         &mut self,
         now: Time,
@@ -121,14 +122,14 @@ impl Question {
         self.is_started && self.open.is_empty()
     }
 
-    /// Ends the searches that are still open.
+    /// Cancels the searches that are still running.
     pub(super) fn stop(&self, now: Time, table: &mut Dht) {
         for search in self.open.keys() {
             table.stop(now, *search);
         }
     }
 
-    /// The answer, from what is found so far.
+    /// Builds the response from the results so far.
     pub(super) fn answer(&self, named: &Named, known: &mut FirstPings) -> Value {
         let followers = |group: &String| {
             let records = self.found.get(group).into_iter().flat_map(BTreeMap::values);
@@ -147,7 +148,7 @@ impl Question {
         };
         let mut groups: Vec<(Option<u64>, &String)> =
             self.found.keys().map(|name| (first_ms(name), name)).collect();
-        // Groups of which only the name is known come last.
+        // Groups without a known registration time come last.
         groups.sort_by_key(|(first_ms, name)| (first_ms.unwrap_or(u64::MAX), *name));
         if self.is_done() {
             let found = groups.iter().filter_map(|(first_ms, name)| Some(((*name).clone(), (*first_ms)?)));

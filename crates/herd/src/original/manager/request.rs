@@ -1,17 +1,17 @@
-//! The requests of clients, and the answers.
+//! Parses manager requests and builds their responses.
 
 use serde_json::{Map, Value, json};
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Request {
-    /// A node is at this address and follows these groups.
+    /// Registers the node at this address as a follower of these groups.
     Ping {
         address: String,
         groups: Vec<String>,
     },
-    /// The names of all groups.
+    /// Requests the names of all groups.
     Groups,
-    /// The followers of these groups.
+    /// Requests the followers of these groups.
     Init {
         groups: Vec<String>,
     },
@@ -19,7 +19,7 @@ pub(super) enum Request {
 }
 
 impl Request {
-    /// `None` if it is not understood. Then the connection ends without an answer.
+    /// Returns `None` for an invalid request, which closes the connection without a response.
     pub(super) fn read(line: &[u8]) -> Option<Self> {
         let request: Map<String, Value> = serde_json::from_slice(line).ok()?;
         let data = request.get("data");
@@ -37,7 +37,7 @@ impl Request {
     }
 }
 
-/// `null` stands for no groups.
+/// An empty list is sent as `null`.
 pub(super) fn groups<'a>(names: impl Iterator<Item = &'a String>) -> Value {
     let names = Some(names.collect::<Vec<_>>()).filter(|names| !names.is_empty());
     json!({ "command": "groups", "data": { "groups": names } })

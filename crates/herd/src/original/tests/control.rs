@@ -1,4 +1,4 @@
-//! The table of the node's port, line by line.
+//! Tests each request of a node's control port.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use ovid_agent::{Conn, NetworkEvent, NetworkRequest, Opening, Why};
 use super::wire::PORT;
 use crate::original::control::{Control, Node};
 
-/// A node that has each group for itself.
+/// An in-memory node without peers.
 #[derive(Debug, Default)]
 pub(super) struct Memory {
     pub(super) messages: BTreeMap<String, Option<String>>,
@@ -78,7 +78,7 @@ impl Host {
         self.event(&NetworkEvent::Bytes { conn: self.conn, bytes: bytes.as_bytes() });
     }
 
-    /// What the client receives, and whether the connection ends then.
+    /// The bytes that the client receives, and whether the connection is then closed.
     fn received(&mut self) -> (String, bool) {
         let (mut received, mut has_ended) = (Vec::new(), false);
         while let Some(request) = self.control.next_request() {
@@ -91,12 +91,12 @@ impl Host {
         (String::from_utf8(received).expect("ASCII"), has_ended)
     }
 
-    /// The answer to a request on a connection of its own.
+    /// Sends a request on a new connection and returns the response.
     fn ask(&mut self, request: &str) -> String {
         self.connect();
         self.send(&format!("{request}\n\n"));
         let (answer, has_ended) = self.received();
-        assert_eq!(has_ended, answer.is_empty(), "only the client ends a connection with an answer");
+        assert_eq!(has_ended, answer.is_empty(), "the node closes a connection only if it has no response");
         if answer.is_empty() { answer } else { answer.strip_suffix("\n\n").expect("its end").to_owned() }
     }
 }
@@ -125,7 +125,7 @@ fn the_control_port_answers_as_the_original() {
         ),
         (r#"{"remove_group": "phalliday"}"#, r#"{"remove_group": true}"#),
         (r#"{"get_local_data": "phalliday"}"#, r#"{"get_local_data": null}"#),
-        // Other requests, and values that are no texts.
+        // Unknown requests, and values that are not strings.
         (r#"{"hello": 1}"#, r#"{"null": null}"#),
         ("{}", r#"{"null": null}"#),
         (r#"{"get_local_data": null}"#, r#"{"get_local_data": null}"#),

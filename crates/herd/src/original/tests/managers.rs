@@ -1,4 +1,4 @@
-//! Managers in the simulated world: the table of their port, line by line, and what is left when one dies.
+//! Tests managers in the simulated world: each request of their port, and what survives a crash.
 
 use std::time::Duration;
 
@@ -19,14 +19,14 @@ struct Managers {
     connected: u64,
 }
 
-/// A manager that joins the first one, unless it is that.
+/// Creates a manager. All but the first join through the first.
 fn manager(peer: Peer, seed: u64) -> HerdManager {
     let number = peer.0 + 1;
     let join = if peer == ONE { vec![] } else { vec!["10.0.0.1:8339"] };
     let attrs = json!({ "at": format!("10.0.0.{number}:8338"), "join": join });
     let attrs = Attrs(attrs.as_object().expect("an object").clone());
     let mut setup = Setup::new("manager", &attrs, &[], seed).begun_at_unix_ms(1_700_000_000_000);
-    let mut manager = HerdManager::configure(&mut setup).expect("right attributes");
+    let mut manager = HerdManager::configure(&mut setup).expect("valid attributes");
     manager.keys = (Scheme::StandIn, 0);
     manager
 }
@@ -49,7 +49,7 @@ impl Managers {
         assert_eq!(self.world.wrong(), None);
     }
 
-    /// What a manager sends until it ends the connection.
+    /// Sends a request and returns all that the manager sends before it closes the connection.
     fn ask(&mut self, manager: Peer, request: &str) -> String {
         self.connected += 1;
         let (token, to) = (self.connected, (self.world.address(manager), 8338).into());
@@ -77,7 +77,7 @@ impl Managers {
         let request = json!({ "command": "ping", "data": { "ip": address, "groups": groups } });
         let before = self.world.now();
         assert_eq!(self.ask(manager, &request.to_string()), "");
-        assert!(self.world.now().since(before) < SECOND, "others know it soon");
+        assert!(self.world.now().since(before) < SECOND, "the registration is published quickly");
     }
 
     fn groups(&mut self, manager: Peer) -> String {
@@ -142,7 +142,7 @@ fn a_manager_that_dies_right_after_a_ping_loses_nothing() {
         assert_eq!(managers.init(other, &["phalliday"]), expected);
         assert_eq!(managers.groups(other), r#"["phalliday", "drizzt51"]"#);
     }
-    // It comes back without memory, and learns all from the others.
+    // The manager restarts without state and learns everything from the others.
     managers.world.restart(TWO, manager(TWO, 77));
     assert_eq!(managers.init(TWO, &["phalliday"]), expected);
 }
@@ -186,7 +186,7 @@ fn a_manager_answers_as_the_original() {
             r#"{"command": "managers", "data": null}"#,
             r#"{"command": "managers", "data": {"managers": ["10.0.0.1:8339", "10.0.0.2:8339"]}}"#,
         ),
-        // What is not understood ends the connection.
+        // Invalid requests close the connection.
         (r#"{"command": "hello"}"#, ""),
         (r#"{"command": "ping", "data": {"groups": ["bar"]}}"#, ""),
         (r#"{"command": "init"}"#, ""),

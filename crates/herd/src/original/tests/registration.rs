@@ -1,4 +1,4 @@
-//! How a node names itself to managers of the original.
+//! Tests how a node registers with the original's managers.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ struct Host {
 }
 
 impl Host {
-    /// A node that follows a group, and has one manager.
+    /// A node that follows one group and has one manager.
     fn new() -> Self {
         let (managers, own) = (vec![([127, 0, 0, 1], 8338).into()], "127.0.0.2:14922".to_owned());
         let registration = Registration::new(Time::ZERO, managers, own, Rng::new(1));
@@ -27,7 +27,7 @@ impl Host {
         Self { registration, node, conn: Conn(0), now: Time::ZERO }
     }
 
-    /// Passes time until the node connects to a manager.
+    /// Advances time to the registration's next deadline.
     fn wait(&mut self) {
         self.now = self.registration.deadline().expect("it has a manager");
         self.registration.timeout(self.now, &mut self.node);
@@ -37,7 +37,7 @@ impl Host {
         assert!(self.registration.network(self.now, event, &mut self.node), "{event:?}");
     }
 
-    /// The request of the node on a new connection, which the manager answers before it closes.
+    /// Plays the manager for one connection: sends `answer`, closes, and returns the node's request.
     fn request(&mut self, answer: &str) -> String {
         let Some(NetworkRequest::Connect { token: TOKEN, to, .. }) = self.registration.next_request() else {
             panic!("it does not connect")

@@ -1,4 +1,4 @@
-//! Any bytes on either port.
+//! Feeds arbitrary bytes to both ports.
 
 use std::collections::VecDeque;
 
@@ -15,7 +15,7 @@ use crate::original::manager::Manager;
 
 pub(super) const PORT: PortId = PortId(3);
 
-/// A client whose request arrives in several reads, and then more of the same.
+/// The events of one client connection that delivers these reads.
 fn events(reads: &[Vec<u8>]) -> Vec<NetworkEvent<'_>> {
     let (conn, by, peer) = (Conn(1), Opening::Accepted(PORT), ([127, 0, 0, 1], 9).into());
     let mut events = vec![NetworkEvent::Opened { conn, by, peer }];
@@ -24,7 +24,7 @@ fn events(reads: &[Vec<u8>]) -> Vec<NetworkEvent<'_>> {
     events
 }
 
-/// Bytes that are often close to a request.
+/// Generates reads that often resemble a request.
 fn reads() -> impl Strategy<Value = Vec<Vec<u8>>> {
     let word = prop_oneof![
         Just("{\"command\": \"init\", \"data\": {\"groups\": ["),

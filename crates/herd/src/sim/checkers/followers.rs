@@ -1,4 +1,4 @@
-//! Checkers of what the followers of a group have in the end.
+//! Checkers of the followers' final state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::Unbounded;
@@ -32,19 +32,21 @@ pub(super) fn followers<A: HasHerd>(world: &World<A>) -> BTreeMap<GroupId, Follo
     groups
 }
 
-/// The rule *kept*.
+/// Checks the property *kept*.
 pub(in crate::sim) struct Kept {
     journal: Reader,
-    /// The texts of messages for which the author has got an answer. A message gets another number if the clock was wrong.
+    /// The texts of acknowledged messages. Texts are used because a message gets a new id after a clock
+    /// correction.
     answered: BTreeMap<(Peer, GroupId), BTreeSet<String>>,
     healed_at: Option<Time>,
-    /// When nodes have begun to follow groups. Some are called to a conversation after all faults have ended.
+    /// When each node started following each group. A node may be called to a conversation after the last
+    /// fault.
     followed_at: BTreeMap<(Peer, GroupId), Time>,
-    /// What was wrong at the end of the time limit.
+    /// The violation that remained when the time limit expired.
     late: Option<String>,
 }
 
-/// The time limit after the last fault.
+/// The time limit for convergence after the last fault.
 const LIMIT: Duration = Duration::from_secs(60);
 
 impl Kept {
@@ -53,7 +55,7 @@ impl Kept {
         Self { journal: Reader::new(journal), answered, healed_at: None, followed_at, late: None }
     }
 
-    /// Looks for a follower who lacks a message.
+    /// Looks for a follower that lacks a message.
     fn find<A: HasHerd>(&self, world: &World<A>) -> Result<(), (Peer, GroupId, String)> {
         for (id, followers) in followers(world) {
             let all: BTreeMap<MessageId, Peer> =
@@ -66,7 +68,7 @@ impl Kept {
                 let mut missing =
                     all.iter().filter(|(id, _)| may_write(id.stream.author) && !has.contains(id));
                 if let Some((missing, by)) = missing.next() {
-                    let what = format!("node {peer} does not show {missing} of {label:?}, as node {by} does");
+                    let what = format!("node {peer} does not show {missing} of {label:?}, but node {by} does");
                     return Err((*peer, id, what));
                 }
                 let answered = self.answered.get(&(*peer, id));
@@ -95,7 +97,8 @@ impl<A: HasHerd> Checker<A> for Kept {
     }
 
     fn check(&mut self, world: &World<A>) -> Result<(), String> {
-        // Messages of several groups can have the same name. An answer comes at once after the message.
+        // Message ids are unique only within a group. A response immediately follows its message, so match
+        // them within one step.
         let mut written = Vec::new();
         for entry in self.journal.new_entries() {
             match entry {
@@ -110,7 +113,8 @@ impl<A: HasHerd> Checker<A> for Kept {
                 }
                 Entry::DiskLost(lost) => self.answered.retain(|(peer, _), _| *peer != lost),
                 Entry::Event(_, event) => {
-                    // All followers drop what the person has written, and it does not come back with them.
+                    // All followers delete a removed user's messages, and readmitting the user does not
+                    // restore them.
                     let Some((group, person)) = removal(&event) else { continue };
                     let is_theirs = |peer: Peer| {
                         let node = world.agent(peer).map(|agent| agent.herd().node());
@@ -149,7 +153,7 @@ impl<A: HasHerd> Checker<A> for Kept {
     }
 }
 
-/// The rule *called*.
+/// Checks the property *called*.
 pub(in crate::sim) struct Called;
 
 impl<A: HasHerd> Checker<A> for Called {
@@ -178,7 +182,7 @@ impl<A: HasHerd> Checker<A> for Called {
     }
 }
 
-/// The rule *agree*.
+/// Checks the property *agree*.
 pub(in crate::sim) struct Agree;
 
 impl<A: HasHerd> Checker<A> for Agree {

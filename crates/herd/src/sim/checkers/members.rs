@@ -1,4 +1,4 @@
-//! The checker of private groups.
+//! The checker for private groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::Unbounded;
@@ -15,12 +15,14 @@ use crate::groups::person::PersonId;
 use crate::sim::HasHerd;
 use crate::sim::journal::{Entry, Journal, Reader, Secret};
 
-/// The rule *members*. A node reads a text if it has the key, so what a follower can read matters, not only what it shows.
+/// Checks the property *members*. It considers every text that a follower can decrypt, not only those that it
+/// shows.
 pub(in crate::sim) struct Members {
     journal: Reader,
     ids: Vec<PersonId>,
     secrets: BTreeMap<String, Secret>,
-    /// Whom somebody else has ever taken for a member. Who uses a closed invitation believes to be one.
+    /// The users whom some other user has ever considered a member. Their own view does not count, because a
+    /// user with a closed invitation wrongly believes they are a member.
     admitted: BTreeSet<(GroupId, PersonId)>,
 }
 
@@ -29,12 +31,12 @@ impl Members {
         Self { journal: Reader::new(journal), ids, secrets: BTreeMap::new(), admitted: BTreeSet::new() }
     }
 
-    /// Fails if a text is not for the person of this node.
+    /// Fails if this node's user must not be able to read the text.
     fn check_reader(&self, peer: Peer, text: &str) -> Result<(), String> {
         let (person, secret) = (self.ids[peer.index()], self.secrets.get(text));
         let Some(secret) = secret.filter(|secret| secret.author != person) else { return Ok(()) };
         if !self.admitted.contains(&(secret.group, person)) {
-            return Err(format!("node {peer} reads {text:?} of a group in which it is no member"));
+            return Err(format!("node {peer} reads {text:?} of a group that it is not a member of"));
         }
         if secret.removed.as_ref().is_some_and(|removed| removed.contains(&person)) {
             return Err(format!("node {peer} reads {text:?}, which was written after its removal"));
@@ -71,7 +73,7 @@ impl<A: HasHerd> Checker<A> for Members {
         Ok(())
     }
 
-    /// Each member can read what another one can. Who was removed when a text was written, and came back, cannot.
+    /// Checks that all members can read the same messages, except those written while the reader was removed.
     fn settled(&mut self, world: &World<A>) -> Result<(), String> {
         for followers in followers(world).values() {
             if !matches!(followers[0].1.follower().group().access(), Access::Private { .. }) {

@@ -1,9 +1,9 @@
-// The page of a chat. The address says what is open: `#%23tea` a channel, `#ann` a person, `#?words` a search, and `@` an id a message.
+// The chat page. The URL fragment selects the view: `#%23tea` is a channel, `#ann` a direct conversation and `#?words` a search. A suffix `@id` scrolls to that message.
 
 const addressOf = (name, id = "") => `#${encodeURIComponent(name)}${id && `@${encodeURIComponent(id)}`}`;
 const isWide = matchMedia("(min-width: 1001px)");
 
-// What is open
+// Navigation
 
 async function followAddress() {
   const address = location.hash.slice(1);
@@ -36,7 +36,7 @@ async function followAddress() {
   else byId("name").focus();
 }
 
-/** Notes the text in the field as the draft of what is open. */
+/** Saves the input field as the draft of the open conversation. */
 function keepDraft() {
   if (chat.open) chat.open.draft = byId("text").value;
 }
@@ -50,7 +50,7 @@ function scrollTo(id) {
   row.scrollIntoView({ block: "center" });
 }
 
-/** Runs something that may fail, and says why. */
+/** Runs `act` and shows its error, if any. Returns whether it succeeded. */
 async function attempt(act) {
   try {
     await act();
@@ -61,7 +61,7 @@ async function attempt(act) {
   }
 }
 
-/** A remark above the messages, perhaps with something to do. */
+/** Shows a banner above the messages, optionally with an action button. */
 function remark(text, label = "", act = null) {
   const close = make("button", { type: "button", ariaLabel: "Close" }, "✕");
   const buttons = [close];
@@ -76,14 +76,14 @@ function remark(text, label = "", act = null) {
   byId("remark").replaceChildren(...(text ? [make("span", {}, text), ...buttons] : []));
 }
 
-// What is shown
+// Rendering
 
 function show() {
   showConversations();
   const { open, search } = chat;
   document.body.dataset.open = open?.name ?? "";
   setText(byId("name"), search ? `Search: ${search.words}` : open?.name ?? "");
-  const about = search?.complete === false ? "There is more than was searched." : open?.channel?.topic;
+  const about = search?.complete === false ? "Not all messages were searched." : open?.channel?.topic;
   setText(byId("topic"), about ?? "");
   byId("topic").title = byId("topic").textContent;
   byId("write").hidden = !open;
@@ -172,7 +172,7 @@ function showPeople() {
 }
 
 let whoTimer = 0;
-/** Loads who is in the open channel, or whether the other person is online: once for several changes. */
+/** Loads the open channel's members, or whether the other user is online. Calls are debounced. */
 function loadWho() {
   clearTimeout(whoTimer);
   whoTimer = setTimeout(async () => {
@@ -185,25 +185,25 @@ function loadWho() {
   }, 50);
 }
 
-// What people do
+// User actions
 
-/** Opens a conversation by its name. A channel is joined. */
+/** Opens a conversation by name, joining it first if it is a channel. */
 async function openName(name) {
   if (isChannel(name) || isInvitation(name)) {
     const isDone = await attempt(async () => {
-      // An invitation leads to a channel with a name of its own.
+      // For an invitation, only the response has the channel's name.
       const channel = await ask("PUT", `channels/${encodeURIComponent(name)}`);
       [name, conversationOf(channel.name).channel] = [channel.name, channel];
       await loadConversations();
     });
     if (!isDone) return;
   } else {
-    // People may type a nickname in other letters. A service may know somebody only once they are written to.
+    // Normalise the nickname's case. The lookup may fail, because some services know a user only after the first message.
     const person = await ask("GET", `people/${encodeURIComponent(name)}`).catch(() => null);
     if (person) name = person.nick;
   }
   remark("");
-  // The address stays the same if the channel was open, and had to be joined anew.
+  // Rejoining the open channel does not change the URL, so no `hashchange` event fires.
   if (location.hash === addressOf(name)) await followAddress();
   else location.hash = addressOf(name);
 }
@@ -215,7 +215,7 @@ async function leave() {
     await loadConversations();
     location.hash = "";
   });
-  if (channel?.by_invitation) remark(`To come back to ${name}, you have to be invited.`, "Leave", isLeft);
+  if (channel?.by_invitation) remark(`You will need an invitation to rejoin ${name}.`, "Leave", isLeft);
   else await isLeft();
 }
 
@@ -223,7 +223,7 @@ function write() {
   const text = byId("text").value;
   if (!text.trim() || !chat.open) return;
   const command = unknownCommand(text);
-  if (command) return remark(`Not sent: ${command} is no command of this page, which knows only "/me waves". A text that begins with two slashes is sent with one.`);
+  if (command) return remark(`Not sent: unknown command ${command}. The only command is "/me". To start a message with a slash, type two.`);
   byId("text").value = "";
   if (chat.open.hasNewer) toNewest();
   send(chat.open, text, show);
@@ -263,7 +263,7 @@ function togglePeople(isShown) {
   showPeople();
 }
 
-// What happens
+// Server events
 
 const listeners = {
   async hello({ anew, nick }) {
@@ -279,7 +279,7 @@ const listeners = {
   message(message) {
     const conversation = conversationOf(placeOf(message));
     const own = isOwn(message.from);
-    // It comes before the answer to the request that has posted it.
+    // The event for an own message can arrive before the response to its POST.
     const sent = own && conversation.outbox.find(({ text, error }) => text.trimEnd() === message.text && !error);
     if (sent) drop(conversation, sent);
     addMessage(conversation, message);
@@ -309,7 +309,7 @@ const listeners = {
     renameConversation(from, to);
     if (chat.open?.name === to) {
       history.replaceState(null, "", addressOf(to));
-      // There may have been a conversation with each of the names.
+      // Both names may have had a conversation, and the two have now been merged.
       if (chat.open !== conversationOf(to)) followAddress();
     }
     changed();
@@ -343,13 +343,13 @@ const listeners = {
   ended: () => begin(),
 };
 
-/** Who is in a channel has changed, or perhaps in all. */
+/** Handles a membership change in `channel`, or in any channel if it is null. */
 function changed(channel = null) {
   if (!channel || chat.open?.name === channel) loadWho();
   show();
 }
 
-/** Begins anew: the session has ended. What was written and not sent stays. */
+/** Reloads the page after the session has ended. Unsent messages and drafts are preserved. */
 function begin() {
   location.reload();
 }
@@ -359,7 +359,7 @@ async function onBreak() {
   if (service && !service.own) begin();
 }
 
-// To enter
+// Login
 
 function offerToEnter() {
   const { name, greeting, accounts, password } = chat.service;
@@ -409,7 +409,7 @@ function listen() {
   });
   onSubmit("set-topic", () => attempt(() => ask("PUT", `${pathOf(chat.open.name)}/topic`, { text: byId("new-topic").value })));
   byId("text").addEventListener("keydown", (event) => {
-    // On a phone, this key begins a new line.
+    // On a phone, Enter starts a new line instead of sending.
     if (event.key !== "Enter" || event.shiftKey || event.isComposing || !matchMedia("(pointer: fine)").matches) return;
     event.preventDefault();
     write();
@@ -424,14 +424,14 @@ function listen() {
   byId("earlier").addEventListener("click", toEarlier);
   byId("newest").addEventListener("click", toNewest);
   byId("exit").addEventListener("click", () => {
-    // What was not sent is not for whoever enters next.
+    // Discard unsent messages, so that the next user does not see them.
     chat.open = null;
     chat.conversations.clear();
     attempt(() => ask("DELETE", "session")).then(() => location.reload());
   });
   window.addEventListener("pagehide", () => {
     keepDraft();
-    // Before somebody has entered, there is only what was kept earlier.
+    // Before login, saving would overwrite the unsent messages that were stored earlier.
     if (chat.own) keepUnsent();
   });
   document.addEventListener("keydown", onKey);

@@ -1,14 +1,14 @@
-// What the page knows of the chat, and its requests.
+// The page's state and its API requests.
 
 const chat = {
-  /** The answer to v1/service. */
+  /** The response of v1/service. */
   service: null,
-  /** The own nickname. */
+  /** The user's nickname. */
   own: "",
   conversations: new Map(),
   /** Channels that can be joined. */
   others: [],
-  /** What is shown: a conversation, or a search. */
+  /** The current view: either a conversation or a search. */
   open: null,
   search: null,
   members: [],
@@ -16,27 +16,27 @@ const chat = {
   last: "",
 };
 
-/** As many messages are loaded at a time. */
+/** The number of messages per request. */
 const MESSAGES_LOADED = 50;
 const MESSAGES_KEPT = 1500;
 
-/** Sends a request and returns the answer. An error has the server's reason as its text. */
+/** Sends a request and returns the response body. On failure, throws an error with the server's message. */
 async function ask(method, path, body) {
   const options = { method, headers: { "content-type": "application/json" }, body: body && JSON.stringify(body) };
   const response = await fetch(`v1/${path}`, options).catch(() => null);
   if (!response) throw new Error("There is no connection to the server.");
   const answer = response.status === 204 ? null : await response.json().catch(() => null);
   if (response.ok) return answer;
-  throw Object.assign(new Error(answer?.error ?? `The server answers with error ${response.status}.`), { status: response.status });
+  throw Object.assign(new Error(answer?.error ?? `The server responded with status ${response.status}.`), { status: response.status });
 }
 
 const isChannel = (name) => name.startsWith("#");
-/** Whether this is a line that lets somebody into a private group. */
+/** Whether `name` is an invitation to a private Herd group. */
 const isInvitation = (name) => name.startsWith("herd-invite-");
 const isOwn = (nick) => nick === chat.own;
 const pathOf = (name) => `${isChannel(name) ? "channels" : "people"}/${encodeURIComponent(name)}`;
 
-/** The conversation with this name, which may be new. */
+/** Returns the conversation with this name, creating it if necessary. */
 function conversationOf(name) {
   let conversation = chat.conversations.get(name);
   if (!conversation) {
@@ -46,7 +46,7 @@ function conversationOf(name) {
   return conversation;
 }
 
-/** Somebody has another nickname. What was written for the old one is for the new one. */
+/** Moves a conversation, including its unsent messages, to the user's new nickname. */
 function renameConversation(from, to) {
   const conversation = chat.conversations.get(from);
   if (!conversation || from === to) return;
@@ -58,13 +58,13 @@ function renameConversation(from, to) {
   chat.conversations.set(to, conversation);
 }
 
-/** Keeps what was written and not sent, for when the page is loaded anew. */
+/** Saves drafts and unsent messages so that they survive a reload. */
 function keepUnsent() {
   const unsent = [...chat.conversations.values()].filter(hasUnsent).map(({ name, draft, outbox }) => ({ name, draft, outbox }));
   sessionStorage.setItem("unsent", JSON.stringify(unsent));
 }
 
-/** Brings back what was kept. The server may have got a message whose answer is missing, so people decide whether it is sent again. */
+/** Restores the saved messages. The server may already have them, so the user decides whether to resend. */
 function restoreUnsent() {
   for (const { name, draft, outbox } of JSON.parse(sessionStorage.getItem("unsent") ?? "[]")) {
     for (const message of outbox) message.error ||= "The server has not answered.";
@@ -92,15 +92,15 @@ async function loadConversations() {
   chat.others = chat.others.filter(({ name }) => !names.has(name));
 }
 
-/** Loads which channels can be joined. The server may have to look for them, and the next requests wait meanwhile. */
+/** Loads the joinable channels. The server may have to discover them, which delays later requests. */
 async function loadOthers() {
   const channels = await ask("GET", "channels");
   chat.others = channels.filter(({ joined }) => !joined);
 }
 
-/** Loads the newest messages of a conversation, or those around one. */
+/** Loads the newest messages of a conversation, or those around the message `around`. */
 async function loadMessages(conversation, around = "") {
-  // What arrives meanwhile may be missing in the answer.
+  // Buffer the messages that arrive in the meantime, since the response may lack them.
   conversation.early = [];
   const query = around ? `&around=${encodeURIComponent(around)}` : "";
   const { messages } = await ask("GET", `${pathOf(conversation.name)}/messages?limit=${MESSAGES_LOADED}${query}`);
@@ -120,7 +120,7 @@ async function loadEarlier(conversation) {
   conversation.hasEarlier = messages.length >= MESSAGES_LOADED;
 }
 
-/** Adds a message in its place, unless it is there. */
+/** Inserts a message in time order, unless it is a duplicate. */
 function addMessage(conversation, message) {
   conversation.last_ms = Math.max(conversation.last_ms ?? 0, message.time_ms);
   const { messages, early } = conversation;
@@ -136,10 +136,10 @@ function addMessage(conversation, message) {
 
 const ACTION = /^\s*\/me\s+(\S.*)/s;
 
-/** The command with which a text begins, if it is none that this page knows. */
+/** The slash command at the start of `text`, if the page does not support it. */
 const unknownCommand = (text) => (ACTION.test(text) ? null : /^\s*(\/[^\s/]+)(?!\S)/.exec(text)?.[1]);
 
-/** Sends a message behind the earlier ones. It has an id, so it can be sent again without appearing twice. */
+/** Queues a message for sending. Its id makes retries idempotent. */
 function send(conversation, text, show) {
   const [, action] = ACTION.exec(text) ?? [];
   const message = { key: `${Date.now()}-${Math.random()}`, from: chat.own, to: conversation.name, time_ms: Date.now(), kind: action ? "action" : "message", text: action ?? text.replace(/^\/\//, "/") };
@@ -154,7 +154,7 @@ function deliver(conversation, message, show) {
     try {
       const posted = await ask("POST", `${pathOf(conversation.name)}/messages`, { id: key, kind, text });
       drop(conversation, message);
-      // A service answers by messages of its own, and keeps none.
+      // A command to a service bot is not stored, so show the local copy.
       addMessage(conversation, posted ?? { ...message, id: null, key: null });
     } catch (error) {
       message.error = error.message;
@@ -168,10 +168,10 @@ function drop(conversation, message) {
   conversation.outbox = conversation.outbox.filter((other) => other !== message);
 }
 
-/** Says that a conversation was read, if somebody can see it. */
+/** Marks a conversation as read, if the page is visible. */
 function markRead(conversation) {
   const last = conversation.messages?.findLast(({ from }) => !isOwn(from));
-  // An older message may have come late.
+  // Also check `unread`, because an older message may have arrived late.
   const isRead = conversation.readUpto === last?.time_ms && !conversation.unread;
   if (document.hidden || !last || conversation.hasNewer || isRead) return;
   [conversation.unread, conversation.readUpto] = [0, last.time_ms];

@@ -1,14 +1,14 @@
-// Messages as rows. What people have written is only ever set as text, apart from addresses, which become links.
+// Renders messages as rows. User content is always inserted as text, except that URLs become links.
 
 const DAY = new Intl.DateTimeFormat(undefined, { weekday: "long", day: "numeric", month: "long" });
 const TIME = new Intl.DateTimeFormat(undefined, { hour: "2-digit", minute: "2-digit" });
 const WHOLE_TIME = new Intl.DateTimeFormat(undefined, { dateStyle: "full", timeStyle: "medium" });
-/** Messages of one sender within this time stand together. */
+/** Consecutive messages from one sender within this time are grouped. */
 const TOGETHER_MS = 5 * 60_000;
 
 const dayOf = (message) => new Date(message.time_ms).toDateString();
 
-/** The rows for some messages: with days between them, and the first of several by one sender marked. */
+/** Builds the rows for `messages`, adding date separators and marking the first message of each group. */
 function rowsOf(messages) {
   const rows = [];
   let before = null;
@@ -18,7 +18,7 @@ function rowsOf(messages) {
       before = null;
     }
     const isTogether = before && before.from === message.from && before.to === message.to && message.time_ms - before.time_ms < TOGETHER_MS;
-    // Without an id, the place has to do.
+    // Without an id, fall back to a key made of the time, sender and text.
     rows.push({ message, isFirst: !isTogether, key: message.id ?? message.key ?? `${message.time_ms} ${message.from} ${message.text}` });
     before = message;
   }
@@ -34,7 +34,7 @@ function makeRow({ day, message }) {
   return row;
 }
 
-/** Shows what can change about a row. `again` sends a message once more that has failed, `remove` gives it up. */
+/** Updates the mutable parts of a row. For a failed message, `again` resends it and `remove` discards it. */
 function showRow(row, { message, isFirst }, { again, remove, place }) {
   if (!message) return;
   const isWaiting = Boolean(message.key);
@@ -60,7 +60,7 @@ function failure(message, again, remove) {
   return make("div", { className: "failed", role: "alert" }, make("span", {}, `Not sent: ${message.error}`), retry, giveUp);
 }
 
-/** A text with its links. Colours and other signs of clients of IRC are left out. */
+/** Splits a message into text and links, and strips IRC colour and formatting codes. */
 function partsOf({ kind, from, text }) {
   const plain = text.replace(/\x03(\d{1,2}(,\d{1,2})?)?|[\x00-\x08\x0b-\x1f\x7f]/g, "");
   const parts = kind === "action" ? [`${from} `] : [];
@@ -74,7 +74,7 @@ function partsOf({ kind, from, text }) {
   return [...parts, plain.slice(end)];
 }
 
-/** Leaves out the signs behind an address that belong to the sentence. */
+/** Strips trailing punctuation that belongs to the sentence rather than the URL. */
 function trimAddress(address) {
   const short = address.replace(/[.,;:!?'*]+$/, "");
   const isOpen = short.endsWith(")") && !short.includes("(");
@@ -87,7 +87,7 @@ function hueOf(name) {
   return sum;
 }
 
-/** The first letter of a name, in the colour of the name. */
+/** An avatar: the name's initial in the name's colour. */
 function faceOf(name) {
   const letter = isChannel(name) ? "#" : [...name.replace(/[^\p{L}\p{N}]/gu, "")][0] ?? "?";
   const face = make("i", { className: "face", ariaHidden: "true" }, letter);

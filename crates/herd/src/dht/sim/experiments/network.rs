@@ -1,6 +1,8 @@
-//! Thousands of nodes that come and go, in a loop of their own: the simulated world would take several times as long and as much memory.
+//! Simulates thousands of nodes under churn. It has its own event loop, because the simulated world would
+//! need several times the time and memory.
 //!
-//! Nodes exchange the bytes of real packets. Only signatures are replaced by checksums of the same length, and keys solve no puzzle.
+//! Nodes exchange real packets, except that checksums of the same length replace the signatures and keys
+//! solve no puzzle.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -15,29 +17,29 @@ use crate::dht::id::Id;
 use crate::dht::keys::{NodeKey, PublicKey, Scheme};
 use crate::dht::{Conspiracy, Dht, DhtEvent, DhtInput, DhtSettings, Search, Work};
 
-/// The conditions of a run.
+/// The parameters of a run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Conditions {
     pub(crate) nodes: u32,
-    /// The median time that a node is online.
+    /// The median session length.
     pub(crate) session: Duration,
     pub(crate) hostile: Probability,
-    /// The time between two searches of a node, on average.
+    /// The mean time between a node's searches.
     pub(crate) search_interval: Duration,
     pub(crate) warm_up: Duration,
     pub(crate) measured: Duration,
     pub(crate) seed: u64,
 }
 
-/// What has been measured.
+/// The results of a run.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Measured {
     /// How long successful searches took, in milliseconds.
     pub(crate) found_ms: Vec<u64>,
     pub(crate) missed: u64,
-    /// How long a new node took to join.
+    /// How long each new node took to join, in milliseconds.
     pub(crate) joined_ms: Vec<u64>,
-    /// Packets and bytes by work: contacts, lookups, records.
+    /// Packets and bytes by category: contacts, lookups, records.
     pub(crate) packets: [u64; 3],
     pub(crate) bytes: [u64; 3],
     pub(crate) node_seconds: f64,
@@ -57,7 +59,7 @@ pub(crate) struct Network {
 struct Host {
     dht: Dht,
     address: SocketAddr,
-    /// How many nodes this host has had.
+    /// The incarnation: how many nodes have started on this host.
     life: u32,
     started_at: Time,
     is_hostile: bool,
@@ -65,7 +67,7 @@ struct Host {
     timer: Option<Time>,
     key: Id,
     public: PublicKey,
-    /// Whether others can find its record.
+    /// Whether other nodes can find this node's record.
     is_published: bool,
     searches: Vec<(Search, PublicKey, Time)>,
 }
@@ -78,16 +80,16 @@ enum Event {
     End { host: u32 },
 }
 
-/// The headers of IP and UDP.
+/// The size of the IP and UDP headers.
 const HEADER_BYTES: u64 = 28;
-/// One of a hundred packets is lost.
 const LOSS: Probability = Probability::percent(1);
-/// How long a packet travels. Each pair of nodes has a time of its own.
+/// The range of one-way latencies. Each pair of nodes has a fixed latency.
 const TRAVEL_MS: std::ops::RangeInclusive<u64> = 10..=150;
 const LIFETIME: Duration = Duration::from_secs(3_600);
-/// Nodes start one after the other within this time.
+/// The initial nodes start one after another during this period.
 pub(super) const FOUNDING: Duration = Duration::from_secs(60);
-/// A search that has found nothing for so long counts as missed when its node or the measurement ends.
+/// If a search is still open when its node leaves or the measurement ends, it counts as missed if it is older
+/// than this.
 const SEARCH_MAX: Duration = Duration::from_secs(2);
 const UNIX_MS: u64 = 1_700_000_000_000;
 
@@ -167,7 +169,7 @@ impl Network {
         }
     }
 
-    /// Starts a new node at this host. It joins through three others that are online.
+    /// Starts a new node on this host, bootstrapping from three online nodes.
     fn start(&mut self, host: u32) {
         let online = self.hosts.len();
         let started: Vec<SocketAddr> = (0..20)
@@ -180,7 +182,7 @@ impl Network {
         let life = self.hosts[host as usize].life + 1;
         let mut new = Host::new(host, life, contacts, self.now, &mut self.rng);
         if life == 1 {
-            // The first contacts have to be found where they were named.
+            // Keep the initial address, which other nodes may already use for bootstrapping.
             new.address = self.hosts[host as usize].address;
         }
         new.is_hostile = self.rng.chance(self.conditions.hostile);
@@ -189,7 +191,8 @@ impl Network {
         }
         self.hosts[host as usize] = new;
         let median = self.conditions.session.as_secs_f64();
-        // Exponentially distributed. With 32 bits the longest session is 32 times the median.
+        // Draw an exponentially distributed session length. With 32 random bits, the longest is 32 times the
+        // median.
         let part =
             f64::from(u32::try_from(self.rng.below(1 << 32)).expect("32 bits") | 1) / f64::from(u32::MAX);
         self.queue.push(self.now + Duration::from_secs_f64(median * -part.log2()), Event::End { host });
@@ -203,7 +206,7 @@ impl Network {
         self.queue.push(self.now + wait, Event::Search { host, life });
     }
 
-    /// A node searches the record of another one that is online.
+    /// Makes a node search for the record of a random online node.
     fn search(&mut self, host: u32, life: u32) {
         if self.hosts[host as usize].life != life {
             return;
@@ -221,7 +224,7 @@ impl Network {
         self.collect(host);
     }
 
-    /// Carries out what a node wants.
+    /// Drains a node's events and transmissions, and schedules its timer.
     fn collect(&mut self, number: u32) {
         while let Some(event) = self.hosts[number as usize].dht.next_event() {
             self.happened(number, event);
@@ -249,7 +252,7 @@ impl Network {
             DhtEvent::Joined if !host.has_joined => {
                 host.has_joined = true;
                 let value = Bytes::from(host.address.to_string());
-                host.dht.publish(now, host.key, 0, value, LIFETIME).expect("it is short");
+                host.dht.publish(now, host.key, 0, value, LIFETIME).expect("an address is a valid value");
                 if self.measuring {
                     self.measured.joined_ms.push(ms(now.since(host.started_at)));
                 }
@@ -284,7 +287,7 @@ impl Network {
         self.measured = Measured::default();
         self.measuring = true;
         for host in 0..self.conditions.nodes {
-            // What was sent before does not count.
+            // Discard the traffic from before the measurement.
             self.count(host);
         }
         self.measured.packets = [0; 3];
@@ -301,7 +304,7 @@ impl Network {
         self.measured
     }
 
-    /// Counts the searches of a node that nobody will see the end of.
+    /// Counts a node's overdue searches as missed when the node leaves or the measurement ends.
     fn count_open(&mut self, host: u32) {
         if self.measuring {
             let searches = self.hosts[host as usize].searches.iter();
@@ -310,7 +313,7 @@ impl Network {
         }
     }
 
-    /// Adds what a node has sent since it was last counted.
+    /// Adds the traffic that a node has sent since the last call.
     fn count(&mut self, host: u32) {
         let host = &mut self.hosts[host as usize];
         for work in [Work::Contacts, Work::Lookups, Work::Records] {
@@ -327,7 +330,7 @@ impl Host {
         let mut seed = [0; 32];
         seed.chunks_exact_mut(8).for_each(|chunk| chunk.copy_from_slice(&rng.number().to_be_bytes()));
         let key = NodeKey::find_with(Scheme::StandIn, 0, seed);
-        // Public addresses, of which few share a range.
+        // Use public addresses that rarely share a range.
         let [a, b, c, d, ..] = rng.number().to_be_bytes();
         let ip = Ipv4Addr::new(11 + a % 80, b, c, d);
         let port = u16::try_from(host).expect("fewer than 65,536 hosts");

@@ -1,15 +1,15 @@
-//! Questions about users: `WHO`, `WHOIS`, `WHOWAS`, `USERHOST`, `ISON`, and `MONITOR`, which watches nicknames.
+//! Queries about users: `WHO`, `WHOIS`, `WHOWAS`, `USERHOST`, `ISON` and `MONITOR`.
 
 use std::sync::Arc;
 
 use super::caps::Cap;
 use super::client::Client;
-use super::limits::{TARGETS_MAX, WATCHED_MAX};
+use super::limits::{MONITORED_MAX, TARGETS_MAX};
 use super::registration::is_nick;
 use super::service::{Member, Moment, Person, Rules, Service};
 use crate::wire::{Line, Reply, fold, matches_mask};
 
-/// The most users in the answer to a search.
+/// The maximum number of users in a `WHO` response.
 const FOUND_MAX: usize = 2000;
 
 impl Client {
@@ -50,7 +50,7 @@ impl Client {
             let words = [channel, &person.username, &person.host, &rules.server, &person.nick, &flags];
             return self.numeric(rules, 352, &words, &format!("0 {}", person.realname));
         };
-        // WHOX: the fields come in this order, whatever the order of the request.
+        // WHOX fields are sent in this fixed order, regardless of the order in the request.
         let (fields, token) = fields.split_once(',').unwrap_or((fields, ""));
         let mut reply = self.server_reply(rules, "354");
         for field in "tcuihsnfdlaor".chars().filter(|field| fields.contains(*field)) {
@@ -58,7 +58,7 @@ impl Client {
                 't' => reply.param(token),
                 'c' => reply.param(channel),
                 'u' => reply.param(&person.username),
-                // The address is not shown to other users.
+                // IP addresses are hidden from other users.
                 'i' => reply.param("255.255.255.255"),
                 'h' => reply.param(&person.host),
                 's' => reply.param(&rules.server),
@@ -73,14 +73,14 @@ impl Client {
         self.send(reply);
     }
 
-    /// The prefixes that the client understands: all of them, or only the highest.
+    /// All prefixes if the client has enabled `multi-prefix`, otherwise only the highest.
     pub(super) fn shown<'p>(&self, prefixes: &'p str) -> &'p str {
         if self.caps.has(Cap::MultiPrefix) { prefixes } else { &prefixes[..prefixes.len().min(1)] }
     }
 
     pub(super) fn whois(&mut self, at: Moment, line: &Line<'_>, service: &dyn Service) {
         let rules = service.rules();
-        // The first of two parameters names a server.
+        // With two parameters, the first names a server.
         let Some(nicks) = line.params.get(1).or(line.params.first()) else {
             return self.numeric(rules, 431, &[], "No nickname given");
         };
@@ -119,7 +119,8 @@ impl Client {
         }
     }
 
-    /// Sends words in as many lines as they need, each beginning with `head`. No words need no line.
+    /// Sends `words` in as many lines as necessary, each starting with `head`. Sends nothing if there are no
+    /// words.
     pub(super) fn send_words(&mut self, head: &Reply, words: &[String]) {
         let (room, mut text) = (head.room().saturating_sub(2), String::new());
         for word in words {
@@ -185,38 +186,39 @@ impl Client {
                 for nick in nicks {
                     if !is_nick(nick) {
                         self.numeric(rules, 432, &[nick], "Erroneous nickname");
-                    } else if self.watched.len() < WATCHED_MAX || self.watched.contains_key(&fold(nick)) {
-                        self.watched.insert(fold(nick), nick.to_owned());
+                    } else if self.monitored.len() < MONITORED_MAX || self.monitored.contains_key(&fold(nick))
+                    {
+                        self.monitored.insert(fold(nick), nick.to_owned());
                         added.push(nick.to_owned());
                     } else {
-                        self.numeric(rules, 734, &[&WATCHED_MAX.to_string(), nick], "The list is full");
+                        self.numeric(rules, 734, &[&MONITORED_MAX.to_string(), nick], "The list is full");
                     }
                 }
-                self.show_watched(&added, service);
+                self.show_monitored(&added, service);
             }
             "-" => {
                 for nick in nicks {
-                    self.watched.remove(&fold(nick));
+                    self.monitored.remove(&fold(nick));
                 }
             }
-            "C" | "c" => self.watched.clear(),
+            "C" | "c" => self.monitored.clear(),
             "L" | "l" => {
-                let nicks: Vec<String> = self.watched.values().cloned().collect();
+                let nicks: Vec<String> = self.monitored.values().cloned().collect();
                 for some in nicks.chunks(NICKS_IN_LINE) {
                     self.numeric(rules, 732, &[], &some.join(","));
                 }
                 self.numeric(rules, 733, &[], "End of the list");
             }
             "S" | "s" => {
-                let nicks: Vec<String> = self.watched.values().cloned().collect();
-                self.show_watched(&nicks, service);
+                let nicks: Vec<String> = self.monitored.values().cloned().collect();
+                self.show_monitored(&nicks, service);
             }
             _ => self.needs_more(rules, "MONITOR"),
         }
     }
 
-    /// Says which of these nicknames are online.
-    fn show_watched(&mut self, nicks: &[String], service: &dyn Service) {
+    /// Reports which of these nicknames are online.
+    fn show_monitored(&mut self, nicks: &[String], service: &dyn Service) {
         let find = |nick: &String| service.find(self.conn, nick).filter(|person| person.is_online);
         let (online, offline): (Vec<_>, Vec<_>) =
             nicks.iter().map(|nick| (nick, find(nick))).partition(|(_, found)| found.is_some());
@@ -231,9 +233,9 @@ impl Client {
         }
     }
 
-    /// A user has come or left. True if the client watches that nickname.
+    /// Reports that a user came online or went offline. Returns whether the client monitors that user.
     pub(super) fn presence(&mut self, rules: &Rules, who: &Arc<Person>, online: bool) -> bool {
-        if self.watched.is_empty() || !self.watched.contains_key(&fold(&who.nick)) {
+        if self.monitored.is_empty() || !self.monitored.contains_key(&fold(&who.nick)) {
             return false;
         }
         let (code, text) = if online { (730, who.source()) } else { (731, who.nick.to_string()) };
@@ -242,5 +244,5 @@ impl Client {
     }
 }
 
-/// With the longest nicknames, they still fit into a line.
+/// This many nicknames fit into one line, even at the maximum length.
 const NICKS_IN_LINE: usize = 6;

@@ -1,4 +1,4 @@
-//! Tests of the interface, with the network in memory behind it.
+//! Tests the front end against the in-memory network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -13,7 +13,7 @@ use proptest::prelude::*;
 
 use super::IrcServer;
 
-/// A server, and what its IRC and HTTP clients were sent.
+/// A server, and the output that its IRC and HTTP clients received.
 pub(super) struct Lab {
     pub(super) server: IrcServer,
     now: Time,
@@ -22,7 +22,7 @@ pub(super) struct Lab {
     works: Vec<(u64, Work)>,
     pub(super) exchanges: u64,
     pub(super) responses: BTreeMap<Exchange, HttpResponse>,
-    /// The unread text of open responses.
+    /// The unread body of each streaming response.
     pub(super) streams: BTreeMap<Exchange, String>,
     pub(super) ended: Vec<Exchange>,
 }
@@ -35,7 +35,7 @@ impl Lab {
     pub(super) fn with(attrs: &str) -> Self {
         let attrs: Attrs = serde_json::from_str(attrs).expect("an object");
         let mut setup = Setup::new("irc", &attrs, &[], 7).begun_at_unix_ms(1_700_000_000_000);
-        let server = IrcServer::configure(&mut setup).expect("right");
+        let server = IrcServer::configure(&mut setup).expect("the attributes are valid");
         let now = Time::since_start(Duration::from_secs(1));
         let (received, closed, works, exchanges, responses, streams, ended) = Default::default();
         Self { server, now, received, closed, works, exchanges, responses, streams, ended }
@@ -51,7 +51,7 @@ impl Lab {
                 }
                 Output::Outside(NetworkRequest::HangUp { conn }) => drop(self.closed.insert(conn)),
                 Output::Outside(NetworkRequest::Respond { to, response }) => {
-                    assert!(self.responses.insert(to, response).is_none(), "one response a request");
+                    assert!(self.responses.insert(to, response).is_none(), "one response per request");
                 }
                 Output::Outside(NetworkRequest::HttpBody { to, bytes, last }) => {
                     assert!(self.responses[&to].open && !self.ended.contains(&to), "an open response");
@@ -72,7 +72,7 @@ impl Lab {
         conn
     }
 
-    /// Sends lines, and takes those that came back.
+    /// Sends lines and returns the replies.
     pub(super) fn say(&mut self, conn: Conn, lines: &str) -> Vec<String> {
         let bytes = lines.replace('\n', "\r\n") + "\r\n";
         self.input(Input::Outside(NetworkEvent::Bytes { conn, bytes: bytes.as_bytes() }));
@@ -93,7 +93,7 @@ impl Lab {
         conn
     }
 
-    /// Finishes the computations that were begun.
+    /// Completes the pending password computations.
     pub(super) fn compute(&mut self, matches: bool) {
         for (token, work) in std::mem::take(&mut self.works) {
             let done = match work {
@@ -137,7 +137,7 @@ fn two_clients_talk_in_a_channel() {
 }
 
 #[test]
-fn commands_behind_a_log_in_wait_until_the_password_is_checked() {
+fn commands_after_a_login_wait_until_the_password_is_checked() {
     let mut lab = Lab::new();
     let conn = lab.connect(1);
     assert_eq!(lab.say(conn, "NICK ann\nREGISTER ann * :sesame\nPING one"), [""; 0]);
@@ -170,11 +170,11 @@ fn the_answer_to_a_labelled_command_is_one_line_a_batch_or_an_acknowledgement() 
 }
 
 #[test]
-fn a_silent_client_is_asked_whether_it_is_alive_and_then_given_up() {
+fn an_idle_client_is_pinged_and_then_disconnected() {
     let mut lab = Lab::new();
     let (ann, bob, new) = (lab.user(1, "ann"), lab.user(2, "bob"), lab.connect(3));
     lab.wait(70);
-    assert!(lab.closed.contains(&new), "it has not said who it is");
+    assert!(lab.closed.contains(&new), "the client never registered");
     lab.wait(60);
     assert_eq!(lab.lines(ann), ["PING :irc.test"]);
     lab.say(ann, "PONG :irc.test");
@@ -196,14 +196,14 @@ fn a_client_that_sends_too_much_while_it_waits_is_closed_and_others_are_served()
 }
 
 #[test]
-fn a_page_that_makes_a_browser_post_lines_is_refused() {
+fn an_http_post_to_the_irc_port_is_rejected() {
     let mut lab = Lab::new();
     let conn = lab.connect(1);
     lab.say(conn, "POST / HTTP/1.1\nHost: a\n\nNICK ann\nUSER a 0 * :a");
     assert!(lab.closed.contains(&conn));
 }
 
-/// Commands as clients might send them, and others.
+/// Generates a mix of plausible commands and garbage.
 fn stream() -> impl Strategy<Value = Vec<u8>> {
     let command = prop_oneof![
         "(JOIN|PART|NAMES|WHO|TOPIC|MODE|LIST|PRIVMSG|NOTICE|KICK|INVITE) #a( [a-z+:]{1,5}){0,2}\r?\n",
@@ -217,7 +217,7 @@ fn stream() -> impl Strategy<Value = Vec<u8>> {
 
 proptest! {
     #[test]
-    fn any_bytes_in_any_reads_have_the_same_result(
+    fn the_result_does_not_depend_on_how_the_input_is_split(
         stream in stream(), reads in proptest::collection::vec(1usize..60, 1..9), is_new: bool,
     ) {
         let run = |reads: &[usize]| {

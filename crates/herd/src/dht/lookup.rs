@@ -1,34 +1,34 @@
-//! A lookup: asks nodes that are closer and closer to a place, until the closest ones have answered.
+//! An iterative lookup: queries nodes that are ever closer to a target until the closest ones have responded.
 //!
-//! It has several paths, which share no node (S/Kademlia, section 4.4): a hostile node names only others of its kind, and leads only its own path
-//! astray. Each path asks one node at a time, and another one if an answer takes long. The paths together ask as many nodes at once as the
-//! parallel lookup of Kademlia (section 2.3).
+//! The lookup runs over disjoint paths (S/Kademlia, section 4.4), so a malicious node that returns only its
+//! accomplices misleads only one path. Each path queries one node at a time, and adds another if a response
+//! is slow. Together, the paths provide the concurrency of Kademlia's parallel lookup (section 2.3).
 //!
-//! A path is done when the closest nodes that it knows have answered, on this path or on another.
+//! A path is done when the closest nodes that it knows have responded, on any path.
 //!
-//! A node that is named at another address is another node here. Otherwise a hostile node could name the closest nodes at false addresses, and the
-//! other paths would not ask them at the right ones.
+//! The same id at a different address counts as a different node. Otherwise a malicious node could return the
+//! closest ids with false addresses, and the other paths would never query the real addresses.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use super::id::{Distance, Half, Id, Node};
+use super::id::{Distance, Id, Node, ShortId};
 
-type Place = (Half, SocketAddr);
+type Endpoint = (ShortId, SocketAddr);
 
 #[derive(Debug)]
 pub(super) struct Lookup {
-    pub(super) place: Id,
+    pub(super) target: Id,
     paths: Vec<Vec<Candidate>>,
-    /// How many nodes each path has asked.
-    asked_on: Vec<usize>,
-    /// All nodes that were asked, on any path.
-    asked: BTreeSet<Place>,
-    /// Those of them that do not answer.
-    silent: BTreeSet<Place>,
-    /// The closest nodes that have answered, the closest first.
+    /// The number of nodes queried on each path.
+    queried_on: Vec<usize>,
+    /// The nodes queried on any path.
+    queried: BTreeSet<Endpoint>,
+    /// The queried nodes that failed to respond.
+    silent: BTreeSet<Endpoint>,
+    /// The closest nodes that responded, ordered by distance.
     closest: Vec<(Distance, Node)>,
-    /// How many of the closest nodes have to answer.
+    /// How many of the closest nodes must respond.
     width: usize,
 }
 
@@ -42,24 +42,24 @@ struct Candidate {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     New,
-    Asked,
-    /// Asked, but others are not kept waiting for its answer.
+    Queried,
+    /// Queried, but the path no longer waits for the response before querying the next node.
     Slow,
-    Answered,
-    /// It does not answer, or is not who it was said to be.
-    Silent,
-    /// Another path has asked it.
+    Responded,
+    /// The node did not respond, or has a different id than expected.
+    Failed,
+    /// Another path has queried the node.
     Elsewhere,
 }
 
 impl Lookup {
-    /// Begins with `seeds`, dealt to the paths in turn, the closest first.
-    pub(super) fn new(place: Id, paths: usize, width: usize, seeds: &[Node]) -> Self {
+    /// Distributes `seeds`, which are ordered by distance, round-robin over the paths.
+    pub(super) fn new(target: Id, paths: usize, width: usize, seeds: &[Node]) -> Self {
         let mut lookup = Self {
-            place,
+            target,
             paths: vec![Vec::new(); paths.max(1)],
-            asked_on: vec![0; paths.max(1)],
-            asked: BTreeSet::new(),
+            queried_on: vec![0; paths.max(1)],
+            queried: BTreeSet::new(),
             silent: BTreeSet::new(),
             closest: Vec::new(),
             width,
@@ -70,60 +70,60 @@ impl Lookup {
         lookup
     }
 
-    /// The nodes to ask now, each with the number of its path.
+    /// The nodes to query now, each with the index of its path.
     pub(super) fn next(&mut self) -> Vec<(usize, Node)> {
-        let mut questions = Vec::new();
-        let asked_max = ASKED_MAX / self.paths.len();
-        for ((number, path), asked_here) in self.paths.iter_mut().enumerate().zip(&mut self.asked_on) {
-            if path.iter().any(|candidate| candidate.state == State::Asked) {
+        let mut queries = Vec::new();
+        let queried_max = QUERIED_MAX / self.paths.len();
+        for ((number, path), queried_here) in self.paths.iter_mut().enumerate().zip(&mut self.queried_on) {
+            if path.iter().any(|candidate| candidate.state == State::Queried) {
                 continue;
             }
             let mut seen = 0;
             for candidate in path.iter_mut() {
-                let place = candidate.node.place();
-                if candidate.state == State::New && self.asked.contains(&place) {
+                let endpoint = candidate.node.endpoint();
+                if candidate.state == State::New && self.queried.contains(&endpoint) {
                     candidate.state = State::Elsewhere;
                 }
-                if candidate.state == State::Elsewhere && self.silent.contains(&place) {
-                    candidate.state = State::Silent;
+                if candidate.state == State::Elsewhere && self.silent.contains(&endpoint) {
+                    candidate.state = State::Failed;
                 }
                 match candidate.state {
-                    State::Asked | State::Silent => {}
-                    // Hostile nodes can name closer ones without end.
-                    State::New if *asked_here >= asked_max => candidate.state = State::Silent,
+                    State::Queried | State::Failed => {}
+                    // Malicious nodes could return closer nodes forever.
+                    State::New if *queried_here >= queried_max => candidate.state = State::Failed,
                     State::New => {
-                        candidate.state = State::Asked;
-                        self.asked.insert(place);
-                        *asked_here += 1;
-                        questions.push((number, candidate.node));
+                        candidate.state = State::Queried;
+                        self.queried.insert(endpoint);
+                        *queried_here += 1;
+                        queries.push((number, candidate.node));
                         break;
                     }
-                    State::Slow | State::Answered | State::Elsewhere => seen += 1,
+                    State::Slow | State::Responded | State::Elsewhere => seen += 1,
                 }
                 if seen >= self.width {
                     break;
                 }
             }
         }
-        questions
+        queries
     }
 
-    /// Whether nothing is left to ask or to wait for. Call [`next`](Self::next) first.
+    /// Whether no node remains to be queried or waited for. Call [`next`](Self::next) first.
     pub(super) fn is_done(&self) -> bool {
         self.paths.iter().all(|path| {
-            let live = path.iter().filter(|candidate| candidate.state != State::Silent).take(self.width);
-            live.into_iter().all(|candidate| matches!(candidate.state, State::Answered | State::Elsewhere))
+            let live = path.iter().filter(|candidate| candidate.state != State::Failed).take(self.width);
+            live.into_iter().all(|candidate| matches!(candidate.state, State::Responded | State::Elsewhere))
         })
     }
 
-    /// A node has answered, and named others.
+    /// Records a node's response, and adds the nodes that it returned to its path.
     pub(super) fn answered(&mut self, path: usize, node: Node, named: &[Node]) {
-        self.mark(path, node, State::Answered);
-        let distance = node.half.place().distance(self.place);
-        let place = self.closest.partition_point(|(other, _)| *other < distance);
-        // One key at two addresses is one node.
-        if self.closest.get(place).is_none_or(|(other, _)| *other != distance) {
-            self.closest.insert(place, (distance, node));
+        self.mark(path, node, State::Responded);
+        let distance = node.short_id.to_id().distance(self.target);
+        let index = self.closest.partition_point(|(other, _)| *other < distance);
+        // The same id at two addresses counts once in the result.
+        if self.closest.get(index).is_none_or(|(other, _)| *other != distance) {
+            self.closest.insert(index, (distance, node));
             self.closest.truncate(CANDIDATES_MAX);
         }
         for &node in named {
@@ -136,17 +136,17 @@ impl Lookup {
     }
 
     pub(super) fn silent(&mut self, path: usize, node: Node) {
-        self.silent.insert(node.place());
-        self.mark(path, node, State::Silent);
+        self.silent.insert(node.endpoint());
+        self.mark(path, node, State::Failed);
     }
 
-    /// The closest nodes that have answered, the closest first.
+    /// The closest nodes that responded, ordered by distance.
     pub(super) fn closest(&self, count: usize) -> impl Iterator<Item = Node> {
         self.closest.iter().take(count).map(|(_, node)| *node)
     }
 
-    pub(super) fn has_asked(&self, node: Node) -> bool {
-        self.asked.contains(&node.place())
+    pub(super) fn has_queried(&self, node: Node) -> bool {
+        self.queried.contains(&node.endpoint())
     }
 
     fn mark(&mut self, path: usize, node: Node, state: State) {
@@ -156,26 +156,27 @@ impl Lookup {
         }
     }
 
-    /// Gives a path another node to ask.
+    /// Adds a candidate to a path.
     pub(super) fn add(&mut self, path: usize, node: Node) {
-        let distance = node.half.place().distance(self.place);
+        let distance = node.short_id.to_id().distance(self.target);
         let path = &mut self.paths[path];
-        let place = path.partition_point(|candidate| candidate.distance < distance);
-        let mut same = path[place..].iter().take_while(|candidate| candidate.distance == distance);
+        let index = path.partition_point(|candidate| candidate.distance < distance);
+        let mut same = path[index..].iter().take_while(|candidate| candidate.distance == distance);
         if same.all(|candidate| candidate.node != node) {
-            path.insert(place, Candidate { distance, node, state: State::New });
+            path.insert(index, Candidate { distance, node, state: State::New });
             path.truncate(CANDIDATES_MAX);
         }
     }
 }
 
 impl Node {
-    fn place(self) -> Place {
-        (self.half, self.address)
+    fn endpoint(self) -> Endpoint {
+        (self.short_id, self.address)
     }
 }
 
-/// The most nodes that a lookup asks, each path an equal part. A usual one asks some dozens.
-const ASKED_MAX: usize = 256;
-/// The most nodes that a path remembers.
+/// The maximum number of nodes that a lookup queries, split equally among its paths. A typical lookup queries
+/// a few dozen.
+const QUERIED_MAX: usize = 256;
+/// The maximum number of candidates per path.
 const CANDIDATES_MAX: usize = 64;

@@ -1,8 +1,9 @@
-//! Copies of records for nodes that have become one of the closest to a key.
+//! Replicates records to nodes that have become one of the closest to a key.
 //!
-//! Kademlia copies each record every hour. With sessions of minutes the closest nodes are gone by then. So a node looks at its records whenever its
-//! neighbours have changed, and sends those that a node among the closest lacks. Only the nodes that are the closest to the key do that
-//! (Kademlia, section 2.5): two, since one may be hostile.
+//! Kademlia replicates each record hourly, but with sessions of minutes the closest nodes are gone by then.
+//! Instead, a node scans its records whenever its neighbours change, and sends each record to those closest
+//! nodes that lack it. Only the nodes closest to the key do this (Kademlia, section 2.5). There are two of
+//! them, since one may be malicious.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,30 +12,30 @@ use ovid_agent::codec::Encoded;
 use ovid_agent::time::Time;
 
 use super::Dht;
-use super::id::{Half, Id, Node};
-use super::packet::{PACKET_BYTES_MAX, Question};
+use super::id::{Id, Node, ShortId};
+use super::packet::{PACKET_BYTES_MAX, Rpc};
 use super::record::Record;
 use super::requests::Purpose;
 
-/// The records that nodes lack.
-type Wanted = BTreeMap<Half, (Node, Vec<(Id, Record)>)>;
+/// The records to send, by recipient.
+type Wanted = BTreeMap<ShortId, (Node, Vec<(Id, Record)>)>;
 
 #[derive(Debug, Default)]
 pub(super) struct Replication {
-    /// When the neighbours first changed after the last pass.
+    /// When the neighbours first changed after the last scan.
     changed_at: Option<Time>,
-    /// The next key to look at.
+    /// The next key of the scan in progress.
     next: Option<Id>,
 }
 
-/// How many of the closest nodes copy a record.
+/// How many of the closest nodes replicate a record.
 const REPLICATORS: usize = 2;
-/// Changes within this time are looked at together.
+/// Neighbour changes within this time are batched into one scan.
 const DELAY: Duration = Duration::from_secs(2);
-/// How many keys are looked at in a second.
-const KEYS_A_SECOND: usize = 512;
-/// How many copies are sent in a second.
-pub(super) const COPIES_A_SECOND: usize = 256;
+/// The rate limit on scanned keys.
+const KEYS_PER_SECOND: usize = 512;
+/// The rate limit on replicated records.
+pub(super) const COPIES_PER_SECOND: usize = 256;
 
 impl Replication {
     pub(super) fn neighbours_changed(&mut self, now: Time) {
@@ -49,14 +50,14 @@ impl Dht {
             self.replication = Replication { changed_at: None, next: Some(Id::ZERO) };
         }
         let Some(mut from) = self.replication.next else { return };
-        let (mut wanted, mut room) = (Wanted::new(), COPIES_A_SECOND);
-        for _ in 0..KEYS_A_SECOND {
+        let (mut wanted, mut room) = (Wanted::new(), COPIES_PER_SECOND);
+        for _ in 0..KEYS_PER_SECOND {
             let Some(key) = self.store.key_from(from) else {
                 self.replication.next = None;
                 break;
             };
             if !self.find_missing(now, key, &mut wanted, &mut room) {
-                // The rest of this key follows in the next second.
+                // Resume with this key in the next second.
                 self.replication.next = Some(key);
                 break;
             }
@@ -71,26 +72,28 @@ impl Dht {
         }
     }
 
-    /// Adds the records of a key that one of its closest nodes lacks. Returns whether there was room for all.
+    /// Adds to `wanted` the records of `key` that one of the closest nodes lacks. Returns `false` if the
+    /// budget `room` ran out.
     fn find_missing(&mut self, now: Time, key: Id, wanted: &mut Wanted, room: &mut usize) -> bool {
         let closest = self.table.closest(key, self.settings.copies);
         let own = self.key.id().distance(key);
-        let rank = closest.partition_point(|node| node.half.place().distance(key) < own);
+        let rank = closest.partition_point(|node| node.short_id.to_id().distance(key) < own);
         if rank >= REPLICATORS {
             return true;
         }
         let others = &closest[..closest.len().min(self.settings.copies - 1)];
         for kept in self.store.kept_mut(key).filter(|kept| now < kept.expires_at) {
-            // A node that is no longer close may only have missed a request, and still has its copy when it comes back.
+            // Forget former holders only lazily. A node that dropped out of the closest may just have missed
+            // a request, and still has its copy when it returns.
             if kept.copies.len() > 2 * self.settings.copies {
-                kept.copies.retain(|copy| closest.iter().any(|node| node.half == *copy));
+                kept.copies.retain(|copy| closest.iter().any(|node| node.short_id == *copy));
             }
             for node in others {
-                if !kept.copies.contains(&node.half) {
+                if !kept.copies.contains(&node.short_id) {
                     let Some(left) = room.checked_sub(1) else { return false };
                     *room = left;
-                    kept.copies.push(node.half);
-                    let (_, records) = wanted.entry(node.half).or_insert_with(|| (*node, Vec::new()));
+                    kept.copies.push(node.short_id);
+                    let (_, records) = wanted.entry(node.short_id).or_insert_with(|| (*node, Vec::new()));
                     records.push((key, kept.record.clone()));
                 }
             }
@@ -98,7 +101,7 @@ impl Dht {
         true
     }
 
-    /// Sends records in as many packets as they need.
+    /// Sends records in as many packets as necessary.
     pub(super) fn send_copies(
         &mut self,
         now: Time,
@@ -121,10 +124,10 @@ impl Dht {
             if let Purpose::Replicate { keys } = &mut purpose {
                 keys.extend(records.iter().map(|(key, _)| *key));
             }
-            self.ask(now, node, Question::Store { records }, purpose);
+            self.send_request(now, node, Rpc::Store { records }, purpose);
         }
     }
 }
 
-/// More than a request has beside its records.
+/// An upper bound on the size of a `Store` request without its records.
 const REQUEST_BYTES: usize = 48;

@@ -1,4 +1,4 @@
-//! The agent `herd`: a node with its clients.
+//! The `herd` agent, which combines a node with its client interfaces.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,35 +23,35 @@ use super::person::Identity;
 use crate::dht::Search;
 use crate::dht::keys::PUZZLE_BITS;
 
-/// The agent `herd`.
+/// The `herd` agent.
 pub struct Herd {
     settings: Settings,
     node: Node,
     rng: Rng,
     clients: Clients,
     original: Original,
-    /// Who waits for the answer to a command, by the number of a message.
-    writers: BTreeMap<u64, Asker>,
+    /// The clients waiting for their message to be stored, by writer token.
+    writers: BTreeMap<u64, Requester>,
     commands: u64,
-    /// Who waits for a list of groups.
-    lists: BTreeMap<Search, Asker>,
+    /// The clients waiting for a list of groups.
+    lists: BTreeMap<Search, Requester>,
     watcher: Option<Watcher>,
 }
 
-/// Is called with each event of the node.
+/// A callback that receives each event of the node.
 type Watcher = Box<dyn FnMut(&NodeEvent) + Send>;
 
-/// The ports for clients.
+/// The agent's own settings.
 #[derive(Clone, Debug)]
 struct Settings {
     http: Option<SocketAddr>,
-    /// Groups to follow from the start.
+    /// The groups to follow at startup.
     follow: Vec<String>,
 }
 
-/// Who has sent a command.
+/// The origin of a command, where its response goes.
 #[derive(Clone, Copy, Debug)]
-enum Asker {
+enum Requester {
     Terminal(Request),
     Http(Exchange),
 }
@@ -68,11 +68,12 @@ impl Configure for Herd {
     fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
         let identity: Option<String> = setup.attr("identity")?;
         let identity = match identity {
-            Some(letters) => super::person::bytes_of(&letters)
-                .ok_or_else(|| Mistake::in_attr("identity", "expected the 52 letters of a secret key"))?,
+            Some(letters) => super::person::from_base32(&letters).ok_or_else(|| {
+                Mistake::in_attr("identity", "expected a secret key of 52 letters and digits")
+            })?,
             None => setup.secret(),
         };
-        // The first client of IRC can replace the default.
+        // The first IRC client can replace the default nickname.
         let nick_default = setup.attr_or("nick_default", setup.id().to_owned())?;
         let nick: String = setup.attr_or("nick", nick_default)?;
         if !super::names::is_nick(&nick) {
@@ -100,7 +101,7 @@ impl Configure for Herd {
         if settings.at.ip().is_unspecified() && settings.advertise.is_none() {
             return Err(Mistake::in_attr(
                 "advertise",
-                "is needed, since others cannot reach this node at `at`",
+                "is required, because `at` is a wildcard address that other nodes cannot connect to",
             ));
         }
         let setup_of_node = NodeSetup {
@@ -126,7 +127,7 @@ impl Configure for Herd {
     }
 }
 
-/// The port of a node, unless a setting says otherwise.
+/// The default port for node-to-node traffic.
 pub const PORT_DEFAULT: u16 = 7870;
 
 impl Agent for Herd {
@@ -161,7 +162,7 @@ impl Agent for Herd {
             Input::Commands { mut commands } => {
                 if let Some(line) = commands.take() {
                     let line = String::from_utf8_lossy(line).trim_end().to_owned();
-                    self.command(now, &line, Asker::Terminal(commands.will_answer()), out);
+                    self.command(now, &line, Requester::Terminal(commands.will_answer()), out);
                 }
             }
             Input::Restore { rows, first, .. } => self.node.stored.restore(rows, first),
@@ -194,7 +195,7 @@ impl Herd {
         &self.node
     }
 
-    /// Calls `watcher` with all that clients are notified of.
+    /// Calls `watcher` with every event that clients are notified of.
     pub fn watch(&mut self, watcher: impl FnMut(&NodeEvent) + Send + 'static) {
         self.watcher = Some(Box::new(watcher));
     }
@@ -224,25 +225,25 @@ impl Herd {
     fn node_event(&mut self, event: NodeEvent, out: &mut Outbox<NoMessage>) {
         match event {
             NodeEvent::Message { message, writer: Some(writer), .. } => {
-                if let Some(asker) = self.writers.remove(&writer) {
-                    answer(asker, &Answer::Done(message.id.to_string()), out);
+                if let Some(requester) = self.writers.remove(&writer) {
+                    answer(requester, &Answer::Done(message.id.to_string()), out);
                 }
             }
             NodeEvent::NotWritten { writer, why, .. } => {
-                if let Some(asker) = self.writers.remove(&writer) {
-                    answer(asker, &Answer::Error(format!("not stored: {why}")), out);
+                if let Some(requester) = self.writers.remove(&writer) {
+                    answer(requester, &Answer::Error(format!("not stored: {why}")), out);
                 }
             }
             NodeEvent::Listed { list, names } => {
-                if let Some(asker) = self.lists.remove(&list) {
-                    answer(asker, &Answer::Groups(self.all_groups(names)), out);
+                if let Some(requester) = self.lists.remove(&list) {
+                    answer(requester, &Answer::Groups(self.all_groups(names)), out);
                 }
             }
             _ => {}
         }
     }
 
-    /// The groups that this node follows, and those that others do.
+    /// The groups that this node follows, then the groups in `names`, which other nodes follow.
     fn all_groups(&self, names: Vec<String>) -> Vec<GroupLine> {
         let mut lines = self.node.group_lines();
         lines.extend(names.into_iter().map(|name| GroupLine {
@@ -255,20 +256,20 @@ impl Herd {
         lines
     }
 
-    fn command(&mut self, now: Time, line: &str, asker: Asker, out: &mut Outbox<NoMessage>) {
+    fn command(&mut self, now: Time, line: &str, requester: Requester, out: &mut Outbox<NoMessage>) {
         self.commands += 1;
         let writer = self.commands;
-        // The event of a message can come before the command returns.
-        self.writers.insert(writer, asker);
+        // Register first, because the message's event can be emitted before the command returns.
+        self.writers.insert(writer, requester);
         match self.node.command(now, line, writer) {
             Outcome::Writing => {}
             Outcome::Answer(text) => {
                 self.writers.remove(&writer);
-                answer(asker, &text, out);
+                answer(requester, &text, out);
             }
             Outcome::Listing(list) => {
                 self.writers.remove(&writer);
-                self.lists.insert(list, asker);
+                self.lists.insert(list, requester);
             }
         }
     }
@@ -294,10 +295,13 @@ impl Herd {
         let is_own = request.peer.is_none_or(|peer| peer.ip().to_canonical().is_loopback());
         match (&*request.method, &*request.segments()) {
             ("POST", ["v1", "command"]) if !is_own => {
-                out.respond(exchange, HttpResponse::error(403, "commands come from this machine only"));
+                out.respond(
+                    exchange,
+                    HttpResponse::error(403, "commands are accepted only from this machine"),
+                );
             }
             ("POST", ["v1", "command"]) => match std::str::from_utf8(&request.body) {
-                Ok(line) => self.command(now, line.trim_end(), Asker::Http(exchange), out),
+                Ok(line) => self.command(now, line.trim_end(), Requester::Http(exchange), out),
                 Err(_) => out.respond(exchange, HttpResponse::error(400, "the command is not UTF-8")),
             },
             _ => self.clients.http(now, &mut self.node, exchange, request),
@@ -305,13 +309,13 @@ impl Herd {
     }
 }
 
-fn answer(asker: Asker, answer: &Answer, out: &mut Outbox<NoMessage>) {
-    match asker {
-        Asker::Terminal(request) => {
-            let line = serde_json::to_string(answer).expect("texts and numbers");
+fn answer(requester: Requester, answer: &Answer, out: &mut Outbox<NoMessage>) {
+    match requester {
+        Requester::Terminal(request) => {
+            let line = serde_json::to_string(answer).expect("an answer is serializable");
             out.reply(request, line);
         }
-        Asker::Http(exchange) => {
+        Requester::Http(exchange) => {
             let status = if matches!(answer, Answer::Error(_)) { 400 } else { 200 };
             out.respond(exchange, HttpResponse::json(answer).with_status(status));
         }

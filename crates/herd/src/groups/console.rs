@@ -1,19 +1,19 @@
-//! Commands as lines of text: for `ovid herd`, for terminals and for simulations.
+//! The text commands used by `ovid herd`, terminals and simulations.
 
 use ovid_agent::time::Time;
 use serde::{Deserialize, Serialize};
 
-use super::charter::{FOR_GOOD, Role, Ruling};
 use super::group::Access;
 use super::message::{GroupId, Kind};
 use super::node::{CommandError, Node};
+use super::policy::{FOR_GOOD, PolicyChange, Role};
 use crate::dht::Search;
 
-/// The answer to a command.
+/// The response to a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Answer {
-    /// It is done. The text is for people, and can be empty.
+    /// The command succeeded. The text is meant for the user and may be empty.
     Done(String),
     Error(String),
     Groups(Vec<GroupLine>),
@@ -24,7 +24,7 @@ pub enum Answer {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupLine {
     pub name: String,
-    /// How many people are there, if this node follows the group.
+    /// The number of online users, if this node follows the group.
     pub people: Option<usize>,
     pub messages: usize,
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -47,42 +47,42 @@ pub struct MessageLine {
     /// In milliseconds since 1970 (UTC).
     pub time_ms: u64,
     pub from: String,
-    /// Whether this says what its author does.
+    /// Whether the message is an action, as sent by `/me`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_action: bool,
     pub text: String,
 }
 
-/// What follows from a command.
+/// The result of starting a command.
 #[derive(Debug)]
 pub enum Outcome {
     Answer(Answer),
-    /// The answer comes when the message is stored.
+    /// The response follows once the message is stored.
     Writing,
-    /// The answer comes when the list is complete.
+    /// The response follows once the group directory has been read.
     Listing(Search),
 }
 
-/// How many messages `log` shows, unless there is a number.
+/// How many messages `log` shows by default.
 const LOG_DEFAULT: usize = 50;
 
 impl Node {
-    /// Carries out a line. `writer` is the number that comes back with the event of a message.
+    /// Runs one command. If it writes a message, the message's event carries the token `writer`.
     pub fn command(&mut self, now: Time, line: &str, writer: u64) -> Outcome {
         let (verb, rest) = split(line);
         let result = match verb {
-            "say" | "do" | "to" => self.command_to_write(now, verb, rest, writer).map(|()| Outcome::Writing),
+            "say" | "do" | "to" => self.write_command(now, verb, rest, writer).map(|()| Outcome::Writing),
             "groups" => self.list_groups(now).map_or_else(
-                // Without other nodes there is nothing to look for.
+                // If the directory cannot be read, list only the followed groups.
                 |_| Ok(Outcome::Answer(Answer::Groups(self.group_lines()))),
                 |list| Ok(Outcome::Listing(list)),
             ),
-            _ => self.command_at_once(now, verb, rest).map(Outcome::Answer),
+            _ => self.immediate_command(now, verb, rest).map(Outcome::Answer),
         };
         result.unwrap_or_else(|error| Outcome::Answer(Answer::Error(error)))
     }
 
-    fn command_to_write(&mut self, now: Time, verb: &str, rest: &str, writer: u64) -> Result<(), String> {
+    fn write_command(&mut self, now: Time, verb: &str, rest: &str, writer: u64) -> Result<(), String> {
         let (name, text) = split(rest);
         let group = if verb == "to" {
             let person = self.find_person(name).ok_or(CommandError::NobodyKnown).map_err(text_of)?;
@@ -94,7 +94,7 @@ impl Node {
         self.write(now, group, kind, text, writer).map(drop).map_err(text_of)
     }
 
-    fn command_at_once(&mut self, now: Time, verb: &str, rest: &str) -> Result<Answer, String> {
+    fn immediate_command(&mut self, now: Time, verb: &str, rest: &str) -> Result<Answer, String> {
         let (first, second) = split(rest);
         let done = |text: String| Ok(Answer::Done(text));
         match verb {
@@ -138,7 +138,7 @@ impl Node {
             }
             "topic" | "mute" | "unmute" | "remove" | "readmit" | "moderator" | "dismiss" => {
                 let id = self.find_group(first).map_err(text_of)?;
-                self.command_to_rule(now, id, verb, second)?;
+                self.policy_command(now, id, verb, second)?;
                 done(String::new())
             }
             "status" => {
@@ -146,36 +146,36 @@ impl Node {
                 done(counters.collect::<Vec<_>>().join(" "))
             }
             "key" => done(self.me().identity.id().to_string()),
-            _ => Err(format!("{verb:?} is no command; there are {COMMANDS}")),
+            _ => Err(format!("unknown command {verb:?}; the commands are {COMMANDS}")),
         }
     }
 
-    fn command_to_rule(&mut self, now: Time, id: GroupId, verb: &str, rest: &str) -> Result<(), String> {
-        let ruling = if verb == "topic" {
-            Ruling::Topic(rest.to_owned())
+    fn policy_command(&mut self, now: Time, id: GroupId, verb: &str, rest: &str) -> Result<(), String> {
+        let change = if verb == "topic" {
+            PolicyChange::Topic(rest.to_owned())
         } else {
             let (name, minutes) = split(rest);
             let person = self.find_person(name).ok_or(CommandError::NobodyKnown).map_err(text_of)?;
             match verb {
-                "mute" if minutes.is_empty() => Ruling::Muted { person, until_ms: FOR_GOOD },
+                "mute" if minutes.is_empty() => PolicyChange::Muted { person, until_ms: FOR_GOOD },
                 "mute" => {
                     let minutes: u64 =
                         minutes.parse().map_err(|_| format!("{minutes:?} is not a number of minutes"))?;
                     let until_ms = self.at(now).unix_ms.saturating_add(minutes.saturating_mul(60_000));
-                    Ruling::Muted { person, until_ms }
+                    PolicyChange::Muted { person, until_ms }
                 }
-                "unmute" => Ruling::Muted { person, until_ms: 0 },
-                "remove" | "readmit" => Ruling::Removed { person, yes: verb == "remove" },
-                _ => Ruling::Moderator { person, yes: verb == "moderator" },
+                "unmute" => PolicyChange::Muted { person, until_ms: 0 },
+                "remove" | "readmit" => PolicyChange::Removed { person, yes: verb == "remove" },
+                _ => PolicyChange::Moderator { person, yes: verb == "moderator" },
             }
         };
-        self.rule(now, id, ruling).map_err(text_of)
+        self.change_policy(now, id, change).map_err(text_of)
     }
 }
 
-/// What commands show.
+/// The output of the commands.
 impl Node {
-    /// The name of a group for its person.
+    /// The name under which the user sees a group.
     pub fn label(&self, id: GroupId) -> String {
         let Some(group) = self.group(id) else { return String::new() };
         match group.other(self.me().identity.id()) {
@@ -189,7 +189,7 @@ impl Node {
             name: self.label(id),
             people: Some(group.follower().people().online().count()),
             messages: group.follower().history().len(),
-            topic: group.follower().charter().topic().to_owned(),
+            topic: group.follower().policy().topic().to_owned(),
             is_private: !matches!(group.follower().group().access(), Access::Open | Access::Founded),
         };
         let mut lines: Vec<GroupLine> = self.groups().map(line).collect();
@@ -240,10 +240,10 @@ impl Node {
     }
 }
 
-const COMMANDS: &str = "follow, leave, found, invite, groups, who, log, say, do, to, topic, mute, unmute, remove, readmit, \
-     moderator, dismiss, ignore, unignore, nick, status and key";
+const COMMANDS: &str = "follow, leave, found, invite, groups, who, log, say, do, to, topic, mute, \
+    unmute, remove, readmit, moderator, dismiss, ignore, unignore, nick, status and key";
 
-/// The first word, and what follows the space after it.
+/// Splits a line into its first word and the rest.
 fn split(line: &str) -> (&str, &str) {
     let line = line.trim_start();
     line.split_once(' ').unwrap_or((line, ""))

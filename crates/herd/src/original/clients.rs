@@ -1,4 +1,4 @@
-//! A port whose clients send one request each.
+//! A listener whose clients send one request per connection.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -13,10 +13,10 @@ use ovid_agent::{Carries, Conn, Framing, NetworkEvent, NetworkRequest, Opening, 
 pub(super) struct Clients {
     port: PortId,
     at: SocketAddr,
-    /// The bytes that end a request.
+    /// The request terminator.
     end: &'static [u8],
     open: BTreeMap<Conn, Client>,
-    /// When the port is opened again, after a failure.
+    /// When to retry opening the port.
     listen_at: Option<Time>,
     requests: VecDeque<NetworkRequest>,
 }
@@ -25,32 +25,32 @@ pub(super) struct Clients {
 struct Client {
     received: Vec<u8>,
     stage: Stage,
-    /// When the connection is ended.
+    /// When the connection times out.
     due: Option<Time>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    Asking,
+    Reading,
     Waiting,
     Ending,
 }
 
-/// What an event of the network means here.
+/// The result of handling a network event.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ClientEvent {
-    /// It is not about this port.
+    /// The event does not concern this port.
     Foreign,
     Nothing,
-    /// The request of a client, without its end.
-    Asked(Conn, Vec<u8>),
+    /// A complete request, without its terminator.
+    Request(Conn, Vec<u8>),
     Gone(Conn),
 }
 
-/// The longest request, in bytes.
+/// The maximum size of a request, in bytes.
 const REQUEST_BYTES_MAX: usize = 64 * 1024;
-/// How long a client has for its request, and afterwards for closing the connection.
-const CLIENT_TIME: Duration = Duration::from_secs(10);
+/// How long a client may take to send its request, and later to close the connection.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
 const CLIENTS_MAX: usize = 1_024;
 const LISTEN_RETRY: Duration = Duration::from_secs(1);
 
@@ -91,7 +91,7 @@ impl Clients {
     }
 
     fn opened(&mut self, now: Time, conn: Conn) {
-        let client = Client { received: Vec::new(), stage: Stage::Asking, due: Some(now + CLIENT_TIME) };
+        let client = Client { received: Vec::new(), stage: Stage::Reading, due: Some(now + CLIENT_TIMEOUT) };
         self.open.insert(conn, client);
         if self.open.len() > CLIENTS_MAX {
             debug!("herd: too many clients at {}", self.at);
@@ -100,10 +100,10 @@ impl Clients {
     }
 
     fn received(&mut self, conn: Conn, bytes: &[u8]) -> ClientEvent {
-        let Some(client) = self.open.get_mut(&conn).filter(|client| client.stage == Stage::Asking) else {
+        let Some(client) = self.open.get_mut(&conn).filter(|client| client.stage == Stage::Reading) else {
             return ClientEvent::Nothing;
         };
-        // The end may have begun in the last read.
+        // The terminator may have started in the previous read.
         let from = client.received.len().saturating_sub(self.end.len() - 1);
         client.received.extend_from_slice(bytes);
         let end = memmem::find(&client.received[from..], self.end).map(|end| from + end);
@@ -115,18 +115,18 @@ impl Clients {
         let mut request = std::mem::take(&mut client.received);
         request.truncate(end);
         (client.stage, client.due) = (Stage::Waiting, None);
-        ClientEvent::Asked(conn, request)
+        ClientEvent::Request(conn, request)
     }
 
-    /// Answers a request. The client closes the connection, or its time ends.
+    /// Sends a response. The connection stays open until the client closes it or times out.
     pub(super) fn answer(&mut self, now: Time, conn: Conn, bytes: Vec<u8>) {
         if let Some(client) = self.open.get_mut(&conn) {
-            client.due = Some(now + CLIENT_TIME);
+            client.due = Some(now + CLIENT_TIMEOUT);
             self.requests.push_back(NetworkRequest::Frames { conn, bytes: bytes.into() });
         }
     }
 
-    /// Closes a connection, after its answer if there is one.
+    /// Closes a connection after any queued response has been sent.
     pub(super) fn end(&mut self, conn: Conn) {
         if let Some(client) = self.open.get_mut(&conn).filter(|client| client.stage != Stage::Ending) {
             *client = Client { received: Vec::new(), stage: Stage::Ending, due: None };

@@ -1,20 +1,23 @@
-//! A manager: knows which nodes follow a group.
+//! A manager tracks which nodes follow each group.
 //!
-//! | request | answer |
-//! |---|---|
-//! | `{"command": "ping", "data": {"ip": ADDRESS, "groups": [GROUP, ..]}}` | the connection ends without a byte |
-//! | `{"command": "groups"}` | `{"command": "groups", "data": {"groups": [GROUP, ..]}}`, in the order of their first pings; `null` for none |
-//! | `{"command": "init", "data": {"groups": [GROUP, ..]}}` | `{"command": "init", "data": {"groups": [{GROUP: [ADDRESS, ..]}, ..]}}`, without unknown groups |
-//! | `{"command": "managers"}` | `{"command": "managers", "data": {"managers": [ADDRESS, ..]}}`: the table's ports, its own first |
+//! The requests and their responses:
+//! - `{"command": "ping", "data": {"ip": ADDRESS, "groups": [GROUP, ..]}}` registers a follower. The
+//!   connection closes without a response.
+//! - `{"command": "groups"}` returns `{"command": "groups", "data": {"groups": [GROUP, ..]}}`, ordered by
+//!   each group's first ping. An empty list is `null`.
+//! - `{"command": "init", "data": {"groups": [GROUP, ..]}}` returns `{"command": "init", "data": {"groups":
+//!   [{GROUP: [ADDRESS, ..]}, ..]}}`, without unknown groups.
+//! - `{"command": "managers"}` returns `{"command": "managers", "data": {"managers": [ADDRESS, ..]}}` with
+//!   the managers' DHT addresses, this manager's first.
 //!
-//! **State.** The manager publishes what clients name to it ([`followers`]), and searches the table for what they ask ([`question`]). The table belongs to
-//! the agent, which may use it for other things.
+//! **State.** The manager publishes registrations in the DHT ([`followers`]) and searches the DHT to answer
+//! queries ([`query`]). The DHT node belongs to the agent, which may also use it for other purposes.
 //!
-//! **Invariant.** When the connection of a `ping` ends, other managers know the follower, unless none is reached in time. So a manager that dies loses
-//! nothing.
+//! **Invariant.** By the time the connection of a `ping` closes, other managers know the follower, unless
+//! none could be reached in time. A manager crash therefore loses no registration.
 
 mod followers;
-mod question;
+mod query;
 mod request;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,49 +29,50 @@ use ovid_agent::time::{Calendar, Time};
 use ovid_agent::{Conn, NetworkEvent, NetworkRequest, PortId};
 use serde_json::Value;
 
-use self::followers::Named;
-use self::question::{FirstPings, Question};
+use self::followers::Registry;
+use self::query::{FirstPings, Query};
 use self::request::Request;
 use super::clients::{ClientEvent, Clients};
 use super::json;
 use crate::dht::id::Id;
 use crate::dht::{Dht, DhtEvent};
 
-/// The manager's port, beside a table that its agent has.
+/// The manager's client port. The agent supplies the DHT node.
 #[derive(Debug)]
 pub struct Manager {
     clients: Clients,
-    /// The address of the table's port.
+    /// The address of the DHT port.
     table_at: SocketAddr,
     calendar: Calendar,
-    named: Named,
+    registry: Registry,
     pings: BTreeMap<Conn, Ping>,
-    questions: BTreeMap<Conn, Question>,
+    queries: BTreeMap<Conn, Query>,
     first_pings: FirstPings,
-    /// Until then questions wait for the table to reach others.
+    /// Queries wait until this time for the DHT node to join.
     begins_at: Option<Time>,
 }
 
-/// A client that has named a follower.
+/// A `ping` whose registration is still being published.
 #[derive(Debug)]
 struct Ping {
-    /// The values that nobody else has yet.
+    /// The keys and slots that have not been published yet.
     places: BTreeSet<(Id, u8)>,
     groups: Vec<String>,
     due: Time,
 }
 
-/// How long a client waits at most until others know the follower that it has named.
-const PING_TIME: Duration = Duration::from_secs(3);
-/// How long questions wait after the start.
-const BEGINNING: Duration = Duration::from_secs(4);
+/// The maximum time that a `ping` waits for its registration to be published.
+const PING_TIMEOUT: Duration = Duration::from_secs(3);
+/// The maximum time after startup that queries wait for the DHT node to join.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(4);
 
 impl Manager {
     pub const PORT: u16 = 8338;
-    /// The usual port of the table.
+    /// The default DHT port.
     pub const TABLE_PORT: u16 = 8339;
 
-    /// `port` is a number that the agent uses for nothing else. `has_contacts` says whether the table joins others.
+    /// The agent must not use `port` for anything else. `has_contacts` says whether the DHT node has
+    /// bootstrap nodes.
     pub fn new(
         now: Time,
         (port, at): (PortId, SocketAddr),
@@ -80,26 +84,26 @@ impl Manager {
             clients: Clients::new(port, at, b"\n"),
             table_at,
             calendar,
-            named: Named::default(),
+            registry: Registry::default(),
             pings: BTreeMap::new(),
-            questions: BTreeMap::new(),
+            queries: BTreeMap::new(),
             first_pings: FirstPings::new(),
-            begins_at: has_contacts.then_some(now + BEGINNING),
+            begins_at: has_contacts.then_some(now + JOIN_TIMEOUT),
         }
     }
 
-    /// Returns whether the event is about this port.
+    /// Returns whether the event concerns this port.
     pub fn network(&mut self, now: Time, event: &NetworkEvent<'_>, table: &mut Dht) -> bool {
         match self.clients.network(now, event) {
             ClientEvent::Foreign => return false,
             ClientEvent::Nothing => {}
             ClientEvent::Gone(conn) => {
                 self.pings.remove(&conn);
-                if let Some(question) = self.questions.remove(&conn) {
-                    question.stop(now, table);
+                if let Some(query) = self.queries.remove(&conn) {
+                    query.stop(now, table);
                 }
             }
-            ClientEvent::Asked(conn, line) => match Request::read(&line) {
+            ClientEvent::Request(conn, line) => match Request::read(&line) {
                 Some(request) => self.requested(now, conn, request, table),
                 None => self.clients.end(conn),
             },
@@ -122,16 +126,16 @@ impl Manager {
     fn ping(&mut self, now: Time, conn: Conn, address: &str, groups: Vec<String>, table: &mut Dht) {
         let (at, mut places) = ((now, self.calendar.unix_ms(now)), BTreeSet::new());
         for group in &groups {
-            match self.named.add(at, group, address, table) {
+            match self.registry.add(at, group, address, table) {
                 Ok(place) => places.extend(place),
                 Err(why) => debug!("herd: {address:?} is not added to {group:?}: {why}"),
             }
         }
-        self.pings.insert(conn, Ping { places, groups, due: now + PING_TIME });
+        self.pings.insert(conn, Ping { places, groups, due: now + PING_TIMEOUT });
         self.end_pings(now, table);
     }
 
-    /// Ends the connections of pings whose followers others know.
+    /// Closes the connections of the pings that have been published or have timed out.
     fn end_pings(&mut self, now: Time, table: &Dht) {
         let is_alone = table.contacts() == 0 && self.begins_at.is_none();
         let clients = &mut self.clients;
@@ -146,22 +150,22 @@ impl Manager {
     }
 
     fn ask(&mut self, now: Time, conn: Conn, groups: Option<Vec<String>>, table: &mut Dht) {
-        let mut question = Question::new(self.begins_at.unwrap_or(now), groups);
+        let mut query = Query::new(self.begins_at.unwrap_or(now), groups);
         if self.begins_at.is_none() {
-            question.start(now, table, &self.named, &self.first_pings);
+            query.start(now, table, &self.registry, &self.first_pings);
         }
-        self.questions.insert(conn, question);
+        self.queries.insert(conn, query);
         self.answer_done(now, table);
     }
 
-    /// Answers the questions for which all is found, or whose time has passed.
+    /// Responds to the queries that are complete or have timed out.
     fn answer_done(&mut self, now: Time, table: &mut Dht) {
-        let is_done = |question: &Question| question.is_done() || question.due <= now;
-        let done = self.questions.iter().filter(|(_, question)| is_done(question));
+        let is_done = |query: &Query| query.is_done() || query.due <= now;
+        let done = self.queries.iter().filter(|(_, query)| is_done(query));
         for conn in done.map(|(conn, _)| *conn).collect::<Vec<_>>() {
-            let Some(question) = self.questions.remove(&conn) else { continue };
-            question.stop(now, table);
-            let answer = question.answer(&self.named, &mut self.first_pings);
+            let Some(query) = self.queries.remove(&conn) else { continue };
+            query.stop(now, table);
+            let answer = query.answer(&self.registry, &mut self.first_pings);
             self.answer(now, conn, &answer);
         }
     }
@@ -171,7 +175,8 @@ impl Manager {
         self.clients.end(conn);
     }
 
-    /// The addresses of managers that are online. They have their tables at the same port; other nodes of the table are no managers.
+    /// The addresses of the online managers. A DHT contact counts as a manager if it uses the same port
+    /// number.
     fn managers(&self, table: &Dht) -> Vec<String> {
         let mut others: Vec<SocketAddr> =
             table.addresses().filter(|address| address.port() == self.table_at.port()).collect();
@@ -180,7 +185,7 @@ impl Manager {
         own.into_iter().chain(others).map(|address| address.to_string()).collect()
     }
 
-    /// Returns whether the event is the result of a search of this manager.
+    /// Returns whether the event belongs to one of this manager's searches.
     pub fn table_event(&mut self, now: Time, event: &DhtEvent, table: &mut Dht) -> bool {
         match event {
             DhtEvent::Published { key, slot, .. } => {
@@ -196,25 +201,24 @@ impl Manager {
             _ => {}
         }
         let known = &self.first_pings;
-        let is_own =
-            self.questions.values_mut().any(|question| question.table_event(now, event, table, known));
+        let is_own = self.queries.values_mut().any(|query| query.table_event(now, event, table, known));
         if is_own {
             self.answer_done(now, table);
         }
         is_own
     }
 
-    /// The table has reached others, or has had enough time to do so.
+    /// Starts the waiting queries once the DHT node has joined or the wait has timed out.
     fn begin(&mut self, now: Time, table: &mut Dht) {
         self.begins_at = None;
-        for question in self.questions.values_mut() {
-            question.start(now, table, &self.named, &self.first_pings);
+        for query in self.queries.values_mut() {
+            query.start(now, table, &self.registry, &self.first_pings);
         }
     }
 
     pub fn timeout(&mut self, now: Time, table: &mut Dht) {
         self.clients.timeout(now);
-        self.named.expire(now, table);
+        self.registry.expire(now, table);
         if self.begins_at.is_some_and(|at| at <= now) {
             self.begin(now, table);
         }
@@ -224,9 +228,9 @@ impl Manager {
 
     pub fn deadline(&self) -> Option<Time> {
         let pings = self.pings.values().map(|ping| ping.due);
-        let questions = self.questions.values().map(|question| question.due);
-        let others = [self.clients.deadline(), self.named.deadline(), self.begins_at];
-        pings.chain(questions).chain(others.into_iter().flatten()).min()
+        let queries = self.queries.values().map(|query| query.due);
+        let others = [self.clients.deadline(), self.registry.deadline(), self.begins_at];
+        pings.chain(queries).chain(others.into_iter().flatten()).min()
     }
 
     pub fn next_request(&mut self) -> Option<NetworkRequest> {

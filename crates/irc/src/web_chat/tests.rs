@@ -1,4 +1,4 @@
-//! Tests of the interface, with the network in memory behind it and clients of IRC beside it.
+//! Tests the web front end against the in-memory network, together with IRC clients.
 
 use ovid_agent::{Agent, Conn, Exchange, HttpRequest, Input, NetworkEvent, PortId};
 use serde_json::{Value, json};
@@ -14,7 +14,7 @@ impl Lab {
         exchange
     }
 
-    /// Sends a request, and returns the status and the body of the response.
+    /// Sends a request and returns the response's status and body.
     fn ask(&mut self, token: &str, method: &str, target: &str, body: &Value) -> (u16, Value) {
         let request =
             HttpRequest::new(method, target).with_header("authorization", format!("Bearer {token}"));
@@ -43,7 +43,7 @@ impl Lab {
         body
     }
 
-    /// Opens a stream of events, behind one of them.
+    /// Opens an event stream that resumes after the event `after`.
     fn listen(&mut self, token: &str, after: &str) -> Exchange {
         let request = HttpRequest::new("GET", "/v1/events")
             .with_header("authorization", format!("Bearer {token}"))
@@ -54,7 +54,7 @@ impl Lab {
         exchange
     }
 
-    /// The events that have come on a stream: ids, types and data.
+    /// The id, type and data of each event received since the last call.
     fn events(&mut self, stream: Exchange) -> Vec<(String, String, Value)> {
         let text = self.streams.insert(stream, String::new()).unwrap_or_default();
         let part = |event: &str, name: &str| {
@@ -80,7 +80,7 @@ fn texts(answer: &Value) -> Vec<&str> {
 }
 
 #[test]
-fn a_page_and_a_client_of_irc_are_in_one_channel() {
+fn a_web_client_and_an_irc_client_share_a_channel() {
     let mut lab = Lab::with("{}");
     let ann = lab.enter("ann");
     let bob = lab.irc_user("bob");
@@ -114,7 +114,7 @@ fn a_page_and_a_client_of_irc_are_in_one_channel() {
 }
 
 #[test]
-fn messages_are_read_in_parts_and_found_by_their_words() {
+fn messages_can_be_paginated_and_searched() {
     let mut lab = Lab::with("{}");
     let (ann, bob) = (lab.enter("ann"), lab.enter("bob"));
     for token in [&ann, &bob] {
@@ -143,7 +143,11 @@ fn messages_are_read_in_parts_and_found_by_their_words() {
     let carl = lab.enter("carl");
     assert_eq!(texts(&lab.get(&carl, "/v1/people/ann/messages")), [""; 0]);
     assert_eq!(lab.ask(&carl, "GET", "/v1/search?q=number&in=%23tea", &Value::Null).0, 404);
-    assert_eq!(texts(&lab.get(&carl, "/v1/search?q=number")), [""; 0], "only what one may read");
+    assert_eq!(
+        texts(&lab.get(&carl, "/v1/search?q=number")),
+        [""; 0],
+        "a search finds only readable messages"
+    );
     assert_eq!(lab.ask(&carl, "GET", "/v1/channels/tea/messages", &Value::Null).0, 404);
 
     let all = lab.get(&bob, "/v1/conversations");
@@ -176,7 +180,7 @@ fn a_stream_that_reconnects_gets_what_it_has_missed() {
     let last = lab.events(stream).pop().expect("a message").0;
     lab.input(Input::Outside(NetworkEvent::HttpClosed { exchange: stream }));
     lab.post(&bob, "people/ann", "two");
-    assert_eq!(lab.events(stream), [], "nothing is sent to who has gone");
+    assert_eq!(lab.events(stream), [], "a closed stream receives nothing");
     let stream = lab.listen(&ann, &last);
     let events = lab.events(stream);
     assert_eq!((events[0].2["anew"].as_bool(), &events[1].2["text"]), (Some(false), &json!("two")));
@@ -187,7 +191,7 @@ fn a_stream_that_reconnects_gets_what_it_has_missed() {
 }
 
 #[test]
-fn who_has_an_account_logs_in_and_the_session_begins_afterwards() {
+fn a_session_starts_after_the_password_is_checked() {
     let mut lab = Lab::with("{}");
     for (register, matches, status) in [(true, true, 201), (false, false, 403), (false, true, 201)] {
         let body = json!({ "nick": "ann", "password": "sesame", "register": register });
@@ -198,7 +202,7 @@ fn who_has_an_account_logs_in_and_the_session_begins_afterwards() {
         assert_eq!(response.status, status);
         if status == 201 {
             assert_eq!(response.read::<Value>().expect("JSON")["own"]["account"], "ann");
-            // The cookie does as well as the token, which is how pages do it.
+            // Browsers send the cookie instead of the token.
             let cookie = response.header("set-cookie").and_then(|cookie| cookie.split(';').next());
             let request =
                 HttpRequest::new("DELETE", "/v1/session").with_header("cookie", cookie.expect("one"));
@@ -248,7 +252,7 @@ fn errors_are_json_with_their_status() {
 }
 
 #[test]
-fn a_text_cannot_become_a_command_for_clients_of_irc() {
+fn message_text_cannot_inject_irc_commands() {
     let mut lab = Lab::with("{}");
     let (ann, bob) = (lab.enter("ann"), lab.irc_user("bob"));
     lab.post(&ann, "people/bob", "\u{1}VERSION\u{1}\r\nQUIT :me\rPART #tea");
@@ -259,7 +263,7 @@ fn a_text_cannot_become_a_command_for_clients_of_irc() {
 }
 
 #[test]
-fn sessions_that_nobody_uses_end_and_all_have_limits() {
+fn sessions_are_limited_and_expire_when_idle() {
     let mut lab = Lab::with("{}");
     let (ann, bob) = (lab.enter("ann"), lab.enter("bob"));
     for _ in 0..STREAMS_MAX {
@@ -270,7 +274,7 @@ fn sessions_that_nobody_uses_end_and_all_have_limits() {
     assert_eq!(lab.ask(&bob, "GET", "/v1/channels", &Value::Null).0, 401);
     assert_eq!(lab.ask(&ann, "GET", "/v1/channels", &Value::Null).0, 200, "its page is open");
 
-    // Nobody waits for this answer any longer, so nobody could use the session.
+    // The client abandons the login, so no one could use the session.
     let log_in = HttpRequest::new("POST", "/v1/session")
         .with_json(&json!({ "nick": "eve", "password": "sesame", "register": true }));
     let exchange = lab.send(&log_in);

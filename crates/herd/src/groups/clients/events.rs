@@ -1,4 +1,4 @@
-//! Events of the node, as events for clients.
+//! Translates the node's events into events for clients.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,20 +8,20 @@ use ovid_irc::{Event, Events, Kind, Said, Stamp, Tags};
 
 use super::invitations::with_short_invitations;
 use super::people::{Known, mask_of};
-use super::reading::Reading;
+use super::read_state::ReadState;
 use super::{Chat, Writer, stored_name};
-use crate::groups::charter::Change;
 use crate::groups::group::{Access, INVITATION_PREFIX};
 use crate::groups::message::{Content, GroupId, Kind as HerdKind, Message, Place};
 use crate::groups::node::NodeEvent;
 use crate::groups::person::PersonId;
+use crate::groups::policy::Change;
 use crate::groups::presence;
 
-/// How many missed messages a client is sent at once.
-const MISSED_AT_ONCE: usize = 100;
+/// The maximum number of missed messages sent to a client in one batch.
+const MISSED_BATCH: usize = 100;
 
 impl Chat<'_> {
-    /// Returns the client whose request is complete by this event.
+    /// Translates one event. Returns the client whose request it completes, if any.
     pub(super) fn on_event(&mut self, event: &NodeEvent, events: &mut Events) -> Option<Conn> {
         match event {
             NodeEvent::Followed(id) => self.followed(*id, events),
@@ -43,11 +43,10 @@ impl Chat<'_> {
                     self.refresh(*person, self.away_of(*group, *person), events);
                 }
             },
-            NodeEvent::Charter { group, change } => self.charter_changed(*group, change, events),
+            NodeEvent::Charter { group, change } => self.policy_changed(*group, change, events),
             NodeEvent::Listed { list, names } => return self.listed(*list, names, events),
             NodeEvent::ClockCorrected { ms } => {
-                let text =
-                    format!("The clock of this machine is wrong by {} seconds", ms.unsigned_abs() / 1000);
+                let text = format!("This machine's clock is off by {} seconds", ms.unsigned_abs() / 1000);
                 events.send(self.state.all(), Event::Remark(text));
             }
         }
@@ -56,17 +55,17 @@ impl Chat<'_> {
 
     fn followed(&mut self, id: GroupId, events: &mut Events) {
         let Some(group) = self.node.group(id) else { return };
-        // Somebody may have written to this person for a while, so nothing there is old history.
+        // The other user may have been writing for a while, so no direct message counts as backlog.
         let is_direct = matches!(group.follower().group().access(), Access::Direct { .. });
         let since_ms = if is_direct { 0 } else { self.unix_ms() };
-        self.state.readings.insert(id, Reading::new(since_ms));
+        self.state.read_states.insert(id, ReadState::new(since_ms));
         self.state.touched.insert(id);
         for conn in self.state.all() {
             self.show_group(conn, id, events);
         }
     }
 
-    /// Lets a client join the channel of a group.
+    /// Joins a client to a group's channel.
     pub(super) fn show_group(&mut self, conn: Conn, id: GroupId, events: &mut Events) {
         let Some(channel) = self.channel_name(id) else { return };
         let stamp = Stamp { id: None, time_ms: self.unix_ms() };
@@ -85,7 +84,7 @@ impl Chat<'_> {
             session.listed.retain(|(_, group)| *group != id);
             session.sent.remove(&id);
         }
-        self.state.readings.remove(&id);
+        self.state.read_states.remove(&id);
         self.state.arriving.remove(&id);
         self.node.stored.set(stored_name(id), None);
         for person in self.state.present.remove(&id).unwrap_or_default() {
@@ -113,16 +112,16 @@ impl Chat<'_> {
         }
         let said = self.said(id, message, content)?;
         self.state.touched.insert(id);
-        let reading = self.state.readings.get_mut(&id)?;
-        let is_shown = reading.add(self.now, place);
+        let read_state = self.state.read_states.get_mut(&id)?;
+        let is_shown = read_state.add(self.now, place);
         if !is_shown {
             self.state.arriving.insert(id);
         }
         if let Some(group) =
-            self.node.group(id).filter(|group| reading.len() > group.follower().history().len())
+            self.node.group(id).filter(|group| read_state.len() > group.follower().history().len())
         {
             let history = group.follower().history();
-            reading.retain(|place| history.get(place.id).is_some());
+            read_state.retain(|place| history.get(place.id).is_some());
         }
         if is_shown {
             self.show_new(id, place, &said, events);
@@ -130,7 +129,8 @@ impl Chat<'_> {
         None
     }
 
-    /// A message that was written here is stored and sent. The client that has written it gets it as the answer.
+    /// Handles a local message that has been stored and sent. The client that wrote it receives it as its
+    /// response.
     fn own_message(
         &mut self,
         id: GroupId,
@@ -140,8 +140,8 @@ impl Chat<'_> {
         events: &mut Events,
     ) -> Option<Conn> {
         self.show_answerable(id, events);
-        if let Some(reading) = self.state.readings.get_mut(&id) {
-            reading.saw(message.place());
+        if let Some(read_state) = self.state.read_states.get_mut(&id) {
+            read_state.saw(message.place());
             self.state.touched.insert(id);
         }
         let writer = writer.and_then(|writer| self.state.writers.remove(&writer));
@@ -158,22 +158,22 @@ impl Chat<'_> {
         conn
     }
 
-    /// Sends the clients what they still lack of a group, before something that may answer it.
+    /// Sends the clients their missing messages of a group, ahead of a message that may reply to them.
     fn show_answerable(&mut self, id: GroupId, events: &mut Events) {
-        let is_arriving = self.state.readings.get_mut(&id).is_some_and(Reading::end_arrival);
+        let is_arriving = self.state.read_states.get_mut(&id).is_some_and(ReadState::end_arrival);
         for conn in self.state.viewers(id) {
             if is_arriving {
                 self.catch_up(conn, id);
             }
-            // Who lacks more than that gets it in parts, as fast as the client reads.
+            // A client that is further behind catches up in batches, as fast as it reads.
             let session = self.state.sessions.get(&conn);
-            if session.is_some_and(|session| session.missed.len() <= MISSED_AT_ONCE) {
+            if session.is_some_and(|session| session.missed.len() <= MISSED_BATCH) {
                 self.send_missed(conn, events);
             }
         }
     }
 
-    /// Sends a new message to the clients, or lets it wait behind older ones.
+    /// Sends a new message to each client, or queues it behind the client's older missed messages.
     fn show_new(&mut self, id: GroupId, place: Place, said: &Arc<Said>, events: &mut Events) {
         let mut at_once = Vec::new();
         for conn in self.state.viewers(id) {
@@ -188,7 +188,7 @@ impl Chat<'_> {
         events.send(at_once, Event::Said(Arc::clone(said)));
     }
 
-    /// A message as clients show it.
+    /// Converts a message to the form that clients display.
     pub(super) fn said(&self, id: GroupId, message: &Message, content: &Content) -> Option<Arc<Said>> {
         let (author, group) = (message.id.stream.author, self.node.group(id)?);
         let to = match group.other(self.me()) {
@@ -201,7 +201,7 @@ impl Chat<'_> {
             HerdKind::Notice => Kind::Notice,
             HerdKind::Action => Kind::Action,
         };
-        // Between these characters clients expect commands of other clients, and carry them out.
+        // Strip the CTCP delimiter. Clients would execute the text between two of them as a command.
         let mut text = content.text.replace('\u{1}', "");
         if group.other(self.me()).is_some() && text.contains(INVITATION_PREFIX) {
             text = with_short_invitations(&text, &self.person(author).nick);
@@ -210,13 +210,14 @@ impl Chat<'_> {
         Some(Arc::new(Said { from: self.person(author), to, kind, text, tags: Tags::new(), stamp }))
     }
 
-    /// Sends a client some of the messages that it has missed.
+    /// Sends a client the next batch of missed messages.
     pub(super) fn send_missed(&mut self, conn: Conn, events: &mut Events) {
-        for _ in 0..MISSED_AT_ONCE {
+        for _ in 0..MISSED_BATCH {
             let Some(session) = self.state.sessions.get_mut(&conn) else { return };
             let Some((place, id)) = session.missed.pop_first() else { return };
-            // Another client may have shown it meanwhile, and old ones are dropped.
-            let is_unseen = self.state.readings.get(&id).is_some_and(|reading| reading.is_unseen(place));
+            // Another client may have shown the message in the meantime, or it may have expired.
+            let is_unseen =
+                self.state.read_states.get(&id).is_some_and(|read_state| read_state.is_unseen(place));
             let group = self.node.group(id).filter(|_| is_unseen);
             let message = group.and_then(|group| group.follower().history().get(place.id)).map(Arc::clone);
             let Some(message) = message else { continue };
@@ -229,21 +230,21 @@ impl Chat<'_> {
         }
     }
 
-    /// A client will get what the person has not seen of a group, and what it was not sent yet.
+    /// Queues the unseen messages of a group that have not been sent to this client yet.
     pub(super) fn catch_up(&mut self, conn: Conn, id: GroupId) {
-        let reading = self.state.readings.get(&id).filter(|reading| reading.deadline().is_none());
-        if let (Some(reading), Some(session)) = (reading, self.state.sessions.get_mut(&conn)) {
+        let read_state = self.state.read_states.get(&id).filter(|read_state| read_state.deadline().is_none());
+        if let (Some(read_state), Some(session)) = (read_state, self.state.sessions.get_mut(&conn)) {
             let sent: BTreeSet<Place> = session.sent.get(&id).into_iter().flatten().copied().collect();
-            let missed = reading.unseen().filter(|place| !sent.contains(place));
+            let missed = read_state.unseen().filter(|place| !sent.contains(place));
             session.missed.extend(missed.map(|place| (place, id)).filter(|it| !session.listed.contains(it)));
         }
     }
 
-    /// Old history that has become complete is shown.
-    pub(super) fn show_old_history(&mut self) {
+    /// Queues each backlog that has finished arriving.
+    pub(super) fn show_backlog(&mut self) {
         for id in self.state.arriving.clone() {
-            let reading = self.state.readings.get_mut(&id);
-            if reading.is_none_or(|reading| reading.has_arrived(self.now)) {
+            let read_state = self.state.read_states.get_mut(&id);
+            if read_state.is_none_or(|read_state| read_state.has_arrived(self.now)) {
                 self.state.arriving.remove(&id);
                 self.state.touched.insert(id);
                 for conn in self.state.viewers(id) {
@@ -254,7 +255,7 @@ impl Chat<'_> {
     }
 }
 
-/// Who is there.
+/// Presence.
 impl Chat<'_> {
     fn is_present_anywhere(&self, person: PersonId) -> bool {
         self.state.present.values().any(|people| people.contains(&person))
@@ -266,8 +267,7 @@ impl Chat<'_> {
     }
 
     pub(super) fn came(&mut self, id: GroupId, person: PersonId, events: &mut Events) {
-        let is_removed =
-            self.node.group(id).is_none_or(|group| group.follower().charter().is_removed(person));
+        let is_removed = self.node.group(id).is_none_or(|group| group.follower().policy().is_removed(person));
         if person == self.me() || is_removed || !self.state.present.entry(id).or_default().insert(person) {
             return;
         }
@@ -306,7 +306,7 @@ impl Chat<'_> {
         }
     }
 
-    /// Shows changes of this node's person, whoever has made them.
+    /// Reports changes to the local user's nickname or away status, from whichever client they came.
     pub(super) fn follow_own_changes(&mut self, events: &mut Events) {
         let me = self.node.me();
         if *self.state.own.0 == *me.nick && self.state.own.1 == me.away {
@@ -317,7 +317,7 @@ impl Chat<'_> {
         let (nick, away) = std::mem::replace(&mut self.state.own, new);
         if nick != self.state.own.0 {
             events.send(all.iter().copied(), Event::Nick { who, nick: Arc::clone(&self.state.own.0) });
-            // Somebody else may have been shown by this name.
+            // Another user may have been displayed under this nickname.
             let people: BTreeSet<PersonId> = self.state.people.keys().copied().collect();
             for person in people {
                 self.show_name(person, events);
@@ -329,10 +329,10 @@ impl Chat<'_> {
     }
 }
 
-/// Who may do what.
+/// Policy changes.
 impl Chat<'_> {
-    fn charter_changed(&mut self, id: GroupId, change: &Change, events: &mut Events) {
-        use crate::groups::charter::Ruling;
+    fn policy_changed(&mut self, id: GroupId, change: &Change, events: &mut Events) {
+        use crate::groups::policy::PolicyChange;
         let Some(channel) = self.channel_name(id) else { return };
         let viewers = self.state.viewers(id);
         let mut modes = |by, changes: [String; 2]| {
@@ -341,28 +341,28 @@ impl Chat<'_> {
         };
         match change {
             Change::Topic(text) => {
-                let by = self.setter_or_service(id, |ruling| matches!(ruling, Ruling::Topic(_)));
+                let by = self.setter_or_service(id, |change| matches!(change, PolicyChange::Topic(_)));
                 let (text, stamp) = (text.as_str().into(), Stamp { id: None, time_ms: self.unix_ms() });
                 events.send(viewers, Event::Topic { by, channel, text, stamp });
             }
             Change::Moderator { person, yes } => {
-                let is_it = |ruling: &Ruling| matches!(ruling, Ruling::Moderator { person: other, .. } if other == person);
+                let matches = |change: &PolicyChange| matches!(change, PolicyChange::Moderator { person: other, .. } if other == person);
                 if self.is_present(id, *person) {
                     let sign = if *yes { "+o" } else { "-o" };
                     modes(
-                        self.setter_or_service(id, is_it),
+                        self.setter_or_service(id, matches),
                         [sign.to_owned(), self.person(*person).nick.to_string()],
                     );
                 }
             }
             Change::Muted { person, until_ms } => {
-                let is_it = |ruling: &Ruling| matches!(ruling, Ruling::Muted { person: other, .. } if other == person);
+                let matches = |change: &PolicyChange| matches!(change, PolicyChange::Muted { person: other, .. } if other == person);
                 let sign = if *until_ms > self.unix_ms() { "+q" } else { "-q" };
-                modes(self.setter_or_service(id, is_it), [sign.to_owned(), mask_of(*person)]);
+                modes(self.setter_or_service(id, matches), [sign.to_owned(), mask_of(*person)]);
             }
             Change::Removed { person, yes } => {
-                let is_it = |ruling: &Ruling| matches!(ruling, Ruling::Removed { person: other, .. } if other == person);
-                let (by, sign) = (self.setter_or_service(id, is_it), if *yes { "+b" } else { "-b" });
+                let matches = |change: &PolicyChange| matches!(change, PolicyChange::Removed { person: other, .. } if other == person);
+                let (by, sign) = (self.setter_or_service(id, matches), if *yes { "+b" } else { "-b" });
                 modes(Arc::clone(&by), [sign.to_owned(), mask_of(*person)]);
                 if *yes {
                     self.removed(id, *person, by, events);
@@ -370,7 +370,7 @@ impl Chat<'_> {
                     self.readmitted(id, *person, events);
                 }
             }
-            // They are seen when they come.
+            // New members appear when they come online.
             Change::Member { .. } => {}
         }
     }
@@ -408,7 +408,7 @@ impl Chat<'_> {
         }
     }
 
-    /// Shows a group again that a client did not show.
+    /// Makes a hidden group visible in a client again.
     pub(super) fn unhide(&mut self, conn: Conn, id: GroupId, events: &mut Events) {
         let session = self.state.sessions.get_mut(&conn);
         if session.is_some_and(|session| session.hidden.remove(&id)) {

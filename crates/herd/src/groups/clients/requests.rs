@@ -1,24 +1,24 @@
-//! What clients want done.
+//! Executes client requests.
 
 use ovid_agent::Conn;
 use ovid_irc::wire::{beginning, matches_mask};
 use ovid_irc::{Entry, Event, Events, Kind, ModeChange, Progress, Request, WEB_CLIENTS_FROM};
 
-use super::answers::refuse;
 use super::people::{SERVICE, mask_of};
+use super::replies::refuse;
 use super::{Chat, Session, Writer};
-use crate::groups::charter::{FOR_GOOD, Ruling};
 use crate::groups::group::INVITATION_PREFIX;
 use crate::groups::message::{GroupId, Kind as HerdKind};
 use crate::groups::names;
 use crate::groups::node::CommandError;
 use crate::groups::person::PersonId;
+use crate::groups::policy::{FOR_GOOD, PolicyChange};
 use crate::groups::presence::AWAY_BYTES_MAX;
 
 const NO_ACCOUNTS: &str = "This node belongs to one person, and has no accounts";
 
 impl Chat<'_> {
-    pub(super) fn carry_out(&mut self, client: Conn, request: Request, events: &mut Events) -> Progress {
+    pub(super) fn execute(&mut self, client: Conn, request: Request, events: &mut Events) -> Progress {
         let result = match request {
             Request::Enter(entry) => {
                 self.enter(client, &entry, events);
@@ -29,7 +29,7 @@ impl Chat<'_> {
             Request::Invite { nick, channel } => return self.invite(client, &nick, &channel, events),
             Request::Join { channel, key } => self.join(client, &channel, key.as_deref(), events),
             Request::Part { channel, .. } => self.part(client, &channel, events),
-            Request::Topic { channel, text } => self.rule(&channel, Ruling::Topic(text)),
+            Request::Topic { channel, text } => self.change_policy(&channel, PolicyChange::Topic(text)),
             Request::Modes { channel, changes } => {
                 for change in changes {
                     self.change_mode(&channel, &change, events);
@@ -37,7 +37,7 @@ impl Chat<'_> {
                 Ok(())
             }
             Request::Kick { channel, nick, .. } => match self.find_person(&nick) {
-                Some(person) => self.rule(&channel, Ruling::Removed { person, yes: true }),
+                Some(person) => self.change_policy(&channel, PolicyChange::Removed { person, yes: true }),
                 None => Err((nick, CommandError::NobodyKnown)),
             },
             request => {
@@ -48,12 +48,12 @@ impl Chat<'_> {
         if let Err((about, error)) = result {
             refuse(&about, &error, events);
         }
-        // What has changed comes as events of the node, and belongs to the answer.
+        // The resulting changes arrive as node events, which are part of the response.
         self.state.waiting.push_back(client);
         Progress::Later
     }
 
-    /// Requests that are answered at once.
+    /// Handles the requests that can be answered immediately.
     fn settle(&mut self, client: Conn, request: Request, events: &mut Events) {
         match request {
             Request::LogIn { .. } => events.reply(Event::NotLoggedIn(NO_ACCOUNTS.to_owned())),
@@ -93,7 +93,7 @@ impl Chat<'_> {
         }
         if client < WEB_CLIENTS_FROM && !self.state.has_nick && !self.node.has_chosen_nick() {
             let is_free = self.nick_error(&entry.nick).is_none();
-            // The default may be the name of the service.
+            // Always rename, because the default nickname may be that of the service bot.
             let nick = if is_free { entry.nick.clone() } else { format!("{SERVICE}_") };
             let _ = self.node.rename(self.now, &nick);
             self.follow_own_changes(events);
@@ -106,24 +106,24 @@ impl Chat<'_> {
                 format!("You are {} on this node. /nick changes it in all your clients", self.state.own.0);
             events.reply(Event::Remark(text));
         }
-        let mut session = Session { is_in: true, ..Session::default() };
+        let mut session = Session { is_registered: true, ..Session::default() };
         let me = self.me();
         let groups: Vec<GroupId> = self.node.groups().map(|(id, _)| id).collect();
         for id in &groups {
-            if self.node.group(*id).is_some_and(|group| group.follower().charter().is_removed(me)) {
+            if self.node.group(*id).is_some_and(|group| group.follower().policy().is_removed(me)) {
                 session.hidden.insert(*id);
             }
         }
         if client >= WEB_CLIENTS_FROM {
-            for (id, reading) in &self.state.readings {
-                session.listed.extend(reading.unseen().map(|place| (place, *id)));
+            for (id, read_state) in &self.state.read_states {
+                session.listed.extend(read_state.unseen().map(|place| (place, *id)));
             }
         }
         self.state.sessions.insert(client, session);
         for id in groups {
             if self.state.viewers(id).contains(&client) {
                 self.show_group(client, id, events);
-                // A page reads the history by itself.
+                // Web clients fetch the history themselves.
                 if client < WEB_CLIENTS_FROM {
                     self.catch_up(client, id);
                 }
@@ -131,7 +131,7 @@ impl Chat<'_> {
         }
     }
 
-    /// Why the person cannot take a nickname, if so.
+    /// The numeric and text for a nickname that the user cannot take.
     fn nick_error(&self, nick: &str) -> Option<(u16, &'static str)> {
         let owner = self.node.find_person(nick);
         if nick.eq_ignore_ascii_case(SERVICE) || owner.is_some_and(|owner| owner != self.me()) {
@@ -139,7 +139,7 @@ impl Chat<'_> {
         } else if names::is_nick(nick) {
             None
         } else {
-            Some((432, "A nickname begins with a letter, and has letters, digits, - and _"))
+            Some((432, "A nickname must start with a letter and may contain letters, digits, - and _"))
         }
     }
 
@@ -168,7 +168,7 @@ impl Chat<'_> {
         let invitation = key.or_else(|| self.find_invitation(name));
         let id = self.node.follow(self.now, invitation.as_deref().unwrap_or(name));
         let id = id.map_err(|error| (channel.to_owned(), error))?;
-        if self.node.group(id).is_some_and(|group| group.follower().charter().is_removed(self.me())) {
+        if self.node.group(id).is_some_and(|group| group.follower().policy().is_removed(self.me())) {
             events.numeric(
                 474,
                 &[channel],
@@ -200,7 +200,8 @@ impl Chat<'_> {
         if is_new && let Some(name) = self.channel_name(id) {
             let stamp = ovid_irc::Stamp { id: None, time_ms: self.unix_ms() };
             let text = format!(
-                "{name} is private, so it is only hidden: /join {name} shows it. To leave it for good: /msg herd leave {name}"
+                "{name} is private, so it is only hidden: /join {name} shows it. To leave it for good: \
+                 /msg herd leave {name}"
             );
             let why = Some("hidden".into());
             events.reply(Event::Parted { who: self.own(), channel: name, why, stamp });
@@ -209,11 +210,11 @@ impl Chat<'_> {
         Ok(())
     }
 
-    /// Changes a setting of a group.
-    fn rule(&mut self, channel: &str, ruling: Ruling) -> Result<(), (String, CommandError)> {
+    /// Changes the policy of a channel's group.
+    fn change_policy(&mut self, channel: &str, change: PolicyChange) -> Result<(), (String, CommandError)> {
         let refused = |error| (channel.to_owned(), error);
         let id = self.find_channel(channel).ok_or_else(|| refused(CommandError::NotFollowed))?;
-        self.node.rule(self.now, id, ruling).map_err(refused)
+        self.node.change_policy(self.now, id, change).map_err(refused)
     }
 
     fn change_mode(&mut self, channel: &str, change: &ModeChange, events: &mut Events) {
@@ -227,20 +228,26 @@ impl Chat<'_> {
             _ => self.find_masked(id, value),
         };
         let Some(person) = person else {
-            return events.numeric(401, &[value], "Name one person who is known in this group");
+            return events.numeric(401, &[value], "This must match exactly one known user of this group");
         };
-        let ruling = match letter {
-            'o' => Ruling::Moderator { person, yes: *set },
-            'b' => Ruling::Removed { person, yes: *set },
-            'q' => Ruling::Muted { person, until_ms: if *set { FOR_GOOD } else { 0 } },
-            _ => return events.numeric(482, &[channel], "A group keeps its founder, and these modes"),
+        let change = match letter {
+            'o' => PolicyChange::Moderator { person, yes: *set },
+            'b' => PolicyChange::Removed { person, yes: *set },
+            'q' => PolicyChange::Muted { person, until_ms: if *set { FOR_GOOD } else { 0 } },
+            _ => {
+                return events.numeric(
+                    482,
+                    &[channel],
+                    "The founder and the modes of a group cannot be changed",
+                );
+            }
         };
-        if let Err((about, error)) = self.rule(channel, ruling) {
+        if let Err((about, error)) = self.change_policy(channel, change) {
             refuse(&about, &error, events);
         }
     }
 
-    /// The removed people of a group, or the muted ones.
+    /// Lists a group's removed users (mode `b`) or muted users (mode `q`).
     fn list_mode(&self, channel: &str, letter: char, events: &mut Events) {
         let id = self.find_channel(channel);
         for (person, by, at_ms) in id.map(|id| self.restricted(id, letter)).unwrap_or_default() {
@@ -253,22 +260,22 @@ impl Chat<'_> {
         match letter {
             'b' => events.numeric(368, &[channel], "End of the list of removed people"),
             'q' => events.numeric(729, &[channel, "q"], "End of the list of muted people"),
-            _ => events.numeric(482, &[channel], "This mode does not change"),
+            _ => events.numeric(482, &[channel], "This mode cannot be changed"),
         }
     }
 
-    /// Who was removed or muted, by whom and when.
+    /// The removed or muted users, each with the author and time of the setting.
     fn restricted(&self, id: GroupId, letter: char) -> Vec<(PersonId, PersonId, u64)> {
         let (Some(group), now_ms) = (self.node.group(id), self.unix_ms()) else { return Vec::new() };
-        let charter = group.follower().charter();
+        let policy = group.follower().policy();
         let mut found = Vec::new();
-        for setting in charter.settings() {
+        for setting in policy.settings() {
             let person = match setting.ruling {
-                Ruling::Removed { person, yes: true } if letter == 'b' && charter.is_removed(person) => {
+                PolicyChange::Removed { person, yes: true } if letter == 'b' && policy.is_removed(person) => {
                     person
                 }
-                Ruling::Muted { person, until_ms }
-                    if letter == 'q' && until_ms > now_ms && !charter.may_write(person, now_ms) =>
+                PolicyChange::Muted { person, until_ms }
+                    if letter == 'q' && until_ms > now_ms && !policy.may_write(person, now_ms) =>
                 {
                     person
                 }
@@ -281,7 +288,7 @@ impl Chat<'_> {
         found
     }
 
-    /// The one person whom a nickname or a mask such as `*!*@k3f5w2m7` fits.
+    /// Resolves a nickname or a mask such as `*!*@k3f5w2m7`, if it matches exactly one user.
     fn find_masked(&self, id: GroupId, mask: &str) -> Option<PersonId> {
         if !mask.contains(['!', '@', '*']) {
             return self.find_person(mask);
@@ -306,7 +313,7 @@ impl Chat<'_> {
             return self.command(client, text, events);
         }
         let Some((kind, text)) = content_of(kind, text) else {
-            events.numeric(404, &[to], "This network passes on no CTCP");
+            events.numeric(404, &[to], "This network does not relay CTCP");
             return Progress::Done;
         };
         let id = if to.starts_with('#') {
@@ -317,7 +324,7 @@ impl Chat<'_> {
         self.write(client, to, id, kind, text, None, events)
     }
 
-    /// The conversation with a person. The client is told if they are away.
+    /// Opens the direct conversation with a user, and tells the client if that user is away.
     fn conversation(&mut self, nick: &str, events: &mut Events) -> Result<GroupId, CommandError> {
         let person = self.find_person(nick).filter(|person| *person != self.me());
         let person = person.ok_or(CommandError::NobodyKnown)?;
@@ -330,7 +337,7 @@ impl Chat<'_> {
         Ok(id)
     }
 
-    #[expect(clippy::too_many_arguments, reason = "a message, its place and what follows it")]
+    #[expect(clippy::too_many_arguments, reason = "a message, its destination and the reply")]
     fn write(
         &mut self,
         client: Conn,
@@ -344,7 +351,7 @@ impl Chat<'_> {
         self.state.next_writer += 1;
         let writer = self.state.next_writer;
         let written = id.and_then(|id| {
-            // The event can come before the node returns.
+            // Register first, because the event can be emitted before `write` returns.
             self.state.writers.insert(writer, Writer { conn: client, group: Some(id), answer });
             self.node.write(self.now, id, kind, text, writer)
         });
@@ -354,7 +361,7 @@ impl Chat<'_> {
         Progress::Done
     }
 
-    /// Sends somebody a message that says how to join.
+    /// Sends a user a direct message that explains how to join a group.
     fn invite(&mut self, client: Conn, nick: &str, channel: &str, events: &mut Events) -> Progress {
         let invitation = self.find_channel(channel).ok_or(CommandError::NotFollowed).and_then(|id| {
             let is_private = self.node.group(id).is_some_and(|group| group.follower().group().is_sealed());
@@ -377,7 +384,7 @@ impl Chat<'_> {
         self.write(client, nick, id, HerdKind::Text, &text, Some(answer), events)
     }
 
-    /// A message to the service.
+    /// Handles a message to the service bot.
     fn command(&mut self, client: Conn, line: &str, events: &mut Events) -> Progress {
         self.state.next_writer += 1;
         let writer = self.state.next_writer;
@@ -390,7 +397,7 @@ impl Chat<'_> {
     }
 }
 
-/// What a client writes, unless it is a command for another client (CTCP).
+/// The kind and text of a client's message. Returns `None` for CTCP commands other than `ACTION`.
 fn content_of(kind: Kind, text: &str) -> Option<(HerdKind, &str)> {
     if let Some(command) = text.strip_prefix('\u{1}') {
         return Some((HerdKind::Action, command.trim_end_matches('\u{1}').strip_prefix("ACTION ")?));

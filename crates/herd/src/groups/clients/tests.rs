@@ -1,4 +1,4 @@
-//! Whole nodes in a simulated world, with clients of IRC.
+//! Tests whole nodes with IRC clients in a simulated world.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,13 +13,13 @@ use crate::groups::Herd;
 const NOON: u64 = 1_800_000_000_000;
 const IRC: u16 = 6667;
 
-/// Nodes with their clients, and what these were sent.
+/// The nodes, their clients, and the lines that the clients received.
 struct Lab {
     world: World<Herd>,
     received: BTreeMap<Conn, Vec<String>>,
     closed: BTreeSet<Conn>,
     tokens: u64,
-    /// Whether clients confirm what they were sent.
+    /// Whether clients confirm the messages that they receive.
     confirms: bool,
 }
 
@@ -42,12 +42,12 @@ impl Lab {
         let attrs = json!({
             "at": at(peer, 7870), "join": [at(Peer(0), 7870)], "puzzle_bits": 0, "irc": at(peer, IRC), "password": "x",
             "http": at(peer, 8080),
-            "identity": crate::groups::person::letters_of(&[u8::try_from(peer.0).expect("few") + 1; 32]),
+            "identity": crate::groups::person::to_base32(&[u8::try_from(peer.0).expect("few") + 1; 32]),
         });
         let attrs: Attrs = serde_json::from_value(attrs).expect("an object");
         let (id, seed) = (format!("node{peer}"), self.world.seed_for(peer));
         let mut setup = Setup::new(&id, &attrs, &[], seed).with_calendar(Calendar::new(NOON));
-        Herd::configure(&mut setup).expect("nothing is missing")
+        Herd::configure(&mut setup).expect("the attributes are valid")
     }
 
     fn run(&mut self, ms: u64) {
@@ -59,7 +59,7 @@ impl Lab {
                     let line = String::from_utf8(bytes.to_vec()).expect("text");
                     let line = line.trim_end_matches('\r').to_owned();
                     if let Some((_, token)) = line.split_once("PING :arrived") {
-                        // As every client does.
+                        // Answer the PING, as every real client does.
                         let bytes = format!("PONG :arrived{token}\r\n").into();
                         if self.confirms {
                             self.world.outside(NetworkRequest::Frames { conn, bytes });
@@ -75,7 +75,7 @@ impl Lab {
         }
     }
 
-    /// Connects a client. Its lines up to the end of the greeting are left out.
+    /// Connects and registers a client, and discards the welcome lines.
     fn client(&mut self, node: u32, nick: &str) -> Conn {
         let conn = self.connect(node);
         self.say(
@@ -112,14 +112,14 @@ impl Lab {
         self.run(500);
     }
 
-    /// A line for the console of a node, which may have several lines.
+    /// Sends a console command, which may contain newlines, to a node.
     fn command(&mut self, node: u32, line: &str) -> String {
         let request = HttpRequest::new("POST", "/v1/command").with_body(line.to_owned());
         let response = self.world.fetch(Peer(node), 8080, request).expect("an answer");
         String::from_utf8(response.body.to_vec()).expect("text")
     }
 
-    /// Two people in a group.
+    /// Sets up two users in the group `mercury`.
     fn in_mercury() -> (Self, Conn, Conn) {
         let mut lab = Self::new(3);
         let (ann, bob) = (lab.client(0, "ann"), lab.client(1, "bob"));
@@ -132,7 +132,7 @@ impl Lab {
         (lab, ann, bob)
     }
 
-    /// What a client was sent since the last time, without tags.
+    /// The lines that a client received since the last call, without tags.
     fn lines(&mut self, conn: Conn) -> Vec<String> {
         let lines = std::mem::take(self.received.get_mut(&conn).expect("a client"));
         let plain = |line: String| match line.strip_prefix('@').and_then(|rest| rest.split_once(' ')) {
@@ -142,14 +142,14 @@ impl Lab {
         lines.into_iter().map(plain).collect()
     }
 
-    /// Sends lines, and returns the answers.
+    /// Sends lines and returns the replies.
     fn ask(&mut self, conn: Conn, lines: &str) -> Vec<String> {
         self.lines(conn);
         self.say(conn, lines);
         self.lines(conn)
     }
 
-    /// The messages that a client was sent since the last time: who has written what.
+    /// The messages that a client received since the last call, as `sender>target :text`.
     fn messages(&mut self, conn: Conn) -> Vec<String> {
         let lines = self.lines(conn).into_iter();
         let messages = lines.filter_map(|line| {
@@ -161,7 +161,7 @@ impl Lab {
 }
 
 #[test]
-fn people_talk_in_a_group_and_alone() {
+fn users_send_group_and_direct_messages() {
     let mut lab = Lab::new(2);
     let (ann, bob) = (lab.client(0, "ann"), lab.client(1, "bob"));
     let lines = lab.ask(ann, "JOIN #Mercury\nPING done");
@@ -189,7 +189,7 @@ fn people_talk_in_a_group_and_alone() {
 }
 
 #[test]
-fn who_was_away_gets_what_they_have_missed_once() {
+fn a_returning_user_gets_each_missed_message_once() {
     let (mut lab, ann, bob) = Lab::in_mercury();
     lab.say(bob, "PRIVMSG #mercury :back soon");
     lab.close(bob);
@@ -244,7 +244,7 @@ fn a_long_backlog_arrives_whole_and_in_order() {
 }
 
 #[test]
-fn a_newcomer_gets_the_end_of_what_was_said() {
+fn a_newcomer_gets_the_end_of_the_history() {
     let (mut lab, ann, _) = Lab::in_mercury();
     let lines: Vec<String> = (0..70).map(|number| format!("PRIVMSG #mercury :{number}")).collect();
     lab.say(ann, &lines.join("\n"));
@@ -257,7 +257,7 @@ fn a_newcomer_gets_the_end_of_what_was_said() {
 }
 
 #[test]
-fn an_answer_to_old_history_stands_behind_it() {
+fn a_reply_to_the_backlog_is_shown_after_it() {
     let (mut lab, ann, _) = Lab::in_mercury();
     lab.say(ann, "PRIVMSG #mercury :are you there?");
     let carol = lab.client(2, "carol");
@@ -272,11 +272,11 @@ fn an_answer_to_old_history_stands_behind_it() {
 }
 
 #[test]
-fn nicknames_belong_to_who_had_them_first() {
+fn a_nickname_belongs_to_its_first_user() {
     let (mut lab, ann, bob) = Lab::in_mercury();
     assert!(lab.ask(bob, "NICK Ann")[0].contains(" 433 bob Ann :"));
     assert!(lab.ask(bob, "NICK herd")[0].contains(" 433 "));
-    // This node does not know ann yet.
+    // This node does not know the first Ann yet.
     let eve = lab.client(2, "ann");
     lab.say(eve, "JOIN #mercury");
     lab.run(5_000);
@@ -296,7 +296,7 @@ fn nicknames_belong_to_who_had_them_first() {
     let renamed = |line: &String| line.starts_with(&format!(":{name}!")) && line.ends_with(" NICK eve");
     assert_eq!(lines.iter().filter(|line| line.contains(" NICK ")).count(), 1, "{lines:?}");
     assert!(lines.iter().any(renamed), "{lines:?}");
-    // A second client has the nickname of its person, and changes it for both.
+    // A second client gets the user's nickname, and renaming it affects both clients.
     let other = lab.connect(0);
     let greeting = lab.ask(other, "PASS x\nNICK zoe\nUSER u 0 * :u");
     assert!(greeting[0].starts_with(":herd.node 001 ann "), "{greeting:?}");
@@ -354,7 +354,7 @@ fn the_founder_of_a_group_moderates_it() {
 }
 
 #[test]
-fn old_messages_that_come_late_do_not_bring_others_again() {
+fn a_late_backlog_does_not_resend_other_messages() {
     let mut lab = Lab::new(3);
     lab.command(2, "follow mercury");
     lab.command(2, "say mercury old");
@@ -398,7 +398,7 @@ fn an_invitation_lets_somebody_into_a_private_group() {
 }
 
 #[test]
-fn nothing_that_others_write_becomes_a_command() {
+fn message_text_cannot_inject_commands() {
     let (mut lab, _, bob) = Lab::in_mercury();
     let answer = lab.command(0, "say mercury one\r\nQUIT :two\n\u{1}DCC SEND three\u{1}");
     assert!(answer.contains("done"), "{answer}");
@@ -410,14 +410,14 @@ fn nothing_that_others_write_becomes_a_command() {
 }
 
 #[test]
-fn a_port_for_others_needs_a_password() {
+fn a_client_port_outside_loopback_needs_a_password() {
     let attrs: Attrs = serde_json::from_value(json!({ "irc": "192.0.2.1:6667" })).expect("an object");
     let mistake = Herd::configure(&mut Setup::new("herd", &attrs, &[], 1)).expect_err("a mistake");
     assert!(format!("{mistake:?}").contains("password"), "{mistake:?}");
 }
 
 #[test]
-fn old_messages_that_come_late_do_not_send_a_page_what_it_has_read_by_itself() {
+fn a_late_backlog_does_not_resend_messages_that_a_web_client_fetched() {
     let mut lab = Lab::new(3);
     lab.command(2, "follow mercury");
     lab.command(2, "say mercury belated");

@@ -1,7 +1,7 @@
-//! How a node finds others: those on the local network by multicast, and followers of a group by the hash table.
+//! Peer discovery: multicast finds nodes on the local network, and the DHT finds the followers of a group.
 //!
-//! Each follower publishes its address under the group's key. A node that follows a group asks the table at once, and again now and then: its own
-//! overlay may have lost the others.
+//! Each follower publishes its address under the group's key. A node searches the DHT as soon as it follows a
+//! group, and then periodically, because its part of the overlay may have been cut off.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -13,32 +13,33 @@ use ovid_agent::grid::BoxAddress;
 use ovid_agent::time::Time;
 use ovid_agent::{Carries, NetworkRequest};
 
-use super::{CommandError, Group, LAN, Node, NodeEvent, TABLE, table_key, table_settings};
+use super::{CommandError, DHT_PORT, Group, LAN, Node, NodeEvent, dht_key, dht_settings};
 use crate::dht::id::Id;
 use crate::dht::{Dht, DhtEvent, DhtInput, Found, Search};
 use crate::groups::lan::{GROUP, Lan};
 use crate::groups::message::GroupId;
 
-/// The pause between two searches for the followers of a group, at first, and the greatest ones without and with a neighbour.
-pub(super) const PAUSE_FIRST: Duration = Duration::from_secs(1);
-const PAUSE_ALONE: Duration = Duration::from_secs(30);
-const PAUSE_LINKED: Duration = Duration::from_secs(300);
-/// All groups together make so many searches a second at most.
-const SEARCHES_A_SECOND: u32 = 4;
-/// How long the address of a node that has died is found.
+/// The backoff between searches for a group's followers: its initial value, and its maximum without and with
+/// a neighbour.
+pub(super) const SEARCH_BACKOFF_FIRST: Duration = Duration::from_secs(1);
+const SEARCH_BACKOFF_ALONE: Duration = Duration::from_secs(30);
+const SEARCH_BACKOFF_LINKED: Duration = Duration::from_secs(300);
+/// The rate limit on searches, across all groups.
+const SEARCHES_PER_SECOND: u32 = 4;
+/// How long the address of a crashed node stays in the DHT.
 const LIFETIME: Duration = Duration::from_secs(900);
-/// How many of the followers that a search has found are asked.
+/// The maximum number of search results that are contacted.
 const ASKED_MAX: usize = 3;
 
 impl Node {
-    /// Opens the ports for the hash table and for multicast.
-    pub(super) fn start_finding(&mut self, now: Time, key: Option<&Bytes>) {
-        let key = table_key(key, self.secrets.fresh(), self.settings.puzzle_bits);
+    /// Opens the DHT and multicast ports.
+    pub(super) fn start_discovery(&mut self, now: Time, key: Option<&Bytes>) {
+        let key = dht_key(key, self.secrets.fresh(), self.settings.puzzle_bits);
         self.stored.set("table-key".to_owned(), Some(Bytes::copy_from_slice(&key.seed())));
-        let settings = table_settings(&self.settings, self.clock.calendar());
+        let settings = dht_settings(&self.settings, self.clock.calendar());
         self.dht = Some(Dht::new(settings, key, self.rng.fork(), now));
         self.requests.push_back(NetworkRequest::Listen {
-            port: TABLE,
+            port: DHT_PORT,
             at: self.settings.at,
             carries: Carries::Datagrams,
         });
@@ -50,11 +51,12 @@ impl Node {
         }
     }
 
-    /// Makes this node's address known to those who look for followers of a group.
+    /// Publishes this node's address as a follower of a group.
     pub(super) fn publish_group(&mut self, now: Time, id: GroupId) {
         let address = self.address().encoded();
         let (Some(dht), Some(group)) = (&mut self.dht, self.groups.get(&id)) else { return };
-        // The table holds fewer values than a node can have groups only if its limits change.
+        // This cannot fail with the current limits, because the DHT allows more values than a node can have
+        // groups.
         let _ = dht.publish(now, key_of(id), 0, address.into(), LIFETIME);
         let group = group.follower.group();
         if !group.is_sealed() {
@@ -74,29 +76,29 @@ impl Node {
         }
     }
 
-    /// Looks for the names of all groups. They come as an event.
+    /// Starts reading the group directory. The names arrive as [`NodeEvent::Listed`].
     pub fn list_groups(&mut self, now: Time) -> Result<Search, CommandError> {
         let list = self.dht.as_mut().and_then(|dht| dht.groups(now).ok()).ok_or(CommandError::Busy)?;
         self.lists.insert(list, BTreeSet::new());
-        self.settle_table(now);
+        self.settle_dht(now);
         Ok(list)
     }
 
-    /// Looks for other followers of a group.
+    /// Starts a search for other followers of a group.
     pub(super) fn find_followers(&mut self, now: Time, id: GroupId) {
         let groups = u32::try_from(self.groups.len()).unwrap_or(u32::MAX);
         let Some(group) = self.groups.get_mut(&id) else { return };
         let is_linked = self.members.get(group.member).is_some_and(|member| !member.peers().is_empty());
-        let pause_max = if is_linked { PAUSE_LINKED } else { PAUSE_ALONE };
-        group.find_pause =
-            (group.find_pause * 2).min(pause_max.max(Duration::from_secs(1) * groups / SEARCHES_A_SECOND));
-        group.find_at = now + self.rng.duration(group.find_pause * 3 / 4, group.find_pause * 5 / 4);
+        let backoff_max = if is_linked { SEARCH_BACKOFF_LINKED } else { SEARCH_BACKOFF_ALONE };
+        group.search_backoff = (group.search_backoff * 2)
+            .min(backoff_max.max(Duration::from_secs(1) * groups / SEARCHES_PER_SECOND));
+        group.find_at = now + self.rng.duration(group.search_backoff * 3 / 4, group.search_backoff * 5 / 4);
         if let Some(search) = self.dht.as_mut().and_then(|dht| dht.find(now, key_of(id)).ok()) {
             self.searches.insert(search, id);
         }
     }
 
-    pub(super) fn table_datagram(&mut self, now: Time, from: SocketAddr, bytes: &[u8]) {
+    pub(super) fn dht_datagram(&mut self, now: Time, from: SocketAddr, bytes: &[u8]) {
         if let Some(dht) = &mut self.dht {
             dht.handle(now, DhtInput::Datagram { from, bytes });
         }
@@ -109,11 +111,11 @@ impl Node {
         }
     }
 
-    /// Sends what the table wants to send, and handles what it has found.
-    pub(super) fn settle_table(&mut self, now: Time) {
+    /// Handles the DHT's events and sends its datagrams.
+    pub(super) fn settle_dht(&mut self, now: Time) {
         while let Some(event) = self.dht.as_mut().and_then(Dht::next_event) {
             match event {
-                DhtEvent::Joined => self.table_joined(now),
+                DhtEvent::Joined => self.dht_joined(now),
                 DhtEvent::Found { search, values } => self.followers_found(now, search, &values),
                 DhtEvent::Groups { search, names } => {
                     if let Some(list) = self.lists.get_mut(&search) {
@@ -132,17 +134,21 @@ impl Node {
             }
         }
         while let Some(sent) = self.dht.as_mut().and_then(Dht::next_transmission) {
-            self.requests.push_back(NetworkRequest::Datagram { port: TABLE, to: sent.to, bytes: sent.bytes });
+            self.requests.push_back(NetworkRequest::Datagram {
+                port: DHT_PORT,
+                to: sent.to,
+                bytes: sent.bytes,
+            });
         }
     }
 
-    /// There are other nodes now: each group looks for its followers soon.
-    fn table_joined(&mut self, now: Time) {
+    /// Schedules a search for each group's followers, now that the node has joined the DHT.
+    fn dht_joined(&mut self, now: Time) {
         let ids: Vec<GroupId> = self.groups.keys().copied().collect();
         for (place, id) in (0_u32..).zip(ids) {
             if let Some(group) = self.groups.get_mut(&id) {
-                group.find_pause = PAUSE_FIRST;
-                group.find_at = now + Duration::from_secs(1) * place / SEARCHES_A_SECOND;
+                group.search_backoff = SEARCH_BACKOFF_FIRST;
+                group.find_at = now + Duration::from_secs(1) * place / SEARCHES_PER_SECOND;
             }
             self.plan(id);
         }
@@ -161,7 +167,7 @@ impl Node {
         others.retain(|address| *address != own);
         self.rng.shuffle(&mut others);
         self.members.act(group.member, |member| {
-            // One is enough to find a part of the overlay that was lost.
+            // With a neighbour already, one contact is enough to reconnect a separated part of the overlay.
             let asked = if member.peers().is_empty() { ASKED_MAX } else { 1 };
             let new = others.into_iter().filter(|other| !member.peers().contains(other));
             for other in new.take(asked).collect::<Vec<_>>() {
@@ -171,7 +177,7 @@ impl Node {
     }
 }
 
-/// Where the table has the followers of a group.
+/// The DHT key for the followers of a group.
 fn key_of(group: GroupId) -> Id {
     Id::of("herd followers", &group.0)
 }

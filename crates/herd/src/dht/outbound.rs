@@ -1,4 +1,4 @@
-//! Requests of this node, and what it learns from their answers.
+//! Sends requests and handles their responses.
 
 use std::net::SocketAddr;
 
@@ -6,10 +6,10 @@ use bytes::Bytes;
 use ovid_agent::codec::Encoded;
 use ovid_agent::time::Time;
 
-use super::id::{Half, Id, Node};
+use super::id::{Id, Node, ShortId};
 use super::packet::{
-    AMPLIFICATION_MAX, ANSWER_BYTES, NODE_BYTES, PACKET_BYTES_MAX, PROOF_BYTES, Packet, Question, Reply,
-    Request, signed_part,
+    AMPLIFICATION_MAX, NODE_BYTES, PACKET_BYTES_MAX, PROOF_BYTES, Packet, RESPONSE_BYTES, Reply, Request,
+    Rpc, signed_part,
 };
 use super::ranges::may_name;
 use super::requests::{Overdue, Pending, Purpose};
@@ -17,32 +17,32 @@ use super::table::Admission;
 use super::{Dht, DhtEvent, Transmission, Work};
 
 impl Dht {
-    pub(super) fn ask(&mut self, now: Time, node: Node, question: Question, purpose: Purpose) {
+    pub(super) fn send_request(&mut self, now: Time, node: Node, rpc: Rpc, purpose: Purpose) {
         let prove = !self.table.has_proved(node);
         let work = purpose.work();
-        let answer_bytes = match purpose {
-            // The next record may be a long one.
+        let response_bytes = match purpose {
+            // The next record may be large.
             Purpose::More { .. } => PACKET_BYTES_MAX,
-            _ => self.answer_bytes(&question) + if prove { PROOF_BYTES } else { 0 },
+            _ => self.response_bytes(&rpc) + if prove { PROOF_BYTES } else { 0 },
         };
-        let number = self.requests.add(now, node, purpose, prove, &self.key);
-        let to = u64::try_from(node.half.0 >> 64).expect("64 bits");
+        let nonce = self.requests.add(now, node, purpose, prove, &self.key);
+        let to = u64::try_from(node.short_id.0 >> 64).expect("64 bits");
         let request =
-            Request { number, to, from: self.key.id().half(), prove, question, padding: Bytes::new() };
+            Request { nonce, to, from: self.key.id().short_id(), prove, rpc, padding: Bytes::new() };
         let mut bytes = Packet::Request(request).encoded();
-        // The other node answers with a multiple of this length at most.
-        let wanted = answer_bytes.min(PACKET_BYTES_MAX).div_ceil(AMPLIFICATION_MAX);
+        // Pad the request, because the peer limits its response to a multiple of the request's size.
+        let wanted = response_bytes.min(PACKET_BYTES_MAX).div_ceil(AMPLIFICATION_MAX);
         bytes.resize(bytes.len().max(wanted).max(REQUEST_BYTES_MIN), 0);
         self.transmit(node.address, bytes, work);
     }
 
-    /// How long the answer may become.
-    fn answer_bytes(&self, question: &Question) -> usize {
-        match question {
-            Question::Ping | Question::Store { .. } => ANSWER_BYTES,
-            // Most keys have one short value or none. A second question gets the others.
-            Question::Nodes { .. } | Question::Values { .. } => {
-                ANSWER_BYTES + self.settings.copies * NODE_BYTES
+    /// The response size that the request must allow for.
+    fn response_bytes(&self, rpc: &Rpc) -> usize {
+        match rpc {
+            Rpc::Ping | Rpc::Store { .. } => RESPONSE_BYTES,
+            // Most keys have at most one short value. A follow-up request fetches any others.
+            Rpc::FindNode { .. } | Rpc::FindValue { .. } => {
+                RESPONSE_BYTES + self.settings.copies * NODE_BYTES
             }
         }
     }
@@ -55,69 +55,75 @@ impl Dht {
 
     pub(super) fn received(&mut self, now: Time, from: SocketAddr, datagram: &[u8]) {
         if datagram.len() > PACKET_BYTES_MAX {
-            return self.traffic.refused += 1;
+            self.traffic.refused += 1;
+            return;
         }
         let from = SocketAddr::new(from.ip().to_canonical(), from.port());
-        let (number, reply, proved) = match Packet::decode(datagram) {
-            Ok(Packet::Request(request)) => return self.requested(now, from, request, datagram.len()),
-            Ok(Packet::Answer { number, reply }) => (number, reply, None),
-            Ok(Packet::Proved { number, proof, reply, signature }) => {
-                (number, reply, Some((proof, signature)))
+        let (nonce, reply, proved) = match Packet::decode(datagram) {
+            Ok(Packet::Request(request)) => return self.handle_request(now, from, request, datagram.len()),
+            Ok(Packet::Response { nonce, reply }) => (nonce, reply, None),
+            Ok(Packet::SignedResponse { nonce, proof, reply, signature }) => {
+                (nonce, reply, Some((proof, signature)))
             }
-            Err(_) => return self.traffic.refused += 1,
+            Err(_) => {
+                self.traffic.refused += 1;
+                return;
+            }
         };
-        // Only the node that was asked knows the number. An answer from elsewhere is not from it.
-        if self.requests.of(number).is_none_or(|pending| pending.node.address != from) {
-            return self.traffic.refused += 1;
+        // Only the queried node knows the nonce, and its response must come from the queried address.
+        if self.requests.of(nonce).is_none_or(|pending| pending.node.address != from) {
+            self.traffic.refused += 1;
+            return;
         }
-        let Some(pending) = self.requests.answered(now, number) else { return };
+        let Some(pending) = self.requests.answered(now, nonce) else { return };
         let Some((proof, signature)) = proved else {
             if pending.prove {
                 self.traffic.refused += 1;
-                return self.no_answer(now, &pending);
+                return self.request_failed(now, &pending);
             }
             return match self.table.id_at(pending.node) {
                 Some(id) => self.answered(now, id, pending, reply),
-                // It was dropped from the table meanwhile.
-                None => self.no_answer(now, &pending),
+                // The node has been dropped from the routing table in the meantime.
+                None => self.request_failed(now, &pending),
             };
         };
         let id = self.checker.id_of(proof.key).filter(|id| *id != self.key.id());
         let is_signed = |_: &Id| self.checker.is_signed(proof.key, signed_part(datagram), &signature);
         let Some(id) = id.filter(is_signed) else {
             self.traffic.refused += 1;
-            return self.no_answer(now, &pending);
+            return self.request_failed(now, &pending);
         };
         let expected = pending.node;
-        if expected.half != Half::default() && expected.half != id.half() {
-            // Another node has the address now.
-            self.no_answer(now, &pending);
+        if expected.short_id != ShortId::default() && expected.short_id != id.short_id() {
+            // A different node now has this address.
+            self.request_failed(now, &pending);
             self.admit(now, id, from);
             return;
         }
-        // Only now: anyone can make this node ask for a node that does not exist.
+        // Trust the reported time and address only after the id check, since anyone can make this node query
+        // an invented id.
         if self.clock.learn(now, from, proof.unix_s) {
             self.publish_again(now);
         }
-        self.seen_at(from, proof.you_are_at);
+        self.seen_at(from, proof.observed_address);
         self.answered(now, id, pending, reply);
     }
 
-    /// The node with this id has answered.
+    /// Handles an authenticated response from the node `id`.
     fn answered(&mut self, now: Time, id: Id, pending: Pending, reply: Reply) {
-        let node = Node { half: id.half(), address: pending.node.address };
+        let node = Node { short_id: id.short_id(), address: pending.node.address };
         self.admit(now, id, node.address);
         let named: Vec<Node> = match &reply {
-            // A hostile node could name many of its kind.
+            // A malicious node could return many of its accomplices.
             Reply::Found { nodes, .. } => nodes.iter().take(NAMED_MAX).copied().collect(),
             _ => Vec::new(),
         };
-        let named: Vec<Node> = named.into_iter().filter(|named| self.may_ask(node, *named)).collect();
+        let named: Vec<Node> = named.into_iter().filter(|named| self.may_query(node, *named)).collect();
         for other in &named {
             self.table.named(*other);
         }
         match (pending.purpose, reply) {
-            (Purpose::Greet, _) => self.greeting_ended(now),
+            (Purpose::Bootstrap, _) => self.bootstrap_ping_ended(now),
             (Purpose::Lookup { lookup, path }, Reply::Found { held, records, .. }) => {
                 self.lookup_answered(now, (lookup, path), node, (held, records), &named);
             }
@@ -131,7 +137,7 @@ impl Dht {
             }
             (Purpose::Publish { key, slot }, _) => self.published_at(now, (key, slot), None, None),
             (Purpose::Recheck, Reply::Found { held: 0, .. }) => {
-                self.store.forget_copies_at(node.half);
+                self.store.forget_copies_at(node.short_id);
                 self.replication.neighbours_changed(now);
             }
             (
@@ -145,17 +151,17 @@ impl Dht {
         }
     }
 
-    /// Whether this node may ask a node that another one has named.
-    fn may_ask(&self, by: Node, named: Node) -> bool {
-        named.half != self.key.id().half()
-            && named.half != Half::default()
+    /// Whether this node may query the node `named`, which the node `by` returned in a response.
+    fn may_query(&self, by: Node, named: Node) -> bool {
+        named.short_id != self.key.id().short_id()
+            && named.short_id != ShortId::default()
             && may_name(by.address, named.address)
     }
 
-    /// A node has proved itself at this address, now or earlier.
+    /// Offers a node to the routing table after it has proved its id at this address.
     fn admit(&mut self, now: Time, id: Id, address: SocketAddr) {
         if self.table.answered(now, id, address) == Admission::New {
-            self.store.forget_copies_at(id.half());
+            self.store.forget_copies_at(id.short_id());
             self.replication.neighbours_changed(now);
         }
     }
@@ -167,7 +173,7 @@ impl Dht {
                     Purpose::Lookup { lookup, path } => {
                         self.lookup_slow(now, (lookup, path), pending.node);
                     }
-                    Purpose::Greet => self.greeting_ended(now),
+                    Purpose::Bootstrap => self.bootstrap_ping_ended(now),
                     _ => {}
                 },
                 Overdue::Silent(pending) => {
@@ -176,40 +182,41 @@ impl Dht {
                     if was_known {
                         self.replication.neighbours_changed(now);
                     }
-                    self.no_answer(now, &pending);
+                    self.request_failed(now, &pending);
                 }
             }
         }
     }
 
-    /// A request has no answer that counts.
-    fn no_answer(&mut self, now: Time, pending: &Pending) {
+    /// Handles a request that timed out or got an invalid response.
+    fn request_failed(&mut self, now: Time, pending: &Pending) {
         match &pending.purpose {
             Purpose::Lookup { lookup, path } => self.lookup_silent(now, (*lookup, *path), pending.node),
             Purpose::More { lookup, .. } => self.more_silent(now, *lookup),
             Purpose::Publish { key, slot } => self.published_at(now, (*key, *slot), None, None),
             Purpose::Replicate { keys } => {
                 for key in keys {
-                    self.store.forget_copy(*key, pending.node.half);
+                    self.store.forget_copy(*key, pending.node.short_id);
                 }
             }
-            Purpose::Greet => self.greeting_ended(now),
+            Purpose::Bootstrap => self.bootstrap_ping_ended(now),
             Purpose::Check | Purpose::Fill | Purpose::Repair | Purpose::Recheck => {}
         }
     }
 
-    /// Another node sees this one at an address. If most of the last ones agree on a new one, the owner learns it.
+    /// Records the address at which a peer sees this node. Notifies the owner when most recent peers agree on
+    /// a new address.
     fn seen_at(&mut self, by: SocketAddr, address: SocketAddr) {
         if !may_name(by, address) {
             return;
         }
-        if let Some(address) = self.upkeep.own_address.seen(by, address) {
+        if let Some(address) = self.maintenance.own_address.seen(by, address) {
             self.events.push_back(DhtEvent::SeenAt { address });
         }
     }
 }
 
-/// Any answer can be a proof, even to an address of IPv6.
+/// Large enough that any response can carry a proof, even for an IPv6 address.
 const REQUEST_BYTES_MIN: usize = 44;
-/// The most nodes of one answer that are remembered.
+/// The maximum number of nodes taken from one response.
 const NAMED_MAX: usize = 20;

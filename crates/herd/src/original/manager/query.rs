@@ -1,4 +1,4 @@
-//! A question of a client that the table answers: the names of all groups, or the followers of some.
+//! A client query that is answered from the DHT: the names of all groups, or the followers of given groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -6,22 +6,22 @@ use std::time::Duration;
 use ovid_agent::time::Time;
 use serde_json::Value;
 
-use super::followers::{Followers, Named, merged};
+use super::followers::{Followers, Registry, merged};
 use super::request;
 use crate::dht::keys::PublicKey;
 use crate::dht::{Dht, DhtEvent, Found, Search};
 
 #[derive(Debug)]
-pub(super) struct Question {
-    /// The groups whose followers the client wants to know; `None` if it wants to know the names of all groups.
+pub(super) struct Query {
+    /// The groups whose followers are requested, or `None` for the names of all groups.
     groups: Option<Vec<String>>,
-    /// When the client gets what is found so far.
+    /// When the client gets the partial results.
     pub(super) due: Time,
     is_started: bool,
     open: BTreeMap<Search, Subject>,
-    /// The names of groups that are found, with the records of their followers.
+    /// The group names found so far, each with the records of its followers.
     found: BTreeMap<String, BTreeMap<(PublicKey, u8), Followers>>,
-    /// How many groups were searched.
+    /// The number of groups searched so far.
     searched: usize,
 }
 
@@ -31,25 +31,26 @@ enum Subject {
     Followers(String),
 }
 
-/// When groups were named first, as far as this manager has found out.
+/// When each group was first registered, as far as this manager knows.
 pub(super) type FirstPings = BTreeMap<String, u64>;
 
-/// How long a client waits for followers at most. They arrive one by one, so most are known by then. Only dead nodes take longer.
-const FOLLOWERS_TIME: Duration = Duration::from_millis(1_500);
-/// How long a client waits for the names of groups at most. The original's client gives up after 10 s.
-const NAMES_TIME: Duration = Duration::from_secs(5);
-/// For how many groups one question searches the table.
+/// The timeout of a query for followers. Results arrive one by one and most are in by then; only dead nodes
+/// take longer.
+const FOLLOWERS_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// The timeout of a query for group names. The original client gives up after 10 s.
+const NAMES_TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum number of groups that one query searches for.
 const SEARCHED_MAX: usize = 128;
 const FOLLOWERS_MAX: usize = 1_024;
 
-impl Question {
+impl Query {
     pub(super) fn new(now: Time, groups: Option<Vec<String>>) -> Self {
-        let due = now + if groups.is_some() { FOLLOWERS_TIME } else { NAMES_TIME };
+        let due = now + if groups.is_some() { FOLLOWERS_TIMEOUT } else { NAMES_TIMEOUT };
         let (open, found) = (BTreeMap::new(), BTreeMap::new());
         Self { groups, due, is_started: false, open, found, searched: 0 }
     }
 
-    pub(super) fn start(&mut self, now: Time, table: &mut Dht, named: &Named, known: &FirstPings) {
+    pub(super) fn start(&mut self, now: Time, table: &mut Dht, registry: &Registry, known: &FirstPings) {
         if std::mem::replace(&mut self.is_started, true) {
             return;
         }
@@ -59,16 +60,16 @@ impl Question {
             }
             return;
         }
-        // If the table is too busy, the client gets the names that this manager knows.
+        // If the DHT is too busy, the client gets only the names that this manager knows.
         self.open.extend(table.groups(now).ok().map(|search| (search, Subject::Names)));
-        self.add_names(now, named.names().cloned().collect(), table, known);
+        self.add_names(now, registry.names().cloned().collect(), table, known);
     }
 
     fn add_names(&mut self, now: Time, names: Vec<String>, table: &mut Dht, known: &FirstPings) {
         for name in names {
             let is_new = !self.found.contains_key(&name);
             self.found.entry(name.clone()).or_default();
-            // The records say when the group was named first.
+            // Fetch the group's records to learn when it was first registered.
             if is_new && !known.contains_key(&name) {
                 self.search(now, name, table);
             }
@@ -84,7 +85,7 @@ impl Question {
         }
     }
 
-    /// Returns whether the event is about this question.
+    /// Returns whether the event belongs to this query.
     pub(super) fn table_event(
         &mut self,
         now: Time,
@@ -121,18 +122,18 @@ impl Question {
         self.is_started && self.open.is_empty()
     }
 
-    /// Ends the searches that are still open.
+    /// Cancels the searches that are still running.
     pub(super) fn stop(&self, now: Time, table: &mut Dht) {
         for search in self.open.keys() {
             table.stop(now, *search);
         }
     }
 
-    /// The answer, from what is found so far.
-    pub(super) fn answer(&self, named: &Named, known: &mut FirstPings) -> Value {
+    /// Builds the response from the results so far.
+    pub(super) fn answer(&self, registry: &Registry, known: &mut FirstPings) -> Value {
         let followers = |group: &String| {
             let records = self.found.get(group).into_iter().flat_map(BTreeMap::values);
-            merged(records.cloned().chain(named.followers(group)))
+            merged(records.cloned().chain(registry.followers(group)))
         };
         if let Some(groups) = &self.groups {
             let groups = groups.iter().filter_map(|group| {
@@ -147,7 +148,7 @@ impl Question {
         };
         let mut groups: Vec<(Option<u64>, &String)> =
             self.found.keys().map(|name| (first_ms(name), name)).collect();
-        // Groups of which only the name is known come last.
+        // Groups without a known registration time come last.
         groups.sort_by_key(|(first_ms, name)| (first_ms.unwrap_or(u64::MAX), *name));
         if self.is_done() {
             let found = groups.iter().filter_map(|(first_ms, name)| Some(((*name).clone(), (*first_ms)?)));

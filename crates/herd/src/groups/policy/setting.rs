@@ -1,4 +1,4 @@
-//! One signed setting: who has set what, and when.
+//! A setting: one policy change with its author, timestamp and signature.
 
 use ovid_agent::codec::{Encoded, encoded};
 use sha2::{Digest, Sha256};
@@ -12,17 +12,18 @@ pub struct Setting {
     pub author: PersonId,
     /// In milliseconds since 1970 (UTC).
     pub time_ms: u64,
-    pub ruling: Ruling,
+    /// The change that this setting makes.
+    pub ruling: PolicyChange,
     pub signature: Signature,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ruling {
+pub enum PolicyChange {
     Moderator {
         person: PersonId,
         yes: bool,
     },
-    /// Whether newcomers can use an invitation. `key` is the public key of its seed.
+    /// Opens or closes an invitation. `key` is the public key derived from the invitation's seed.
     Invitation {
         key: PersonId,
         is_open: bool,
@@ -31,13 +32,14 @@ pub enum Ruling {
         person: PersonId,
         yes: bool,
     },
-    /// The person cannot write until this time. 0 lets them write again, and [`FOR_GOOD`] has no end.
+    /// The user cannot write until `until_ms`. Zero unmutes the user, and [`FOR_GOOD`] mutes them
+    /// indefinitely.
     Muted {
         person: PersonId,
         until_ms: u64,
     },
     Topic(String),
-    /// Somebody belongs to a private group: a moderator names them, or they came in by an invitation.
+    /// A membership in a private group, granted by a moderator or claimed with an invitation.
     Member {
         person: PersonId,
         box_key: BoxKey,
@@ -46,16 +48,16 @@ pub enum Ruling {
     },
 }
 
-/// Proves that somebody has an invitation: its key has signed theirs.
+/// Proves that a user has an invitation: the invitation's key has signed the user's key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ticket {
     pub invitation: PersonId,
     pub signature: Signature,
 }
 
-/// What a setting sets. Of each author only the latest setting of a register is kept.
+/// The piece of state that a setting writes. Only each author's latest setting for a register is kept.
 ///
-/// Each register depends on those before it alone: this order is the one in which settings are read and sent.
+/// Each register depends only on those declared before it, so settings are evaluated and sent in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Register {
     Moderator(PersonId),
@@ -69,7 +71,7 @@ pub(super) enum Register {
 encoded! { struct Setting { author, time_ms, ruling, signature } }
 encoded! { struct Ticket { invitation, signature } }
 encoded! {
-    enum Ruling {
+    enum PolicyChange {
         0 => Moderator { person, yes },
         1 => Invitation { key, is_open },
         2 => Removed { person, yes },
@@ -79,22 +81,22 @@ encoded! {
     }
 }
 
-/// A mute without an end.
+/// The `until_ms` of an indefinite mute.
 pub const FOR_GOOD: u64 = u64::MAX;
 pub const TOPIC_BYTES_MAX: usize = 400;
 pub const NICK_BYTES_MAX: usize = 64;
 
 impl Setting {
-    pub(super) fn new(group: GroupId, author: &Identity, time_ms: u64, ruling: Ruling) -> Self {
+    pub(super) fn new(group: GroupId, author: &Identity, time_ms: u64, ruling: PolicyChange) -> Self {
         let mut setting = Self { author: author.id(), time_ms, ruling, signature: [0; 64] };
         setting.signature = author.sign(&setting.signed(group));
         setting
     }
 
-    /// Whether its author has signed it for this group. The same for the ticket, if there is one.
+    /// Verifies the author's signature, and that of the ticket if there is one, for this group.
     pub(super) fn is_genuine(&self, group: GroupId) -> bool {
         let has_ticket = match &self.ruling {
-            Ruling::Member { person, ticket: Some(ticket), .. } => ticket.is_genuine(group, *person),
+            PolicyChange::Member { person, ticket: Some(ticket), .. } => ticket.is_genuine(group, *person),
             _ => true,
         };
         has_ticket && self.author.has_signed(&self.signed(group), &self.signature)
@@ -114,7 +116,7 @@ impl Setting {
     }
 }
 
-impl Ruling {
+impl PolicyChange {
     pub(super) fn register(&self) -> Register {
         match *self {
             Self::Moderator { person, .. } => Register::Moderator(person),
@@ -126,8 +128,8 @@ impl Ruling {
         }
     }
 
-    /// Whether its texts are short, and can be shown in one line.
-    pub(super) fn has_proper_text(&self) -> bool {
+    /// Whether the change's texts are within their limits and free of control characters.
+    pub(super) fn has_valid_text(&self) -> bool {
         let is_proper = |text: &str, max| text.len() <= max && !text.chars().any(char::is_control);
         match self {
             Self::Topic(topic) => is_proper(topic, TOPIC_BYTES_MAX),
@@ -138,7 +140,7 @@ impl Ruling {
 }
 
 impl Ticket {
-    /// The proof that `newcomer` has the invitation of this seed.
+    /// Creates the proof that `newcomer` has the invitation with this seed.
     pub(super) fn new(group: GroupId, seed: GroupSecret, newcomer: PersonId) -> Self {
         let invitation = Identity::of_seed(seed.0);
         Self { invitation: invitation.id(), signature: invitation.sign(&Self::signed(group, newcomer)) }
@@ -157,7 +159,7 @@ impl Ticket {
 }
 
 impl Register {
-    /// How many registers of this kind are kept of one author: the ones set last.
+    /// How many registers of this kind are kept per author. The most recently written ones are kept.
     pub(super) fn limit(self) -> usize {
         match self {
             Self::Moderator(_) => 100,
@@ -166,7 +168,7 @@ impl Register {
         }
     }
 
-    /// Groups the registers for their limits.
+    /// Registers of the same kind share a limit.
     pub(super) fn kind(self) -> u8 {
         match self {
             Self::Moderator(_) => 0,

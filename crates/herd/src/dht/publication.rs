@@ -1,4 +1,5 @@
-//! The values of this node. Each is published anew before its record expires, and sooner if the nodes that keep it go away fast.
+//! Publishes this node's values. Each value is republished before its record expires, and sooner under high
+//! churn.
 
 use std::time::Duration;
 
@@ -6,46 +7,48 @@ use bytes::Bytes;
 use ovid_agent::time::Time;
 
 use super::id::{Id, Node};
-use super::packet::{Outcome, Question};
+use super::packet::{Outcome, Rpc};
 use super::record::{LIFETIME_MAX, Record, SLOTS, VALUE_BYTES_MAX};
 use super::requests::Purpose;
-use super::searching::Aim;
+use super::search::LookupGoal;
 use super::{Dht, DhtError, DhtEvent};
 
 #[derive(Debug)]
 pub(super) struct Publication {
-    /// Empty if it is withdrawn.
+    /// Empty if the value has been withdrawn.
     value: Bytes,
     lifetime: Duration,
     published_ms: u64,
     state: State,
-    /// How long after one publication the next one follows.
+    /// The republish interval.
     interval: Duration,
-    /// The nodes that kept the last record.
+    /// The nodes that stored the latest record.
     holders: Vec<Node>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 enum State {
-    /// Published anew at this time.
+    /// Waiting to be republished at this time.
     Due(Time),
-    /// Its closest nodes are looked for.
+    /// Looking up the nodes closest to the key.
     FindingNodes,
-    /// They are asked to keep it.
-    Storing { asked: usize, open: usize, refused: usize },
+    /// Waiting for the responses to the `Store` requests.
+    Storing { asked: usize, pending: usize, refused: usize },
 }
 
-/// The most values of a node.
+/// The maximum number of values that one node publishes.
 const PUBLICATIONS_MAX: usize = 65_536;
 const INTERVAL_FIRST: Duration = Duration::from_secs(120);
 const INTERVAL_MIN: Duration = Duration::from_secs(30);
-/// When a value that nobody has kept is tried again.
-const TRY_AGAIN: Duration = Duration::from_secs(5);
-/// By how much a record may be ahead of the clock: half of the difference between clocks that others tolerate.
+/// The retry delay for a value that no node stored.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// How far a record's timestamp may be ahead of the local clock: half of the clock skew that other nodes
+/// tolerate.
 const AHEAD_MS_MAX: u64 = 150_000;
 
 impl Dht {
-    /// Publishes a value, or replaces the one that this node has at this slot of the key. The value vanishes `lifetime` after this node does.
+    /// Publishes a value, replacing any value that this node has in this slot of the key. The value expires
+    /// within `lifetime` after this node goes offline.
     pub fn publish(
         &mut self,
         now: Time,
@@ -70,7 +73,7 @@ impl Dht {
         Ok(())
     }
 
-    /// Withdraws a value. Nodes that cannot be reached now may still show it until its record expires.
+    /// Withdraws a value. Nodes that are currently unreachable may still return it until its record expires.
     pub fn withdraw(&mut self, now: Time, key: Id, slot: u8) {
         if let Some(publication) = self.publications.get(&(key, slot)) {
             let lifetime = publication.lifetime;
@@ -78,32 +81,33 @@ impl Dht {
         }
     }
 
-    /// Whether other nodes have a value of this one.
-    pub(super) fn is_published(&self, place: &(Id, u8)) -> bool {
-        self.publications.get(place).is_some_and(|publication| !publication.holders.is_empty())
+    /// Whether another node stores this node's value for this key and slot.
+    pub(super) fn is_published(&self, key_slot: &(Id, u8)) -> bool {
+        self.publications.get(key_slot).is_some_and(|publication| !publication.holders.is_empty())
     }
 
-    /// The first of so many slots of a key that this node does not use.
+    /// The first of a key's `slots` slots that this node does not use.
     pub(super) fn free_slot(&self, key: Id, slots: u8) -> Option<u8> {
         (0..slots).find(|slot| !self.publications.contains_key(&(key, *slot)))
     }
 
-    fn change_publication(&mut self, now: Time, place: (Id, u8), value: Bytes, lifetime: Duration) {
-        let former = self.publications.remove(&place);
+    fn change_publication(&mut self, now: Time, key_slot: (Id, u8), value: Bytes, lifetime: Duration) {
+        let former = self.publications.remove(&key_slot);
         let (published_ms, holders) =
             former.map(|former| (former.published_ms, former.holders)).unwrap_or_default();
         let (state, interval) = (State::Due(now), INTERVAL_FIRST.min(lifetime / 3));
         self.publications
-            .insert(place, Publication { value, lifetime, published_ms, state, interval, holders });
-        self.upkeep.next_at = self.upkeep.next_at.min(now);
+            .insert(key_slot, Publication { value, lifetime, published_ms, state, interval, holders });
+        self.maintenance.next_at = self.maintenance.next_at.min(now);
     }
 
-    /// The clock was wrong: other nodes do not keep what was published with that time, or not for long.
+    /// Republishes all values after a clock correction. Other nodes reject records with a wrong timestamp, or
+    /// expire them early.
     pub(super) fn publish_again(&mut self, now: Time) {
         for publication in self.publications.values_mut() {
             publication.state = State::Due(now);
         }
-        self.upkeep.next_at = self.upkeep.next_at.min(now);
+        self.maintenance.next_at = self.maintenance.next_at.min(now);
     }
 
     pub(super) fn publish_due(&mut self, now: Time) {
@@ -111,34 +115,35 @@ impl Dht {
             return;
         }
         let due = self.publications.iter().filter(|(_, publication)| publication.is_due(now));
-        let due: Vec<(Id, u8)> = due.map(|(place, _)| *place).collect();
-        for place in due {
+        let due: Vec<(Id, u8)> = due.map(|(key_slot, _)| *key_slot).collect();
+        for key_slot in due {
             if !self.has_room_for_lookups() {
                 return;
             }
-            let Some(publication) = self.publications.get_mut(&place) else { continue };
+            let Some(publication) = self.publications.get_mut(&key_slot) else { continue };
             publication.state = State::FindingNodes;
             let holders = publication.holders.clone();
             self.start_lookup(
                 now,
-                place.0,
-                Aim::Publish { key: place.0, slot: place.1, first: None },
+                key_slot.0,
+                LookupGoal::Publish { key: key_slot.0, slot: key_slot.1, first: None },
                 &holders,
             );
         }
     }
 
-    /// The closest nodes of a record are found.
-    pub(super) fn publish_to(&mut self, now: Time, place: (Id, u8), mut closest: Vec<Node>) {
-        let (key, slot) = place;
+    /// Signs the record and stores it on the closest nodes that the lookup found.
+    pub(super) fn publish_to(&mut self, now: Time, key_slot: (Id, u8), mut closest: Vec<Node>) {
+        let (key, slot) = key_slot;
         let unix_ms = self.clock.unix_ms(now);
         let own = self.key.id().distance(key);
-        let Some(publication) = self.publications.get_mut(&place) else { return };
+        let Some(publication) = self.publications.get_mut(&key_slot) else { return };
         if publication.state != State::FindingNodes {
-            // The value has changed meanwhile, and has a lookup of its own.
+            // The value changed during the lookup, and the new value gets its own lookup.
             return;
         }
-        // A clock that was set back a little makes no older record. With a time in the future nobody would keep it.
+        // Keep timestamps increasing if the clock was set back slightly, but never use one so far in the
+        // future that nodes would reject it.
         let after_last = publication.published_ms.saturating_add(1);
         publication.published_ms =
             if is_plausible(after_last, unix_ms) { unix_ms.max(after_last) } else { unix_ms };
@@ -147,64 +152,65 @@ impl Dht {
         publication.adapt(&closest);
         publication.holders.clear();
         let is_close = closest.len() < self.settings.copies
-            || closest.last().is_some_and(|last| last.half.place().distance(key) > own);
+            || closest.last().is_some_and(|last| last.short_id.to_id().distance(key) > own);
         if is_close {
             closest.truncate(self.settings.copies - 1);
-            let copies = closest.iter().map(|node| node.half).collect();
+            let copies = closest.iter().map(|node| node.short_id).collect();
             self.store.insert(key, record.clone(), now + lifetime, copies);
         }
-        publication.state = State::Storing { asked: closest.len(), open: closest.len(), refused: 0 };
+        publication.state = State::Storing { asked: closest.len(), pending: closest.len(), refused: 0 };
         if closest.is_empty() {
-            return self.publication_ended(now, place);
+            return self.publication_ended(now, key_slot);
         }
         for node in closest {
             let records = vec![(key, record.clone())];
-            self.ask(now, node, Question::Store { records }, Purpose::Publish { key, slot });
+            self.send_request(now, node, Rpc::Store { records }, Purpose::Publish { key, slot });
         }
     }
 
-    /// A node has kept a record of this one, or has not.
+    /// Handles the result of one `Store` request for one of this node's records.
     pub(super) fn published_at(
         &mut self,
         now: Time,
-        place: (Id, u8),
+        key_slot: (Id, u8),
         by: Option<Node>,
         outcome: Option<Outcome>,
     ) {
         let unix_ms = self.clock.unix_ms(now);
-        let Some(publication) = self.publications.get_mut(&place) else { return };
-        let State::Storing { open, refused, .. } = &mut publication.state else { return };
-        *open -= 1;
+        let Some(publication) = self.publications.get_mut(&key_slot) else { return };
+        let State::Storing { pending, refused, .. } = &mut publication.state else { return };
+        *pending -= 1;
         *refused += usize::from(outcome == Some(Outcome::Full));
-        let is_last = *open == 0;
+        let is_last = *pending == 0;
         match outcome {
             Some(Outcome::Kept) => publication.holders.extend(by),
-            // A hostile node could name a time at which others refuse the record.
+            // A malicious node could report a timestamp that would make other nodes reject the next record.
             Some(Outcome::Outdated { published_ms }) if is_plausible(published_ms, unix_ms) => {
                 publication.published_ms = publication.published_ms.max(published_ms);
             }
             _ => {}
         }
         if is_last {
-            self.publication_ended(now, place);
+            self.publication_ended(now, key_slot);
         }
     }
 
-    fn publication_ended(&mut self, now: Time, place: (Id, u8)) {
-        let Some(publication) = self.publications.get_mut(&place) else { return };
+    fn publication_ended(&mut self, now: Time, key_slot: (Id, u8)) {
+        let Some(publication) = self.publications.get_mut(&key_slot) else { return };
         let copies = publication.holders.len();
-        let (key, slot) = place;
-        // A node that has the former value does not refuse its successor.
+        let (key, slot) = key_slot;
+        // A node that holds the previous version never rejects an update as full, so a rejected withdrawal
+        // needs no retry.
         let is_refused = copies == 0
             && matches!(publication.state, State::Storing { asked, refused, .. } if refused * 2 > asked);
         if publication.value.is_empty() && (copies > 0 || is_refused) {
-            self.publications.remove(&place);
+            self.publications.remove(&key_slot);
             return;
         }
         let wait = match copies {
-            // The key has enough values. Room comes when others expire.
+            // The key is full. Wait for other values to expire.
             0 if is_refused => publication.lifetime / 3,
-            0 => TRY_AGAIN,
+            0 => RETRY_DELAY,
             _ => publication.interval,
         };
         publication.state = State::Due(now + self.rng.duration(wait * 3 / 4, wait * 5 / 4));
@@ -212,7 +218,7 @@ impl Dht {
     }
 }
 
-/// Whether others would keep a record of this time.
+/// Whether other nodes would accept a record with this timestamp.
 fn is_plausible(published_ms: u64, unix_ms: u64) -> bool {
     published_ms <= unix_ms.saturating_add(AHEAD_MS_MAX)
 }
@@ -222,13 +228,17 @@ impl Publication {
         matches!(self.state, State::Due(at) if at <= now)
     }
 
-    /// Publishes more often if most of the nodes that kept the last record are no longer among the closest, and less often if most are.
+    /// Adapts the republish interval to churn: halves it if most previous holders are no longer among the
+    /// closest nodes, and doubles it if at least three quarters still are.
     fn adapt(&mut self, closest: &[Node]) {
         if self.holders.is_empty() {
             return;
         }
-        let stayed =
-            self.holders.iter().filter(|holder| closest.iter().any(|node| node.half == holder.half)).count();
+        let stayed = self
+            .holders
+            .iter()
+            .filter(|holder| closest.iter().any(|node| node.short_id == holder.short_id))
+            .count();
         let longest = self.lifetime / 3;
         if stayed * 2 < self.holders.len() {
             self.interval = (self.interval / 2).max(INTERVAL_MIN.min(longest));

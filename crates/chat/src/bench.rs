@@ -1,10 +1,10 @@
-//! Benchmarks the chat: how fast messages get from one client to another, to clients of other clusters, and to many
-//! clients at once; and the overhead over the bare log.
+//! Benchmarks the chat: message delivery between two clients, across clusters and among many concurrent
+//! clients, and the overhead over the bare replicated log.
 //!
-//! One run uses a fresh cluster. It measures messages from one client to another ([`transfer`]), many clients that
-//! send one message a second each ([`crowd`]), and the memory for many stored messages ([`stored`]). Then it measures
-//! several clusters ([`clusters`]), and compares a sending client with one of the bare log, with the code of the log
-//! bench.
+//! Each run uses a fresh cluster. It measures messages from one client to another ([`transfer`]), many
+//! clients that each send one message per second ([`crowd`]), and memory use with many stored messages
+//! ([`stored`]). It then measures several clusters ([`clusters`]), and reuses the log benchmark to compare a
+//! chat client with a client of the bare log.
 
 #![expect(clippy::disallowed_methods, reason = "real processes need real time")]
 
@@ -33,12 +33,12 @@ use serde_json::json;
 
 use self::log::Chat;
 
-/// The options of the bench.
+/// The options of the benchmark.
 #[derive(Debug, Clone, Serialize)]
 pub struct Options {
     /// How many servers the cluster has.
     pub servers: usize,
-    /// How often everything is measured.
+    /// How many times each measurement is repeated.
     pub repeats: usize,
     /// The length of each message.
     pub bytes: usize,
@@ -48,13 +48,13 @@ pub struct Options {
     pub in_flight: usize,
     /// How many other clusters there are; 0 skips them.
     pub clusters: usize,
-    /// How many servers each of those has.
+    /// How many servers each of the other clusters has.
     pub cluster_servers: usize,
-    /// How many messages go to one client on each of them.
+    /// How many messages are sent to one client in each of the other clusters.
     pub cluster_messages: u64,
-    /// How many clients send one message a second each; 0 skips them.
+    /// How many clients each send one message per second; 0 skips this phase.
     pub crowd: usize,
-    /// How long they send, in seconds.
+    /// How long these clients send, in seconds.
     pub crowd_seconds: f64,
     /// How many messages are stored before memory is measured; 0 skips this.
     pub stored: u64,
@@ -79,7 +79,7 @@ pub fn run(options: &Options, ports: Ports) -> (Report, anyhow::Result<()>) {
             anyhow::Ok(())
         })
     });
-    // The results from before an error are shown, too.
+    // After an error, still report the results measured so far.
     for figure in &figures.0 {
         report.table.push(vec![figure.name.clone(), spread(&figure.values, figure.decimals)]);
         report.samples.push(json!({"figure": figure.name, "values": figure.values}));
@@ -102,19 +102,22 @@ fn check(options: &Options) -> anyhow::Result<()> {
     require(options.repeats > 0, "--repeats must be at least 1")?;
     require(
         (1..=9).contains(&options.servers) && (1..=9).contains(&options.cluster_servers),
-        "--servers and --cluster-servers must lie between 1 and 9",
+        "--servers and --cluster-servers must be between 1 and 9",
     )?;
     require(
         (MESSAGE_BYTES_MIN.max(crowd::STAMP_BYTES)..=32 * 1024).contains(&options.bytes),
-        format!("--bytes must lie between {} and 32768", MESSAGE_BYTES_MIN.max(crowd::STAMP_BYTES)),
+        format!("--bytes must be between {} and 32768", MESSAGE_BYTES_MIN.max(crowd::STAMP_BYTES)),
     )?;
-    require((1..=1024).contains(&options.in_flight), "--in-flight must lie between 1 and 1024")?;
+    require((1..=1024).contains(&options.in_flight), "--in-flight must be between 1 and 1024")?;
     require(options.clusters <= 9, "--clusters must be at most 9")?;
     require(options.crowd <= 5_000, "--crowd must be at most 5000")?;
-    require(options.data.is_dir(), format!("--data must be a folder, and {} is none", options.data.display()))
+    require(
+        options.data.is_dir(),
+        format!("--data must be a folder, but {} is not one", options.data.display()),
+    )
 }
 
-/// One repeat.
+/// One repetition of all measurements.
 struct Run<'a> {
     options: &'a Options,
     ports: Ports,
@@ -138,7 +141,7 @@ impl Run<'_> {
             figures.add(format!("{count} messages: s until all are acknowledged, too"), 3, took.acknowledged);
         }
         if self.options.crowd > 0 {
-            say("a crowd that writes once a second");
+            say("many clients, one message per second each");
             let crowd = crowd::measure(&cluster, self.options).map_err(|error| cluster.explain(error))?;
             let name =
                 |what: &str| format!("{} clients, a message a second each: {what}", self.options.crowd);
@@ -161,7 +164,7 @@ impl Run<'_> {
         if self.options.seconds > 0.0 { self.compare_with_bare_log(figures, say) } else { Ok(()) }
     }
 
-    /// Starts a cluster, the `place`-th of several.
+    /// Starts a cluster. Its index `place` selects the port range.
     fn start(&self, engine: &Engine, servers: usize, place: usize) -> anyhow::Result<Cluster> {
         let shift = u16::try_from(place * CLUSTER_PORTS)?;
         let ports =

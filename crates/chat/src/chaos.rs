@@ -1,7 +1,9 @@
-//! Fault injection into the chat: two clusters of real servers, whose users write, read, leave, come back and move between clusters.
+//! Fault injection for the chat: two clusters of real servers, with users who send, read, log out, return and
+//! move between clusters.
 //!
-//! Each cluster has its own schedule of faults, so that both can fail at the same time. At the end all servers run, and all users log in to all their
-//! clusters and have time to fetch their messages. [`history`] lists the properties that are checked.
+//! Each cluster has its own fault schedule, so both can fail at the same time. At the end all servers are
+//! running, and every user logs in to each of their clusters and is given time to fetch their messages.
+//! [`history`] lists the checked properties.
 
 #![expect(clippy::disallowed_methods, reason = "real processes need real time")]
 
@@ -33,13 +35,13 @@ use crate::talk::{Answer, BlockingClient, ClientEvent};
 /// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// The number of shards, if the chat has some.
+    /// The number of shards, if the chat is sharded.
     pub shards: Option<u32>,
     /// The number of injected faults of each kind.
     pub faults: Vec<(FaultKind, u64)>,
-    /// How long users were active, with the time after the last fault.
+    /// How long users were active, including the recovery time after the last fault.
     pub elapsed: Duration,
-    /// What the users did, and what is wrong with the results.
+    /// Statistics and violations.
     pub findings: Findings,
 }
 
@@ -48,12 +50,12 @@ pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report>
     run_on(&mut Engine::default(), options, progress)
 }
 
-/// As [`run`], with the logs of both clusters on this engine.
+/// Like [`run`], but both clusters keep their logs on `engine`.
 pub fn run_on(engine: &mut Engine, options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
     attack(engine, None, options, progress)
 }
 
-/// As [`run`], with one cluster that has so many shards.
+/// Like [`run`], but with a single cluster of `shards` shards.
 pub fn run_sharded(options: &Options, shards: u32, progress: &Progress<'_>) -> anyhow::Result<Report> {
     ensure!(options.servers > 1, "--shards: a chat with shards needs --servers 2 or more");
     attack(&mut Engine::default(), Some(shards), options, progress)
@@ -79,7 +81,7 @@ fn attack(
     let begun = Instant::now();
     let users = start(&shared, &mut seeds)?;
     let record =
-        Mutex::new(File::create(options.folder.join(FAULT_LOG)).context("cannot write the log of faults")?);
+        Mutex::new(File::create(options.folder.join(FAULT_LOG)).context("cannot create the fault log")?);
     let note = |at: Duration, what: &str| {
         let line = format!("{:.3} s: {what}\n", shared.at().as_secs_f64());
         // The result does not depend on this file, so errors are ignored.
@@ -98,7 +100,7 @@ fn attack(
     let faults = faults?;
     clusters.check()?;
     ensure!(ends.iter().all(Result::is_ok), "a user's thread has panicked");
-    let shared = Arc::into_inner(shared).context("all users' threads have ended")?;
+    let shared = Arc::into_inner(shared).context("a user's thread is still running")?;
     Ok(Report { shards, faults, elapsed, findings: shared.into_history().into_findings() })
 }
 
@@ -216,7 +218,8 @@ fn inject_faults(
     Ok(counts)
 }
 
-/// Waits until no message is missing, or until the time limit. The limit is shorter if a violation was found already.
+/// Waits until no message is missing, or until the time limit. The limit is shorter if a violation was found
+/// already.
 fn wait_for_messages(shared: &SharedState) {
     let begun = Instant::now();
     let limit = || if shared.history().is_clean() { FETCH_LIMIT } else { FETCH_LIMIT / 20 };
@@ -225,12 +228,12 @@ fn wait_for_messages(shared: &SharedState) {
     }
 }
 
-/// The log of all faults, in the folder of the configuration.
+/// The file that lists all injected faults, in the run's folder.
 const FAULT_LOG: &str = "strikes.log";
-/// The time limit for registering a user, while the servers are still starting.
+/// The timeout for registering a user while the servers are still starting.
 const SETTLE_LIMIT: Duration = Duration::from_secs(60);
-/// The time limit until all users have all messages, once all servers run.
+/// How long users may take to fetch all messages once all servers are running.
 const FETCH_LIMIT: Duration = Duration::from_secs(120);
 const STEP: Duration = Duration::from_millis(200);
-/// Gives the users other random numbers than the faults.
+/// Mixed into the seed, so that users and faults draw from different random streams.
 const USERS_SEED: u64 = 0x00c1_1e18;

@@ -27,11 +27,11 @@ pub enum ChatCommand {
     Replace(members::ReplaceArgs),
     /// Remove a server from a running chat
     Remove(members::ChangeArgs),
-    /// Write what is in a chat to a file, for programs of others: everything, or what one user has
+    /// Export the whole chat, or one user's data, for use by other programs
     Export(export::ExportArgs),
-    /// Bring an export into a running chat: everything, or what one user has
+    /// Import an export of a whole chat, or of one user's data, into a running chat
     Import(import::ImportArgs),
-    /// Run five servers in two clusters, with two users who write to each other, until Ctrl-C
+    /// Run five servers in two clusters, with two users who message each other, until Ctrl-C
     Demo(demo::DemoArgs),
 }
 

@@ -1,4 +1,4 @@
-//! The names that version 0.1 had for methods of this crate.
+//! Deprecated aliases for methods that were renamed after version 0.1.
 
 use std::net::SocketAddr;
 use std::sync::MutexGuard;
@@ -89,6 +89,6 @@ impl SharedState {
 impl Phase {
     #[doc(hidden)]
     #[deprecated = "use `End`"]
-    #[expect(non_upper_case_globals, reason = "it stands for a variant")]
+    #[expect(non_upper_case_globals, reason = "an alias for a renamed variant")]
     pub const Go: Self = Self::End;
 }

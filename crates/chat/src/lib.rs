@@ -1,4 +1,5 @@
-//! The replicated chat. [`messenger`] is the service, [`proto`] its client protocol and [`talk`] a blocking client.
+//! The replicated chat. [`service`] is the chat server, [`proto`] its client protocol, and [`blocking`] a
+//! blocking client.
 
 pub mod bench;
 pub mod chaos;

@@ -1,30 +1,32 @@
-//! The chat service. Registered users send messages to each other and to groups; servers keep the messages until they
-//! are read.
+//! The chat service. Registered users send messages to each other and to groups; servers keep the messages
+//! until they are read.
 //!
-//! **Problem.** An acknowledged message reaches every session of each of its recipients, in the order in which its
-//! sender wrote. This holds whatever servers they are connected to and whichever servers crash, as long as a majority
-//! is alive. A client that repeats a request because it got no answer does not write a message twice.
+//! **Problem.** An acknowledged message must reach every session of each recipient, in the order in which it
+//! was sent. This must hold whichever servers the clients use and whichever servers crash, as long as a
+//! majority is alive. A client that retries after a lost response must not create a duplicate message.
 //!
-//! **State.** The replicated state ([`State`]) is a function of the records of the log: users, *conversations* (two
-//! users, or a group) with their messages, how far each user has read in each, and the number of the next message of
-//! each client instance. It changes only when a record is committed. The messages are stored in rows on the disk;
-//! memory holds the end of each conversation in use. The connected clients are known to their own server only.
+//! **State.** The replicated state ([`State`]) is a deterministic function of the committed log records. It
+//! holds the users, the *conversations* (two users, or a group) with their messages, each user's *read mark*
+//! in each conversation, and the next message number of each client instance. Messages are stored on disk as
+//! *rows*, the key-value pairs of the incremental snapshot; only the tail of each active conversation stays
+//! in memory. Client connections are local to each server.
 //!
-//! **Messages.** Clients speak [`proto`](crate::proto) over connections of their own. With their own messages,
-//! servers exchange the addresses at which clients reach them, and which users are online.
+//! **Messages.** Clients speak [`proto`](crate::proto) on a separate port. Servers tell each other their
+//! client addresses and which users are online.
 //!
 //! **Invariants.**
 //! - Only committed messages are acknowledged or pushed.
-//! - A conversation's messages are numbered from 1 without gaps. A session gets them in that order, beginning behind
-//!   the last one that it has, each at least once; the client drops duplicates.
-//! - A client instance's messages are accepted in the order of their numbers, each once.
-//! - Read marks never go back, and move only by what a client has acknowledged. (A client of the class of 2017 never
-//!   acknowledges: what was sent to it before its next request counts as read.)
-//! - The log holds only hashes of passwords. Passwords, tokens and secrets never appear in a log line, a trace or an
-//!   error.
-//! - Everything that clients and other servers can make this one store has a limit. Beyond it the answer is "busy".
+//! - A conversation's messages are numbered from 1 without gaps. A session receives them in that order, at
+//!   least once, starting after the last one that the client has. The client drops duplicates.
+//! - A client instance's messages are accepted exactly once, in the order of their numbers.
+//! - Read marks never decrease, and advance only when a client acknowledges. (The 2017 class's client never
+//!   acknowledges, so messages pushed before its next request count as read.)
+//! - The log holds only hashes of passwords. Passwords, tokens and secrets never appear in log output, traces
+//!   or errors.
+//! - All state that clients and other servers can create is bounded. Beyond a limit, the response is "busy".
 //!
-//! **Source.** It replaces a distributed chat of a class of 2017, and keeps the protocol of its clients.
+//! **Source.** The service replaces a distributed chat written by a class in 2017 ("the class"), and keeps
+//! its client protocol.
 
 mod archive;
 pub mod client;
@@ -75,15 +77,15 @@ pub use self::state::{
 use self::state::{EMAIL_BYTES_MAX, TIMESTAMP_BYTES_MAX};
 use crate::proto::Welcome;
 
-/// The part of a server's status line which says that it serves the class's client.
+/// Appears in a server's status line if it serves the 2017 class's client.
 pub const CLASS_CLIENT_SERVED: &str = ", serves the class's client";
-/// The part of a server's status line before the address for clients of IRC.
+/// Precedes the IRC address in a server's status line.
 pub const IRC_SERVED: &str = ", clients of IRC to ";
-/// The part of a server's status line before the address of its page.
+/// Precedes the web page's address in a server's status line.
 pub const PAGE_SERVED: &str = ", browsers to ";
 
-/// The agent `messenger`: one server of the chat. It needs a log that keeps rows. Where several servers share that
-/// log, each of them is one of its members.
+/// The agent `messenger`: one chat server. It needs a log that stores rows. If the log is replicated, every
+/// chat server is a member of it.
 #[derive(Debug)]
 pub struct Messenger {
     settings: Arc<Settings>,
@@ -93,16 +95,16 @@ pub struct Messenger {
     operator: Operator,
     clusters: Clusters,
     archive: Option<Archive>,
-    /// The other servers of this cluster with which there is a link.
+    /// The other servers of this cluster whose links are up.
     links: BTreeSet<Peer>,
     /// The address on which clients connect, once the port is open.
     listening: Option<SocketAddr>,
     leads: bool,
-    /// Whether this server has the log to itself. Then it always leads, and gets no [`Input::Leads`].
+    /// Whether the log is local to this server. If so, the server always leads and gets no [`Input::Leads`].
     is_alone: bool,
     /// Whether all rows of the last restore could be decoded.
     rows_decoded: bool,
-    /// Records and rows that could not be decoded.
+    /// The number of records and rows that could not be decoded.
     not_understood: u64,
 }
 
@@ -155,7 +157,7 @@ impl Agent for Messenger {
             return;
         }
         match input {
-            // The outputs of many records are flushed together, once all records that are there have been applied.
+            // Do not flush here: outputs are batched until all available records have been applied.
             Input::Committed { record, .. } => self.on_committed(now, record, out),
             input => {
                 self.handle_input(now, input, out);
@@ -198,9 +200,7 @@ impl Agent for Messenger {
             return Some(format!("{}: it needs \"shards\": {shards}", front::TOO_FEW_SHARDS));
         }
         let clients = match self.listening {
-            _ if !self.rows_decoded => {
-                "the rows that were kept are not understood: nobody is let in".to_owned()
-            }
+            _ if !self.rows_decoded => "the stored rows cannot be decoded: log-ins are rejected".to_owned(),
             Some(at) => format!("clients connect to {at}"),
             None => "clients cannot connect".to_owned(),
         };
@@ -213,7 +213,7 @@ impl Agent for Messenger {
 }
 
 impl Messenger {
-    /// Handles any input but a committed record.
+    /// Handles every input except a committed record.
     fn handle_input(
         &mut self,
         now: Time,
@@ -274,7 +274,8 @@ impl Messenger {
         }
     }
 
-    /// False with damaged rows, and in a chat that is started without its shards. The archive would drop what is missing.
+    /// False if rows are damaged, or if a sharded chat was started without its shards. The archive must not
+    /// run then, because it would delete the missing data from the database.
     fn has_whole_state(&self) -> bool {
         self.rows_decoded && (self.state.is_view() || self.state.shards().is_none())
     }
@@ -381,13 +382,14 @@ impl Messenger {
         }
     }
 
-    /// Passes requests and events between the part for clients and the part for other clusters.
+    /// Passes requests and events between `front`, which serves clients, and `clusters`, which serves other
+    /// clusters.
     fn relay_between_parts(&mut self, now: Time, out: &mut Outbox<MessengerMessage>) {
         for (conn, id, packet) in self.front.take_cluster_greetings() {
             let Some(peer) = self.front.peer(conn) else { continue };
             let welcome = self.welcome();
-            // The identity of a cluster comes from its key. Until the log has a key no other cluster is accepted, so
-            // that all of them always see the same identity.
+            // A cluster's identity is derived from its key. Reject other clusters until the key is committed,
+            // so that they all see the same identity.
             if self.state.key().is_some() && self.clusters.adopt(now, conn, peer, id, &packet, welcome, out) {
                 for route in self.front.hand_over(conn) {
                     self.clusters.on_route(conn, &route, &self.state, out);
@@ -432,14 +434,14 @@ impl Messenger {
         }
     }
 
-    /// Passes queries about accounts to the part for other clusters, and their answers back. An answer can lead to
+    /// Passes account queries from `front` to `clusters`, and the responses back. A response can trigger
     /// further queries.
     fn relay_account_queries(&mut self, now: Time, out: &mut Outbox<MessengerMessage>) {
         loop {
-            let inquiries = self.front.take_account_queries();
-            let is_asked = !inquiries.is_empty();
-            for inquiry in inquiries {
-                self.clusters.ask(now, inquiry, out);
+            let queries = self.front.take_account_queries();
+            let is_asked = !queries.is_empty();
+            for query in queries {
+                self.clusters.ask(now, query, out);
             }
             let answers = self.clusters.take_answers();
             if answers.is_empty() && !is_asked {
@@ -476,7 +478,7 @@ impl Messenger {
         }
     }
 
-    /// What this cluster sends another one about itself.
+    /// The `Welcome` with which this cluster introduces itself to another one.
     fn welcome(&self) -> Welcome {
         Welcome {
             servers: self.front.servers().map(|(at, _)| at.to_owned()).take(SERVERS_ANNOUNCED_MAX).collect(),
@@ -486,7 +488,7 @@ impl Messenger {
         }
     }
 
-    /// Answers a command of the operator.
+    /// Executes a control port command and returns the response.
     fn command(&self, line: &str) -> String {
         match (line.trim(), self.listening) {
             ("clients", Some(at)) => format!("ok {at}"),
@@ -504,7 +506,7 @@ impl Messenger {
         }
     }
 
-    /// The time of day in milliseconds since 1970 (UTC).
+    /// The wall-clock time in milliseconds since 1970 (UTC).
     fn unix_ms(&self, now: Time) -> u64 {
         self.settings.calendar.unix_ms(now)
     }
@@ -516,5 +518,5 @@ fn servers(front: &Front) -> Vec<ServerLoad> {
 
 /// The most servers of this cluster that are announced to another one.
 const SERVERS_ANNOUNCED_MAX: usize = 16;
-/// The commands of the operator.
+/// The help text for control port commands.
 const HELP: &str = "clients (where they connect), page (its address), servers (that are alive, with their sessions), log help";

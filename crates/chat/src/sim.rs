@@ -1,12 +1,12 @@
-//! The scenario `messenger`: a chat whose servers replicate a log, and its users. Users register, write to
-//! each other and to a group, read, leave and come back. Meanwhile servers and users crash and pause,
-//! connections and links break, writes are torn, and the network is partitioned.
+//! The scenario `messenger`: a replicated chat and its users. Users register, message each other and a group,
+//! read, disconnect and return. Meanwhile servers and users crash and pause, connections and links break,
+//! disk writes are torn, and the network is partitioned.
 //!
-//! The seed selects one or two clusters of servers. With two clusters all users register in both and move
-//! between them, and the clusters are partitioned at times. At the end one cluster may be unreachable for
-//! good, with all users in the other one.
+//! The seed selects one or two clusters. With two, users log in to both and move between them, and the
+//! clusters are sometimes partitioned. At the end one cluster may be permanently unreachable, with all users
+//! in the other.
 //!
-//! The checkers judge what users observe on their connections and in the answers to their requests.
+//! The checkers see only what users observe on their connections and in responses.
 
 mod checkers;
 mod journal;
@@ -77,7 +77,7 @@ impl Scenario for MessengerScenario {
     }
 }
 
-/// Makes a server with the messenger as its service, or with a broken variant of it.
+/// Builds a server that runs the chat agent, or a variant of it with an injected bug.
 type MakeServer = Box<dyn Fn(Raft, Messenger, Identity) -> Server>;
 
 struct Chat {
@@ -88,19 +88,19 @@ struct Chat {
     current_clients: CurrentClients,
     moves: Moves,
     /// The current partition between clusters, and when it ends.
-    parted: Option<([PartitionId; 2], Time)>,
-    /// The severity of faults, unless it is to be drawn.
+    partition: Option<([PartitionId; 2], Time)>,
+    /// The fault severity, or `None` to choose it at random.
     severity: Option<Severity>,
-    /// The calendars of the servers, and the random source for setting them.
+    /// The servers' wall clocks ("calendars").
     calendars: Vec<Calendar>,
     calendar_rng: Rng,
 }
 
-/// The settings that are drawn for a whole run.
+/// The random settings of one run.
 #[expect(clippy::struct_excessive_bools, reason = "each is drawn on its own")]
 struct Setting {
     options: Options,
-    /// An attribute of the servers.
+    /// The servers' limit `open_bytes_max`.
     open_bytes_max: u64,
     on_the_way_bytes_max: usize,
     drifts: Vec<i32>,
@@ -119,18 +119,18 @@ struct Setting {
     deletes: bool,
     /// Whether servers use the protocol variant that the class's client needs.
     quirks: bool,
-    /// Whether clients of IRC are served.
+    /// Whether IRC clients are served.
     irc: bool,
     /// The devices of users who register in one cluster only and are guests in the other.
     guests: &'static [u32],
     calendars: CalendarSetting,
 }
 
-/// The settings for the servers' calendars.
+/// The settings for wall clock faults.
 struct CalendarSetting {
-    /// The percentage of steps that set the calendar of a server, either wrong or right.
+    /// The percentage of steps that set a server's wall clock, to a wrong or the correct time.
     sets: u32,
-    /// Whether servers read it only once, when they start. This is a bug for the tests of the checkers.
+    /// An injected bug for testing the checkers: servers read the wall clock only once, at startup.
     reads_once: bool,
 }
 
@@ -141,19 +141,19 @@ const TAGS: [&str; 2] = ["east", "west"];
 const CLIENTS_PORT: u16 = 4001;
 const IRC_PORT: u16 = 6667;
 const GROUP: &str = "g0";
-/// The user who is sometimes deleted: one with a single client of ours and without a group.
+/// The user who is sometimes deleted. This user has a single native client and is in no group.
 const DELETED_USER: &str = "u4";
-/// The devices of users who may be guests: one with a client of ours, one with a client of the class.
+/// The devices of users who may be guests: one with a native client, and one with a class client.
 const GUESTS: [u32; 2] = [2, 3];
 /// The session for commands to users.
 const COMMANDER: Session = Session(1);
-/// The largest clock drift, in millionths.
+/// The largest clock drift, in parts per million.
 const DRIFT_PPM_MAX: u64 = 24_000;
-/// The calendar time at the beginning of a run. It is arbitrary.
+/// The arbitrary wall-clock time at the start of a run.
 const UNIX_MS: u64 = 1_700_000_000_000;
-/// The errors of wrong calendars: a year ahead or behind, a day, or never set.
+/// The offsets of wrong wall clocks: a year ahead, a year behind, a day ahead, or never set.
 const WRONG_BY_MS: [i64; 4] = [31_536_000_000, -31_536_000_000, 86_400_000, -1_700_000_000_000];
-/// Arbitrary numbers that seeds are unlikely to be close to.
+/// Arbitrary constants that are mixed into the seed to derive independent random streams.
 const SETTING: u64 = 0x6D65_7373_656E_6765;
 const CALENDARS: u64 = 0x6361_6C65_6E64_6172;
 
@@ -167,11 +167,11 @@ impl Setting {
             part_bytes_max: [300, 10_000][rng.index(2)],
             ..Options::default()
         };
-        // Everything is drawn whether the plan has the fault or not, so that the rest stays the same in a
-        // plan with fewer faults.
+        // Draw every value whether or not the plan has the fault, so that removing a fault does not change
+        // the other settings.
         let clusters = [1, 2][rng.index(2)];
         let drifts = (0..2 * SERVERS).map(|_| {
-            let drift = i32::try_from(rng.below(2 * DRIFT_PPM_MAX + 1)).expect("a small number") - 24_000;
+            let drift = i32::try_from(rng.below(2 * DRIFT_PPM_MAX + 1)).expect("the drift is small") - 24_000;
             if plan.faults.contains(&Fault::Drift) { drift } else { 0 }
         });
         let drifts = drifts.collect();
@@ -212,14 +212,14 @@ fn cluster_of(server: Peer) -> usize {
     server.index() / SERVERS as usize
 }
 
-/// The address of a node; its IP address is that of [`World::address`].
+/// The client address of a node. Its IP address matches [`World::address`].
 fn address(peer: Peer) -> SocketAddr {
     let [_, high, middle, low] = (peer.0 + 1).to_be_bytes();
     SocketAddr::from(([10, high, middle, low], CLIENTS_PORT))
 }
 
-/// The devices of a plan: two of the first user, then one of each other user. Every third device has a client
-/// of the class, and some users are in a group.
+/// The devices of a plan: two for the first user, and one for each other user. Every third device runs a
+/// class client, and some users are in a group.
 fn users(plan: &Plan, setting: &Setting) -> Vec<UserIdentity> {
     let clusters = setting.clusters;
     let servers: Vec<Vec<SocketAddr>> =
@@ -244,7 +244,7 @@ fn server_name(peer: Peer) -> String {
 }
 
 impl Chat {
-    /// Makes the service. `make` converts the messenger of each server, for example into a broken variant.
+    /// Creates the service. `make` wraps each server's agent, for example to inject a bug.
     fn new<M>(plan: &Plan, setting: Setting, make: fn(Messenger) -> M) -> Self
     where
         M: Agent<Msg = crate::messenger::MessengerMessage> + 'static,
@@ -263,14 +263,14 @@ impl Chat {
             users,
             journal,
             current_clients,
-            parted: None,
+            partition: None,
             severity: None,
             calendars,
             calendar_rng,
         }
     }
 
-    /// Sometimes sets the calendar of a server, either very wrong or right.
+    /// Occasionally sets a server's wall clock, either to a very wrong time or to the correct one.
     fn set_calendars(&mut self) {
         let rng = &mut self.calendar_rng;
         let (sets, server) = (
@@ -315,7 +315,7 @@ impl Chat {
             calendar
         };
         let mut setup = Setup::new(&name, &attrs, &[], seed).with_calendar(calendar);
-        let messenger = Messenger::configure(&mut setup).expect("the attributes are right");
+        let messenger = Messenger::configure(&mut setup).expect("the attributes are valid");
         let raft = Raft::new(self.setting.options.clone(), &name, &names, seed).with_identity();
         (self.make_server)(raft, messenger, Identity { name, life: seed, greets: None })
     }
@@ -329,7 +329,7 @@ impl Chat {
         members.collect()
     }
 
-    /// Draws the recipient of a message: a user, or the writer's group.
+    /// Picks a random recipient: a user, or the sender's group.
     fn receiver(&self, writer: &UserIdentity, rng: &mut Rng) -> String {
         let is_member = self.members().get(GROUP).is_some_and(|members| members.contains(&writer.name));
         if is_member && rng.chance(Probability::percent(30)) {
@@ -338,7 +338,7 @@ impl Chat {
         rng.pick(&self.users).map_or_else(String::new, |user| user.name.clone())
     }
 
-    /// Draws a name by which a user may refer to a conversation.
+    /// Picks a random conversation name for a user.
     fn conversation(&self, user: &UserIdentity, rng: &mut Rng) -> String {
         let with = self.receiver(user, rng);
         let tag = TAGS[rng.index(TAGS.len())];
@@ -360,13 +360,13 @@ impl Chat {
 
     /// Begins or ends a partition between the clusters. Some partitions also separate the users from one
     /// cluster.
-    fn part(&mut self, world: &mut World<Node>, rng: &mut Rng) {
-        if self.parted.is_some_and(|(_, until)| until <= world.now()) {
-            self.join(world);
+    fn update_partition(&mut self, world: &mut World<Node>, rng: &mut Rng) {
+        if self.partition.is_some_and(|(_, until)| until <= world.now()) {
+            self.heal_partition(world);
         }
         let (parts, lasts) = (rng.chance(Probability::percent(self.setting.parts)), rng.between(50..=2_000));
         let (cluster, alone) = (rng.index(self.setting.clusters), rng.index(3) == 0);
-        if parts && self.parted.is_none() {
+        if parts && self.partition.is_none() {
             let others: Vec<Peer> = if alone {
                 world.peers().filter(|peer| !servers_of(cluster).any(|server| server == *peer)).collect()
             } else {
@@ -374,12 +374,12 @@ impl Chat {
             };
             let one: Vec<Peer> = servers_of(cluster).collect();
             let until = world.now() + Duration::from_millis(lasts);
-            self.parted = Some((world.partition(&one, &others), until));
+            self.partition = Some((world.partition(&one, &others), until));
         }
     }
 
-    fn join(&mut self, world: &mut World<Node>) {
-        for id in self.parted.take().into_iter().flat_map(|(both, _)| both) {
+    fn heal_partition(&mut self, world: &mut World<Node>) {
+        for id in self.partition.take().into_iter().flat_map(|(both, _)| both) {
             world.heal(id);
         }
     }
@@ -398,7 +398,7 @@ impl Service for Chat {
     fn build(&mut self, world: &mut World<Node>, _: &Plan) {
         for peer in self.setting.servers() {
             let agent = self.make(peer, world.seed_for(peer));
-            assert_eq!(world.add(agent), peer, "agents are numbered in the order in which they come");
+            assert_eq!(world.add(agent), peer, "agents are numbered in the order in which they are added");
             world.name(peer, server_name(peer));
             world.give_store(peer);
             world.drift(peer, self.setting.drifts[peer.index()]);
@@ -411,13 +411,17 @@ impl Service for Chat {
         }
         for user in self.users.clone() {
             let agent = self.make(user.device, world.seed_for(user.device));
-            assert_eq!(world.add(agent), user.device, "agents are numbered in the order in which they come");
+            assert_eq!(
+                world.add(agent),
+                user.device,
+                "agents are numbered in the order in which they are added"
+            );
             world.name(user.device, format!("{}-{}", user.name, user.device));
         }
     }
 
     fn act(&mut self, world: &mut World<Node>, _: u64, rng: &mut Rng) {
-        self.part(world, rng);
+        self.update_partition(world, rng);
         self.set_calendars();
         for user in &self.users {
             let (writes, leaves) =
@@ -457,13 +461,14 @@ impl Service for Chat {
 
     fn last_act(&mut self, world: &mut World<Node>) {
         world.set_delays(Delay::uniform_ms(1, 10), Delay::uniform_ms(0, 5));
-        self.join(world);
+        self.heal_partition(world);
         for calendar in &self.calendars {
             calendar.set(Time::ZERO, UNIX_MS);
         }
         let unix_ms = UNIX_MS + world.now().as_nanos() / 1_000_000;
         self.journal.borrow_mut().push(Observation::Calendars { unix_ms });
-        // A user whose home cluster is lost could not log in to the other one for the first time.
+        // Lose a cluster only if every user has logged in to both, because a guest's first log-in needs the
+        // home cluster.
         let lost = self.setting.lost.filter(|_| self.are_all_users_known());
         if let Some(cluster) = lost {
             let is_lost = |peer: &Peer| servers_of(cluster).any(|server| server == *peer);
@@ -532,7 +537,7 @@ impl Service for Chat {
     }
 
     fn patience(&self) -> Duration {
-        // Servers retry an unreachable cluster after up to 15 s, and then users may still visit both
+        // Servers take up to 15 s to retry an unreachable cluster, and users may then still visit both
         // clusters.
         Duration::from_secs(if self.setting.clusters > 1 { 100 } else { 60 })
     }
@@ -540,7 +545,7 @@ impl Service for Chat {
     fn settings(&self, plan: &Plan) -> Settings {
         let mut settings = Settings::of(plan);
         settings.on_the_way_bytes_max = self.setting.on_the_way_bytes_max;
-        // The tail of delays must fit into the election timeouts.
+        // The tail of the delay distribution must stay within the election timeouts.
         if let Delay::LongTailed { usual_excess, .. } = &mut settings.delay {
             *usual_excess /= 4;
         }

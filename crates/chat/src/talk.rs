@@ -1,10 +1,10 @@
-//! Blocking clients for this program's own tools: one of the chat, which reconnects when servers fail.
+//! A blocking chat client for ovid's own tools, which reconnects when servers fail.
 //!
-//! The logic of the chat's client is in [`Client`], which has no socket. [`BlockingClient`] adds the socket: it dials, reads and writes
-//! as the client requests, and returns the events for the user. [`Line`] is a plain connection, for load generators
-//! that do the rest themselves.
+//! The protocol logic is in the sans-io [`Client`]. [`BlockingClient`] adds the socket: it dials, reads and
+//! writes as the client requests, and returns the client's events. [`Line`] is a bare framed connection, for
+//! load generators that implement the rest themselves.
 //!
-//! This module may use sockets and a clock; it must not know its callers.
+//! This module may use sockets and a clock, but must not depend on its callers.
 
 #![expect(clippy::disallowed_methods, reason = "a client of real servers needs the real time")]
 
@@ -33,15 +33,15 @@ pub struct BlockingClient {
     begun: Instant,
     /// The timeout for a new connection.
     dial: Duration,
-    /// The connection, with the number of its dial.
+    /// The connection and its dial number.
     line: Option<(u64, Line)>,
     events: VecDeque<ClientEvent>,
     trust: Option<Trust>,
 }
 
 impl BlockingClient {
-    /// A client that looks for a server once events are requested. `rng` has to differ each time, since it identifies
-    /// this instance.
+    /// Creates a client that starts connecting once events are requested. `rng` must be seeded differently
+    /// each time, because it identifies this client instance.
     pub fn new(options: ClientOptions, rng: Rng) -> Self {
         let dial = options.dial;
         let mut client = Client::new(options, rng);
@@ -49,29 +49,28 @@ impl BlockingClient {
         Self { client, begun: Instant::now(), dial, line: None, events: VecDeque::new(), trust: None }
     }
 
-    /// Encrypts connections, and accepts only servers that `trust` vouches for. Has to be called before anything
-    /// else.
+    /// Enables TLS, accepting only servers that `trust` verifies. Must be called before any other method.
     #[must_use]
     pub fn trusting(mut self, trust: Trust) -> Self {
         self.trust = Some(trust);
         self
     }
 
-    /// Leaves the current server, if any, for one of these, or for any known one if the list is empty.
+    /// Reconnects to one of `servers`, or to any known server if the list is empty.
     pub fn connect(&mut self, servers: &[SocketAddr]) {
         let now = self.now();
         self.client.connect(now, servers);
         self.carry_out();
     }
 
-    /// Disconnects, and looks for no other server until [`BlockingClient::connect`].
+    /// Disconnects, and stays disconnected until [`BlockingClient::connect`].
     pub fn disconnect(&mut self) {
         let now = self.now();
         self.client.disconnect(now);
         self.carry_out();
     }
 
-    /// Sends a message, now or once there is a server. Returns its ticket, which later events about it contain.
+    /// Sends a message now or once connected. Returns the ticket by which later events refer to it.
     pub fn send(&mut self, to: Recipient, text: impl Into<String>) -> u64 {
         let now = self.now();
         let ticket = self.client.send(now, to, text);
@@ -86,8 +85,8 @@ impl BlockingClient {
         self.carry_out();
     }
 
-    /// Sends a request other than a message. Returns its number, which the answer contains. Without a server the
-    /// answer is an error.
+    /// Sends a request other than a message. Returns the request number, which the response will carry.
+    /// Without a connection the response is an error.
     pub fn ask(&mut self, route: Route) -> u64 {
         let now = self.now();
         let request = self.client.ask(now, route);
@@ -100,14 +99,14 @@ impl BlockingClient {
         &self.client
     }
 
-    /// The next event that has already happened; does not wait.
+    /// The next queued event, without waiting.
     pub fn next_queued(&mut self) -> Option<ClientEvent> {
         self.events.pop_front()
     }
 
-    /// Waits for the next event; `None` after this time.
-    pub fn next(&mut self, patience: Duration) -> Option<ClientEvent> {
-        let until = Instant::now() + patience;
+    /// Waits for the next event. Returns `None` after `timeout`.
+    pub fn next(&mut self, timeout: Duration) -> Option<ClientEvent> {
+        let until = Instant::now() + timeout;
         loop {
             self.carry_out();
             if let Some(event) = self.next_queued() {
@@ -121,16 +120,16 @@ impl BlockingClient {
         }
     }
 
-    /// Waits for one input of the client, for at most this long.
-    fn turn(&mut self, patience: Duration) {
+    /// Waits up to `timeout` for one input, and passes it to the client.
+    fn turn(&mut self, timeout: Duration) {
         let now = self.now();
         let due = self.client.deadline().map(|deadline| deadline.since(now));
         if due.is_some_and(|due| due.is_zero()) {
             return self.client.timeout(now);
         }
-        let patience = due.map_or(patience, |due| due.min(patience));
-        let Some((dial, line)) = &mut self.line else { return thread::sleep(patience) };
-        let (dial, received) = (*dial, line.receive_frame(patience));
+        let timeout = due.map_or(timeout, |due| due.min(timeout));
+        let Some((dial, line)) = &mut self.line else { return thread::sleep(timeout) };
+        let (dial, received) = (*dial, line.receive_frame(timeout));
         let now = self.now();
         match received {
             Ok(Some(frame)) => self.client.frames(now, dial, [frame.as_slice()].into_iter()),
@@ -166,7 +165,7 @@ impl BlockingClient {
                 }
             }
             Err(error) => {
-                debug!("talk: no connection to={to} why={error:#}");
+                debug!("chat client: no connection to={to} why={error:#}");
                 self.client.unreachable(self.now(), dial);
             }
         }
@@ -182,7 +181,7 @@ impl BlockingClient {
     }
 
     fn on_connection_lost(&mut self, dial: u64, why: &anyhow::Error) {
-        debug!("talk: the connection is lost why={why:#}");
+        debug!("chat client: the connection is lost why={why:#}");
         self.line = None;
         self.client.closed(self.now(), dial);
     }

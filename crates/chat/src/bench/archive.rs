@@ -1,5 +1,5 @@
-//! Benchmarks the archive: how long after its acknowledgement a message can be selected in Postgres, how fast a
-//! backlog is written, and how long a search takes.
+//! Benchmarks the archive: the lag between a message's acknowledgement and its visibility in Postgres, the
+//! throughput when writing a backlog, and search latency.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -21,14 +21,14 @@ use super::log::{Chat, post};
 use super::pool::{ClientPool, Received, accepted};
 use crate::proto::{Route, SearchRequest, route};
 
-/// The options of the bench.
+/// The options of the benchmark.
 #[derive(Debug, Clone, Serialize)]
 pub struct Options {
     /// Messages per second while the lag is measured.
     pub rate: u32,
     /// How long the lag is measured.
     pub seconds: u32,
-    /// How many messages are then sent as fast as the chat takes them.
+    /// How many messages are then sent at full speed.
     pub burst: u32,
 }
 
@@ -110,14 +110,14 @@ fn measure(
     Ok(figures)
 }
 
-/// The client that writes to all receivers in turn.
+/// The client that sends to all recipients, round-robin.
 struct Sender {
     pool: ClientPool,
     posted: u64,
 }
 
 impl Sender {
-    /// Sends messages at a rate per second, and returns when each was acknowledged.
+    /// Sends `count` messages at `rate` per second, and returns the time of each acknowledgement.
     fn send(&mut self, count: u64, rate: f64) -> anyhow::Result<Vec<Instant>> {
         let (begin, mut sent, mut acknowledged) = (Instant::now(), 0, Vec::new());
         while (acknowledged.len() as u64) < count {
@@ -146,12 +146,12 @@ impl Sender {
             has_found = matches!(&answer.payload, Some(route::Payload::MessagesResponse(found)) if !found.messages.is_empty());
             true
         })?;
-        ensure!(has_found, "the search for {words} has found nothing");
+        ensure!(has_found, "the search for {words} found nothing");
         Ok(begin.elapsed().as_secs_f64() * 1e3)
     }
 }
 
-/// Reads the database as another program would.
+/// Polls the database as an external program would.
 struct Observer {
     database: Database,
     connection: SqlConnection,
@@ -174,17 +174,18 @@ impl Observer {
             database: self.database.clone(),
             statements,
             read_only: false,
-            time_max: PATIENCE,
+            time_max: DATABASE_TIMEOUT,
         };
         Ok(self.connection.run(&transaction)?.concat())
     }
 
-    /// Waits for the first `count` messages. Returns up to which one the database had all of them, at several times.
+    /// Waits until the first `count` messages are archived. Returns samples of the archived prefix length
+    /// over time.
     fn watch(&mut self, count: u64) -> anyhow::Result<Vec<(u64, Instant)>> {
         let mut seen = vec![(0, Instant::now())];
         while let Some(&(before, at)) = seen.last().filter(|(upto, _)| *upto < count) {
             thread::sleep(POLL);
-            // At first there may be no tables.
+            // The tables may not exist yet.
             let ends = self.query(ENDS);
             let end = |receiver: usize| match ends.as_ref().ok().and_then(|ends| ends.get(receiver)) {
                 Some(SqlValue::Number(end)) => end.cast_unsigned(),
@@ -194,9 +195,9 @@ impl Observer {
                 (0..RECEIVERS).enumerate().map(|(index, receiver)| end(index) * RECEIVERS + receiver).min();
             if let Some(upto) = upto.filter(|upto| *upto > before) {
                 seen.push((upto, Instant::now()));
-            } else if at.elapsed() > PATIENCE {
+            } else if at.elapsed() > DATABASE_TIMEOUT {
                 ends?;
-                bail!("the archive stays at {before} of {count} messages");
+                bail!("the archive is stuck at {before} of {count} messages");
             }
         }
         Ok(seen)
@@ -213,4 +214,4 @@ const SERVERS: usize = 3;
 const RECEIVERS: u64 = 100;
 const IN_FLIGHT: u64 = 1000;
 const POLL: Duration = Duration::from_millis(10);
-const PATIENCE: Duration = Duration::from_secs(60);
+const DATABASE_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,4 +1,4 @@
-//! Messages to users on other clusters.
+//! Measures message delivery to users in other clusters.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use super::log::post;
 use super::pool::{ClientPool, Received, accepted, acknowledge, all_is_read, conversations_request, pushed};
 use super::{Options, numbered};
 
-/// The durations in seconds, each from the first message.
+/// Durations in seconds, measured from the first send.
 #[derive(Debug)]
 pub(super) struct ClusterTimes {
     pub(super) received: f64,
@@ -18,9 +18,9 @@ pub(super) struct ClusterTimes {
 
 /// Sends messages from a client of the first cluster to one user on each of the others.
 pub(super) fn measure(clusters: &[Cluster], options: &Options) -> anyhow::Result<ClusterTimes> {
-    let (home, abroad) = clusters.split_first().expect("there is a first one");
+    let (home, abroad) = clusters.split_first().expect("there is at least one cluster");
     let users: Vec<String> = (1..=abroad.len()).map(|place| format!("traveller-{place}")).collect();
-    // The users exist on both clusters, and are now connected to the other one.
+    // Each user is registered in both clusters, but connected to the remote one.
     let mut homes = ClientPool::new()?;
     for user in &users {
         homes.add_client(home, 0, user)?;

@@ -1,4 +1,4 @@
-//! Many clients that send one message a second each, to the next client.
+//! Measures many clients that each send one message per second to the next client.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,6 @@ use super::Options;
 use super::log::post;
 use super::pool::{ClientPool, Received, accepted, acknowledge, pushed};
 
-/// The results.
 #[derive(Debug)]
 pub(super) struct Crowd {
     pub(super) p50_ms: f64,
@@ -22,14 +21,14 @@ pub(super) struct Crowd {
 /// The length of the time stamp at the beginning of each message.
 pub(super) const STAMP_BYTES: usize = 20;
 
-/// The time at the beginning that does not count.
+/// The initial period that is excluded from the results.
 const WARM_UP: Duration = Duration::from_secs(2);
 /// How often each client sends.
 const PERIOD: Duration = Duration::from_secs(1);
 /// How long the last messages may take to arrive.
-const REST: Duration = Duration::from_secs(10);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Connects all clients and lets them send.
+/// Connects all clients and runs the load.
 pub(super) fn measure(cluster: &Cluster, options: &Options) -> anyhow::Result<Crowd> {
     let mut pool = ClientPool::new()?;
     let users: Vec<String> = (0..options.crowd).map(|place| format!("guest-{place}")).collect();
@@ -39,7 +38,7 @@ pub(super) fn measure(cluster: &Cluster, options: &Options) -> anyhow::Result<Cr
     let begin = Instant::now();
     let count_from = begin + WARM_UP;
     let end = count_from + Duration::from_secs_f64(options.crowd_seconds);
-    // They send one after the other, spread over the second.
+    // Spread the clients' sends evenly over each period.
     let step = PERIOD / u32::try_from(options.crowd)?;
     let mut next = begin;
     let (mut posted, mut answered, mut received) = (0_u64, 0_u64, 0_u64);
@@ -68,9 +67,9 @@ pub(super) fn measure(cluster: &Cluster, options: &Options) -> anyhow::Result<Cr
             break;
         }
         anyhow::ensure!(
-            now < end + REST,
+            now < end + DRAIN_TIMEOUT,
             "{received} of {posted} messages had arrived {} s after the last one was sent",
-            REST.as_secs()
+            DRAIN_TIMEOUT.as_secs()
         );
         pool.turn(
             next.saturating_duration_since(now).min(Duration::from_millis(5)),

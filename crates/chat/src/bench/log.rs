@@ -1,5 +1,5 @@
-//! Our chat: boxes with a `messenger` agent each. Appending a record means sending a message to a user who does not
-//! read.
+//! The chat as a target of the log benchmark: each box runs one `messenger` agent. Appending a record means
+//! sending a message to a user who never reads it.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -25,12 +25,12 @@ use crate::talk::{Line, user_route};
 pub struct Chat {
     /// Its group tag.
     pub tag: String,
-    /// The tags and the client addresses of the others.
+    /// The client addresses of the other clusters, by tag.
     pub others: BTreeMap<String, Vec<String>>,
 }
 
 impl Default for Chat {
-    /// A cluster that knows no others.
+    /// A standalone cluster.
     fn default() -> Self {
         Self { tag: "bench".to_owned(), others: BTreeMap::new() }
     }
@@ -107,7 +107,7 @@ pub(crate) struct MessengerWire {
 }
 
 impl MessengerWire {
-    /// The user of this connection.
+    /// Creates the client for connection number `connection`.
     pub(crate) fn new(connection: u64) -> Self {
         Self { user: format!("load-{connection}"), cutter: LengthCutter::new(FRAME_BYTES_MAX) }
     }
@@ -123,7 +123,7 @@ impl Wire for MessengerWire {
     }
 
     fn append(&mut self, number: u32, record: &[u8], out: &mut Vec<u8>) -> anyhow::Result<()> {
-        let text = std::str::from_utf8(record).context("a record that is no text")?;
+        let text = std::str::from_utf8(record).context("the record is not UTF-8")?;
         post(out, u64::from(number) + 1, &self.user, SINK, text);
         Ok(())
     }
@@ -133,7 +133,7 @@ impl Wire for MessengerWire {
             for frame in self.cutter.cut(&mut bytes)? {
                 let route = Route::decode(frame)?;
                 let Some(route::Payload::Response(response)) = route.payload else { continue };
-                let number = u32::try_from(route.id - 1).context("an answer to nothing that was sent")?;
+                let number = u32::try_from(route.id - 1).context("the response matches no request")?;
                 let refusal = (response.success != Some(true)).then(|| response.message.unwrap_or_default());
                 answers.push(Answer { number, refusal });
             }
@@ -156,7 +156,7 @@ pub(crate) fn register(line: &mut Line, user: &str) -> anyhow::Result<()> {
     }
 }
 
-/// Logs in as a new client instance, and returns the answer.
+/// Logs in as a new client instance, and returns the response.
 pub(crate) fn log_in(line: &mut Line, user: &str) -> anyhow::Result<Route> {
     let mut client = [0_u8; 16];
     std::fs::File::open("/dev/urandom").and_then(|mut random| random.read_exact(&mut client))?;
@@ -169,7 +169,7 @@ pub(crate) fn log_in(line: &mut Line, user: &str) -> anyhow::Result<Route> {
     Ok(answer)
 }
 
-/// Appends a message to `out`, as the `number`-th of its client instance.
+/// Appends a message with the given message number to `out`.
 pub(crate) fn post(out: &mut Vec<u8>, number: u64, from: &str, to: &str, text: &str) {
     let message = proto::Message {
         sender_id: from.to_owned(),
@@ -192,11 +192,10 @@ pub(crate) fn put(out: &mut Vec<u8>, route: &Route) {
 const SINK: &str = "sink";
 const SECRET: &str = "the secret of a bench";
 const PASSWORD: &str = "the password of a bench";
-/// The longest wait for an answer.
 const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 const FRAME_BYTES_MAX: usize = 4 * 1024 * 1024;
 const CONTROL_OFFSET: u16 = 100;
-/// More than any bench sends.
+/// More messages than any benchmark sends.
 const MESSAGES_MAX: u64 = 1_000_000_000;
 
 #[cfg(test)]

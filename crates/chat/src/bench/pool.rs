@@ -13,7 +13,7 @@ use super::log::{log_in, put, register};
 use crate::proto::{self, Position, Route, route};
 use crate::talk;
 
-/// A client that is logged in.
+/// A logged-in client.
 pub(super) struct PooledClient {
     /// The name of its user.
     pub(super) user: String,
@@ -28,13 +28,11 @@ pub(super) struct PooledClient {
 pub(super) struct Received<'a> {
     /// The index of the client.
     pub(super) place: usize,
-    /// The frame.
     pub(super) route: &'a Route,
     /// The output buffer of the client.
     pub(super) out: &'a mut Vec<u8>,
 }
 
-/// All clients.
 pub(super) struct ClientPool {
     poll: Poll,
     pub(super) clients: Vec<PooledClient>,
@@ -43,13 +41,13 @@ pub(super) struct ClientPool {
 }
 
 impl ClientPool {
-    /// A pool without clients.
     pub(super) fn new() -> anyhow::Result<Self> {
         let buffer = vec![0; READ_BYTES];
         Ok(Self { poll: Poll::new()?, clients: Vec::new(), buffer, last_progress: Instant::now() })
     }
 
-    /// Registers `user` if needed, and logs it in at server `id` of `cluster`. Returns the index of the client.
+    /// Registers `user` if needed, and logs it in at server `id` of `cluster`. Returns the index of the
+    /// client.
     pub(super) fn add_client(&mut self, cluster: &Cluster, id: usize, user: &str) -> anyhow::Result<usize> {
         let stream =
             cluster.places()[id].connect().with_context(|| format!("server {id} cannot be reached"))?;
@@ -65,11 +63,11 @@ impl ClientPool {
         Ok(place)
     }
 
-    /// Writes and reads as much as possible, and calls `each` with every received frame. Waits for at most `patience`
-    /// if there was nothing.
+    /// Writes and reads as much as possible, and calls `each` for every received frame. If no socket made
+    /// progress, waits up to `timeout` for one to become ready.
     pub(super) fn turn(
         &mut self,
-        patience: Duration,
+        timeout: Duration,
         each: &mut dyn FnMut(Received<'_>) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let mut has_moved = false;
@@ -85,11 +83,11 @@ impl ClientPool {
         }
         anyhow::ensure!(
             self.last_progress.elapsed() < ANSWER_LIMIT,
-            "nothing came from any server for {} s",
+            "no server has responded for {} s",
             ANSWER_LIMIT.as_secs()
         );
         let mut events = Events::with_capacity(1024);
-        match self.poll.poll(&mut events, Some(patience)) {
+        match self.poll.poll(&mut events, Some(timeout)) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             outcome => outcome?,
         }
@@ -99,7 +97,7 @@ impl ClientPool {
         Ok(())
     }
 
-    /// Repeats a request until an answer satisfies the condition; all other frames are ignored meanwhile.
+    /// Repeats a request until a response satisfies the condition. Ignores all other frames meanwhile.
     pub(super) fn ask_until(
         &mut self,
         place: usize,
@@ -171,7 +169,7 @@ fn waits(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted)
 }
 
-/// The messages of a push; none for any other frame.
+/// The messages in a push frame; empty for any other frame.
 pub(super) fn pushed(route: &Route) -> &[proto::Message] {
     match &route.payload {
         Some(route::Payload::MessagesResponse(response)) => &response.messages,
@@ -179,7 +177,7 @@ pub(super) fn pushed(route: &Route) -> &[proto::Message] {
     }
 }
 
-/// The number of an accepted message; `None` if the frame is not an answer. A refusal is an error.
+/// The number of the accepted message, or `None` if the frame is not a response. A rejection is an error.
 pub(super) fn accepted(route: &Route) -> anyhow::Result<Option<i64>> {
     match &route.payload {
         Some(route::Payload::Response(response)) if response.success == Some(true) => Ok(Some(route.id)),
@@ -194,7 +192,7 @@ pub(super) fn accepted(route: &Route) -> anyhow::Result<Option<i64>> {
     }
 }
 
-/// Acknowledges everything up to the last of these messages of each conversation.
+/// Acknowledges each conversation up to its last message in `messages`.
 pub(super) fn acknowledge(messages: &[proto::Message], out: &mut Vec<u8>) {
     let mut acknowledged: Vec<Position> = Vec::new();
     for position in messages.iter().filter_map(|message| message.position.as_ref()) {
@@ -213,7 +211,7 @@ pub(super) fn conversations_request() -> Route {
     Route { id: -2, conversations_request: Some(proto::ConversationsRequest {}), ..Route::default() }
 }
 
-/// Whether everything is read in every conversation, of which there is at least one.
+/// Whether the response lists at least one conversation and none has unread messages.
 pub(super) fn all_is_read(route: &Route) -> bool {
     let entries = route.conversations.as_ref().map(|all| all.entries.as_slice()).unwrap_or_default();
     !entries.is_empty() && entries.iter().all(|entry| entry.read == entry.last)
@@ -221,5 +219,5 @@ pub(super) fn all_is_read(route: &Route) -> bool {
 
 const READ_BYTES: usize = 256 * 1024;
 const FRAME_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// After this time without any frame the servers count as hung.
+/// The servers are considered hung after this long without a frame.
 const ANSWER_LIMIT: Duration = Duration::from_secs(30);

@@ -1,4 +1,4 @@
-//! Many messages to users who are offline.
+//! Fills a cluster with messages to offline users, so that its memory use can be measured.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use super::Options;
 use super::log::post;
 use super::pool::{ClientPool, Received, accepted};
 
-/// How many users the messages are for.
+/// The number of recipients.
 const USERS: u64 = 1_000;
 
 /// Stores the requested number of messages.

@@ -1,4 +1,4 @@
-//! Messages from one client to another one at a different server.
+//! Measures message delivery between two clients on different servers.
 
 use std::time::{Duration, Instant};
 
@@ -8,12 +8,12 @@ use super::log::post;
 use super::pool::{ClientPool, Received, accepted, acknowledge, all_is_read, conversations_request, pushed};
 use super::{Options, numbered};
 
-/// The durations in seconds, each from the first message.
+/// Durations in seconds, measured from the first send.
 #[derive(Debug)]
 pub(super) struct Transfer {
     pub(super) sent: f64,
     pub(super) received: f64,
-    /// Until the cluster knows that the receiver has read all.
+    /// Until the cluster knows that the recipient has read all messages.
     pub(super) acknowledged: f64,
 }
 

@@ -1,4 +1,4 @@
-//! The server processes of two chat clusters that are connected to each other, or of one chat with shards.
+//! The server processes of two connected chat clusters, or of one sharded chat.
 
 use std::ffi::OsString;
 use std::fs;
@@ -34,7 +34,7 @@ pub struct Clusters {
 }
 
 impl Clusters {
-    /// Writes the nodes files, or with `shards` one configuration. Starts nothing yet.
+    /// Writes a nodes file for each cluster. Does not start the servers.
     pub fn new(options: &Options) -> anyhow::Result<Self> {
         Self::with_shards(options, None)
     }
@@ -78,12 +78,12 @@ impl Clusters {
         self.servers.iter_mut().try_for_each(Servers::start_all)
     }
 
-    /// Fails if a server has ended by itself.
+    /// Fails if a server has exited unexpectedly.
     pub fn check(&self) -> anyhow::Result<()> {
         self.servers.iter().try_for_each(Servers::check)
     }
 
-    /// Adds the end of a server to an error, as its possible cause.
+    /// If a server has exited unexpectedly, adds that to `error` as a likely cause.
     pub fn explain(&self, error: anyhow::Error) -> anyhow::Error {
         match self.check() {
             Ok(()) => error,
@@ -98,7 +98,7 @@ fn data(folder: &Path, tag: &str, server: usize) -> PathBuf {
 }
 
 impl AddressPlan {
-    /// The number of a server among those of both clusters.
+    /// The index of a server across both clusters.
     fn number(self, cluster: usize, server: usize) -> usize {
         cluster * self.servers + server
     }
@@ -155,7 +155,7 @@ impl AddressPlan {
         })
     }
 
-    /// The configuration of a chat with shards.
+    /// The configuration of a sharded chat.
     fn grid(self, shards: u32) -> Value {
         let boxes: Vec<SocketAddr> = (0..self.servers).map(|server| self.link(0, server)).collect();
         let clients: Vec<SocketAddr> = (0..self.servers).map(|server| self.clients(0, server)).collect();
@@ -183,7 +183,7 @@ impl AddressPlan {
         } else {
             arguments.extend(["chat", "serve", "--nodes"].map(OsString::from));
             arguments.extend([nodes.into(), "--id".into(), (server + 1).to_string().into()]);
-            // Only these servers are on that network.
+            // The namespace network contains only these servers, so plaintext is safe.
             arguments.extend(self.has_namespaces.then(|| "--plain".into()));
         }
         arguments.extend(["--data".into(), data.into()]);
@@ -192,7 +192,7 @@ impl AddressPlan {
     }
 }
 
-/// Fails if the servers need ports above the highest one.
+/// Fails if the servers' port range would exceed the highest port number.
 pub fn check_ports(servers: usize, base_port: u16) -> anyhow::Result<()> {
     check_port_range(base_port, 2 * TAGS.len() * servers + TAGS.len())
 }

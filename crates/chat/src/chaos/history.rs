@@ -1,17 +1,20 @@
-//! Records what the users of the chat sent and received, and checks it.
+//! Records what the chat's users sent and received, and checks that history.
 //!
-//! A request is recorded before it is sent and an event after it was received, so that the recorded order is a possible one. Most properties are checked
-//! at once. Whether a message is *missing* can only be checked at the end, when all servers run and all users have had time to fetch their
-//! messages: [`History::missing`].
+//! A request is recorded before it is sent and an event after it is received, so the recorded order is
+//! consistent with real time. Most properties are checked immediately. [`History::missing`] can only be
+//! checked at the end, when all servers are running and all users have had time to fetch their messages.
 //!
-//! **Properties.**
-//! - An accepted message reaches all its receivers. A client receives every message of a conversation after the first one that it received.
-//! - A message has one place in its cluster, and one for each user who fetches it from another cluster. A client receives each place once, in ascending order.
-//! - Messages of one client arrive in the order in which it sent them.
-//! - A message arrives unchanged, under its sender's name, and only at its receivers.
-//! - A refused message never arrives. Exactly the messages that must be refused are refused.
-//! - A user's read mark never goes back on a connection, and never passes the messages that the user has received.
-//! - Every registered user can log in, and servers forget no client instance.
+//! **Properties.** A message's *place* is its conversation and its sequence number there.
+//! - An accepted message reaches all its recipients. Once a client has received a message of a conversation,
+//!   it receives all later ones.
+//! - A message has one place in its own cluster, plus one for each user who fetches it into the other
+//!   cluster. A client receives each place once, in ascending order.
+//! - A client's messages arrive in the order in which it sent them.
+//! - A message arrives unchanged, under its sender's name, and only at its recipients.
+//! - A rejected message never arrives. A message is rejected if and only if it should be.
+//! - A user's read mark never decreases on a connection, and never passes the last message that the user has
+//!   received.
+//! - Every registered user can log in, and servers never forget a client instance.
 
 mod findings;
 #[cfg(test)]
@@ -26,9 +29,9 @@ use super::plan::{Plan, TAGS, To, bit};
 use crate::messenger::{ConversationId, Place, Sequence};
 use crate::proto::{ErrorCode, Message, message};
 
-/// A message: the number of its sender, and its number among the sender's messages.
+/// Identifies a message by its sender's index and its index among that sender's messages.
 pub type MessageId = (usize, usize);
-/// A client instance, which lasts until the client loses its memory.
+/// Identifies a client instance, which lasts until the client loses its state.
 pub type InstanceId = usize;
 
 /// The history of all users.
@@ -40,12 +43,12 @@ pub struct History {
     instances: Vec<ClientInstance>,
     /// The message at each place, by cluster.
     placed: [BTreeMap<Place, MessageId>; 2],
-    /// The highest read mark of each user that others have received, by cluster.
+    /// The highest read mark reported to other users, by cluster, conversation and reader.
     read: BTreeMap<(usize, ConversationId, usize), Sequence>,
     /// The time at which the last message was accepted, by cluster.
     accepted_at: [Option<Duration>; 2],
     counts: Counts,
-    /// The times until an answer, and the times that clients were without a server, in seconds.
+    /// Response latencies, followed by the times that clients took to reconnect, in seconds.
     answers: Vec<f64>,
     absences: Vec<f64>,
     silence: Silence,
@@ -60,9 +63,10 @@ struct SentMessage {
     bytes: usize,
     at: Duration,
     outcome: Outcome,
-    /// Its places: in its own cluster (`None`), and for each user who has fetched it from the other cluster.
+    /// The message's places: one in its own cluster (`None`), and one for each user who fetched it into the
+    /// other cluster.
     places: Vec<(Option<usize>, Place)>,
-    /// The users who have received it, as bits.
+    /// A bit set of the users who have received the message.
     received: u64,
 }
 
@@ -71,7 +75,7 @@ enum Outcome {
     Open,
     Accepted,
     Refused,
-    /// Its client crashed before it received an answer.
+    /// The client crashed before it received a response.
     Unknown,
 }
 
@@ -80,12 +84,12 @@ struct ClientInstance {
     user: usize,
     cluster: usize,
     has_ended: bool,
-    /// The time at which it lost its server, if it has none.
+    /// When the client lost its connection, if it is currently disconnected.
     disconnected_at: Option<Duration>,
-    /// The time at which its user last logged out.
+    /// When the user last logged out.
     left_at: Duration,
     received: BTreeMap<ConversationId, ReceivedMessages>,
-    /// The read marks of other users that it has received on this connection.
+    /// Other users' read marks received on the current connection.
     read_marks: BTreeMap<(String, ConversationId), Sequence>,
 }
 
@@ -94,9 +98,9 @@ struct ClientInstance {
 struct ReceivedMessages {
     /// In ascending order.
     messages: Vec<(Sequence, MessageId)>,
-    /// The last message of each sending client instance.
+    /// The last message received from each sending client instance.
     last: BTreeMap<InstanceId, usize>,
-    /// Its own read mark, as its servers report it.
+    /// The user's own read mark, as reported by the servers.
     read: Sequence,
 }
 
@@ -133,12 +137,12 @@ impl History {
         self.instances.len() - 1
     }
 
-    /// A client has crashed. The outcome of its messages in flight stays unknown.
+    /// Records a client crash. The outcome of the client's in-flight messages stays unknown.
     pub fn crash_client(&mut self, instance: InstanceId) {
         self.instances[instance].has_ended = true;
         self.counts.crashes += 1;
         let user = self.instances[instance].user;
-        // Messages of the user's other clients can be in between.
+        // Messages from the user's other clients may be interleaved.
         for sent in self.sent[user].iter_mut().rev().take(OPEN_MAX) {
             if sent.instance == instance && sent.outcome == Outcome::Open {
                 sent.outcome = Outcome::Unknown;
@@ -147,7 +151,7 @@ impl History {
         }
     }
 
-    /// A client sends a message. Returns its id and text.
+    /// Records a send, and returns the id and text of the new message.
     pub fn send(&mut self, at: Duration, instance: InstanceId, to: To, bytes: usize) -> (MessageId, String) {
         let ClientInstance { user, cluster, .. } = self.instances[instance];
         let id = (user, self.sent[user].len());
@@ -168,7 +172,7 @@ impl History {
         (id, text)
     }
 
-    /// A server has accepted a message, and may report its place.
+    /// Records that a server accepted a message. The server may not have reported the place.
     pub fn accepted(&mut self, at: Duration, id: MessageId, place: Option<Place>) {
         let SentMessage { cluster, .. } = *self.message(id);
         if let Some(last) = self.accepted_at[cluster].replace(at) {
@@ -183,7 +187,7 @@ impl History {
         if let Some(code) = self.refusal(id) {
             self.add_message_violation(
                 id,
-                &format!("is accepted, and should be refused ({})", code.as_str_name()),
+                &format!("was accepted but should have been refused ({})", code.as_str_name()),
             );
         }
         if let Some(place) = place {
@@ -191,7 +195,7 @@ impl History {
         }
     }
 
-    /// A server has refused a message.
+    /// Records that a server rejected a message.
     pub fn refused(&mut self, at: Duration, id: MessageId, code: ErrorCode, why: &str) {
         if self.record_answer(at, id, Outcome::Refused) {
             self.counts.refused += 1;
@@ -199,9 +203,9 @@ impl History {
         let SentMessage { cluster, to, .. } = *self.message(id);
         let is_out_of_reach = code == ErrorCode::NotFound && self.plan.is_elsewhere(cluster, to);
         if self.refusal(id) != Some(code) && !is_out_of_reach {
-            self.add_message_violation(id, &format!("is refused: {} ({why})", code.as_str_name()));
+            self.add_message_violation(id, &format!("was refused: {} ({why})", code.as_str_name()));
         } else if self.message(id).received != 0 {
-            self.add_message_violation(id, "is refused, and was got before");
+            self.add_message_violation(id, "was refused after it had been delivered");
         }
     }
 
@@ -220,38 +224,39 @@ impl History {
         self.instances[instance].disconnected_at = Some(at);
     }
 
-    /// A user has logged out, or moves to the other cluster. The time without a server does not count.
+    /// Records that a user logged out or moved to the other cluster. This does not count as reconnect time.
     pub fn left(&mut self, at: Duration, instance: InstanceId, moves: bool) {
         let left = &mut self.instances[instance];
         (left.disconnected_at, left.left_at) = (None, at);
         *(if moves { &mut self.counts.moves } else { &mut self.counts.leaves }) += 1;
     }
 
-    /// A client has received a message that, by its own account, is later than all before it in the conversation.
+    /// Records a delivery. The client considers the message newer than all it has received in that
+    /// conversation.
     pub fn received(&mut self, instance: InstanceId, place: Place, message: &Message) {
         let ClientInstance { user, cluster, .. } = self.instances[instance];
         let name = self.plan.users[user].name.clone();
         let Some(id) = id_of(&message.payload).filter(|id| self.exists(*id)) else {
             let begin: String = message.payload.chars().take(40).collect();
-            return self.add_violation(format!("{name} got {begin:?}, which nobody has written"));
+            return self.add_violation(format!("{name} received {begin:?}, which nobody sent"));
         };
         let SentMessage { cluster: of, bytes, outcome, received, instance: writer, .. } = *self.message(id);
         self.counts.received += 1;
         if message.payload != text(id, bytes) {
-            self.add_message_violation(id, &format!("came to {name} altered"));
+            self.add_message_violation(id, &format!("reached {name} altered"));
         }
         let tag = (of != cluster).then_some(TAGS[of]);
         if !self.has_right_names(id, message) || message.cluster.as_deref() != tag {
             let (from, to) = (&message.sender_id, &message.receiver_id);
-            let what = format!("came to {name} as if from {from} to {to} in {:?}", message.cluster);
+            let what = format!("reached {name} as if from {from} to {to} in {:?}", message.cluster);
             self.add_message_violation(id, &what);
         }
         let is_for = self.plan.receivers(id.0, self.message(id).to) & bit(user) != 0;
         if !is_for && user != id.0 {
-            self.add_message_violation(id, &format!("came to {name}, who is a stranger"));
+            self.add_message_violation(id, &format!("reached {name}, who is not a recipient"));
         }
         if outcome == Outcome::Refused {
-            self.add_message_violation(id, &format!("was refused, and came to {name}"));
+            self.add_message_violation(id, &format!("was refused but reached {name}"));
         }
         self.check_place(id, cluster, (of != cluster).then_some(user), place);
         self.check_order(instance, place, id, writer);
@@ -303,23 +308,24 @@ impl History {
         }
     }
 
-    /// Records an answer to a message, and returns whether it is the first one.
+    /// Records a response to a message, and returns whether it is the first response.
     fn record_answer(&mut self, at: Duration, id: MessageId, outcome: Outcome) -> bool {
         let sent = &mut self.sent[id.0][id.1];
         let is_open = sent.outcome == Outcome::Open;
         if is_open {
             sent.outcome = outcome;
-            // The time that a user is logged out does not count.
+            // Skip the latency sample if the user logged out in the meantime.
             if self.instances[sent.instance].left_at <= sent.at {
                 self.answers.push(at.saturating_sub(sent.at).as_secs_f64());
             }
         } else {
-            self.add_message_violation(id, &format!("is answered a second time, as {outcome:?}"));
+            self.add_message_violation(id, &format!("was answered a second time, as {outcome:?}"));
         }
         is_open
     }
 
-    /// Checks the place of a message: in its own cluster, or for the user `seen_by`, who has fetched it from the other cluster.
+    /// Checks that a message has only one place in its own cluster (`seen_by` is `None`), or for the user
+    /// `seen_by` who fetched it into the other cluster.
     fn check_place(&mut self, id: MessageId, cluster: usize, seen_by: Option<usize>, place: Place) {
         let sent = &mut self.sent[id.0][id.1];
         match sent.places.iter().find(|(by, _)| *by == seen_by).map(|(_, known)| *known) {
@@ -327,13 +333,13 @@ impl History {
             Some(known) if known == place => return,
             Some(known) => {
                 let (known, place) = (at(cluster, known), at(cluster, place));
-                self.add_message_violation(id, &format!("stands at {known} and at {place}"));
+                self.add_message_violation(id, &format!("appears at {known} and at {place}"));
             }
         }
         if let Some(other) = self.placed[cluster].insert(place, id).filter(|other| *other != id) {
             self.add_message_violation(
                 id,
-                &format!("stands at {}, as does {}", at(cluster, place), name(other)),
+                &format!("appears at {}, as does {}", at(cluster, place), name(other)),
             );
         }
     }
@@ -347,16 +353,16 @@ impl History {
         let earlier = received.last.insert(writer, id.1).filter(|earlier| *earlier >= id.1);
         let reader = &self.plan.users[user].name;
         if let Some(before) = before.filter(|before| *before >= place.sequence) {
-            let what = format!("came to {reader} at {} behind {}", at(cluster, place), before.0);
+            let what = format!("reached {reader} at {} after {}", at(cluster, place), before.0);
             self.add_message_violation(id, &what);
         } else if let Some(earlier) = earlier {
-            let what = format!("came to {reader} at {} behind {}", at(cluster, place), name((id.0, earlier)));
+            let what = format!("reached {reader} at {} after {}", at(cluster, place), name((id.0, earlier)));
             self.add_message_violation(id, &what);
         }
     }
 
-    /// Checks that a message which a user receives for the first time is not marked as read. Users of both clusters are skipped: they may have read it
-    /// through the other cluster.
+    /// Checks that a message is not already marked as read when the user first receives it. Skips users
+    /// registered in both clusters, who may have read it in the other one.
     fn check_unread(&mut self, id: MessageId, user: usize, place: Place) {
         let plan = Arc::clone(&self.plan);
         let [cluster] = plan.users[user].clusters[..] else { return };
@@ -364,7 +370,7 @@ impl History {
         if read >= place.sequence {
             self.add_message_violation(
                 id,
-                &format!("counted as read by {} before it came", plan.users[user].name),
+                &format!("counted as read by {} before it arrived", plan.users[user].name),
             );
         }
     }
@@ -394,7 +400,7 @@ impl History {
     fn add_message_violation(&mut self, id: MessageId, what: &str) {
         let sent = self.message(id);
         let what = format!(
-            "{} of {} to {} in {}, written at {:.3} s, {what}",
+            "{} of {} to {} in {}, sent at {:.3} s, {what}",
             name(id),
             self.plan.users[id.0].name,
             self.plan.name(sent.to),
@@ -431,7 +437,7 @@ fn conversation(cluster: usize, id: ConversationId) -> String {
     format!("conversation {} of {}", id.0, TAGS[cluster])
 }
 
-/// An upper bound for the messages that a user has in flight.
+/// An upper bound on a user's in-flight messages.
 const OPEN_MAX: usize = 4096;
 /// The maximum number of violations that are kept as text. Further ones are only counted.
 const VIOLATIONS_MAX: usize = 20;

@@ -1,4 +1,5 @@
-//! The users and groups of two clusters. They stay the same for a whole run, so that the receivers of each message are known.
+//! The users and groups of two clusters. They are fixed for the whole run, so the recipients of every message
+//! are known.
 
 use crate::proto::ErrorCode;
 
@@ -22,7 +23,7 @@ pub struct Person {
     pub name: String,
     /// The clusters in which the user is registered. Users of both clusters move between them.
     pub clusters: Vec<usize>,
-    /// Whether the user reads only now and then. Others acknowledge each message at once.
+    /// Whether the user acknowledges messages only occasionally instead of immediately.
     pub is_lazy: bool,
 }
 
@@ -30,7 +31,7 @@ pub struct Person {
 pub struct Room {
     pub name: String,
     pub cluster: usize,
-    /// Its members. The first one creates it.
+    /// The group's members. The first member creates the group.
     pub members: Vec<usize>,
 }
 
@@ -44,7 +45,8 @@ pub enum To {
 }
 
 impl Plan {
-    /// A plan for this many users. One in four is registered in both clusters. Each cluster has two groups, neither of which contains all users.
+    /// A plan for this many users. One in four is registered in both clusters. Each cluster has two groups,
+    /// neither of which contains all users.
     pub fn new(users: usize) -> Self {
         let person = |number: usize| {
             let home = if number % 4 == 3 { number / 4 % 2 } else { number % 2 };
@@ -83,7 +85,7 @@ impl Plan {
         }
     }
 
-    /// The users who have to receive a message, as one bit per user, without its sender.
+    /// A bit set of the users who must receive a message, excluding the sender.
     pub fn receivers(&self, by: usize, to: To) -> u64 {
         let all = match to {
             To::User(user) => bit(user),
@@ -93,12 +95,13 @@ impl Plan {
         all & !bit(by)
     }
 
-    /// Whether the receiver is registered only in the other cluster. Such a message is accepted if that cluster can be reached and confirms the user.
+    /// Whether the recipient is registered only in the other cluster. A message to such a user is accepted
+    /// only if that cluster is reachable and confirms that the user exists.
     pub fn is_elsewhere(&self, cluster: usize, to: To) -> bool {
         matches!(to, To::User(user) if !self.users[user].clusters.contains(&cluster))
     }
 
-    /// The error with which a message has to be refused, if any.
+    /// The error with which servers must reject this message, if any.
     pub fn refusal(&self, by: usize, cluster: usize, to: To, bytes: usize) -> Option<ErrorCode> {
         if bytes > MESSAGE_BYTES_MAX {
             return Some(ErrorCode::TooLong);
@@ -118,7 +121,7 @@ impl Plan {
     }
 }
 
-/// The bit of a user.
+/// The user's bit in a bit set of users.
 pub const fn bit(user: usize) -> u64 {
     1 << user
 }

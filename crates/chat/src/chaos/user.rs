@@ -20,7 +20,7 @@ use crate::talk::{Answer, BlockingClient, ClientEvent, ClientOptions, MessageLoc
 pub struct SharedState {
     history: Mutex<History>,
     phase: AtomicU8,
-    /// The number of users who have stopped writing and whose guests have returned.
+    /// The number of users who have stopped sending and whose guests have all logged in again.
     fetching: AtomicUsize,
     begun: Instant,
     /// The addresses that the clients of each cluster connect to.
@@ -34,11 +34,11 @@ pub struct SharedState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Phase {
-    /// Users write, read, leave and come back.
+    /// Users send, read, log out and return.
     Work,
     /// Users only fetch their messages, in all their clusters.
     Fetch,
-    /// Users end.
+    /// The users' threads exit.
     End,
 }
 
@@ -86,10 +86,10 @@ impl SharedState {
         rng: &mut Rng,
     ) -> BlockingClient {
         let Person { name, is_lazy, .. } = &self.plan.users[user];
-        self.talk(name, cluster, register, !is_lazy, rng)
+        self.new_client(name, cluster, register, !is_lazy, rng)
     }
 
-    fn talk(
+    fn new_client(
         &self,
         name: &str,
         cluster: usize,
@@ -113,7 +113,7 @@ impl SharedState {
     }
 }
 
-/// A user, who runs on its own thread.
+/// A simulated user, running on its own thread.
 #[derive(Debug)]
 pub struct User {
     number: usize,
@@ -123,7 +123,7 @@ pub struct User {
     clients: Vec<UserClient>,
     /// The index of the client that is in use.
     at: usize,
-    /// The users that this one has registered during the run, with their clusters.
+    /// The "guests": new users that this user registered during the run, with their clusters.
     guests: Vec<(String, usize)>,
 }
 
@@ -133,11 +133,11 @@ struct UserClient {
     cluster: usize,
     instance: InstanceId,
     talk: BlockingClient,
-    /// Messages without an answer, by the client's ticket.
+    /// In-flight messages, by the client's ticket.
     tickets: BTreeMap<u64, MessageId>,
-    /// The last received message of each conversation that is not acknowledged yet.
+    /// The last unacknowledged message of each conversation.
     unread: BTreeMap<ConversationId, MessageLocation>,
-    /// When it last requested its own read marks.
+    /// When the client last requested its own read marks.
     asked_at: Option<Instant>,
 }
 
@@ -156,14 +156,14 @@ impl User {
         Self { number, shared: Arc::clone(shared), rng, clients, at: 0, guests: Vec::new() }
     }
 
-    /// Goes through all phases of a run.
+    /// Runs the user through all phases.
     pub fn run(mut self) {
         let shared = Arc::clone(&self.shared);
         let mut leave_at = Instant::now() + self.rng.duration(Duration::ZERO, VISIT_MAX);
         while shared.is(Phase::Work) {
             let pause = self.rng.duration(Duration::ZERO, shared.pace * 2);
             self.handle_events(pause);
-            // Rarely, so that a client that crashes before gets many messages again.
+            // Acknowledge rarely, so that a client crash causes many redeliveries.
             if self.rng.below(READS_ONE_IN) == 0 {
                 self.clients[self.at].read();
             }
@@ -207,7 +207,7 @@ impl User {
         }
     }
 
-    /// Logs out, and comes back on another server, in another cluster or with a new client.
+    /// Logs out and returns on another server, in another cluster, or with a new client instance.
     fn leave(&mut self) {
         let shared = Arc::clone(&self.shared);
         let what = self.rng.below(10);
@@ -219,7 +219,7 @@ impl User {
             connection.note(event, &shared);
         }
         if what < 2 {
-            // A crash, as with an empty battery: the client neither logs out nor keeps its state.
+            // Simulate a crash: the client neither logs out nor keeps its state.
             shared.history().crash_client(connection.instance);
             *connection = UserClient::begin(self.number, connection.cluster, &shared, &mut self.rng);
             return;
@@ -253,7 +253,7 @@ impl User {
     fn register_guest(&mut self) {
         let cluster = self.clients[self.at].cluster;
         let name = format!("guest-{}-{}", self.number + 1, self.guests.len() + 1);
-        let mut talk = self.shared.talk(&name, cluster, true, true, &mut self.rng);
+        let mut talk = self.shared.new_client(&name, cluster, true, true, &mut self.rng);
         while self.shared.is(Phase::Work) {
             match talk.next(STEP) {
                 Some(ClientEvent::LoggedIn { .. }) => return self.guests.push((name, cluster)),
@@ -281,7 +281,7 @@ impl User {
         connection.tickets.insert(connection.talk.send(to, text), id);
     }
 
-    /// Draws a receiver and a length. Most messages have to be accepted, a few have to be refused.
+    /// Picks a random recipient and length. Most of these messages are valid, and a few must be rejected.
     fn draw(&mut self) -> (To, usize) {
         let (plan, cluster) = (&self.shared.plan, self.clients[self.at].cluster);
         let is_long = self.rng.below(100) == 0;
@@ -307,10 +307,10 @@ impl User {
     }
 }
 
-/// The users that one user has registered. They log in again one after the other, which shows that no registration is lost.
+/// The guests of one user. At the end they log in again one by one, to check that no registration was lost.
 struct Guests {
     waiting: Vec<(String, usize)>,
-    /// The client of the next one.
+    /// The client of the guest who is currently logging in.
     client: Option<BlockingClient>,
 }
 
@@ -319,14 +319,14 @@ impl Guests {
         Self { waiting, client: None }
     }
 
-    /// Waits a moment for the next log-in, and returns whether all have returned.
+    /// Waits briefly for the current log-in, and returns whether all guests have logged in.
     fn have_returned(&mut self, shared: &SharedState, rng: &mut Rng) -> bool {
         let Some((name, cluster)) = self.waiting.last() else { return true };
-        let talk = self.client.get_or_insert_with(|| shared.talk(name, *cluster, false, true, rng));
+        let talk = self.client.get_or_insert_with(|| shared.new_client(name, *cluster, false, true, rng));
         match talk.next(STEP) {
             Some(ClientEvent::LoggedIn { .. }) => shared.history().guest_returned(),
             Some(ClientEvent::LogInFailed { why }) => {
-                shared.history().add_violation(not_back(name, *cluster, &why));
+                shared.history().add_violation(log_in_failure(name, *cluster, &why));
             }
             _ => return false,
         }
@@ -335,15 +335,15 @@ impl Guests {
         self.waiting.is_empty()
     }
 
-    /// Records those that have not returned as violations.
+    /// Records a violation for each guest who could not log in.
     fn report_missing(self, shared: &SharedState) {
         for (name, cluster) in self.waiting {
-            shared.history().add_violation(not_back(&name, cluster, "there is no answer"));
+            shared.history().add_violation(log_in_failure(&name, cluster, "there is no answer"));
         }
     }
 }
 
-fn not_back(name: &str, cluster: usize, why: &str) -> String {
+fn log_in_failure(name: &str, cluster: usize, why: &str) -> String {
     format!("{name}, who was registered in {}, cannot log in: {why}", TAGS[cluster])
 }
 
@@ -355,13 +355,16 @@ impl UserClient {
         Self { cluster, instance, talk, tickets: BTreeMap::new(), unread: BTreeMap::new(), asked_at: None }
     }
 
-    /// Handles events until a short silence, acknowledges messages, and requests its read marks now and then.
+    /// Handles events until the connection is briefly idle, acknowledges messages, and periodically requests
+    /// the user's read marks.
     fn fetch(&mut self, shared: &SharedState) {
         while let Some(event) = self.talk.next(STEP) {
             self.note(event, shared);
         }
         self.read();
-        if self.talk.client().is_logged_in() && self.asked_at.is_none_or(|at| at.elapsed() > ASK_AGAIN) {
+        if self.talk.client().is_logged_in()
+            && self.asked_at.is_none_or(|at| at.elapsed() > READ_MARK_POLL_INTERVAL)
+        {
             self.asked_at = Some(Instant::now());
             let conversations_request = Some(ConversationsRequest {});
             self.talk.ask(Route { conversations_request, ..Route::default() });
@@ -385,7 +388,7 @@ impl UserClient {
             ClientEvent::LogInFailed { why } => {
                 history.add_violation(format!("a user of {} cannot log in: {why}", TAGS[self.cluster]));
                 drop(history);
-                thread::sleep(LOG_IN_AGAIN);
+                thread::sleep(LOG_IN_RETRY_DELAY);
                 self.talk.connect(&[]);
             }
             ClientEvent::Accepted { ticket, place } => {
@@ -418,19 +421,19 @@ impl UserClient {
 
 /// The password of all users.
 const PASSWORD: &str = "open sesame";
-/// The time limit for registering a user, while the servers are still starting.
+/// The timeout for registering a user while the servers are still starting.
 const REGISTER_LIMIT: Duration = Duration::from_secs(15);
-const LOG_IN_AGAIN: Duration = Duration::from_millis(500);
-/// How long users stay, and the maximum time that they are away.
+const LOG_IN_RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Bounds on how long users stay logged in and how long they stay away.
 const VISIT_MIN: Duration = Duration::from_secs(1);
 const VISIT_MAX: Duration = Duration::from_secs(10);
 const AWAY_MAX: Duration = Duration::from_secs(2);
 const AWAY_LONG_MAX: Duration = Duration::from_secs(30);
 /// The maximum number of users that one user registers.
 const GUESTS_MAX: usize = 8;
-/// A user acknowledges received messages before one in this many of their own.
+/// Before each send, a user acknowledges received messages with a probability of one in this number.
 const READS_ONE_IN: u64 = 50;
 /// The maximum number of messages in flight per user.
 const WAITING_MAX: usize = 64;
 const STEP: Duration = Duration::from_millis(20);
-const ASK_AGAIN: Duration = Duration::from_millis(500);
+const READ_MARK_POLL_INTERVAL: Duration = Duration::from_millis(500);

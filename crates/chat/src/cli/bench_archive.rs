@@ -9,7 +9,7 @@ use crate::bench::archive::{Options, run};
 
 #[derive(Debug, Args)]
 pub struct ArchiveArgs {
-    /// The URL of a Postgres database. The bench deletes its own rows afterwards.
+    /// The URL of a Postgres database. The benchmark deletes its own rows afterwards.
     #[arg(long, value_name = "URL")]
     database: String,
     /// The number of messages per second while the lag is measured.
@@ -18,7 +18,7 @@ pub struct ArchiveArgs {
     /// How long the lag is measured, in seconds.
     #[arg(long, default_value_t = 15)]
     seconds: u32,
-    /// The number of messages that are then sent as fast as the chat takes them.
+    /// The number of messages that are then sent at full speed.
     #[arg(long, default_value_t = 200_000, value_name = "COUNT")]
     burst: u32,
     #[command(flatten)]

@@ -26,7 +26,7 @@ impl Target for ChatTarget {
         let clients = args.clients.unwrap_or(Self::DEFAULTS.clients);
         ensure!(
             clients >= 4,
-            "--clients {clients}: expected 4 or more, so that both clusters have users of their own and common ones"
+            "--clients {clients}: expected 4 or more, so that both clusters have local and shared users"
         );
         check_ports(servers, args.base_port)
     }

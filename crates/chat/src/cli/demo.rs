@@ -28,7 +28,7 @@ pub struct DemoArgs {
     /// The first of 18 ports: for servers, then for clients, then for discovery (UDP)
     #[arg(long, default_value_t = 4700, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1024..=55_000))]
     base_port: u16,
-    /// The folder for configuration, logs and data, which is kept [default: a temporary folder, which is removed at the end]
+    /// Keep configuration, logs and data in this folder [default: a temporary folder, removed on exit]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     /// Encrypt all connections with TLS, with certificates created for the demonstration
@@ -56,7 +56,8 @@ pub(super) fn run(args: &DemoArgs) -> anyhow::Result<ExitCode> {
     ports_are_free(args.base_port)?;
     let end = demonstrate(args);
     while groups::is_ending() {
-        // An error is only the consequence of the shutdown. This process exits with the signal's status once all servers have ended.
+        // Any error is just a consequence of the shutdown. The process exits with the signal's status once
+        // all servers have stopped.
         thread::park();
     }
     end
@@ -87,8 +88,12 @@ fn demonstrate(args: &DemoArgs) -> anyhow::Result<ExitCode> {
         Some(_) => None,
         None => Some(Folder::create_in(&std::env::temp_dir(), "ovid-chat")?),
     };
-    let folder = args.dir.as_deref().or(scratch.as_ref().map(Folder::path)).context("one of the two")?;
-    fs::create_dir_all(folder).with_context(|| format!("cannot make the folder {}", folder.display()))?;
+    let folder = args
+        .dir
+        .as_deref()
+        .or(scratch.as_ref().map(Folder::path))
+        .context("there is no folder for the demonstration")?;
+    fs::create_dir_all(folder).with_context(|| format!("cannot create the folder {}", folder.display()))?;
     let authority = folder.join("tls/authority.pem");
     if args.tls {
         ovid_grid::cert::create_for_this_machine(&folder.join("tls"))?;
@@ -98,7 +103,8 @@ fn demonstrate(args: &DemoArgs) -> anyhow::Result<ExitCode> {
     say(&format!("five servers run in two clusters, east and west; their logs are in {}", folder.display()))?;
     let mut talks = Vec::new();
     for (name, cluster) in USERS.into_iter().zip(&CLUSTERS) {
-        // A user can only write to users registered in the same cluster, so both are registered in both clusters.
+        // A user can only message users registered in the same cluster, so register both users in both
+        // clusters.
         for other in CLUSTERS.iter().filter(|other| other.tag != cluster.tag) {
             enter(args.base_port, other, name, trust.as_ref(), &servers)?;
         }
@@ -128,12 +134,12 @@ fn demonstrate(args: &DemoArgs) -> anyhow::Result<ExitCode> {
     for (name, group) in &servers {
         say(&format!("kill -9 {} ends {name}", group.pgid()))?;
     }
-    stay(talks, &servers)
+    run_until_signal(talks, &servers)
 }
 
 /// Starts the servers, each with its log in `folder`.
 fn start(args: &DemoArgs, folder: &Path) -> anyhow::Result<Vec<(String, Group)>> {
-    let program = std::env::current_exe().context("cannot find the program that this is")?;
+    let program = std::env::current_exe().context("cannot find the ovid executable")?;
     let mut servers = Vec::new();
     for (cluster, other) in CLUSTERS.iter().zip(CLUSTERS.iter().rev()) {
         let path = folder.join(format!("{}.json", cluster.tag));
@@ -213,7 +219,8 @@ fn enter(
     bail!("{name} finds no server of {} that accepts the log-in", cluster.tag)
 }
 
-/// Sends a message and waits until it is accepted. Ignores other events: this user has received no messages yet.
+/// Sends a message and waits until it is accepted. Ignores other events: this user has received no messages
+/// yet.
 fn write(
     talk: &mut BlockingClient,
     who: &str,
@@ -260,21 +267,22 @@ fn describe(who: &str, message: &Message) -> String {
     format!("{who} reads from {from}: {}", message.payload)
 }
 
-/// Lets both users answer messages until a signal ends the demonstration. They reconnect if their server dies.
-fn stay(talks: Vec<BlockingClient>, servers: &[(String, Group)]) -> anyhow::Result<ExitCode> {
+/// Lets both users reply to messages until a signal stops the demonstration. They reconnect if their server
+/// dies.
+fn run_until_signal(talks: Vec<BlockingClient>, servers: &[(String, Group)]) -> anyhow::Result<ExitCode> {
     let (sender, lines) = bounded(LINES_MAX);
     for ((talk, name), cluster) in talks.into_iter().zip(USERS).zip(&CLUSTERS) {
         let sender = sender.clone();
         thread::Builder::new()
             .name(name.to_owned())
-            .spawn(move || live(&format!("{name}@{}", cluster.tag), talk, &sender))
+            .spawn(move || auto_reply(&format!("{name}@{}", cluster.tag), talk, &sender))
             .context("cannot start a thread")?;
     }
     drop(sender);
     show(&lines, servers)
 }
 
-/// Prints the users' lines and the servers that end.
+/// Prints the users' output and reports servers that exit.
 fn show(lines: &Receiver<String>, servers: &[(String, Group)]) -> anyhow::Result<ExitCode> {
     let mut running: Vec<&(String, Group)> = servers.iter().collect();
     loop {
@@ -295,10 +303,10 @@ fn show(lines: &Receiver<String>, servers: &[(String, Group)]) -> anyhow::Result
     }
 }
 
-/// Answers every message to a user, on whichever server is available. Messages of the other demonstration user get no answer: the two would never
-/// stop.
-fn live(who: &str, mut talk: BlockingClient, lines: &Sender<String>) {
-    // The answers that are not accepted yet.
+/// Replies to every message that a user receives, through any available server. Messages from the other
+/// demonstration user get no reply, or the two would loop forever.
+fn auto_reply(who: &str, mut talk: BlockingClient, lines: &Sender<String>) {
+    // Replies that have not been accepted yet.
     let mut answers: BTreeMap<u64, (String, String)> = BTreeMap::new();
     loop {
         let Some(event) = talk.next(PAUSE) else { continue };
@@ -344,7 +352,7 @@ fn live(who: &str, mut talk: BlockingClient, lines: &Sender<String>) {
     }
 }
 
-/// Fails if a server has ended.
+/// Fails if a server has exited.
 fn check(servers: &[(String, Group)]) -> anyhow::Result<()> {
     for (name, group) in servers {
         if let Some(end) = group.leader_end() {
@@ -356,7 +364,7 @@ fn check(servers: &[(String, Group)]) -> anyhow::Result<()> {
 
 fn say(line: &str) -> anyhow::Result<()> {
     if groups::is_ending() {
-        // During a shutdown, the user expects that servers end.
+        // Servers are expected to exit during shutdown, so do not report it.
         return Ok(());
     }
     let mut stdout = io::stdout().lock();
@@ -365,9 +373,9 @@ fn say(line: &str) -> anyhow::Result<()> {
         .context("cannot write to standard output")
 }
 
-/// The number of attempts and the pause between them: about 40 s in total, for a busy machine.
+/// The number of attempts and the wait per attempt: about 40 s in total, to allow for a busy machine.
 const ATTEMPTS_MAX: usize = 200;
 const PAUSE: Duration = Duration::from_millis(200);
-/// The time limit of a log-in: checking a password takes long on a busy machine.
+/// Generous, because checking a password is slow on a busy machine.
 const LOG_IN_LIMIT: Duration = Duration::from_secs(30);
 const LINES_MAX: usize = 1024;

@@ -1,4 +1,4 @@
-//! `ovid chat export`: writes what is in a chat as lines of JSON, for programs of others.
+//! `ovid chat export`: writes the contents of a chat as JSON Lines, for use by other programs.
 
 mod everything;
 mod folder;
@@ -26,25 +26,27 @@ use self::output::Output;
 
 #[derive(Debug, Args)]
 pub struct ExportArgs {
-    /// The format of the export: jsonl has one JSON object a line
+    /// The export format: jsonl is one JSON object per line
     #[arg(long, value_enum, default_value_t = Format::Jsonl, value_name = "FORMAT")]
     format: Format,
-    /// Export everything from the data folder of a stopped server, such as ovid-data/east-1; several times for a chat with shards
+    /// Export everything from the data folder of a stopped server, such as ovid-data/east-1; repeat for a
+    /// sharded chat
     #[arg(long, value_name = "DIR", required_unless_present = "server", conflicts_with_all = ["server", "ca"])]
     folder: Vec<PathBuf>,
-    /// Export what the user --user has, from a running server of the chat
+    /// Export the data of --user from this running chat server
     #[arg(long, value_name = "HOST:PORT", requires = "user")]
     server: Option<String>,
-    /// Only what this user has. With --server the password is asked for, or taken from `OVID_CHAT_PASSWORD`
+    /// Export only this user's data. With --server, the password is prompted for or read from
+    /// `OVID_CHAT_PASSWORD`
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
-    /// The certificate of the authority that the servers are trusted by, if they encrypt
+    /// The CA certificate with which to verify the servers, if they use TLS
     #[arg(long, value_name = "FILE")]
     ca: Option<PathBuf>,
     /// The file to write [default: standard output]
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// Replace the file if there is one
+    /// Overwrite the file if it exists
     #[arg(long, requires = "output")]
     force: bool,
 }
@@ -62,14 +64,14 @@ pub(super) fn run(args: &ExportArgs) -> anyhow::Result<ExitCode> {
         _ => bail!("name the data folder of a stopped server with --folder, or a server and a user"),
     };
     match exported {
-        // The reader of a pipe has seen enough.
+        // The reader closed the pipe early, as `head` does.
         Err(error) if is_broken_pipe(&error) => Ok(ExitCode::SUCCESS),
         Err(error) => Err(error),
         Ok(()) => Ok(ExitCode::SUCCESS),
     }
 }
 
-/// The first line. `user` is the one whose data follows, if it is not everything.
+/// The header line. `user` is set if the export contains only that user's data.
 fn head(cluster: Option<&[u8]>, user: Option<&str>) -> Line {
     Line::Export(Head {
         format: FORMAT.to_owned(),
@@ -80,7 +82,7 @@ fn head(cluster: Option<&[u8]>, user: Option<&str>) -> Line {
     })
 }
 
-/// Completes the output, and says on standard error what it has and what it lacks.
+/// Completes the output, and prints a summary and any notes about missing data to standard error.
 fn finish(out: Output, args: &ExportArgs, notes: &[String]) -> anyhow::Result<()> {
     let counts = out.finish()?;
     for note in notes {

@@ -1,7 +1,7 @@
-//! `ovid chat import`: brings an export into a running chat.
+//! `ovid chat import`: loads an export into a running chat.
 //!
-//! The file is read twice. The first time all of it is checked, and the servers are asked about its names. The second
-//! time its messages are sent.
+//! The file is read twice. The first pass validates it and checks its names against the chat. The second pass
+//! sends the messages.
 
 mod missing;
 mod passwords;
@@ -32,9 +32,9 @@ use super::export::{Format, remark};
 
 #[derive(Debug, Args)]
 pub struct ImportArgs {
-    /// The file that `ovid chat export` has written
+    /// A file written by `ovid chat export`
     file: PathBuf,
-    /// The format of the file: jsonl has one JSON object a line
+    /// The file format: jsonl is one JSON object per line
     #[arg(long, value_enum, default_value_t = Format::Jsonl, value_name = "FORMAT")]
     format: Format,
     /// The nodes file or the configuration of the running chat. One of its servers has to be on this machine
@@ -43,12 +43,12 @@ pub struct ImportArgs {
     /// The server to use, by the id of its agent, if a configuration has several clusters
     #[arg(long, value_name = "ID")]
     agent: Option<String>,
-    /// The file that gets the first password of each new user. Passwords that it has already are used
+    /// Write each new user's initial password to this file. Passwords already in the file are reused
     #[arg(long, value_name = "FILE")]
     passwords: Option<PathBuf>,
     #[command(flatten)]
     choices: Choices,
-    /// Check the file and its names, and import nothing
+    /// Validate the file and check for name conflicts, but import nothing
     #[arg(long)]
     dry_run: bool,
 }
@@ -66,7 +66,7 @@ pub(super) fn run(args: &ImportArgs, registry: &Registry) -> anyhow::Result<Exit
         Plan::read(progress("checking", found.len()).wrap_read(&file), &name, &args.choices, &destination)?;
     ensure!(
         args.choices.merge.is_empty() || plan.source != HEXLOWER.encode(&destination.cluster),
-        "{name} is an export of this very chat: with --merge its messages would be there twice"
+        "{name} is an export of this same chat: --merge would duplicate its messages"
     );
     let mut missing = Missing::find(&plan, &name, &destination, |steps| server.check(steps))?;
     let users = missing.accounts.iter().filter(|account| account.hash.is_some()).count();
@@ -87,7 +87,7 @@ pub(super) fn run(args: &ImportArgs, registry: &Registry) -> anyhow::Result<Exit
     let sender = Sender::new(|part| if args.dry_run { Ok(()) } else { server.apply(&part) });
     let messages = sender
         .send(progress("importing", found.len()).wrap_read(&file), &plan, &missing)
-        .context("the import is not complete; the same command continues it")?;
+        .context("the import is not complete; run the same command again to resume it")?;
     let conversations = plan.conversations.len() - missing.known.len();
     let [new_users, conversations, messages] = [users as u64, conversations as u64, messages].map(HumanCount);
     let verb = if args.dry_run { "would import" } else { "imported" };
@@ -98,14 +98,14 @@ pub(super) fn run(args: &ImportArgs, registry: &Registry) -> anyhow::Result<Exit
     }
     if let Some(path) = args.passwords.as_ref().filter(|path| path.exists() && !args.dry_run) {
         lines.push(format!(
-            "{} has the first passwords: give each user theirs, then delete it",
+            "{} contains the initial passwords: give each user theirs, then delete it",
             path.display()
         ));
     }
     show(&lines).map(|()| ExitCode::SUCCESS)
 }
 
-/// A bar that is shown if standard error is a terminal.
+/// A progress bar, shown only if standard error is a terminal.
 fn progress(what: &'static str, length: u64) -> ProgressBar {
     let style =
         ProgressStyle::with_template("{msg} {wide_bar} {percent} %, {eta} left").expect("a valid template");

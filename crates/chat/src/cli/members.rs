@@ -1,7 +1,8 @@
 //! `ovid chat status`, `add`, `replace` and `remove`: show and change the members of a running chat.
 //!
-//! Every command reads the nodes file and queries the servers through their control ports. Servers on other machines have their control port on
-//! loopback there. So a command reaches only the servers on its own machine, and learns about the others from them.
+//! Every command reads the nodes file and queries the servers through their control ports. Control ports
+//! listen on loopback, so a command reaches only the servers on its own machine, and learns about the remote
+//! servers from the local ones.
 
 #![expect(clippy::disallowed_methods, reason = "a command waits in real time")]
 
@@ -72,14 +73,14 @@ struct Member {
 
 pub(super) fn status(args: &StatusArgs, registry: &Registry) -> anyhow::Result<ExitCode> {
     let cluster = Cluster::ask(&args.nodes, registry)?;
-    let (lines, is_well) = cluster.describe();
+    let (lines, is_healthy) = cluster.describe();
     show(&lines)?;
-    Ok(if is_well { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if is_healthy { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 pub(super) fn add(args: &ChangeArgs, registry: &Registry) -> anyhow::Result<ExitCode> {
     let cluster = Cluster::ask(&args.nodes, registry)?;
-    cluster.must_name(&args.id)?;
+    cluster.ensure_listed(&args.id)?;
     cluster.reload()?;
     let agent = Nodes::agent(&args.id);
     let mut voters = cluster.voters()?;
@@ -87,14 +88,14 @@ pub(super) fn add(args: &ChangeArgs, registry: &Registry) -> anyhow::Result<Exit
         return succeed(&format!("server {} is a member of the chat already", args.id));
     }
     voters.push(agent);
-    cluster.begin_with(&args.id)?;
+    cluster.announce_new_server(&args.id)?;
     cluster.change(&voters)?;
     succeed(&format!("server {} is a member of the chat now", args.id))
 }
 
 pub(super) fn replace(args: &ReplaceArgs, registry: &Registry) -> anyhow::Result<ExitCode> {
     let cluster = Cluster::ask(&args.nodes, registry)?;
-    cluster.must_name(&args.new)?;
+    cluster.ensure_listed(&args.new)?;
     cluster.reload()?;
     let (old, new) = (Nodes::agent(&args.old), Nodes::agent(&args.new));
     let mut voters = cluster.voters()?;
@@ -111,7 +112,7 @@ pub(super) fn replace(args: &ReplaceArgs, registry: &Registry) -> anyhow::Result
     }
     voters.retain(|voter| *voter != old && *voter != new);
     voters.push(new);
-    cluster.begin_with(&args.new)?;
+    cluster.announce_new_server(&args.new)?;
     cluster.change(&voters)?;
     succeed(&format!("server {} has replaced server {}; stop the old one if it runs", args.new, args.old))
 }
@@ -159,7 +160,7 @@ impl Cluster {
         for agent in asked.values().flatten().flat_map(|status| &status.agents) {
             for (attribute, served) in [("irc", IRC_SERVED), ("http", PAGE_SERVED)] {
                 let found = agent.about.as_deref().and_then(|about| about.split_once(served));
-                // The page has `http://` before its address.
+                // The web page's address is prefixed with `http://`.
                 let at = found
                     .and_then(|(_, rest)| rest.split([',', ' ']).next()?.rsplit('/').next()?.parse().ok());
                 if let (Some(at), Ok(id)) = (at, agent.id.parse()) {
@@ -173,7 +174,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// The agents and boxes of the servers that answer, active members of the log first.
+    /// The agents and boxes of the reachable servers, active log members first.
     fn running(&self) -> impl Iterator<Item = (AgentId, BoxAddress)> {
         let mut running: Vec<(bool, AgentId, BoxAddress)> = Vec::new();
         for (on, asked) in &self.asked {
@@ -198,7 +199,7 @@ impl Cluster {
         Ok(members)
     }
 
-    fn must_name(&self, id: &str) -> anyhow::Result<()> {
+    fn ensure_listed(&self, id: &str) -> anyhow::Result<()> {
         if self.nodes.nodes.iter().any(|node| node.id == id) {
             return Ok(());
         }
@@ -210,8 +211,8 @@ impl Cluster {
         )
     }
 
-    /// Tells the user that the new server copies the log, or how to start it.
-    fn begin_with(&self, id: &str) -> anyhow::Result<()> {
+    /// Tells the user that the new server is catching up or, if it is not running, how to start it.
+    fn announce_new_server(&self, id: &str) -> anyhow::Result<()> {
         let agent = Nodes::agent(id);
         if self.running().any(|(running, _)| running.as_str() == agent) {
             return print_line(&format!("server {id} copies the data of the others"));
@@ -222,7 +223,8 @@ impl Cluster {
         ))
     }
 
-    /// The members with a vote. Fails if no server reports them: a change based on an empty list would remove them.
+    /// The voting members. Fails if no server reports any, because a change based on an empty list would
+    /// remove them all.
     fn voters(&self) -> anyhow::Result<Vec<String>> {
         let voters = self.members.iter().filter(|member| member.has_vote);
         let voters: Vec<String> = voters.map(|member| member.agent.clone()).collect();
@@ -265,20 +267,20 @@ impl Cluster {
         let limit = Instant::now() + CHANGE_LIMIT;
         loop {
             let (agent, on) = self.running().next().context("no server can be reached")?;
-            let answer = self.ask_without_limit(&agent, on, &line)?;
+            let answer = self.request_without_timeout(&agent, on, &line)?;
             let word = answer.split_whitespace().nth(1).unwrap_or_default();
             // The leader may not know a new server yet, and the log may have no leader for a moment.
-            let is_for_now = ["unknown", "busy", "no-leader"].contains(&word);
+            let is_transient = ["unknown", "busy", "no-leader"].contains(&word);
             match answer.strip_prefix("error ") {
                 None => return Ok(()),
-                Some(_) if is_for_now && Instant::now() < limit => thread::sleep(AGAIN),
+                Some(_) if is_transient && Instant::now() < limit => thread::sleep(RETRY_DELAY),
                 Some(why) => bail!("{why}"),
             }
         }
     }
 
-    /// Sends a command to an agent and waits for the answer without a time limit.
-    fn ask_without_limit(&self, agent: &AgentId, on: BoxAddress, line: &str) -> anyhow::Result<String> {
+    /// Sends a command to an agent and waits for the response without a timeout.
+    fn request_without_timeout(&self, agent: &AgentId, on: BoxAddress, line: &str) -> anyhow::Result<String> {
         let mut control = Control::connect(&self.configuration, on)?;
         control.ask(&format!("attach {agent}"))?;
         let mut stream = control.into_stream()?;
@@ -287,16 +289,16 @@ impl Cluster {
         stream.read_line(&mut answer)?;
         ensure!(
             answer.ends_with('\n'),
-            "{agent} has ended before the change was complete; check `ovid chat status`"
+            "{agent} stopped before the change was complete; check `ovid chat status`"
         );
         Ok(answer.trim_end().to_owned())
     }
 
-    /// A table of all servers with hints for the user, and whether all servers are healthy.
+    /// Returns the lines of the status table with hints for the user, and whether all servers are healthy.
     fn describe(&self) -> (Vec<String>, bool) {
         let head = ["server", "address", "vote", "state", "log", "stored", "clients"];
         let mut rows = vec![head.map(str::to_owned).to_vec()];
-        let (mut hints, mut is_well) = (Vec::new(), true);
+        let (mut hints, mut is_healthy) = (Vec::new(), true);
         for node in &self.nodes.nodes {
             let agent = Nodes::agent(&node.id);
             let member = self.members.iter().find(|member| member.agent == agent);
@@ -314,7 +316,7 @@ impl Cluster {
                 ("", _) => "cannot be reached",
                 (role, _) => role,
             };
-            is_well &=
+            is_healthy &=
                 ["leader", "follower", "leader, seen by others", "up, seen by others"].contains(&state);
             let sessions = about.and_then(|agent| agent.counters.get("sessions"));
             rows.push(vec![
@@ -327,7 +329,7 @@ impl Cluster {
                 sessions.map_or_else(String::new, ToString::to_string),
             ]);
             if member.is_none() && !self.members.is_empty() {
-                is_well = false;
+                is_healthy = false;
                 hints.push(format!(
                     "server {0} is not a member of the chat: run `ovid chat add {0}`, or remove it from the file",
                     node.id
@@ -346,12 +348,12 @@ impl Cluster {
                 agent.about.as_deref().and_then(|about| about.split_once(ARCHIVE_STATUS))
             {
                 hints.push(format!("the archive {state}"));
-                is_well &= agent.counters.get("archive_failing") != Some(&1);
+                is_healthy &= agent.counters.get("archive_failing") != Some(&1);
             }
         }
         let mut lines = table::lines(&rows);
         lines.extend(hints);
-        (lines, is_well)
+        (lines, is_healthy)
     }
 }
 
@@ -365,7 +367,7 @@ fn configured(
     let mut configuration = configuration_of(file, nodes, options, registry)?;
     for on in configuration.boxes() {
         let mut settings = configuration.settings_of(on);
-        // For a server on another machine, this is its control port as seen from there.
+        // For a remote server, this address is loopback on that server's machine.
         settings.control.get_or_insert_with(|| control_on_loopback(on));
         configuration.settings.insert(on, settings);
     }
@@ -409,7 +411,7 @@ fn value<'t>(about: Option<&'t str>, name: &str) -> &'t str {
 
 /// How long a change is retried while the leader does not know a new server, or there is no leader.
 const CHANGE_LIMIT: Duration = Duration::from_secs(120);
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 #[cfg(test)]
 mod tests {

@@ -1,4 +1,4 @@
-//! `ovid chat serve`: runs one server of a chat.
+//! `ovid chat serve`: runs one chat server.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -25,16 +25,18 @@ pub struct ServeArgs {
     /// The folder for persistent data [default: ovid-data]
     #[arg(long, value_name = "DIR")]
     data: Option<String>,
-    /// Also serve the client of the 2017 class, which has no passwords: anyone with that client can use a name it has registered
+    /// Also serve the 2017 class's client, which has no passwords: anyone with that client can use any name
+    /// registered through it
     #[arg(long)]
     class_client_quirks: bool,
-    /// Also serve clients of IRC on this port of 127.0.0.1, or on this address
+    /// Also serve IRC clients on this port of 127.0.0.1, or on this address
     #[arg(long, value_name = "[ADDRESS:]PORT", value_parser = address)]
     irc: Option<SocketAddr>,
-    /// Also serve a page for browsers, and programs by HTTP, on this port of 127.0.0.1, or on this address
+    /// Also serve the web page and the HTTP API on this port of 127.0.0.1, or on this address
     #[arg(long, value_name = "[ADDRESS:]PORT", value_parser = address)]
     http: Option<SocketAddr>,
-    /// Allow unencrypted connections on addresses other than loopback, for trusted networks; otherwise the nodes file has to set "tls"
+    /// Allow unencrypted connections on addresses other than loopback, for trusted networks; otherwise the
+    /// nodes file has to set "tls"
     #[arg(long)]
     plain: bool,
     /// Log more to standard error: -v agents and boxes, -vv each message, -vvv bytes; `RUST_LOG` overrides it
@@ -63,7 +65,7 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
         let is_open = !at.ip().is_loopback() && own.tls.is_none() && !args.plain;
         ensure!(
             !is_open,
-            "{at} can be reached from other machines, and passwords are not encrypted there: let \"tls\" in {} name a certificate, or say by --plain that the network can be trusted",
+            "{at} can be reached from other machines, and passwords are not encrypted there: set \"tls\" in {} to a certificate, or pass --plain if the network is trusted",
             args.nodes.display()
         );
         serve_also(&mut configuration, &agent, attribute, at);
@@ -78,7 +80,7 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
     run_box(&run, configuration, registry)
 }
 
-/// The address of `--irc` or `--http`: a port alone is one of this machine.
+/// Parses the value of `--irc` or `--http`. A bare port means 127.0.0.1.
 fn address(text: &str) -> Result<SocketAddr, String> {
     let address = match text.parse::<u16>() {
         Ok(port) => SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port),
@@ -89,7 +91,7 @@ fn address(text: &str) -> Result<SocketAddr, String> {
     if address.port() == 0 { Err("expected a port above 0".to_owned()) } else { Ok(address) }
 }
 
-/// Lets a server serve clients of IRC (`irc`) or browsers (`http`).
+/// Configures a server to also serve IRC clients (`irc`) or browsers (`http`).
 pub(super) fn serve_also(
     configuration: &mut Configuration,
     agent: &AgentId,
@@ -105,7 +107,7 @@ pub(super) fn serve_also(
 fn check_encryption(file: &Path, nodes: &Nodes, plain: bool) -> anyhow::Result<()> {
     let file = file.display();
     if plain && nodes.nodes.iter().any(|node| node.tls.is_some()) {
-        bail!("--plain says that nothing is encrypted, and {file} has \"tls\": leave one of them out");
+        bail!("--plain turns encryption off, but {file} sets \"tls\": remove one of them");
     }
     if plain {
         return Ok(());
@@ -113,7 +115,7 @@ fn check_encryption(file: &Path, nodes: &Nodes, plain: bool) -> anyhow::Result<(
     let hosts: anyhow::Result<BTreeSet<IpAddr>> =
         nodes.nodes.iter().map(|node| address_of(&node.host)).collect();
     let places = places_of_all(&hosts?);
-    // A host that cannot be resolved now does not prevent the start.
+    // A host that does not resolve yet must not prevent this server from starting.
     let elsewhere = nodes.nodes.iter().find(|node| {
         let at = address_of(&node.host).ok().and_then(|host| places.get(&host));
         at.and_then(|at| at.first()).is_some_and(|ip| !ip.is_loopback())
@@ -121,15 +123,15 @@ fn check_encryption(file: &Path, nodes: &Nodes, plain: bool) -> anyhow::Result<(
     let Some(node) = elsewhere else { return Ok(()) };
     if node.tls.is_none() {
         bail!(
-            "{file}: {} is not on this machine alone, and what servers and clients say is not encrypted: \
-             either let \"tls\" in that file name a certificate (`ovid cert` makes one), or say by --plain that its network can be trusted",
+            "{file}: {} is not a loopback address, and server and client traffic is not encrypted: \
+             set \"tls\" in that file to a certificate (`ovid cert` creates one), or pass --plain if the network is trusted",
             node.host
         );
     }
     if nodes.secret.is_some() && nodes.discovery_port.is_some() {
         warn!(
-            "chat: {file} wants discovery, whose datagrams are not encrypted: whoever listens in learns the secret, by which other clusters read messages; \
-             without \"discoveryPort\" and \"ask\" there is none"
+            "chat: {file} enables discovery, whose datagrams are not encrypted: an eavesdropper learns the secret that lets other clusters read messages; \
+             remove \"discoveryPort\" and \"ask\" to disable discovery"
         );
     }
     Ok(())

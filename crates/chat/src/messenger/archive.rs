@@ -1,20 +1,22 @@
-//! The archive: a copy of the chat in Postgres, which the leader of its log writes. With [shards](super::shards) one
-//! front writes it, from its view of the whole chat.
+//! The archive: a copy of the chat in Postgres, written by the log's leader. With [shards](super::shards),
+//! one front writes it from its view of the whole chat.
 //!
-//! **Problem.** The database may be down, slow, emptied or set back to a backup. Leaders change, and a deposed one may
-//! not know it. The chat must never wait for the database.
+//! **Problem.** The database may be down, slow, wiped or restored from a backup. Leaders change, and a
+//! deposed leader may not know it. The chat must never wait for the database.
 //!
-//! **How it works.** The archive copies the state, not the records, so nothing is kept for a database that is down.
-//! The log's row in the database has a random *token*. Each transaction names the token that its writer saw last,
-//! fails if there is another one, and sets a new one. A writer begins in three steps: it reads the token, passes a
-//! barrier of the log, and compares the database with its state ([`copier`]). After any failure it begins again.
+//! **How it works.** The archive copies the state, not the records, so nothing is queued while the database
+//! is down. The log's row in the database holds a random fencing *token*. Each transaction does a
+//! compare-and-swap on it: it fails unless the token is the one that the writer last saw, and sets a new one.
+//! A writer starts in three steps: it reads the token, passes a log barrier, and compares the database with
+//! its state ([`copier`]). After any failure it starts over.
 //!
 //! **Invariants.**
-//! - A transaction commits only on top of the one that its writer knows. So each message is inserted once.
-//! - The barrier comes after the token was read, so a writer's state is at least as new as the database. Rows never
-//!   go back, and a deposed leader stops at its successor's first transaction.
-//! - If the database is ahead all the same, the chat was set back to a backup. The rows are then *retired*: they stay,
-//!   and the chat is copied anew.
+//! - A transaction commits only directly after the last transaction that its writer knows about, so each
+//!   message is inserted once.
+//! - The barrier follows the token read, so a writer's state is at least as new as the database. Rows are
+//!   never rolled back, and a deposed leader is fenced off by its successor's first transaction.
+//! - If the database is still ahead, the chat was restored from a backup. The existing rows are then
+//!   *retired*: they are kept, and the chat is copied again from scratch.
 
 mod batch;
 mod copier;
@@ -34,7 +36,7 @@ use self::copier::{Copier, Next};
 use self::sql::{Lease, Reply};
 use super::{CLUSTER_TOKENS_FROM, Effect, Messages, Outcome, ReadRequest, State};
 
-/// The part of a leader's status line before the state of the archive, which ends the line.
+/// Precedes the archive's state, which is the last part of a leader's status line.
 pub const ARCHIVE_STATUS: &str = ", archive ";
 
 /// Where a chat is archived.
@@ -51,11 +53,12 @@ pub(super) struct Archive {
     settings: ArchiveSettings,
     calendar: Calendar,
     phase: Phase,
-    /// The token of the last transaction, barrier or range scan. Answers with other tokens are late.
+    /// The request token of the last transaction, barrier or range scan. Responses with other tokens are
+    /// stale.
     token: u64,
-    /// When the answer with that token is given up, if one is awaited.
+    /// The deadline of the outstanding request, if there is one.
     awaited_until: Option<Time>,
-    /// A read with that token, until the front has passed it to its shard.
+    /// A pending read that the front has yet to forward to its shard.
     read: Option<ReadRequest>,
     next_step_at: Time,
     /// The time of the last input.
@@ -64,8 +67,8 @@ pub(super) struct Archive {
     changed_at: Option<Time>,
     /// The time of the oldest change that the database may lack.
     behind_since: Option<Time>,
-    /// Why the last attempt has failed, until the archive has caught up or copied messages.
-    trouble: Option<String>,
+    /// The error of the last attempt. Cleared once the archive has caught up or copied messages.
+    last_error: Option<String>,
     failures_in_a_row: u64,
     failures: u64,
     messages: u64,
@@ -73,11 +76,11 @@ pub(super) struct Archive {
 
 #[derive(Debug)]
 enum Phase {
-    /// Another server writes.
+    /// Another server is the writer.
     Following,
-    /// Reads the token.
+    /// Reading the fencing token.
     Opening,
-    /// Waits for the barrier.
+    /// Waiting for the barrier.
     Confirming(Lease),
     Copying(Lease, Box<Copier>),
     Retiring,
@@ -106,17 +109,17 @@ impl Archive {
             now: Time::from_nanos(0),
             changed_at: None,
             behind_since: None,
-            trouble: None,
+            last_error: None,
             failures_in_a_row: 0,
             failures: 0,
             messages: 0,
         }
     }
 
-    /// This server became the leader of the log, or lost the leadership.
+    /// Called when this server gains or loses leadership of the log.
     pub(super) fn leads(&mut self, now: Time, leads: bool, state: &mut State) {
-        (self.now, self.behind_since, self.trouble, self.failures_in_a_row) = (now, None, None, 0);
-        self.begin_again(Duration::ZERO, state);
+        (self.now, self.behind_since, self.last_error, self.failures_in_a_row) = (now, None, None, 0);
+        self.restart(Duration::ZERO, state);
         if !leads {
             self.phase = Phase::Following;
         }
@@ -126,7 +129,7 @@ impl Archive {
         !matches!(self.phase, Phase::Following)
     }
 
-    /// Sees each input of the log's agent before the agent does. Returns whether it was for the archive alone.
+    /// Sees each input before the rest of the agent does. Returns `true` if the archive consumed it.
     pub(super) fn handle<M>(
         &mut self,
         now: Time,
@@ -143,7 +146,7 @@ impl Archive {
         match input {
             _ if !self.is_leading() => {}
             Input::Committed { .. } => self.changed(now),
-            Input::Restore { .. } => self.begin_again(Duration::ZERO, state),
+            Input::Restore { .. } => self.restart(Duration::ZERO, state),
             Input::Timeout if self.next_step_at <= now => self.timeout(state, out),
             _ if self.awaits(token) => {
                 self.awaited_until = None;
@@ -154,12 +157,12 @@ impl Archive {
         TOKENS.contains(&token)
     }
 
-    /// Whether the answer with this token is still needed.
+    /// Whether `token` belongs to the outstanding request.
     pub(super) fn awaits(&self, token: u64) -> bool {
         token == self.token && self.awaited_until.is_some()
     }
 
-    /// A view has applied a record of one of its shards.
+    /// Called when a front's view has applied a record from one of the shards.
     pub(super) fn followed(&mut self, now: Time, outcome: &Outcome) {
         self.changed(now);
         if let (Phase::Copying(_, copier), Outcome::Done(effects)) = (&mut self.phase, outcome)
@@ -169,12 +172,12 @@ impl Archive {
         }
     }
 
-    /// The messages that a view lacks, with the token for [`Self::on_read`].
+    /// Takes the pending read for messages that the view lacks, with the token for [`Self::on_read`].
     pub(super) fn take_read(&mut self) -> Option<(u64, ReadRequest)> {
         self.read.take().map(|wanted| (self.token, wanted))
     }
 
-    /// A shard has answered the read that is awaited.
+    /// Handles a shard's response to the outstanding read.
     pub(super) fn on_read<M>(&mut self, now: Time, read: Messages, state: &mut State, out: &mut Outbox<M>) {
         (self.now, self.awaited_until) = (now, None);
         if let Phase::Copying(_, copier) = &mut self.phase {
@@ -190,16 +193,16 @@ impl Archive {
     pub(super) fn counters(&self) -> [(&'static str, u64); 4] {
         [
             ("archive_lag_ms", self.lag_ms()),
-            ("archive_failing", u64::from(self.trouble.is_some())),
+            ("archive_failing", u64::from(self.last_error.is_some())),
             ("archive_failures", self.failures),
             ("archive_messages", self.messages),
         ]
     }
 
-    /// The end of the status line.
+    /// The archive's part of the status line.
     pub(super) fn about(&self) -> String {
         let lag_ms = self.lag_ms();
-        let state = match (&self.phase, &self.trouble) {
+        let state = match (&self.phase, &self.last_error) {
             (Phase::Following, _) => return String::new(),
             (_, Some(why)) => format!("is {lag_ms} ms behind and fails: {why}"),
             (Phase::Copying(_, copier), _) if copier.has_caught_up() => format!("is {lag_ms} ms behind"),
@@ -222,11 +225,11 @@ impl Archive {
     }
 
     fn timeout<M>(&mut self, state: &mut State, out: &mut Outbox<M>) {
-        // This also keeps the lag in the status current while an answer is awaited.
+        // The heartbeat also keeps the reported lag current while a request is outstanding.
         self.next_step_at = self.now + HEARTBEAT;
         match (self.awaited_until, &self.phase, state.key()) {
             (Some(until), ..) if self.now < until => {}
-            (Some(_), Phase::Confirming(_), _) => self.fail("the servers of the chat do not agree", state),
+            (Some(_), Phase::Confirming(_), _) => self.fail("the chat servers have no quorum", state),
             (Some(_), Phase::Copying(_, copier), _) if copier.is_reading() => {
                 self.fail("the messages of a conversation cannot be read", state);
             }
@@ -244,7 +247,7 @@ impl Archive {
         match (input, &mut self.phase) {
             (Input::Computed { done: Done::Selected(rows), .. }, _) => match Reply::read(rows) {
                 Some(reply) => self.on_reply(reply, state, out),
-                None => self.fail("the tables in the database are not those of an archive", state),
+                None => self.fail("the database tables do not match the archive's schema", state),
             },
             (Input::Computed { done: Done::Failed(why), .. }, _) => self.fail(why, state),
             (Input::Barrier { .. }, Phase::Confirming(lease)) => {
@@ -261,11 +264,11 @@ impl Archive {
                 copier.on_read(|wanted| state.finish_read(wanted, &looked.rows));
                 self.copy(state, out);
             }
-            _ => self.fail("the host has given an unexpected answer", state),
+            _ => self.fail("the host returned an unexpected result", state),
         }
     }
 
-    /// A transaction has committed.
+    /// Handles the result of a committed transaction.
     fn on_reply<M>(&mut self, reply: Reply, state: &mut State, out: &mut Outbox<M>) {
         match &mut self.phase {
             Phase::Opening => {
@@ -276,8 +279,8 @@ impl Archive {
                 let messages = copier.committed(state, &reply, (self.now, self.calendar.unix_ms(self.now)));
                 *lease = reply.lease;
                 self.messages += messages;
-                if (messages > 0 || copier.has_caught_up()) && self.trouble.take().is_some() {
-                    info!("messenger: the archive is written again");
+                if (messages > 0 || copier.has_caught_up()) && self.last_error.take().is_some() {
+                    info!("messenger: writing to the archive has resumed");
                     self.failures_in_a_row = 0;
                 }
                 self.behind_since = copier.behind_since().or(self.changed_at);
@@ -290,7 +293,7 @@ impl Archive {
             _ => {
                 let log = reply.lease.log;
                 warn!("messenger: the archive has data that the chat lacks; retired log={log}, copying anew");
-                self.begin_again(Duration::ZERO, state);
+                self.restart(Duration::ZERO, state);
             }
         }
     }
@@ -301,7 +304,7 @@ impl Archive {
         }
     }
 
-    /// Goes on with the next transaction.
+    /// Continues building the next transaction, and sends it once it is complete.
     fn copy<M>(&mut self, state: &mut State, out: &mut Outbox<M>) {
         let Phase::Copying(lease, copier) = &mut self.phase else { return };
         let lease = lease.clone();
@@ -327,13 +330,14 @@ impl Archive {
 
     fn send<M>(&mut self, statements: Vec<SqlStatement>, out: &mut Outbox<M>) {
         let database = self.settings.database.clone();
-        let transaction = SqlTransaction { database, statements, read_only: false, time_max: PATIENCE };
+        let transaction =
+            SqlTransaction { database, statements, read_only: false, time_max: REQUEST_TIMEOUT };
         out.compute(self.await_answer(), Work::Sql(Box::new(transaction)));
     }
 
-    /// Returns the token for a new request.
+    /// Starts the timeout for a new request, and returns its token.
     fn await_answer(&mut self) -> u64 {
-        self.awaited_until = Some(self.now + PATIENCE);
+        self.awaited_until = Some(self.now + REQUEST_TIMEOUT);
         self.token += 1;
         self.token
     }
@@ -344,11 +348,11 @@ impl Archive {
             warn!("messenger: cannot write the archive, will retry: {why}");
         }
         self.failures += 1;
-        self.trouble = Some(why);
-        self.begin_again(RETRY_DELAY * (1 << (self.failures_in_a_row - 1).min(DOUBLINGS_MAX)), state);
+        self.last_error = Some(why);
+        self.restart(RETRY_DELAY * (1 << (self.failures_in_a_row - 1).min(DOUBLINGS_MAX)), state);
     }
 
-    fn begin_again(&mut self, delay: Duration, state: &mut State) {
+    fn restart(&mut self, delay: Duration, state: &mut State) {
         state.ignore_changes();
         (self.phase, self.awaited_until, self.next_step_at) = (Phase::Opening, None, self.now + delay);
         (self.changed_at, self.read) = (Some(self.now), None);
@@ -357,10 +361,10 @@ impl Archive {
 }
 
 const TOKENS: std::ops::Range<u64> = CLUSTER_TOKENS_FROM - (1 << 56)..CLUSTER_TOKENS_FROM;
-/// How long a change waits for others to share its transaction.
+/// How long a change is delayed so that it can be batched with others.
 const BATCH_DELAY: Duration = Duration::from_millis(50);
-/// An idle writer sends an empty transaction this often, and so notices a database that was emptied.
+/// An idle writer sends an empty transaction at this interval, to detect a wiped database.
 const HEARTBEAT: Duration = Duration::from_secs(1);
-const PATIENCE: Duration = Duration::from_secs(20);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const DOUBLINGS_MAX: u64 = 4;

@@ -1,28 +1,28 @@
-//! A client of the chat: what a program needs to write and read as one user, whatever servers it connects to.
+//! A sans-io chat client: sends and receives messages as one user, and fails over between servers.
 //!
-//! **Problem.** A user's messages have to be accepted once each and in order. Messages of others have to be
-//! delivered in the same way. Meanwhile servers crash, connections break and answers are lost.
+//! **Problem.** A user's messages must be accepted exactly once and in order, and other users' messages must
+//! be delivered the same way, even though servers crash, connections break and responses are lost.
 //!
-//! **State.** The unanswered messages, numbered without gaps for this *client instance*. The progress in each
-//! conversation of each cluster. The known servers, and the connection to one of them.
+//! **State.** The client holds its unanswered messages, numbered without gaps within this *client instance*;
+//! its progress in each conversation of each cluster; the known servers; and a connection to one of them.
 //!
-//! **How it works.** The client logs in by password, later by the token that it got. A window of messages is
-//! under way at a time. After a reconnect, or when the server asks for it, the client sends again from the
-//! first unanswered message on. The servers know each number, so none is accepted twice. An incoming message
-//! that was received before is dropped, even if that was in another cluster. A silent server is pinged, and
-//! then left for the next one. The next server is tried at once. When all have failed, the pauses between
-//! rounds grow.
+//! **How it works.** The client first logs in with the password, and later with the token that it received.
+//! It keeps a window of messages in flight. After a reconnect, or when the server asks for it, the client
+//! retransmits from the first unanswered message. Servers deduplicate by message number. The client drops
+//! incoming messages that it has already received, even from another cluster. It pings a silent server, and
+//! fails over to the next one immediately if there is still no response. Once all servers have failed, it
+//! backs off exponentially between rounds.
 //!
 //! **How to drive it.** The client performs no I/O. Its host reports each event (`opened`, `frames`,
-//! `closed`, `unreachable`, `timeout`, or a call of its user) and then carries out the outputs
-//! ([`Client::take_outputs`]). A connection is identified by the number of its dial. At most one is in use at
-//! a time; events of others are ignored.
+//! `closed`, `unreachable`, `timeout`, or a call from the application) and then carries out the outputs
+//! ([`Client::take_outputs`]). A connection is identified by its dial number. At most one connection is in
+//! use at a time, and events from the others are ignored.
 //!
 //! **Invariants.**
-//! - Each message that is sent is reported once, as accepted or refused, except those under way when the
-//!   client ends.
-//! - Messages of a conversation are reported in order and once each, whatever clusters they come from.
-//! - A message is acknowledged to a server only after it was reported.
+//! - Each sent message is reported exactly once, as accepted or refused, unless it is still in flight when
+//!   the client stops.
+//! - A conversation's messages are reported in order and exactly once, whichever clusters deliver them.
+//! - A message is acknowledged to a server only after it has been reported to the application.
 
 mod link;
 mod places;
@@ -64,18 +64,18 @@ pub struct ClientOptions {
     pub echo: bool,
     /// Whether every reported message counts as read. Otherwise the program calls [`Client::acknowledge`].
     pub acknowledges: bool,
-    /// The most messages under way at a time. Servers have a limit of their own.
+    /// The maximum number of messages in flight. Servers also enforce their own limit.
     pub window: usize,
-    /// How long a server may be silent before it is pinged, and then again before it is given up.
+    /// How long a server may be silent before it is pinged. After the same time again, the client fails over.
     pub silence: Duration,
-    /// How long a connection attempt may take.
+    /// The timeout for a connection attempt.
     pub dial: Duration,
-    /// How long a log-in by password may take; by token a third of it.
+    /// The timeout for a log-in by password. A log-in by token gets a third of it.
     pub log_in: Duration,
 }
 
 impl ClientOptions {
-    /// The default options, with which the client leaves a dead server within 1.2 s.
+    /// The default options, with which the client detects a dead server within 1.2 s.
     pub fn new(name: impl Into<String>, password: impl Into<Bytes>, servers: Vec<SocketAddr>) -> Self {
         Self {
             name: name.into(),
@@ -97,7 +97,7 @@ impl ClientOptions {
 pub enum ClientOutput {
     /// Connect to a server. `dial` identifies the connection from then on.
     Dial { dial: u64, to: SocketAddr },
-    /// Send frames, lengths included.
+    /// Send frames. `bytes` includes the length prefixes.
     Frames { dial: u64, bytes: Bytes },
     /// Close a connection. Its later events are ignored.
     HangUp { dial: u64 },
@@ -112,13 +112,13 @@ pub enum ClientEvent {
     LoggedIn { server: SocketAddr },
     /// The connection is lost. The client looks for another server.
     Disconnected,
-    /// The servers refuse the name or the password. The client does not retry by itself.
+    /// The servers rejected the name or the password. The client does not retry automatically.
     LogInFailed { why: String },
     /// A message was accepted.
     Accepted {
         /// The ticket that [`Client::send`] returned.
         ticket: u64,
-        /// Its position. `None` if the answer with the position was lost.
+        /// The message's position, or `None` if the response that carried it was lost.
         place: Option<Place>,
     },
     /// A message was refused, and is not sent again.
@@ -141,9 +141,9 @@ pub enum ClientEvent {
         /// The last message read.
         upto: Place,
     },
-    /// A user is online now, or offline.
+    /// A user came online or went offline.
     Presence { user: String, online: bool },
-    /// The answer to a request.
+    /// The response to a request.
     Answer {
         /// The number that [`Client::ask`] returned.
         request: u64,
@@ -151,7 +151,7 @@ pub enum ClientEvent {
     },
 }
 
-/// The answer to a request.
+/// The response to a request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Answer {
     /// The request succeeded.
@@ -164,9 +164,9 @@ pub enum Answer {
     },
     /// A part of a conversation's history.
     History {
-        /// The messages, ascending. They do not count as reported.
+        /// The messages, oldest first. They do not count as received.
         messages: Vec<Message>,
-        /// If the range has older messages: they are before this one.
+        /// Set if the range has older messages, which precede this sequence number.
         before: Option<Sequence>,
     },
     /// Users, and whether each is online.
@@ -195,7 +195,7 @@ pub struct Client {
     servers: Vec<SocketAddr>,
     /// The index of the server that is tried next.
     next_server: usize,
-    /// Servers tried in this round, and completed rounds since the last log-in.
+    /// The number of servers tried in this round. `rounds` counts the completed rounds since the last log-in.
     tries: usize,
     rounds: u32,
     /// The token from the last log-in.
@@ -204,21 +204,21 @@ pub struct Client {
     must_register: bool,
     instance: ClientInstance,
     sending: Sending,
-    /// What was received and read.
+    /// The messages received and read so far.
     places: Places,
     /// When the next acknowledgements are sent.
     acknowledge_at: Option<Time>,
-    /// Requests under way, except messages: from the route's id to the request's number.
+    /// Maps the route id of each pending request, other than a message, to its request number.
     pending_requests: BTreeMap<i64, u64>,
     requests: u64,
-    /// Frames that are sent at the end of this input.
+    /// Frames to send once the current input has been handled.
     frames: Vec<u8>,
     outputs: VecDeque<ClientOutput>,
 }
 
 impl Client {
-    /// Creates a client that is not connected yet ([`Client::connect`]). `rng` has to differ each time: it
-    /// distinguishes this client instance from earlier ones.
+    /// Creates a disconnected client; call [`Client::connect`] next. `rng` must be seeded differently each
+    /// time, because it distinguishes this client instance from earlier ones.
     pub fn new(options: ClientOptions, mut rng: Rng) -> Self {
         let instance = new_instance(&mut rng);
         let (servers, must_register) = (options.servers.clone(), options.register);
@@ -251,8 +251,8 @@ impl Client {
         self.now = now;
         let payload = payload.into();
         if payload.len() > PAYLOAD_BYTES_MOST {
-            // Every server would refuse it. One that closes the connection for it would be sent it again and
-            // again.
+            // Reject it locally, since every server would. A server might close the connection instead of
+            // responding, which would cause endless retransmission.
             let (ticket, code) = (self.sending.ticket(), ErrorCode::TooLong);
             let why = format!("a message has at most {PAYLOAD_BYTES_MOST} bytes");
             self.emit(ClientEvent::Refused { ticket, code, why });
@@ -260,20 +260,20 @@ impl Client {
         }
         let ticket = self.sending.add(to, payload);
         self.pump();
-        self.end();
+        self.flush();
         ticket
     }
 
-    /// Marks everything up to this message as read. If the client has moved to another cluster since, the
-    /// former cluster is notified when the client is back there.
+    /// Marks everything up to this message as read. If the client has since moved to another cluster, the
+    /// original cluster is notified when the client returns to it.
     pub fn acknowledge(&mut self, now: Time, location: &MessageLocation) {
         self.now = now;
         self.mark_read(location);
-        self.end();
+        self.flush();
     }
 
-    /// Sends a request: a `Route` with any payload, whose id is filled in. Returns the number by which the
-    /// answer refers to it. Without a connection, or if it breaks, the answer is [`Answer::Failed`].
+    /// Sends any `Route` as a request, and fills in its id. Returns the request number, which the response
+    /// will carry. If there is no connection or it breaks, the response is [`Answer::Failed`].
     pub fn ask(&mut self, now: Time, mut route: Route) -> u64 {
         self.now = now;
         self.requests += 1;
@@ -286,11 +286,11 @@ impl Client {
         } else {
             self.fail_request(request, "there is no connection");
         }
-        self.end();
+        self.flush();
         request
     }
 
-    /// The number of messages without an answer.
+    /// The number of messages that have no response yet.
     pub fn waiting(&self) -> usize {
         self.sending.len()
     }
@@ -312,7 +312,7 @@ impl Client {
         [self.link.deadline(&self.options), retry_at, acknowledge_at].into_iter().flatten().min()
     }
 
-    /// Handles what is due. Early and repeated calls are harmless.
+    /// Handles expired timers. Early and repeated calls are harmless.
     pub fn timeout(&mut self, now: Time) {
         self.now = now;
         self.link_timeout();
@@ -322,7 +322,7 @@ impl Client {
                 self.acknowledge_all();
             }
         }
-        self.end();
+        self.flush();
     }
 
     fn emit(&mut self, event: ClientEvent) {
@@ -334,20 +334,20 @@ impl Client {
         self.emit(ClientEvent::Answer { request, answer });
     }
 
-    /// Adds a frame to those that are sent at the end of this input.
+    /// Queues a frame, to be sent once the current input has been handled.
     fn put(&mut self, route: &Route) {
         put_frame(route, &mut self.frames);
     }
 
-    /// Sends messages, as far as the window allows.
+    /// Sends as many messages as the window allows.
     fn pump(&mut self) {
         if self.is_logged_in() {
             self.sending.pump(self.now, &self.options.name, &mut self.frames);
         }
     }
 
-    /// Ends an input: outputs the frames that it has produced.
-    fn end(&mut self) {
+    /// Outputs the queued frames. Called at the end of every input.
+    fn flush(&mut self) {
         if let (Some(dial), false) = (self.link.dial(), self.frames.is_empty()) {
             let bytes = Bytes::from(std::mem::take(&mut self.frames));
             self.outputs.push_back(ClientOutput::Frames { dial, bytes });

@@ -1,42 +1,44 @@
-//! Other clusters: finding them, fetching the messages that wait there for users of this cluster, and serving theirs.
+//! Federation: discovers other clusters, fetches the messages that wait there for local users, and serves the
+//! same requests from other clusters.
 //!
-//! **Problem.** A user may be online in one cluster while others write to the same name in another one. Wherever the
-//! user is online, it gets the messages that wait in any cluster, each once, and none is lost on the way. A cluster
-//! that is down delays nobody.
+//! **Problem.** A user may be online in one cluster while others send to the same name in another. Wherever
+//! the user is online, they must receive the messages waiting in every cluster, exactly once. A cluster that
+//! is down must not delay anyone.
 //!
-//! **State.** Clusters and their addresses are known from the configuration, from discovery, and from what the
-//! clusters themselves send (`known.rs`). While a user is online on this server, the server has one connection to
-//! each other cluster, with a subscription for each such user (`pulling.rs`, `pull.rs`). It also serves the
-//! connections of other clusters and their subscriptions (`serving.rs`, `feed.rs`).
+//! **State.** Clusters and their addresses come from the configuration, from discovery, and from the clusters
+//! themselves (`known.rs`). While any user is online on this server, it keeps one connection to each other
+//! cluster, with one subscription per online user (`subscriber.rs`, `pull.rs`). It also serves the
+//! connections and subscriptions of other clusters (`publisher.rs`, `feed.rs`).
 //!
-//! **Messages.** The connections are like those of clients. The side that connects identifies itself with a
-//! `NetworkDiscoveryPacket` that has the secret and its tag. The other side answers with such a packet, and with its
-//! servers in `Welcome`, or not at all.
-//! - `MessagesRequest` subscribes to a user. For each conversation with messages that were fetched before and are still
-//!   unread, it lists up to which message it has `arrived`, and up to which it is read (`acknowledged`). The messages
-//!   come as `MessagesResponse` with the subscription's number: first those that the user has not read, then new ones.
-//! - A `MessagesResponse` without messages reports which messages have `arrived`, and which the user has read over
-//!   there (`acknowledged`).
-//! - A `MessagesRequest` with a history of 0 messages ends the subscription.
-//! - An empty Route is a ping, and is answered by another one.
-//! - A Route with an `Account` asks whether a user is at home in the other cluster, and whether its password is right
-//!   (`accounts.rs`).
+//! **Messages.** Clusters connect to the client port. The connecting side sends a `NetworkDiscoveryPacket`
+//! with the secret and its tag. The other side replies with its own packet and a `Welcome` that lists its
+//! servers, or stays silent if it rejects the peer.
+//! - `MessagesRequest` subscribes to a user. For each conversation with fetched but unread messages, it gives
+//!   the last message that has `arrived` and the last that was read (`acknowledged`). Messages are returned
+//!   in `MessagesResponse`s that carry the subscription's id: first the unread ones, then new ones.
+//! - A `MessagesResponse` without messages is a receipt. It reports which messages have `arrived` at the
+//!   subscriber, and which the user has read there (`acknowledged`).
+//! - A `MessagesRequest` with a history limit of 0 ends the subscription.
+//! - An empty Route is a ping, and is answered with an empty Route.
+//! - A Route with an `Account` asks whether the other cluster is a user's home, and whether a password is
+//!   correct (`accounts.rs`).
 //!
 //! **Invariants.**
-//! - Fetched messages are reported as arrived once they are committed here, and as acknowledged once the user has
-//!   read them here. Only then the user's read mark moves in the other cluster. So a user who goes to a third cluster
-//!   before reading finds the messages there, and they survive the loss of a cluster that has fetched them. A client
-//!   that gets a message from two clusters recognises it by its origin.
-//! - The state skips messages that are not after the last one imported from the same conversation. So a message that
-//!   is fetched twice, by any servers, is stored once.
-//! - For each user and each other cluster one batch at a time is proposed, and repeated until it is committed. So no
-//!   batch can overtake another one and make it look like a duplicate.
-//! - A cluster that is set up anew is a different one, even under the same tag. It sends its identity, and imports
-//!   are counted by that.
-//! - Messages from another cluster are never forwarded, neither back nor to a third one.
-//! - Messages that were sent and have not arrived are limited for each subscription.
+//! - Fetched messages are reported as arrived once they are committed here, and as acknowledged once the user
+//!   has read them here. Only the latter advances the read mark in the source cluster. A user who moves to a
+//!   third cluster before reading therefore still gets the messages, and they survive the loss of the cluster
+//!   that fetched them. A client that gets a message from two clusters deduplicates it by its origin.
+//! - Imports are idempotent: the state skips messages at or before the last one imported from the same
+//!   conversation, whichever server fetched them.
+//! - For each user and source cluster, one batch is proposed at a time and retried until it is committed. So
+//!   no batch can overtake an earlier one and make it look like a duplicate.
+//! - A re-created cluster counts as a different cluster, even with the same tag, because import progress is
+//!   tracked by cluster identity.
+//! - Messages from another cluster are never forwarded, neither back nor to a third cluster.
+//! - Each subscription has a limit on messages in flight.
 //!
-//! **Differences** to the class of 2017: there a message was removed when it was pulled, whether it arrived or not.
+//! **Difference** from the 2017 class's design: there a message was deleted as soon as it was pulled, whether
+//! or not it arrived.
 
 mod accounts;
 mod feed;
@@ -69,15 +71,15 @@ use crate::proto::{NetworkDiscoveryPacket, Route, Welcome};
 /// The result of a proposal.
 #[derive(Clone, Copy, Debug)]
 pub enum ProposalResult<'a> {
-    /// It was committed, with this outcome.
+    /// The proposal was committed and applied with this outcome.
     Applied(&'a Outcome),
-    /// It was not committed, and will not be.
+    /// The proposal was not committed, and never will be.
     Busy,
-    /// It may have been committed or not.
+    /// The proposal may or may not have been committed.
     Unknown,
 }
 
-/// The part of a server that deals with other clusters.
+/// The part of a chat server that communicates with other clusters.
 #[derive(Debug)]
 pub struct Clusters {
     discovery: Discovery,
@@ -110,14 +112,14 @@ impl Clusters {
         self.serving.set_own_address(own);
     }
 
-    /// Notes whether this server leads the log. The leader answers discovery.
+    /// Records whether this server leads the log. Only the leader answers discovery requests.
     pub fn leads<M>(&mut self, now: Time, leads: bool, out: &mut Outbox<M>) {
         self.leads = leads;
         self.discovery.leads(now, leads, out);
     }
 
-    /// Handles a network event. False if it is not for this part. `servers` are the live ones of this cluster, always
-    /// in the same order.
+    /// Handles a network event. Returns `false` if the event is meant for another part of the server.
+    /// `servers` lists this cluster's live servers in a stable order.
     pub fn on_network_event<M>(
         &mut self,
         now: Time,
@@ -171,9 +173,9 @@ impl Clusters {
         self.pulling.owns(conn) || self.serving.owns(conn)
     }
 
-    /// Takes over a connection on which nobody has logged in, and on which the peer has identified itself as another
-    /// cluster with the request `id`. The answer has `welcome`. False if the peer is refused: then nothing was
-    /// answered, and the connection has to be closed.
+    /// Takes over a client-port connection whose peer has identified itself as another cluster in request
+    /// `id`, and responds with `welcome`. Returns `false` if the peer is rejected; nothing was sent then, and
+    /// the caller must close the connection.
     #[expect(clippy::too_many_arguments, reason = "the peer, its request, and the answer")]
     pub fn adopt<M>(
         &mut self,
@@ -196,9 +198,8 @@ impl Clusters {
         true
     }
 
-    /// Takes over a connection on which nobody has logged in, and on which the peer asks for a user's messages.
-    /// Servers of the class of 2017 do so without identifying themselves. The peer is accepted if a server of another
-    /// cluster is known at its address.
+    /// Takes over a client-port connection whose peer requests a user's messages without identifying itself,
+    /// as the 2017 class's servers do. The peer is accepted if its IP address belongs to a known cluster.
     pub fn adopt_class(&mut self, conn: Conn, peer: SocketAddr) -> bool {
         let ip = peer.ip().to_canonical();
         let is_there =
@@ -207,22 +208,22 @@ impl Clusters {
         tag.is_some_and(|tag| self.serving.adopt_class(conn, tag))
     }
 
-    /// Handles a Route that came before its connection was taken over.
+    /// Handles a Route that arrived before its connection was taken over.
     pub fn on_route<M>(&mut self, conn: Conn, route: &Route, state: &State, out: &mut Outbox<M>) {
         self.serving.on_route(conn, route, state, out);
     }
 
-    /// A user has its first session on this server.
+    /// Called when a user opens their first session on this server.
     pub fn online<M>(&mut self, now: Time, user: UserId, name: &str, state: &State, out: &mut Outbox<M>) {
         self.pulling.online(now, user, name, &self.known, state, out);
     }
 
-    /// A user has no session on this server any more.
+    /// Called when a user's last session on this server ends.
     pub fn offline<M>(&mut self, now: Time, user: UserId, state: &State, out: &mut Outbox<M>) {
         self.pulling.offline(now, user, state, out);
     }
 
-    /// A message was added to a conversation.
+    /// Called when a message was appended to a conversation.
     pub fn posted<M>(
         &mut self,
         conversation: ConversationId,
@@ -233,17 +234,17 @@ impl Clusters {
         self.serving.posted(conversation, message, state, out);
     }
 
-    /// A user has read imported messages, up to this place in the other cluster.
+    /// Called when a user has read imported messages. `upto` is a place in the source cluster.
     pub fn read<M>(&mut self, user: UserId, from: &Origin, upto: Place, out: &mut Outbox<M>) {
         self.pulling.read(user, from, upto, out);
     }
 
-    /// A user was removed.
+    /// Called when a user was deleted.
     pub fn unregistered<M>(&mut self, user: UserId, out: &mut Outbox<M>) {
         self.serving.unregistered(user, out);
     }
 
-    /// A user or a guest was registered.
+    /// Called when a user or a guest was registered.
     pub fn registered<M>(&mut self, user: UserId, state: &State, out: &mut Outbox<M>) {
         self.serving.registered(user, state, out);
     }
@@ -253,17 +254,17 @@ impl Clusters {
         self.pulling.ask(now, inquiry, &self.known, out);
     }
 
-    /// The answers of other clusters, each with the token of its query.
+    /// Takes the responses from other clusters, each with the token of its query.
     pub fn take_answers(&mut self) -> Vec<(u64, AccountAnswer)> {
         self.pulling.take_answers()
     }
 
-    /// The state is up to date, as was asked for under a token from [`CLUSTER_TOKENS_FROM`] on.
+    /// Handles a completed barrier whose token is at least [`CLUSTER_TOKENS_FROM`].
     pub fn barrier<M>(&mut self, token: u64, state: &State, out: &mut Outbox<M>) {
         self.serving.barrier(token, state, out);
     }
 
-    /// The result of a range scan under a token from [`CLUSTER_TOKENS_FROM`] on.
+    /// Handles the result of a range scan whose token is at least [`CLUSTER_TOKENS_FROM`].
     pub fn on_rows<M>(&mut self, result: &RangeRows, state: &State, out: &mut Outbox<M>) {
         self.serving.on_rows(result, state, out);
     }
@@ -284,24 +285,24 @@ impl Clusters {
         self.pulling.on_proposal_result(now, token, result, out);
     }
 
-    /// Read marks to move, because the users have read the messages in another cluster.
+    /// Takes the read marks to advance for messages that users have read in another cluster.
     pub fn take_marks(&mut self) -> Vec<(UserId, Place)> {
         self.serving.take_marks()
     }
 
-    /// The known servers of other clusters, if it is time to send them to the other servers of this cluster. Only the
-    /// leader gets answers from discovery, so the others need its knowledge in case it fails.
+    /// Returns the known servers of other clusters if it is time to announce them within this cluster. Only
+    /// the leader receives discovery responses, so the other servers need a copy in case it fails.
     pub fn take_servers_to_announce(&mut self, now: Time) -> Option<Vec<(String, Vec<SocketAddr>)>> {
         let due = self.known.take_changed() || self.announce_at <= now;
         if !self.leads || !due {
             return None;
         }
-        self.announce_at = now + ANNOUNCE_EVERY;
+        self.announce_at = now + ANNOUNCE_INTERVAL;
         let servers = self.known.learned_servers();
         (!servers.is_empty()).then_some(servers)
     }
 
-    /// Adds the servers of other clusters that another server of this cluster has sent.
+    /// Adds the remote servers announced by another server of this cluster.
     pub fn add_servers<M>(
         &mut self,
         now: Time,
@@ -313,29 +314,29 @@ impl Clusters {
                 self.known.add_server(now, &tag, server);
             }
         }
-        // The servers came from the leader, so it need not be notified of them.
+        // These servers came from the leader, so there is no need to announce them again.
         self.known.take_changed();
         self.pulling.reach_all(now, &self.known, out);
     }
 
-    /// The state is being replaced, and nobody is online. Closes the connections to other clusters, and forgets those
-    /// from other clusters, which are being closed anyway.
+    /// Called when the state is being replaced and no user is online. Closes outgoing connections, and
+    /// forgets incoming ones, which the front is closing anyway.
     pub fn reset<M>(&mut self, out: &mut Outbox<M>) {
         self.pulling.reset(out);
         self.serving.reset();
     }
 
-    /// When [`Clusters::timeout`] is wanted.
+    /// When [`Clusters::timeout`] must be called next.
     pub fn deadline(&self) -> Option<Time> {
         let announcement = (self.leads && self.known.tags().next().is_some()).then_some(self.announce_at);
         [self.discovery.deadline(), self.pulling.deadline(), announcement].into_iter().flatten().min()
     }
 
-    /// Handles the deadline.
+    /// Handles expired timers.
     pub fn timeout<M>(&mut self, now: Time, state: &State, out: &mut Outbox<M>) {
         self.discovery.timeout(now, out);
         if self.forget_at <= now {
-            self.forget_at = now + FORGET_EVERY;
+            self.forget_at = now + FORGET_INTERVAL;
             self.known.forget(now);
         }
         self.pulling.timeout(now, &self.known, state, out);
@@ -351,17 +352,18 @@ impl Clusters {
     }
 }
 
-/// The tokens of this part, for range scans and barriers, begin here. Those of other parts are lower.
+/// The first range scan and barrier token of this part. Other parts of the server use lower tokens.
 pub const CLUSTER_TOKENS_FROM: u64 = 1 << 63;
 
-/// The most messages of a subscription that were sent and have not arrived, and the most bytes of them.
+/// The limits on a subscription's messages in flight, by count and by bytes.
 const IN_FLIGHT_MAX: usize = 1024;
 const IN_FLIGHT_BYTES_MAX: usize = 1024 * 1024;
 /// The longest frame that is accepted from another cluster, in bytes.
 const FRAME_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// How often the leader sends the known clusters even if none is new: a server may have missed them.
-const ANNOUNCE_EVERY: Duration = Duration::from_secs(30);
-const FORGET_EVERY: Duration = Duration::from_secs(60);
+/// How often the leader announces the known clusters even without changes, in case a server missed an
+/// announcement.
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(30);
+const FORGET_INTERVAL: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
 mod tests;

@@ -1,20 +1,20 @@
-//! Discovery of servers by datagrams, with the protocol that a class of 2017 agreed on.
+//! Server discovery over UDP, using the protocol that the 2017 class agreed on.
 //!
-//! **Problem.** A client, or another cluster, knows an address to ask and a secret, but no live server.
+//! **Problem.** A client or another cluster knows a discovery address and a secret, but no live server.
 //!
 //! **Messages.** A datagram holds one `Route` with a `NetworkDiscoveryPacket`.
-//! - A client gets the next server in turn or, on request, the one with the fewest sessions.
-//! - A server of another cluster gets the address of this server for clients, and its own address is
-//!   remembered under its cluster's tag.
-//! - The answer goes to the datagram's source, and to port 8888 of the address that the packet names: there
-//!   the class's programs listen. If both are the same, it goes once.
-//! - The discovery ports of other clusters are asked periodically in the same way.
+//! - A client is assigned a server round-robin or, on request, the server with the fewest sessions.
+//! - A server of another cluster gets this server's client address, and its own address is remembered under
+//!   its cluster's tag.
+//! - The response goes to the datagram's source, and also to port 8888 of the address in the packet, where
+//!   the class's programs listen. If both are the same, it is sent once.
+//! - The discovery ports of other clusters are polled periodically with the same requests.
 //!
 //! **Invariants.**
-//! - A sender that does not know the secret gets no answer and changes nothing. The secret is compared in
-//!   constant time.
-//! - One datagram causes at most two small ones, and a source gets a bounded number per second.
-//! - Only the leader of the log has the port open. A new leader retries while the former one still has it.
+//! - A sender without the secret gets no response and changes nothing. The secret is compared in constant
+//!   time.
+//! - One datagram triggers at most two small responses, and each source is rate limited.
+//! - Only the log's leader has the port open. A new leader retries while the old one still holds it.
 //!
 //! **Source.** The discovery protocol of the class's own chat.
 
@@ -37,7 +37,7 @@ use crate::proto::{NetworkDiscoveryPacket, Route, read_route};
 /// A live server of this cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerLoad {
-    /// Its address for clients: `host:port`.
+    /// The server's client address, as `host:port`.
     pub client: String,
     pub sessions: u64,
 }
@@ -70,8 +70,8 @@ pub struct Discovery {
     /// The index of the server that the last client was sent to.
     next_server: usize,
     rate_limit: RateLimit,
-    /// When other clusters are asked next.
-    ask_at: Time,
+    /// When other clusters are polled next.
+    poll_at: Time,
     counts: Counts,
 }
 
@@ -95,13 +95,13 @@ struct RateLimit {
 struct Counts {
     answered: u64,
     not_understood: u64,
-    strangers: u64,
+    wrong_secret: u64,
     too_many: u64,
     not_opened: u64,
 }
 
 impl Discovery {
-    /// Without a discovery address in `settings` the service does nothing.
+    /// Creates the service, which does nothing if `settings` has no discovery address.
     pub fn new(settings: ClusterSettings) -> Self {
         let (rate_limit, counts) = (RateLimit::default(), Counts::default());
         Self {
@@ -110,12 +110,12 @@ impl Discovery {
             port: PortState::Closed,
             next_server: 0,
             rate_limit,
-            ask_at: Time::ZERO,
+            poll_at: Time::ZERO,
             counts,
         }
     }
 
-    /// Sets this server's address for clients: `host:port`.
+    /// Sets this server's client address, as `host:port`.
     pub fn set_own_address(&mut self, own: &str) {
         own.clone_into(&mut self.settings.own);
     }
@@ -137,12 +137,12 @@ impl Discovery {
     fn open<M>(&mut self, now: Time, out: &mut Outbox<M>) {
         let Some(at) = self.settings.discovery else { return };
         self.port = PortState::Opening;
-        self.ask_at = now;
+        self.poll_at = now;
         out.outside(NetworkRequest::Listen { port: DISCOVERY_PORT, at, carries: Carries::Datagrams });
     }
 
-    /// Handles a network event; those of other ports are ignored. `servers` are the live ones, always in the
-    /// same order. Returns a change in what is known about another cluster.
+    /// Handles a network event, ignoring events for other ports. `servers` lists the live servers in a stable
+    /// order. Returns any news about another cluster.
     pub fn outside<M>(
         &mut self,
         now: Time,
@@ -155,7 +155,7 @@ impl Discovery {
                 info!("messenger: discovery port is open at={at}");
                 self.port = PortState::Open;
             }
-            // The port was opened for a leadership that is over.
+            // This server lost leadership while the port was being opened.
             NetworkEvent::Listening { port: DISCOVERY_PORT, .. } => {
                 out.outside(NetworkRequest::Shut { port: DISCOVERY_PORT });
             }
@@ -177,7 +177,7 @@ impl Discovery {
     pub fn deadline(&self) -> Option<Time> {
         match self.port {
             PortState::Retry(at) => Some(at),
-            PortState::Open if !self.settings.ask.is_empty() => Some(self.ask_at),
+            PortState::Open if !self.settings.ask.is_empty() => Some(self.poll_at),
             _ => None,
         }
     }
@@ -185,8 +185,8 @@ impl Discovery {
     pub fn timeout<M>(&mut self, now: Time, out: &mut Outbox<M>) {
         match self.port {
             PortState::Retry(at) if at <= now => self.open(now, out),
-            PortState::Open if self.ask_at <= now => {
-                self.ask_at = now + ASK_INTERVAL;
+            PortState::Open if self.poll_at <= now => {
+                self.poll_at = now + POLL_INTERVAL;
                 let secret = self.settings.between.as_ref();
                 if let Some(packet) = packet(&self.settings, secret, Mode::Request, &self.settings.own) {
                     let bytes = datagram_of(0, packet);
@@ -204,7 +204,7 @@ impl Discovery {
         vec![
             ("discovery_answered", counts.answered),
             ("discovery_not_understood", counts.not_understood),
-            ("discovery_strangers", counts.strangers),
+            ("discovery_strangers", counts.wrong_secret),
             ("discovery_too_many", counts.too_many),
             ("discovery_not_opened", counts.not_opened),
         ]
@@ -220,15 +220,15 @@ impl Discovery {
     ) -> Option<DiscoveryEvent> {
         let Some((id, packet)) = read(bytes) else {
             if seldom::should_log(&mut self.counts.not_understood) {
-                warn!("messenger: a datagram is no discovery request from={from}");
+                warn!("messenger: ignored a datagram that is not a discovery request from={from}");
             }
             return None;
         };
         let is_cluster = packet.sender == i32::from(Sender::ExternalServerNode);
         let secret = if is_cluster { &self.settings.between } else { &self.settings.secret };
         if !secret.as_ref().is_some_and(|secret| secret.is(&packet.secret)) {
-            if seldom::should_log(&mut self.counts.strangers) {
-                warn!("messenger: a sender asks for a server without knowing the secret from={from}");
+            if seldom::should_log(&mut self.counts.wrong_secret) {
+                warn!("messenger: ignored a discovery request with the wrong secret from={from}");
             }
             return None;
         }
@@ -262,7 +262,7 @@ impl Discovery {
         found
     }
 
-    /// What a packet reports about another cluster.
+    /// The news that a packet carries about another cluster.
     fn cluster_event(
         &self,
         mode: Mode,
@@ -320,7 +320,7 @@ fn read(bytes: &[u8]) -> Option<(i64, NetworkDiscoveryPacket)> {
 
 fn datagram_of(id: i64, packet: NetworkDiscoveryPacket) -> Bytes {
     let payload = Some(Payload::NetworkDiscoveryPacket(packet));
-    // Without a header, which some teams of that class would take for something else.
+    // Omit the header, which the programs of some teams in the class would misread.
     Route { id, path: Path::NetworkDiscovery.into(), payload, ..Route::default() }.encode_to_vec().into()
 }
 
@@ -332,21 +332,21 @@ fn send<M>(to: SocketAddr, bytes: Bytes, out: &mut Outbox<M>) {
     out.outside(NetworkRequest::Datagram { port: DISCOVERY_PORT, to, bytes });
 }
 
-/// The port for discovery, as named towards the host.
+/// The id by which the host refers to the discovery port.
 pub const DISCOVERY_PORT: PortId = PortId(2);
-/// The port on which the class's programs expect answers.
+/// The port on which the class's programs expect responses.
 pub const CLASS_PORT: u16 = 8888;
 /// The longest datagram that is decoded, in bytes. A packet with the longest names is far shorter.
 const DATAGRAM_BYTES_MAX: usize = 2048;
 /// The delay before another attempt to open a port that is in use.
 const OPEN_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How often other clusters are asked.
-const ASK_INTERVAL: Duration = Duration::from_secs(10);
+/// How often other clusters are polled.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const WINDOW: Duration = Duration::from_secs(1);
-/// The most requests of one source that are answered in a second. A room full of clients may share an
+/// The per-second rate limit for one source address. It is generous because a whole classroom may share an
 /// address.
 const ANSWERS_PER_SOURCE_MAX: u32 = 200;
-/// The most requests that are answered in a second.
+/// The per-second rate limit across all sources.
 const ANSWERS_MAX: u32 = 2_000;
 
 #[cfg(test)]

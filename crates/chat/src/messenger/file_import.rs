@@ -1,12 +1,12 @@
-//! Imports from a file: what `ovid chat import` and the servers say to each other.
+//! File imports: the protocol between `ovid chat import` and the servers.
 //!
-//! The operator's program cuts an export into [`Part`]s, and gives them to the control port of one server. Each part
-//! becomes one record. The port for clients has no such request, so users cannot write under the names of others.
+//! The command splits an export into [`Part`]s and sends them to one server's control port. Each part becomes
+//! one log record. The client port has no such request, so users cannot impersonate each other.
 //!
-//! In a chat with shards a front takes the parts, and all of them go to the first shard.
+//! In a sharded chat a front receives the parts and sends them all to the first shard.
 //!
-//! Every user and conversation of a file has a [`SourceKey`]. The state remembers how far each one is imported, so a
-//! part that is applied again changes nothing.
+//! Every user and conversation in a file has a [`SourceKey`]. The state records the import progress for each
+//! key, so applying a part is idempotent.
 
 mod operator;
 
@@ -20,18 +20,18 @@ use serde::{Deserialize, Serialize};
 
 pub(super) use self::operator::Operator;
 
-/// Identifies a user or a conversation of the chat that was exported. It is a hash, and so reveals no name.
+/// Identifies a user or conversation of the exported chat. It is a hash, so it reveals no names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SourceKey(pub [u8; 16]);
 
-/// Steps that are applied in order, up to the first one that is refused.
+/// A list of steps, applied in order until one is rejected.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Part(pub Vec<Step>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     User(Account),
-    /// Begins the conversation unless it is known, adds the new members, and then the new messages.
+    /// Creates the conversation if it is new, then adds the new members and the new messages.
     Conversation(Header, Vec<Text>),
 }
 
@@ -40,25 +40,26 @@ pub struct Account {
     pub key: SourceKey,
     pub name: String,
     pub email: Option<String>,
-    /// The hash of the first password. `None` if the user with this name is there already, and is the same person.
+    /// The hash of the initial password. `None` merges the user into the existing account with this name.
     pub hash: Option<String>,
 }
 
-/// A conversation without its messages. All numbers of messages are those of the file.
+/// A conversation without its messages. All message numbers refer to the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Header {
     pub key: SourceKey,
     pub form: Form,
-    /// A hash of all members. Messages of a later export must not reach those who have left meanwhile.
+    /// A hash of the member list. It prevents messages of a later export from reaching members who have since
+    /// left.
     pub membership: [u8; 16],
-    /// The number before that of the first message.
+    /// The number of the first message, minus one.
     pub start: u64,
-    /// The members in the order in which they joined, each with the last message that it has read. A step has only
-    /// those who may see its messages.
+    /// The members in join order, each with their read mark. A step lists only the members who may see its
+    /// messages.
     pub members: Vec<(SourceKey, u64)>,
 }
 
-/// The [`Kind`](super::Kind) that a conversation gets.
+/// The [`Kind`](super::Kind) of an imported conversation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Form {
     Direct,
@@ -79,35 +80,36 @@ pub struct Text {
     pub payload: Bytes,
 }
 
-/// What the state knows of the user or the conversation of a step. `import check` answers with one for each step.
+/// The import status of a step's user or conversation. `import check` returns one for each step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Finding {
     New,
-    /// It was imported before; a conversation up to the message `upto`, and with so many of its members.
+    /// Already imported. For a conversation, `upto` is the last imported message and `joined` the number of
+    /// imported members.
     Known {
         upto: u64,
         joined: usize,
     },
-    /// The user who is said to be there already has so many `conversations`. Those with one other person, or in another
-    /// cluster, have these `messages`, by their names.
+    /// The user to merge into exists and has this many `conversations`. `messages` has the message counts of
+    /// their direct and remote conversations, by name.
     Present {
         conversations: usize,
         messages: BTreeMap<String, u64>,
     },
     NameTaken,
-    /// The user who is said to be there already is not.
+    /// The user to merge into does not exist.
     NoUser,
-    /// It was imported before, with other members.
+    /// The conversation was already imported with different members.
     OtherMembers,
 }
 
-/// The answer to `import status`.
+/// The response to `import status`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Destination {
     /// The identity of the cluster.
     pub cluster: [u8; 16],
-    /// Whether this server has the log to itself.
+    /// Whether the log is local to this server.
     pub is_alone: bool,
     /// The servers that have confirmed that they can apply parts. Earlier versions would skip them.
     pub capable: Vec<String>,
@@ -154,7 +156,7 @@ impl Part {
 }
 
 impl Step {
-    /// The size of its encoding in bytes.
+    /// The step's encoded size in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.encoded().len()
     }
@@ -162,5 +164,5 @@ impl Step {
 
 pub(crate) const EMAIL_BYTES_MAX: usize = super::EMAIL_BYTES_MAX;
 pub(crate) const TIMESTAMP_BYTES_MAX: usize = super::TIMESTAMP_BYTES_MAX;
-/// The greatest number of a message. Programs that read JSON count exactly up to here.
+/// The largest message number. Many JSON parsers cannot represent larger integers exactly.
 pub(crate) const NUMBER_MAX: u64 = 1 << 53;

@@ -1,17 +1,18 @@
-//! The client side of one server: connections, sessions, pending requests and outgoing notifications.
+//! The client-facing part of a chat server: connections, sessions, pending requests and outgoing
+//! notifications.
 //!
-//! **How it works.** A client's `Route` is answered in one of three ways: at once; when its proposal is
-//! committed; or after other work, such as hashing a password or scanning rows. A conversation is *live* for
-//! a session or *behind*. A live session gets each message as it is applied. A session that is behind gets
-//! messages from the state and from disk, as fast as the client takes them, until it has caught up.
+//! **How it works.** A client's `Route` is answered immediately, when its proposal is committed, or after
+//! other work such as hashing a password or scanning rows. For each session, a conversation is either *live*
+//! or *behind*. In a live conversation, each message is pushed as it is applied. Otherwise messages are read
+//! from memory and disk, as fast as the client consumes them, until the session has caught up.
 //!
 //! **Invariants.**
-//! - Each request gets one answer, within a bounded time: if the log does not answer within [`PATIENCE`], the
-//!   answer is "unknown".
+//! - Each request gets exactly one response in bounded time. If the log does not respond within
+//!   [`REQUEST_TIMEOUT`], the response is "unknown".
 //! - A client's requests take effect in the order in which it sent them.
-//! - Frames of one turn leave together: a client with many messages gets many of them in one frame.
-//! - When the state is replaced while the server runs, all connections are closed: what their clients were
-//!   sent may be ahead of the new state or behind it.
+//! - Output is batched per turn, so a client with many new messages gets them in few frames.
+//! - If the state is replaced while the server runs, all connections are closed, because their clients may be
+//!   ahead of or behind the new state.
 
 mod class;
 mod connection;
@@ -88,13 +89,13 @@ pub(super) struct Front {
     session_count: u64,
     proposals: Proposals,
     marks: Marks,
-    /// Steps that hold up a client: barriers and computations, by token.
+    /// The active steps (barriers and computations that block a client's later requests), by token.
     steps: BTreeMap<u64, Step>,
     delayed_steps: BTreeMap<(Time, u64), Step>,
     computing: usize,
     failures_by_name: Throttle<String>,
     failures_by_address: Throttle<IpAddr>,
-    /// Range scans under way, by token.
+    /// Outstanding range scans, by token.
     scans: BTreeMap<u64, PendingScan>,
     remote: remote::Remote,
     searches: Searches,
@@ -109,27 +110,26 @@ pub(super) struct Front {
     listen_retry_at: Option<Time>,
     /// When the leader proposes its settings again.
     settings_retry_at: Option<Time>,
-    /// Clients with outgoing data at the end of this turn, and when they are flushed.
+    /// The clients with output to flush at the end of this turn.
     touched: Vec<Conn>,
     flush_at: Option<Time>,
-    /// Users whose first session began or whose last one ended, since this was taken last: id, name, online.
+    /// Queued presence changes, as (id, name, online): a user's first session began or their last one ended.
     presence_changes: Vec<(UserId, Arc<str>, bool)>,
-    /// Greetings from servers of other clusters, until the cluster code takes over their connections.
+    /// Handshakes from other clusters' servers, waiting for `Clusters` to take over the connections.
     cluster_greetings: Vec<(Conn, i64, NetworkDiscoveryPacket)>,
-    /// Requests for a user's messages on connections without a log-in, as servers of the class of 2017 send
-    /// them.
+    /// Requests for a user's messages on connections without a log-in, as sent by the 2017 class's servers.
     pulls: Vec<(Conn, Route)>,
-    /// Questions for other clusters.
+    /// Queued account queries for other clusters.
     inquiries: Vec<AccountQuery>,
-    /// What clients that are a part of this server have to be sent.
+    /// Queued output for internal clients (IRC and HTTP).
     inside: Vec<Inside>,
-    /// Names that were looked up in other clusters lately, and until when they are not looked up again.
+    /// Names recently looked up in other clusters, each with the time until which it is not looked up again.
     unknown_names: BTreeMap<String, Time>,
     counts: Counts,
 }
 
-/// Whether this server has applied everything that was committed when it started. Until then no client is
-/// sent to it.
+/// Whether this server has applied everything that was committed when it started. Until it has, its address
+/// is not advertised to clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Readiness {
     /// The server has not started.
@@ -189,7 +189,7 @@ impl Front {
         }
     }
 
-    /// Starts to listen for clients.
+    /// Starts listening for clients.
     pub(super) fn start(&mut self, turn: &mut Turn<'_>) {
         self.listen_retry_at = None;
         if self.readiness == Readiness::New {
@@ -201,14 +201,14 @@ impl Front {
         turn.out.outside(NetworkRequest::Listen { port: CLIENTS, at: self.settings.clients, carries });
     }
 
-    /// Requests a barrier that shows when the state is up to date.
+    /// Requests the barrier whose completion shows that the state is up to date.
     fn catch_up(&mut self, out: &mut Outbox<MessengerMessage>) {
         if self.readiness == Readiness::Behind {
             out.barrier(UP_TO_DATE);
         }
     }
 
-    /// The state is up to date, so clients may be sent here.
+    /// Starts advertising this server to clients, now that its state is up to date.
     fn confirm_up_to_date(&mut self, out: &mut Outbox<MessengerMessage>) {
         if self.readiness == Readiness::Behind {
             self.readiness = Readiness::UpToDate;
@@ -216,7 +216,7 @@ impl Front {
         }
     }
 
-    /// The client port is open.
+    /// Called when the client port has been opened.
     pub(super) fn listening(&mut self, at: SocketAddr, out: &mut Outbox<MessengerMessage>) {
         if self.settings.advertise.is_none() && self.advertise != at.to_string() {
             self.advertise = at.to_string();
@@ -224,7 +224,7 @@ impl Front {
         }
     }
 
-    /// The client port could not be opened. Schedules another attempt.
+    /// Schedules a retry after the client port could not be opened.
     pub(super) fn not_listening(&mut self, now: Time, why: &str) {
         if seldom::should_log(&mut self.counts.not_listening) {
             warn!("messenger: cannot listen on the client port, will retry: {why}");
@@ -232,7 +232,8 @@ impl Front {
         self.listen_retry_at = Some(now + LISTEN_RETRY_DELAY);
     }
 
-    /// This server became the leader of the log, or lost the leadership.
+    /// Called when this server gains or loses leadership. A new leader proposes the cluster key and its
+    /// limits if needed.
     pub(super) fn leads(&mut self, turn: &mut Turn<'_>, leads: bool) {
         self.leads = leads;
         self.settings_retry_at = None;
@@ -248,7 +249,7 @@ impl Front {
         }
     }
 
-    /// The state is about to be replaced. Closes all connections, so that clients log in again.
+    /// Called before the state is replaced. Closes all connections, so that clients log in again.
     pub(super) fn restore_begins(&mut self, out: &mut Outbox<MessengerMessage>, now: Time) {
         self.restoring = true;
         if self.readiness == Readiness::UpToDate {
@@ -278,8 +279,8 @@ impl Front {
         self.flush_at = None;
     }
 
-    /// The state has been replaced. Presence messages of other servers were dropped meanwhile, so each is
-    /// asked for its presence again.
+    /// Called after the state was replaced. Presence messages were dropped during the restore, so this asks
+    /// the other servers to resend theirs.
     pub(super) fn restore_ends(&mut self, out: &mut Outbox<MessengerMessage>) {
         self.restoring = false;
         self.other_servers.announce(&self.announcement(false), out);
@@ -301,7 +302,7 @@ impl Front {
         }
     }
 
-    /// Schedules a flush at once, so that the outputs of several records can leave in one frame.
+    /// Schedules a flush for the next timeout, so that the outputs of several records can share one frame.
     pub(super) fn flush_soon(&mut self, now: Time) {
         if !self.touched.is_empty() {
             self.flush_at.get_or_insert(now);
@@ -357,7 +358,7 @@ impl Front {
         turn.out.propose(record);
     }
 
-    /// A record was applied. Returns its waiter if that is the cluster code.
+    /// Handles an applied record. Returns its waiter if `Clusters` proposed it.
     pub(super) fn applied(
         &mut self,
         turn: &mut Turn<'_>,
@@ -381,7 +382,7 @@ impl Front {
         waiter.filter(|waiter| matches!(waiter, Waiter::Clusters(_)))
     }
 
-    /// A proposal of this server was refused or lost. Returns its waiter if that is the cluster code.
+    /// Handles a rejected or lost proposal. Returns its waiter if `Clusters` proposed it.
     pub(super) fn not_committed(
         &mut self,
         turn: &mut Turn<'_>,
@@ -401,26 +402,26 @@ impl Front {
         None
     }
 
-    /// Users who came online on this server or went offline, by id and name.
+    /// Takes this server's presence changes, as (id, name, online).
     pub(super) fn take_presence_changes(&mut self) -> Vec<(UserId, Arc<str>, bool)> {
         std::mem::take(&mut self.presence_changes)
     }
 
-    /// Adds read marks from other clusters to those that are proposed next.
+    /// Adds read marks reported by other clusters to the next batch.
     pub(super) fn add_marks(&mut self, now: Time, marks: Vec<(UserId, super::Place)>) {
         for (user, upto) in marks {
             self.marks.read(now, user, upto);
         }
     }
 
-    /// The live servers, this one first: their address for clients and number of sessions.
+    /// The client address and session count of each live server, starting with this one.
     pub(super) fn servers(&self) -> impl Iterator<Item = (&str, u64)> {
         let is_up_to_date = self.readiness == Readiness::UpToDate;
         let own = is_up_to_date.then_some((self.advertise.as_str(), self.session_count));
         own.into_iter().chain(self.other_servers.servers())
     }
 
-    /// The address under which clients reach this server.
+    /// The address at which clients reach this server.
     pub(super) fn advertised(&self) -> &str {
         &self.advertise
     }
@@ -439,7 +440,7 @@ impl Front {
         ]
     }
 
-    /// Whether a late answer is better than the answer "unknown".
+    /// Whether this client should wait for a late response instead of getting "unknown".
     fn may_answer_late(&self, waiter: &Waiter) -> bool {
         match waiter {
             Waiter::Client(
@@ -454,8 +455,7 @@ impl Front {
         }
     }
 
-    /// A proposal failed, or was not committed in time. The cluster code has timeouts of its own, so it is
-    /// not notified.
+    /// Handles a proposal that failed or timed out. `Clusters` has its own timeouts, so it is not notified.
     fn proposal_failed(&mut self, turn: &mut Turn<'_>, waiter: Waiter, code: ErrorCode, why: &str) {
         match waiter {
             Waiter::Client(conn, request) => {
@@ -485,7 +485,7 @@ impl Front {
         }
     }
 
-    /// The proposal for a client's request was applied. Answers the client or continues its log-in.
+    /// Responds to a client, or continues its log-in, after its proposal was applied.
     fn proposal_applied(
         &mut self,
         turn: &mut Turn<'_>,
@@ -512,8 +512,8 @@ impl Front {
                     self.counts.posted += 1;
                     let place = super::Place { conversation: *conversation, sequence: message.sequence };
                     let quirks = self.settings.quirks;
-                    // The class's own client fails when one `recv` ends within a frame, so it gets no more
-                    // frames than it needs.
+                    // The class's client fails if a `recv` ends in the middle of a frame, so send it as few
+                    // frames as possible.
                     if let Some(client) = self.answering(turn.now, conn)
                         && client.shows_messages_only.is_none()
                     {
@@ -543,7 +543,7 @@ fn touch(touched: &mut Vec<Conn>, conn: Conn, client: &mut Client) {
     }
 }
 
-/// The answer to a request that the state refused.
+/// The response to a request that the state rejected.
 fn refusal(id: i64, why: Refused) -> Route {
     let code = match why {
         Refused::NameTaken => ErrorCode::NameTaken,
@@ -561,13 +561,14 @@ fn refusal(id: i64, why: Refused) -> Route {
 
 /// How long a step may take before the client gets an error.
 const STEP_PATIENCE: Duration = PATIENCE;
-/// The barrier that shows that this server's state is up to date. Barriers for clients have greater tokens.
+/// The token of the barrier that shows that this server has caught up. Barriers for clients use larger
+/// tokens.
 const UP_TO_DATE: u64 = 0;
 const LISTEN_RETRY_DELAY: Duration = Duration::from_secs(1);
 const SETTINGS_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How many wrong passwords for one name are not throttled.
+/// The number of wrong passwords for one name before throttling starts.
 const FAILURES_FREE: u32 = 3;
-/// The same for one address, which many users may share.
+/// The number of wrong passwords from one address before throttling starts. Many users may share an address.
 const FAILURES_FREE_PER_ADDRESS: u32 = 20;
 
 #[cfg(test)]

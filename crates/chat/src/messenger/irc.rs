@@ -1,14 +1,17 @@
-//! The chat for clients of IRC, for pages and for programs that use HTTP: users are nicknames, groups are channels.
+//! The gateway for IRC clients, the web page and the HTTP API. Users appear as nicknames, and groups as
+//! channels.
 //!
-//! Each of them is a client of the chat, inside this server ([`Inside`]). Its commands become the requests that any
-//! client sends, so limits, log-ins and the order of messages are those of the chat.
+//! Each of these clients is backed by an internal chat client ([`Inside`]). Its commands are translated to
+//! ordinary requests, so the chat's limits, log-in and message ordering apply.
 //!
-//! - Who logs in is in all groups of their user at once, and gets what the user has not read, with its time.
-//! - A message counts as read when the client has answered a `PING` that was sent behind it.
-//! - Leaving a channel hides the group in this client. Its messages wait, and come when the client joins again.
+//! - On log-in, an IRC client joins all of its user's groups, and receives the unread messages with their
+//!   original times.
+//! - A message counts as read once the client has answered a `PING` sent after it.
+//! - Leaving a channel only hides the group in that client. Its messages stay unread, and are delivered when
+//!   the client rejoins.
 //!
-//! Pages differ in three things: they see names as they are ([`names`]), read what they show instead of getting everything that is
-//! unread, and leave a group for good.
+//! Web clients differ in three ways: they see names unescaped ([`names`]), they fetch the messages that they
+//! display instead of being pushed all unread ones, and leaving a channel removes the user from the group.
 
 mod answers;
 mod names;
@@ -38,13 +41,13 @@ use super::settings::Settings;
 use super::{IRC_SERVED, PAGE_SERVED};
 use crate::proto::{Route, read_route};
 
-/// The port on which clients of IRC connect.
+/// The port for IRC clients.
 const PORT: PortId = PortId(7);
-/// The port of the page.
+/// The port for the web page and the HTTP API.
 const WEB_PORT: PortId = PortId(8);
 const LISTEN_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The interfaces of one server for clients that do not speak the chat's protocol.
+/// One server's interfaces for clients that do not speak the chat's native protocol.
 #[derive(Debug)]
 pub(super) struct Interfaces {
     settings: Arc<Settings>,
@@ -52,16 +55,16 @@ pub(super) struct Interfaces {
     irc: Irc,
     web: WebChat,
     sessions: BTreeMap<Conn, Session>,
-    /// Clients that the chat has sent something, and whose send buffer was not reported empty since.
+    /// The clients that have been sent data since their send buffer was last reported empty.
     filled: BTreeSet<Conn>,
     is_listening: bool,
-    /// The address of the page, once the port is open.
+    /// The web page's address, once the port is open.
     serving: Option<SocketAddr>,
     listen_retry_at: Option<Time>,
     not_listening: u64,
 }
 
-/// The chat as a service for the interface, during one input.
+/// The chat as the backend of the IRC and web interfaces, for the duration of one input.
 struct Chat<'a, 't> {
     turn: &'a mut Turn<'t>,
     front: &'a mut Front,
@@ -70,7 +73,7 @@ struct Chat<'a, 't> {
 }
 
 impl Interfaces {
-    /// `secret` is for the sessions of pages.
+    /// `secret` protects the web sessions.
     pub(super) fn new(settings: Arc<Settings>, secret: [u8; 32]) -> Self {
         let rules = rules(&settings.clusters.group_tag);
         Self {
@@ -87,7 +90,7 @@ impl Interfaces {
         }
     }
 
-    /// Opens the ports that the settings name, unless they are open.
+    /// Opens the configured ports that are not open yet.
     pub(super) fn start<M>(&mut self, out: &mut Outbox<M>) {
         self.listen_retry_at = None;
         let Settings { irc, http, tls, .. } = *self.settings;
@@ -100,7 +103,7 @@ impl Interfaces {
         }
     }
 
-    /// For the status line: where these clients connect.
+    /// The part of the status line that lists these interfaces' addresses.
     pub(super) fn about(&self) -> String {
         let closed = |is_open: bool| if is_open { "" } else { " (the port is closed)" };
         let Settings { irc, http, .. } = *self.settings;
@@ -110,13 +113,13 @@ impl Interfaces {
         irc.unwrap_or_default() + &page.or(no_page).unwrap_or_default()
     }
 
-    /// The address of the page, if the port is open.
+    /// The web page's URL, if the port is open.
     pub(super) fn page(&self) -> Option<String> {
         let scheme = if self.settings.tls { "https" } else { "http" };
         self.serving.map(|at| format!("{scheme}://{at}"))
     }
 
-    /// The numbers of clients, for each interface that the settings name.
+    /// The number of clients on each configured interface.
     pub(super) fn counters(&self) -> impl Iterator<Item = (&'static str, u64)> {
         let irc = self.settings.irc.map(|_| ("irc_connections", self.irc.len() as u64));
         irc.into_iter().chain(self.settings.http.map(|_| ("web_sessions", self.web.len() as u64)))
@@ -136,7 +139,7 @@ impl Interfaces {
         web.timeout(at, &mut Chat { turn, front, sessions, rules });
     }
 
-    /// Handles an event of the network. False if it does not concern these clients.
+    /// Handles a network event. Returns `false` if it is meant for another part of the server.
     pub(super) fn on_network_event(
         &mut self,
         turn: &mut Turn<'_>,
@@ -151,7 +154,7 @@ impl Interfaces {
             NetworkEvent::Listening { port: WEB_PORT, at } => self.serving = Some(at),
             NetworkEvent::NotListening { port: port @ (PORT | WEB_PORT), why } => {
                 if seldom::should_log(&mut self.not_listening) {
-                    let whom = if port == PORT { "clients of IRC" } else { "browsers" };
+                    let whom = if port == PORT { "IRC clients" } else { "browsers" };
                     warn!("messenger: cannot listen for {whom}, will retry: {why}");
                 }
                 self.listen_retry_at = Some(at.now + LISTEN_RETRY_DELAY);
@@ -179,7 +182,7 @@ impl Interfaces {
         true
     }
 
-    /// Passes on what the chat has for these clients, and what they are sent, until nothing is left.
+    /// Relays the front's output to these clients until none is left.
     pub(super) fn relay(&mut self, turn: &mut Turn<'_>, front: &mut Front) {
         let at = moment(turn);
         loop {
@@ -210,7 +213,7 @@ impl Interfaces {
         }
     }
 
-    /// The chat sends more to clients that take what they get.
+    /// Reports a drained buffer to the front for each client that keeps up, so that the front sends more.
     fn fetch_more(&mut self, turn: &mut Turn<'_>, front: &mut Front) {
         let Self { irc, sessions, filled, .. } = self;
         let is_free =
@@ -246,9 +249,9 @@ fn moment(turn: &Turn<'_>) -> Moment {
 
 fn rules(group_tag: &str) -> Rules {
     let greeting = [
-        "You are in all of your groups, and get what you have not read.",
-        "/join #name makes a group, /invite adds someone to it, /list shows your groups.",
-        "/part hides a group until you join it again. To leave it for good, /kick yourself.",
+        "You have joined all your groups and will receive your unread messages.",
+        "/join #name creates a group, /invite adds someone to it, /list shows your groups.",
+        "/part hides a group until you join it again. To leave it permanently, /kick yourself.",
     ];
     Rules {
         server: format!("{}.chat", names::short_tag(group_tag)).into(),
@@ -262,7 +265,7 @@ fn rules(group_tag: &str) -> Rules {
         channel_bytes_max: names::NICK_BYTES_MAX,
         without: &[
             Cap::EventPlayback,
-            // The chat itself says who is online, to those who may know it.
+            // The chat sends presence itself, and only to users who may see it.
             Cap::ExtendedMonitor,
             Cap::InviteNotify,
             Cap::MessageRedaction,
@@ -271,7 +274,7 @@ fn rules(group_tag: &str) -> Rules {
         ],
         any_length: true,
         confirms: true,
-        // A page needs the password of a user, like any other client.
+        // A web page needs a user's password, like any other client.
         any_page: true,
         changes_account: false,
     }

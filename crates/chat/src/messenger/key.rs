@@ -1,4 +1,4 @@
-//! The key of a cluster. It signs tokens, and the cluster's identity is derived from it.
+//! The cluster key, which signs tokens and from which the cluster's identity is derived.
 
 use std::fmt;
 
@@ -6,12 +6,12 @@ use hmac::{Hmac, KeyInit, Mac};
 use ovid_agent::codec::encoded;
 use sha2::Sha256;
 
-/// The key of a cluster. The first leader proposes it, before there are any users. All servers read it from the log, and
-/// nobody else has it. It is never shown.
+/// A cluster's secret key. The first leader proposes it before any user exists. Servers read it from the log,
+/// and it is never displayed or shared.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClusterKey([u8; 32]);
 
-/// The identity of a cluster. A cluster that is set up anew gets another identity, even under the same tag.
+/// The identity of a cluster. A re-created cluster gets a new identity, even with the same tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClusterIdentity(pub [u8; 16]);
 
@@ -19,14 +19,14 @@ encoded! { struct ClusterKey(bytes) }
 encoded! { struct ClusterIdentity(bytes) }
 
 impl ClusterIdentity {
-    /// Reads an identity as it is sent; `None` if the length is wrong.
+    /// Parses an identity from its wire form. Returns `None` if the length is wrong.
     pub fn of(bytes: &[u8]) -> Option<Self> {
         bytes.try_into().ok().map(Self)
     }
 }
 
 impl ClusterKey {
-    /// A key of these bytes, which have to be random.
+    /// Creates a key from these bytes, which must be random.
     pub fn new(key: [u8; 32]) -> Self {
         Self(key)
     }
@@ -37,9 +37,9 @@ impl ClusterKey {
         ClusterIdentity(*signed.first_chunk().expect("32 bytes"))
     }
 
-    /// A signer with this key for one `purpose`. Its signatures are valid for no other purpose.
+    /// An HMAC with this key, domain-separated by `purpose`.
     pub(super) fn signing(&self, purpose: &[u8]) -> Hmac<Sha256> {
-        let mut mac = Hmac::<Sha256>::new_from_slice(&self.0).expect("a key of any length will do");
+        let mut mac = Hmac::<Sha256>::new_from_slice(&self.0).expect("HMAC accepts keys of any length");
         mac.update(purpose);
         mac
     }

@@ -1,4 +1,4 @@
-//! The messages that the servers of one cluster send each other, besides their log.
+//! The messages that the servers of one cluster exchange outside the replicated log.
 
 use std::net::SocketAddr;
 
@@ -12,16 +12,16 @@ use super::shards::ShardMessage;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MessengerMessage {
-    /// The address for clients and the users who are online on the sender: the first message on a link.
+    /// The first message on a link: the sender's client address and online users.
     Here {
-        /// `host:port`, as it is announced to clients; empty while the sender lacks committed records.
+        /// The `host:port` advertised to clients. Empty while the sender is catching up.
         clients: String,
         /// The number of sessions on the sender.
         sessions: u64,
         /// The ids of the users who have these sessions.
         online: Vec<u64>,
-        /// Whether this is the answer to the other side's `Here`, and needs no answer itself. A server that has just
-        /// started may have missed the one that was sent when the link came up.
+        /// Whether this is a reply to the peer's `Here`, and so needs no reply itself. Replies are needed
+        /// because a server that has just started may have missed the `Here` sent when the link came up.
         answer: bool,
     },
     /// The sessions on the sender have changed.
@@ -33,24 +33,24 @@ pub enum MessengerMessage {
         /// The ids of users who have gone offline there.
         went: Vec<u64>,
     },
-    /// The sender can apply the parts of an import from a file.
+    /// The sender supports file imports.
     CanImport {
-        /// The id of its agent.
+        /// The sender's agent id.
         id: String,
-        /// Whether this answers the same message of the other side.
+        /// Whether this is a reply to the peer's `CanImport`.
         answer: bool,
     },
     /// From the leader: the known servers of other clusters.
     Clusters {
-        /// The tag of each cluster, with the addresses of its servers for clients.
+        /// Each cluster's tag and its servers' client addresses.
         heard: Vec<(String, Vec<SocketAddr>)>,
     },
-    /// In a chat with shards. These carry all records, so they are not JSON.
+    /// A message of a sharded chat. These carry every record, so they use a binary encoding instead of JSON.
     #[serde(skip)]
     Shard(ShardMessage),
 }
 
-/// The first byte of a [`ShardMessage`], with which no JSON begins.
+/// The first byte of a [`ShardMessage`]. No JSON text starts with it.
 const SHARD: u8 = 1;
 
 impl Wire for MessengerMessage {

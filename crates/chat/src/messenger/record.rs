@@ -1,4 +1,4 @@
-//! The records of the log.
+//! The records of the replicated log.
 
 use bytes::Bytes;
 use ovid_agent::WireError;
@@ -9,10 +9,10 @@ use super::{
     ClusterIdentity, ClusterKey, ConversationId, Home, Limits, Place, Refused, ShardCommand, UserId,
 };
 
-/// One record: a command, and which server waits for its result.
+/// A log record: a command, and the identity of the proposal that waits for its result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// A random number that identifies the run of the server that proposed it.
+    /// A random incarnation number that identifies the run of the proposing server.
     pub life: u64,
     /// The number of this proposal in that run.
     pub number: u64,
@@ -21,31 +21,31 @@ pub struct Record {
     pub command: Command,
 }
 
-/// A change of the replicated state. Conditions that depend on the current state (whether a name is free, whether a
-/// user is still a member) are checked when it is applied.
+/// A change to the replicated state. Conditions that depend on the current state, such as whether a name is
+/// free, are checked when the command is applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Sets the key of the cluster. Only the first one counts.
+    /// Sets the cluster key. Only the first such command takes effect.
     Key {
         /// Random bytes.
         key: ClusterKey,
     },
-    /// Sets the limits. They are in the log because all servers have to decide alike, even those that are restarted
-    /// with other settings.
+    /// Sets the limits. They are in the log so that all servers reach the same decisions, even if some are
+    /// restarted with different settings.
     Limits { limits: Limits },
     /// Registers a user.
     Register {
         name: String,
         email: Option<String>,
-        /// The password's hash, in PHC's form.
+        /// The password hash, in PHC format.
         hash: String,
     },
     /// Changes a user's password.
     ChangePassword {
         user: UserId,
-        /// The hash of the password that is replaced. Of two concurrent changes only the first one applied succeeds.
+        /// The current hash, for a compare-and-swap: of two concurrent changes, only the first succeeds.
         was: String,
-        /// The hash of the new one, in PHC's form.
+        /// The new hash, in PHC format.
         hash: String,
     },
     /// Removes a user, and the conversations that have no other member.
@@ -54,20 +54,21 @@ pub enum Command {
     Post {
         from: UserId,
         to: Target,
-        /// The client instance and its number for the message; `None` if the client does not number its messages.
+        /// The client instance and its number for the message; `None` if the client does not number its
+        /// messages.
         client: Option<(ClientInstance, u64)>,
-        /// The time as the client gave it. It is stored unchanged.
+        /// The timestamp supplied by the client, stored unchanged.
         timestamp: String,
         payload: Bytes,
     },
-    /// Uses up the number of a message that its server has permanently refused, so that the next messages of the
-    /// client instance can be accepted.
+    /// Consumes the number of a message that its server has permanently rejected, so that the client
+    /// instance's later messages can be accepted.
     Refuse { from: UserId, client: ClientInstance, number: u64, why: Refused },
-    /// A command of a chat with shards.
+    /// A command of a sharded chat.
     Shard(ShardCommand),
-    /// Moves read marks.
+    /// Advances read marks.
     Read {
-        /// Users, each with the last message that it has read.
+        /// Users, each with the last message that they have read.
         marks: Vec<(UserId, Place)>,
     },
     /// Creates a group with one member.
@@ -79,37 +80,38 @@ pub enum Command {
         by: UserId,
         user: UserId,
     },
-    /// Removes a member from a group. Members can remove themselves; only the maker can remove others.
+    /// Removes a member from a group. Members can remove themselves; only the group's creator can remove
+    /// others.
     RemoveMember { group: ConversationId, by: UserId, user: UserId },
-    /// Deletes a group. Only its maker can do that.
+    /// Deletes a group. Only its creator may do this.
     DeleteGroup { group: ConversationId, by: UserId },
     /// Imports messages that were sent to a user in another cluster.
     Import {
         from: Origin,
         user: UserId,
-        /// The messages. Those of one conversation are in the order of their numbers.
+        /// The messages, in sequence order within each conversation.
         messages: Vec<Imported>,
     },
-    /// Imports users, conversations and messages of a file. Only the operator can propose it.
+    /// Imports users, conversations and messages from a file. Only an operator can propose this.
     ImportPart { part: Part },
     /// Another cluster vouches for one of its users, who becomes a guest here.
     Vouch {
         name: String,
         /// The user's id in the other cluster.
         home: Home,
-        /// The hash of the password, if the user has shown the right one.
+        /// The password hash, if the user has supplied the correct password.
         hash: Option<String>,
     },
 }
 
-/// The receiver of a message.
+/// The recipient of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
     User(UserId),
     Group(ConversationId),
 }
 
-/// A running client, identified by sixteen random bytes. It numbers its messages.
+/// One run of a client, identified by 16 random bytes. Message numbers are counted per instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClientInstance(pub [u8; 16]);
 
@@ -117,24 +119,24 @@ pub struct ClientInstance(pub [u8; 16]);
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Origin {
     pub tag: String,
-    /// Its identity, which differs from that of any earlier cluster with the same tag; `None` if the cluster sends
-    /// none.
+    /// The cluster's identity, which distinguishes it from earlier clusters with the same tag. `None` if it
+    /// sends none.
     pub identity: Option<ClusterIdentity>,
 }
 
 /// A message that was imported from another cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Imported {
-    /// Its place in the other cluster. A message that is not after the last import from the same conversation is
-    /// skipped.
+    /// The message's place in the source cluster. The message is skipped unless it follows the last one
+    /// imported from that conversation.
     pub place: Place,
-    /// The name of its sender in the other cluster.
+    /// The sender's name in the source cluster.
     pub sender: String,
-    /// The name of the group that it was sent to, if it was sent to one.
+    /// The group's name, if this is a group message.
     pub group: Option<String>,
     /// When the other cluster accepted it.
     pub time_ms: u64,
-    /// The time as the client gave it.
+    /// The timestamp supplied by the client.
     pub timestamp: String,
     pub payload: Bytes,
 }
@@ -173,13 +175,13 @@ encoded! { struct Imported { place, sender, group, time_ms, timestamp, payload }
 
 impl Record {
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(HEAD_BYTES_ABOUT + self.command.len_about());
+        let mut bytes = Vec::with_capacity(HEADER_BYTES_ESTIMATE + self.command.estimated_len());
         (FORMAT, self.life.to_be_bytes(), self.number, self.at_ms).put(&mut bytes);
         self.command.put(&mut bytes);
         bytes
     }
 
-    /// Decodes a record. No input makes it panic.
+    /// Decodes a record. Never panics, whatever the input.
     pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         let mut reader = Reader::copying(bytes);
         let format = reader.byte()?;
@@ -194,8 +196,8 @@ impl Record {
 }
 
 impl Command {
-    /// The size of its encoding in bytes, within a few dozen.
-    fn len_about(&self) -> usize {
+    /// An estimate of the encoded size in bytes.
+    fn estimated_len(&self) -> usize {
         match self {
             Self::Post { timestamp, payload, .. } => timestamp.len() + payload.len(),
             Self::Shard(ShardCommand::Post(post)) => {
@@ -212,8 +214,8 @@ impl Command {
 
 /// The format version of records, their first byte.
 const FORMAT: u8 = 2;
-/// About the size of a record without names and payloads.
-const HEAD_BYTES_ABOUT: usize = 64;
+/// The approximate size of a record without names and payloads.
+const HEADER_BYTES_ESTIMATE: usize = 64;
 
 #[cfg(test)]
 mod tests {
@@ -303,7 +305,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn records_come_back(life: u64, number: u64, at_ms: u64, command in command()) {
+        fn records_round_trip(life: u64, number: u64, at_ms: u64, command in command()) {
             let record = Record { life, number, at_ms, command };
             let bytes = record.encode();
             prop_assert_eq!(Record::decode(&bytes), Ok(record));
@@ -321,7 +323,7 @@ mod tests {
         }
     }
 
-    /// Each command, with its bytes. They are stored in logs.
+    /// An example of each command with its encoding, which must stay stable because logs store it.
     fn commands_with_their_bytes() -> Vec<(&'static str, Command)> {
         let (user, by, from, group) = (UserId(300), UserId(2), UserId(3), ConversationId(4));
         let (name, hash) = ("ab".to_owned(), "h".to_owned());
@@ -405,6 +407,6 @@ mod tests {
             assert_eq!(format!("{bytes:x}"), format!("02000000000000010203ac02{hex}"), "{record:?}");
             assert_eq!(Record::decode(&bytes), Ok(record));
         }
-        assert!(tags.into_iter().eq((1..=13).chain([16])), "each command");
+        assert!(tags.into_iter().eq((1..=13).chain([16])), "every command is covered");
     }
 }

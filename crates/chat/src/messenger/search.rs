@@ -1,8 +1,9 @@
-//! One search in the messages of a user.
+//! A search over one user's messages.
 //!
-//! A search reads ranges of messages backwards, always the one that may have the newest message. At first each
-//! conversation is one range. The index of the archive replaces the part that it knows by its hits. So every result is
-//! read from the state, with the user's rights, and what the archive lacks is found as well.
+//! A search reads ranges of messages backwards, always choosing the range that may hold the newest message.
+//! Initially each conversation is one range. The archive's index then replaces the indexed part of each range
+//! with its hits. Every result is therefore read from the state with the user's permissions, and messages
+//! that are not archived yet are found too.
 
 use std::collections::BTreeMap;
 
@@ -12,14 +13,14 @@ use super::{ConversationId, Messages, Place, ReadRequest, Sequence, State, Store
 #[derive(Debug)]
 pub(super) struct Search {
     pub user: UserId,
-    /// In lower case. A message has to have all of them, in its text or in the name of its sender.
+    /// The search words, in lower case. A message matches if each occurs in its text or its sender's name.
     pub words: Vec<String>,
     limit: usize,
-    /// The first message of each unread range, by the latest time and the place of its last one.
+    /// The ranges still to read. Maps the time and place of each range's last message to its first message.
     ranges: BTreeMap<(u64, Place), Sequence>,
     found: BTreeMap<(u64, Place), Stored>,
     found_bytes: usize,
-    /// The newest match that was left out. Older ones are of no use.
+    /// The newest match that was dropped because of the result limits. Older messages need not be read.
     dropped: Option<(u64, Place)>,
     messages_read: usize,
     index_has_more: bool,
@@ -61,7 +62,7 @@ impl Search {
         self.ranges.iter().map(|((_, last), first)| Place { sequence: *first, ..*last })
     }
 
-    /// Takes the answer of the index, before anything is read.
+    /// Narrows the ranges with the index's result. Must be called before anything is read.
     pub(super) fn narrow(&mut self, candidates: &Candidates) {
         self.ranges.retain(|(_, last), first| {
             let indexed = candidates.indexed.get(&last.conversation).copied().unwrap_or_default();
@@ -73,7 +74,8 @@ impl Search {
         self.index_has_more = candidates.has_more();
     }
 
-    /// What to read next; `None` at the end. It stays the same until [`Self::on_read`].
+    /// The next read, or `None` when the search is finished. The value does not change until
+    /// [`Self::on_read`].
     pub(super) fn next_read(&self) -> Option<ReadRequest> {
         let (newest, first) = self.ranges.last_key_value()?;
         (self.messages_read < READ_MAX && Some(*newest) > self.dropped).then(|| ReadRequest {
@@ -109,7 +111,7 @@ impl Search {
         }
     }
 
-    /// The matches that the user may still read, the newest one first.
+    /// The matches that the user may still read, newest first.
     pub(super) fn results(&self, state: &State) -> impl Iterator<Item = (ConversationId, &Stored)> {
         self.found.iter().rev().filter_map(move |((_, place), message)| {
             let since = state.conversation(place.conversation)?.since(self.user)?;
@@ -117,7 +119,7 @@ impl Search {
         })
     }
 
-    /// Whether there are no other matches than the results.
+    /// Whether the results include every match.
     pub(super) fn is_complete(&self) -> bool {
         self.ranges.is_empty() && self.dropped.is_none() && !self.index_has_more
     }
@@ -127,9 +129,9 @@ const WORDS_MAX: usize = 10;
 const TEXT_BYTES_MAX: usize = 1024;
 const FOUND_DEFAULT: u32 = 50;
 const FOUND_MAX: u32 = 100;
-/// More than the longest message.
+/// The size limit of the results. It exceeds the longest possible message.
 const FOUND_BYTES_MAX: usize = 768 * 1024;
-/// How many messages one search reads.
+/// The maximum number of messages that one search reads.
 const READ_MAX: usize = 20_000;
 const PART_MESSAGES: usize = 100;
 const PART_BYTES: usize = 64 * 1024;

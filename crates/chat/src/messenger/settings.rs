@@ -1,4 +1,4 @@
-//! The configuration of a messenger.
+//! The configuration of a chat server.
 
 use std::net::SocketAddr;
 
@@ -9,7 +9,7 @@ use serde::Deserialize;
 use super::archive::ArchiveSettings;
 use super::{ClusterKey, ClusterSettings, Limits};
 
-/// The attributes of one server of the chat, checked.
+/// The validated attributes of one chat server.
 #[derive(Clone, Debug)]
 pub(super) struct Settings {
     /// The address on which clients connect.
@@ -18,11 +18,11 @@ pub(super) struct Settings {
     pub advertise: Option<String>,
     pub clusters: ClusterSettings,
     pub archive: Option<ArchiveSettings>,
-    /// Whether frames are such that clients of the class of 2017 understand them.
+    /// Whether to stay compatible with the 2017 class's clients.
     pub quirks: bool,
-    /// The address on which clients of IRC connect, if any.
+    /// The address for IRC clients, if any.
     pub irc: Option<SocketAddr>,
-    /// The address of the page, if there is one.
+    /// The address for the web page and the HTTP API, if any.
     pub http: Option<SocketAddr>,
     /// Whether clients connect by TLS.
     pub tls: bool,
@@ -112,9 +112,9 @@ impl Settings {
     }
 }
 
-/// Fails unless the agent has a log that keeps rows.
+/// Fails unless the agent has a log that stores rows.
 pub(super) fn need_rows(setup: &Setup<'_>) -> Result<(), Mistake> {
-    let what = "a chat needs a log on a disk: {\"members\": [...]}, or \"local\" for a server alone";
+    let what = "a chat needs a log on a disk: {\"members\": [...]}, or \"local\" for a single server";
     if setup.log_keeps_rows() { Ok(()) } else { Err(Mistake::in_attr("log", what)) }
 }
 
@@ -157,7 +157,7 @@ impl LimitsAttr {
 }
 
 impl Default for PasswordAttr {
-    /// What OWASP recommends for Argon2id at the least.
+    /// OWASP's recommended minimum for Argon2id.
     fn default() -> Self {
         Self { memory_kib: 19 * 1024, passes: 2 }
     }
@@ -195,13 +195,12 @@ fn is_host_and_port(text: &str) -> bool {
     text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
 }
 
-/// Room in a frame for everything but the payload. The largest request is a log-in: it lists how far the client has
-/// each conversation.
+/// The space in a frame for everything except the payload. The largest request is a log-in, which lists the
+/// client's position in every conversation.
 const FRAME_BYTES_BESIDE: usize = 1024 * 1024;
-/// The longest payload whose record still fits into a log, with all other fields, here and where another cluster
-/// imports it.
+/// The longest payload whose record still fits into a log, both here and in a cluster that imports it.
 pub(super) const PAYLOAD_BYTES_MOST: usize = 512 * 1024;
-/// The most that checking a password may cost.
+/// Upper bounds on the cost of checking a password.
 const MEMORY_KIB_MOST: u32 = 1024 * 1024;
 const PASSES_MOST: u32 = 100;
 
@@ -211,24 +210,24 @@ mod tests {
 
     use super::*;
 
-    fn mistake(json: &str) -> String {
+    fn error(json: &str) -> String {
         let attrs: Attrs = serde_json::from_str(json).expect("an object");
-        Settings::configure(&mut Setup::new("m", &attrs, &[], 1)).expect_err("a mistake").to_string()
+        Settings::configure(&mut Setup::new("m", &attrs, &[], 1)).expect_err("invalid settings").to_string()
     }
 
     #[test]
     fn defaults_apply_and_errors_name_the_attribute() {
         let attrs: Attrs = serde_json::from_str(r#"{"clients": "127.0.0.1:4001"}"#).expect("an object");
-        let settings = Settings::configure(&mut Setup::new("m", &attrs, &[], 1)).expect("right");
+        let settings = Settings::configure(&mut Setup::new("m", &attrs, &[], 1)).expect("valid settings");
         assert_eq!((settings.advertise, settings.limits), (None, Limits::default()));
-        assert_eq!(mistake("{}"), "attrs.clients: is needed and missing");
-        assert!(mistake(r#"{"clients": "here"}"#).contains("such as 127.0.0.1:4001"));
-        assert!(mistake(r#"{"clients": "127.0.0.1:1", "advertise": "chat"}"#).contains("host:port"));
-        assert!(mistake(r#"{"clients": "127.0.0.1:1", "password": {"passes": 0}}"#).contains("1 pass"));
-        assert!(mistake(r#"{"clients": "127.0.0.1:1", "limits": {"users": 3}}"#).contains("unknown field"));
-        assert!(mistake(r#"{"clients": "127.0.0.1:1", "limits": {"users_max": 0}}"#).contains("at least 1"));
+        assert_eq!(error("{}"), "attrs.clients: is needed and missing");
+        assert!(error(r#"{"clients": "here"}"#).contains("such as 127.0.0.1:4001"));
+        assert!(error(r#"{"clients": "127.0.0.1:1", "advertise": "chat"}"#).contains("host:port"));
+        assert!(error(r#"{"clients": "127.0.0.1:1", "password": {"passes": 0}}"#).contains("1 pass"));
+        assert!(error(r#"{"clients": "127.0.0.1:1", "limits": {"users": 3}}"#).contains("unknown field"));
+        assert!(error(r#"{"clients": "127.0.0.1:1", "limits": {"users_max": 0}}"#).contains("at least 1"));
         let long = r#"{"clients": "127.0.0.1:1", "limits": {"payload_bytes_max": 2000000}}"#;
-        assert!(mistake(long).contains("at most 524288"));
+        assert!(error(long).contains("at most 524288"));
     }
 
     #[test]
@@ -260,8 +259,8 @@ mod tests {
     #[test]
     fn the_cost_of_password_hashing_is_bounded() {
         let costly = r#"{"clients": "127.0.0.1:1", "password": {"memory_kib": 4000000000}}"#;
-        assert!(mistake(costly).contains("at most"));
+        assert!(error(costly).contains("at most"));
         let slow = r#"{"clients": "127.0.0.1:1", "password": {"passes": 4000000000}}"#;
-        assert!(mistake(slow).contains("at most"));
+        assert!(error(slow).contains("at most"));
     }
 }

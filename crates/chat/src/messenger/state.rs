@@ -1,26 +1,27 @@
 //! The replicated state of the chat.
 //!
-//! **Problem.** The state is a function of the records of the log and of nothing else: users, conversations, read
-//! marks, and which messages of each client instance were accepted. The messages may be far more than fit into
-//! memory.
+//! **Problem.** The state must be a deterministic function of the log's records. It holds users,
+//! conversations, read marks, and the accepted message numbers of each client instance. The messages may far
+//! exceed memory.
 //!
-//! **Storage.** Everything but the messages is in memory, and also in rows of its own. Messages are stored in pages, each
-//! message once: a group's members have read marks instead of copies.
-//! The last page of each conversation in use is in memory, the others are only on the disk. Memory holds the
-//! begin of each page (the number and the time of its first message, 16 bytes a page). So a place or a time is found
-//! without searching the disk.
+//! **Storage.** The state is persisted as *rows*, the key-value pairs of an incremental snapshot. Everything
+//! except the messages is also kept in memory. Messages are stored in pages, once each: group members have
+//! read marks instead of copies. Only the last page of each active conversation stays in memory. An in-memory
+//! index holds the number and time of each page's first message (16 bytes per page), so a place or a time can
+//! be located without searching the disk.
 //!
 //! **Invariants.**
-//! - The same records give the same outcomes and, in the end, the same rows. This holds whenever rows are taken, and
-//!   also after a restore. Therefore every order that matters is stored in the rows: which page is closed next, which
-//!   client instance is forgotten next, which row is removed next.
-//! - Ids are never reused. A user who takes a name that has become free gets nothing of the former owner.
-//! - A conversation's messages are numbered without gaps, and read marks never go back. Times go back only after a
-//!   message that was accepted with a clock far ahead, so that it does not spoil the times of the next messages.
-//! - A message that was imported from another cluster counts as read there only once it is read here.
-//! - A member of a group sees the messages from its joining on. A conversation lives as long as it has a member:
-//!   messages to a user stay when their sender unregisters.
-//! - Large removals (the pages of a deleted conversation) are spread over the following records.
+//! - The same records produce the same outcomes and eventually the same rows, regardless of when snapshots
+//!   are taken or restored. Every order that matters is therefore stored in the rows: which page is closed
+//!   next, which client instance is forgotten next, and which row is removed next.
+//! - Ids are never reused. A user who registers a freed name inherits nothing from its previous owner.
+//! - A conversation's messages are numbered without gaps, and read marks never decrease. Times decrease only
+//!   after a message accepted with a clock far in the future, so that the wrong time does not affect later
+//!   messages.
+//! - A message imported from another cluster counts as read there only once it is read here.
+//! - A group member sees only the messages sent after joining. A conversation exists as long as it has a
+//!   member, so a user keeps their messages when the sender unregisters.
+//! - Large removals, such as the pages of a deleted conversation, are spread over the following records.
 
 mod changes;
 mod clients;
@@ -64,12 +65,12 @@ use super::file_import::SourceKey;
 use super::{ClientInstance, ClusterIdentity, ClusterKey, Command};
 use crate::proto::Position;
 
-/// The id of a user. It is never reused, so a new user with an old name gets nothing of the former one.
+/// The id of a user. Ids are never reused, so a new user with an old name inherits nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct UserId(pub u64);
 
-/// The id of a conversation: of two users, of a group, or of a user with a user or group of another cluster. It is
-/// never reused.
+/// The id of a direct conversation, a group, or a conversation with a user or group of another cluster. Ids
+/// are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConversationId(pub u64);
 
@@ -77,7 +78,7 @@ pub struct ConversationId(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Sequence(pub u64);
 
-/// A message's place.
+/// A message's position: its conversation and its sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
     pub conversation: ConversationId,
@@ -105,16 +106,17 @@ impl From<Place> for Position {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stored {
     pub sequence: Sequence,
-    /// The sender, who may have unregistered since; 0 if it was imported and its author has no account here.
+    /// The sender, who may have since unregistered. 0 for an imported message whose author has no account
+    /// here.
     pub sender: UserId,
     /// The sender's name when the message was written.
     pub sender_name: Arc<str>,
     /// When it was accepted, in milliseconds since 1970 (UTC).
     pub time_ms: u64,
-    /// The time as the client gave it.
+    /// The timestamp supplied by the client.
     pub timestamp: String,
     pub payload: Bytes,
-    /// Its place in the cluster that it was imported from, if it was.
+    /// For an imported message, its place in the source cluster.
     pub there: Option<RemotePlace>,
 }
 
@@ -131,9 +133,9 @@ encoded! { struct RemotePlace { cluster, place } }
 /// The kind of a conversation. Its members are given by [`Conversation::members`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Two users, the lower id first. Both are the same for a user who writes to itself.
+    /// Two users, the lower id first. The ids are equal for a user's conversation with themselves.
     Direct(UserId, UserId),
-    /// A user, with what was written with a user who has unregistered. It gets no new messages.
+    /// A direct conversation whose other user has unregistered. It gets no new messages.
     Former {
         /// The remaining user.
         user: UserId,
@@ -143,16 +145,16 @@ pub enum Kind {
     /// A group.
     Group {
         name: Arc<str>,
-        /// The user who created it; if that one has left, the member with the lowest id.
+        /// The group's creator or, if the creator has left, the member with the lowest id.
         maker: UserId,
     },
-    /// A user, with a user or a group of another cluster.
+    /// A local user's conversation with a user or group of another cluster.
     Foreign {
-        /// The user.
+        /// The local user.
         user: UserId,
         /// The tag of the other cluster.
         cluster: Arc<str>,
-        /// The name of that user or group.
+        /// The name of the remote user or group.
         name: Arc<str>,
         /// Whether it is a group.
         is_group: bool,
@@ -163,9 +165,9 @@ pub enum Kind {
 #[derive(Clone, PartialEq, Eq)]
 pub struct User {
     pub name: Arc<str>,
-    /// The address for e-mail, if the user gave one.
+    /// The email address, if the user gave one.
     pub email: Option<String>,
-    /// The password's hash, in PHC's form.
+    /// The password hash, in PHC format.
     pub hash: String,
     conversations: BTreeSet<ConversationId>,
 }
@@ -184,11 +186,11 @@ struct IdCounters {
     records: u64,
     /// The number of users ever registered.
     users: u64,
-    /// The number of conversations ever begun.
+    /// The number of conversations ever created.
     conversations: u64,
 }
 
-/// A user or a group of another cluster, as a user of this one sees it.
+/// Identifies a local user's conversation with a user or group of another cluster.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct ForeignName {
     user: UserId,
@@ -286,7 +288,7 @@ impl State {
         self.users.len()
     }
 
-    /// All users, ascending.
+    /// All users, in id order.
     pub fn all_users(&self) -> impl Iterator<Item = (UserId, &User)> {
         self.users.iter().map(|(id, user)| (*id, user))
     }
@@ -303,7 +305,7 @@ impl State {
         self.conversations.get(&conversation)
     }
 
-    /// All conversations, ascending.
+    /// All conversations, in id order.
     pub fn all_conversations(&self) -> impl Iterator<Item = ConversationId> {
         self.conversations.keys().copied()
     }
@@ -319,7 +321,7 @@ impl State {
         self.foreign.get(&ForeignName { user, cluster, name, is_group }).copied()
     }
 
-    /// The conversations of a user, ascending.
+    /// A user's conversations, in id order.
     pub fn conversations_of(&self, user: UserId) -> impl Iterator<Item = ConversationId> {
         self.users.get(&user).into_iter().flat_map(|user| user.conversations.iter().copied())
     }
@@ -338,15 +340,15 @@ impl State {
         known
     }
 
-    /// The name of a conversation as `user` sees it: the group's, or the other user's; its own if it writes to
-    /// itself.
+    /// The conversation's name as `user` sees it: the name of the group or of the other user, which may be
+    /// `user` itself.
     pub fn name_of(&self, conversation: ConversationId, user: UserId) -> Option<Arc<str>> {
         let name = |user| self.users.get(&user).map(|user| Arc::clone(&user.name));
         self.conversations.get(&conversation)?.name(user, name)
     }
 
-    /// The last message of a conversation that `user` has read or need not read any more: later ones are unread.
-    /// `None` if the user is no member.
+    /// The user's effective read mark: the last message that they have read or that is too old to count as
+    /// unread. `None` if the user is not a member.
     pub fn mark(&self, user: UserId, conversation: ConversationId) -> Option<Sequence> {
         let conversation = self.conversations.get(&conversation)?;
         let member = conversation.member(user)?;
@@ -357,7 +359,8 @@ impl State {
         Some(mark)
     }
 
-    /// The conversations in which `user` has unread messages, ascending, each with the first unread one.
+    /// The conversations in which `user` has unread messages, in id order, each with its first unread
+    /// message.
     pub fn unread(&self, user: UserId) -> impl Iterator<Item = (ConversationId, Sequence)> {
         self.conversations_of(user).filter_map(move |id| {
             let mark = self.mark(user, id)?;
@@ -365,8 +368,8 @@ impl State {
         })
     }
 
-    /// The number that the next message of a client instance must have; `None` if the instance is not known, then it
-    /// is 1.
+    /// The number that a client instance's next message must have. `None` for an unknown instance, which must
+    /// start at 1.
     pub fn expected(&self, user: UserId, instance: ClientInstance) -> Option<u64> {
         if self.is_view() {
             self.expected_in_shards(user, instance)
@@ -375,7 +378,7 @@ impl State {
         }
     }
 
-    /// Counters for operators. Bytes are those of pages in memory.
+    /// Counters for operators. The byte counts cover the pages in memory.
     pub fn counters(&self) -> [(&'static str, u64); 7] {
         [
             ("users", self.users.len() as u64),
@@ -390,21 +393,22 @@ impl State {
 }
 
 impl std::fmt::Debug for User {
-    /// Leaves out the hash.
+    /// Omits the password hash.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("User").field("name", &self.name).finish_non_exhaustive()
     }
 }
 
-/// Whether `name` is a valid name of a user or a group: 1 to 64 ASCII letters, digits, '.', '_' and '-'.
+/// Whether `name` is a valid user or group name: 1 to 64 ASCII letters, digits, '.', '_' and '-'.
 ///
-/// Other scripts have letters that look alike, and several ways to write the same letter. What counts as a letter
-/// also changes between editions of Unicode, and all servers have to agree on it.
+/// Names are limited to ASCII because Unicode has lookalike letters and several encodings of the same letter.
+/// Its definition of a letter also changes between versions, and all servers must agree on it.
 pub fn is_name(name: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&name.len())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }
 
-/// How many users of one conversation are considered as acquaintances, and after how many the search ends.
+/// Limits both the members considered per conversation and the total at which the search for acquaintances
+/// stops.
 pub(super) const ACQUAINTANCES_MAX: usize = 1000;
 const NAME_BYTES_MAX: usize = 64;

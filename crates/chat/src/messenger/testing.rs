@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use ovid_agent::{RangeRows, RangeScan, Row};
 
-/// The rows that were taken from a state.
+/// The rows taken from a state.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Disk(pub(super) BTreeMap<Bytes, Bytes>);
 
 impl Disk {
     pub(super) fn keep(&mut self, rows: Vec<Row>) {
-        assert!(rows.is_sorted_by(|one, other| one.key < other.key), "each row once");
+        assert!(rows.is_sorted_by(|one, other| one.key < other.key), "rows are sorted and unique");
         for row in rows {
             match row.value {
                 Some(value) => drop(self.0.insert(row.key, value)),

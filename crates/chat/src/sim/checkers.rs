@@ -1,4 +1,4 @@
-//! The rules for a chat, checked against what its users observe.
+//! The chat's correctness properties, checked against its users' observations.
 
 mod delivery;
 mod heirs;
@@ -22,17 +22,16 @@ pub(super) use self::times::Times;
 use super::journal::{ClientId, CurrentClients, Journal, Observation};
 use super::node::Node;
 
-/// A rule for the observations of users.
+/// A property of the users' observations.
 pub(super) trait Rule {
-    /// The name that violations report.
+    /// The checker's name in violation reports.
     const NAME: &'static str;
 
     /// Checks an observation. Called with every observation in order.
     fn observe(&mut self, seen: &Observation) -> Result<(), String>;
 
-    /// Checks what is still missing after all faults have ended. `current_clients` returns whether a client
-    /// still exists.
-    fn settled(&self, _lives: &dyn Fn(ClientId) -> bool) -> Result<(), String> {
+    /// Checks liveness after all faults have ended. The callback says whether a client still exists.
+    fn settled(&self, _is_current: &dyn Fn(ClientId) -> bool) -> Result<(), String> {
         Ok(())
     }
 }
@@ -41,7 +40,7 @@ pub(super) trait Rule {
 pub(super) struct RuleChecker<L> {
     rule: L,
     journal: Journal,
-    /// How much of the journal was read.
+    /// The number of journal entries already checked.
     read: usize,
     current_clients: CurrentClients,
 }

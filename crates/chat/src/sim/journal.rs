@@ -1,5 +1,4 @@
-//! The journal of everything that the users of the simulated chat do and observe, in order. The checkers read
-//! it.
+//! The ordered journal of everything that the simulated chat's users do and observe. The checkers read it.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -20,8 +19,8 @@ pub(super) struct Room {
 /// The position of a message: its conversation, and its sequence number there.
 pub(super) type Place = (Room, u64);
 
-/// Identifies a client: its device, and a number that counts the clients of that device. A device gets a new
-/// client when it crashes, and when it moves to another cluster, which does not know the old client.
+/// Identifies a client by its device and a per-device counter. A device gets a new client when it crashes or
+/// moves to another cluster, which does not know the old client.
 pub(super) type ClientId = (Peer, u64);
 
 /// The number of the current client of each device.
@@ -38,20 +37,20 @@ pub(super) enum Observation {
         /// The name of a user or a group.
         to: String,
     },
-    /// A server has accepted a message, and has reported its position if it knew that.
+    /// A server accepted a message, and reported its position if known.
     Acknowledged { text: String, cluster: usize, place: Option<Place> },
-    /// A server has refused a message for good, or the client will never learn the result.
+    /// A server permanently rejected a message, or the client will never learn the outcome.
     Abandoned { text: String },
     /// A message arrived on a connection, possibly not for the first time.
     Received(Received),
-    /// A client of ours shows a message to its user, who knows the conversation by the name `of`.
+    /// A native client showed a message to its user, who knows the conversation by the name `of`.
     Shown { client: ClientId, user: String, of: String, text: String, place: Place },
-    /// A client has acknowledged the messages of a conversation up to here.
+    /// A client acknowledged a conversation's messages up to `upto`.
     AcknowledgementSent { user: String, upto: Place },
-    /// A client was notified that a user has read up to here.
+    /// A client was notified that a user has read up to `upto`.
     ReadMark { client: ClientId, connection: u64, user: String, upto: Place },
-    /// A client of ours requests to log in. From now on its server may consider it online, which the client
-    /// does not know yet.
+    /// A native client sent a log-in request. From now on its server may consider it online, although the
+    /// client does not know that yet.
     LogInSent { user: String, cluster: usize },
     /// A user's client has logged in.
     LoggedIn { client: ClientId, user: String, cluster: usize },
@@ -67,7 +66,7 @@ pub(super) enum Observation {
     GroupComplete {
         cluster: usize,
         group: String,
-        /// Whether no request for it can still be carried out a second time.
+        /// Whether no duplicate of a setup request can still take effect.
         is_clean: bool,
     },
     /// A user requests to leave a group.
@@ -84,22 +83,20 @@ pub(super) enum Observation {
     Deleting { user: String, cluster: usize },
     /// An account was deleted. A later user of that name is a different user.
     Deleted { user: String, cluster: usize },
-    /// From now on the calendars of all servers are right. They show this time, in milliseconds since 1970
-    /// (UTC).
+    /// From now on all servers' wall clocks are correct. They currently show this time, in milliseconds since
+    /// 1970 (UTC).
     Calendars { unix_ms: u64 },
-    /// All faults have ended, and the following messages are the last. One cluster may be unreachable for
-    /// good.
+    /// All faults have ended, and only the final messages follow. One cluster may be permanently unreachable.
     Closing { lost: Option<usize> },
-    /// A client of the class is asked to check twice which messages it receives.
+    /// A class client was told to run the redelivery check, which logs in twice.
     VisitRequested { client: ClientId },
     /// A server has forgotten a client.
     Forgotten { client: ClientId },
-    /// A client of the class begins to check which messages it receives, for the first or the second time.
-    /// These clients send no acknowledgements.
+    /// A class client began the first or, with `again`, the second log-in of the redelivery check.
     VisitBegun { client: ClientId, again: bool },
-    /// It sends a request, so all messages that it has received count as read.
+    /// The class client sent a request, so all messages that it has received count as read.
     RequestSent { client: ClientId },
-    /// It has finished the second check.
+    /// The class client finished the redelivery check.
     VisitDone { client: ClientId },
 }
 
@@ -111,9 +108,9 @@ pub(super) struct HistoryRead {
     pub(super) cluster: usize,
     /// The user's name for the conversation.
     pub(super) of: String,
-    /// The length of the journal when the client began.
+    /// The length of the journal when the client started reading.
     pub(super) begun: usize,
-    /// The messages, the oldest first: position, sender and text of each.
+    /// The messages, oldest first, as (position, sender, text).
     pub(super) messages: Vec<(Place, String, String)>,
 }
 
@@ -122,11 +119,11 @@ pub(super) struct HistoryRead {
 pub(super) struct Writer {
     pub(super) user: String,
     pub(super) client: ClientId,
-    /// The cluster in which its client is.
+    /// The cluster to which the client is connected.
     pub(super) cluster: usize,
-    /// The number of the message among those of this device since its last crash.
+    /// The message's number among those sent by this device since its last crash.
     pub(super) number: u64,
-    /// Whether the client numbers its messages, so that servers accept them once and in order under all
+    /// Whether the client numbers its messages, so that servers accept them exactly once and in order despite
     /// faults.
     pub(super) is_ours: bool,
 }
@@ -138,10 +135,10 @@ pub(super) struct Received {
     pub(super) client: ClientId,
     pub(super) connection: u64,
     pub(super) sender: String,
-    /// The name of the cluster from which it was fetched, if it was.
+    /// For a fetched message, the tag of its source cluster.
     pub(super) from: Option<String>,
     pub(super) text: String,
     pub(super) place: Place,
-    /// The time at which it was accepted, according to the message.
+    /// The acceptance time that the message carries.
     pub(super) time_ms: i64,
 }

@@ -1,4 +1,4 @@
-//! Servers and users as agents of one type, since a world hosts only one type.
+//! Wraps servers and users in one agent type, because a world hosts only one type.
 
 use ovid_agent::time::Time;
 use ovid_agent::{Agent, Input, NoMessage, Outbox, Output};
@@ -11,7 +11,7 @@ use crate::messenger::MessengerMessage;
 /// The messages between servers. Users communicate only with servers, over connections.
 pub(super) type ServerMessage = ReplicatedMessage<Message, MessengerMessage>;
 
-/// A server, or a broken variant of one in tests.
+/// A server, possibly with an injected bug.
 pub(super) type Server = Box<dyn Agent<Msg = ServerMessage>>;
 
 pub(super) enum Node {
@@ -69,7 +69,7 @@ impl Agent for Node {
 }
 
 impl Node {
-    /// A server that is no member of a log.
+    /// A server that is not a member of a log.
     pub(super) fn without_log(agent: impl Agent<Msg = MessengerMessage> + 'static) -> Self {
         Self::Server(Box::new(WithoutLog(agent)))
     }

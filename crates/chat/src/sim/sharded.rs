@@ -1,8 +1,8 @@
-//! The scenario `messenger-sharded`: the users and checkers of `messenger`, on a chat with shards.
+//! The scenario `messenger-sharded`: the users and checkers of `messenger`, on a sharded chat.
 //!
-//! The first three agents are fronts, then come the users, and then three members for each shard. The chat begins with one
-//! to three shards, and gets its third one during the run: its servers take the new configuration one after the other.
-//! With one shard it begins as an ordinary chat, whose servers have the clients themselves.
+//! The first three agents are fronts, followed by the users and then three members per shard. The chat starts
+//! with one to three shards, and grows to three during the run as its servers load the new configuration one
+//! by one. With one shard it starts as an unsharded chat, whose servers serve the clients themselves.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -61,9 +61,9 @@ pub(super) struct ShardedChat {
     chat: Chat,
     /// The number of shards at the beginning.
     pub(super) begins_with: u32,
-    /// The fronts and members of the first shard that have taken the configuration with all shards.
+    /// The fronts and first-shard members that have loaded the configuration with all shards.
     reloaded: BTreeSet<Peer>,
-    /// The step from which on they do that.
+    /// The step at which servers start loading that configuration.
     grows_at: u64,
     recent_bytes_max: usize,
 }
@@ -81,7 +81,7 @@ impl ShardedChat {
         };
         let servers = plan.servers.saturating_sub(SHARDS * SERVERS);
         let mut chat = Chat::new(&Plan { servers, ..plan.clone() }, setting, |messenger| messenger);
-        // Fronts have no disks with which they could move.
+        // Disable server moves, because fronts have no disks to move.
         chat.moves = Moves::of(&Plan { faults: BTreeSet::new(), ..plan.clone() }, SERVERS);
         let mut rng = Rng::new(plan.seed ^ GROWTH);
         Self {
@@ -107,7 +107,7 @@ impl ShardedChat {
         if self.reloaded.contains(&peer) { SHARDS } else { self.begins_with }
     }
 
-    /// The routes of a front. Each front prefers another member.
+    /// The routes of a front. Each front prefers a different member.
     fn routes(&self, front: Peer) -> Vec<(String, Peer)> {
         let of_shard = |shard: u32| {
             self.members(shard)
@@ -139,10 +139,10 @@ impl ShardedChat {
         let identity = Identity { name: self.name(peer), life: seed, greets: None };
         let mut setup = setup.with_shard(shard);
         if shard == 0 && self.configured(peer) == 1 {
-            let messenger = Messenger::configure(&mut setup).expect("the attributes are right");
+            let messenger = Messenger::configure(&mut setup).expect("the attributes are valid");
             return Box::new(Replicated::new(raft, messenger, identity));
         }
-        let member = Member::configure(&mut setup).expect("the attributes are right");
+        let member = Member::configure(&mut setup).expect("the attributes are valid");
         Box::new(Replicated::new(raft, member.keeping(self.recent_bytes_max), identity))
     }
 
@@ -152,7 +152,7 @@ impl ShardedChat {
             .map_or_else(|| format!("chat@{number}"), |shard| format!("chat-{number}.s{}", shard + 1))
     }
 
-    /// Gives the configuration with all shards to those servers that `is_due` picks.
+    /// Loads the configuration with all shards on the servers that `is_due` selects.
     fn reload(&mut self, world: &mut World<Node>, mut is_due: impl FnMut() -> bool) {
         for peer in servers_of(0).chain(self.members(0)) {
             if !is_due() || !world.is_alive(peer) || !self.reloaded.insert(peer) {
@@ -180,7 +180,7 @@ impl Service for ShardedChat {
         match self.shard_of(peer) {
             Some(shard) => Node::Server(self.member(peer, shard, setup, seed)),
             None if peer.0 < SERVERS => {
-                Node::without_log(ShardFront::configure(&mut setup).expect("the attributes are right"))
+                Node::without_log(ShardFront::configure(&mut setup).expect("the attributes are valid"))
             }
             None => self.chat.make(peer, seed),
         }
@@ -203,7 +203,7 @@ impl Service for ShardedChat {
             servers_of(0).map(named).chain(users).chain(members.iter().copied().map(named)).collect();
         for (peer, name) in all {
             let agent = self.make(peer, world.seed_for(peer));
-            assert_eq!(world.add(agent), peer, "agents are numbered in the order in which they come");
+            assert_eq!(world.add(agent), peer, "agents are numbered in the order in which they are added");
             world.name(peer, name);
         }
         for shard in members.chunks(SERVERS as usize) {
@@ -263,5 +263,5 @@ impl Service for ShardedChat {
 
 const SHARDS: u32 = 3;
 const PORT: Port = Port(1);
-/// An arbitrary number that seeds are unlikely to be close to.
+/// An arbitrary constant that is mixed into the seed to derive an independent random stream.
 const GROWTH: u64 = 0x7368_6172_6473_2B31;

@@ -1,4 +1,4 @@
-//! Runs of the correct chat, and of servers with one bug each, which prove that the checkers can fail.
+//! Runs the correct chat, and servers with one injected bug each to prove that the checkers can fail.
 
 mod broken;
 mod irc;
@@ -20,7 +20,7 @@ fn plan(seed: u64) -> Plan {
     Plan { seed, failure_model, wire: seed.is_multiple_of(3), ..MessengerScenario.default_plan() }
 }
 
-/// Runs servers with one bug under these faults until a checker fails. Returns its name.
+/// Runs servers with one injected bug under these faults until a checker fails. Returns the checker's name.
 macro_rules! caught {
     ($fails:expr, $faults:expr) => {
         caught!($fails, $faults, 1, None)
@@ -41,7 +41,7 @@ fn caught(
 ) -> &'static str {
     let found = (1..=RUNS).find_map(|seed| {
         let plan = Plan { faults: faults.iter().copied().collect(), ..plan(seed) };
-        // Rows are written often, and the log is short.
+        // Snapshot often and keep the log short.
         let mut setting = Setting { clusters, lost, open_bytes_max: 300, ..Setting::of(&plan) };
         // A cluster is lost only if no user was deleted.
         (setting.deletes, setting.leaves_groups) = (lost.is_none(), true);
@@ -54,7 +54,7 @@ fn caught(
         run_service(&mut chat, &plan, None).violation.map(|violation| (seed, violation))
     });
     let (seed, Violation { checker, what, .. }) =
-        found.unwrap_or_else(|| panic!("nobody noticed in {RUNS} runs"));
+        found.unwrap_or_else(|| panic!("no checker failed in {RUNS} runs"));
     println!("seed {seed}: {checker}: {what}");
     checker
 }
@@ -86,8 +86,8 @@ fn a_server_that_shows_messages_to_others_is_caught() {
 #[test]
 fn a_server_that_accepts_repeated_messages_as_new_is_caught() {
     let checker = caught!(FailsTo::Deduplicate, CRASHES);
-    // Such a server does not recognize a returning client either. Repeated messages get positions after newer
-    // ones.
+    // Such a server also fails to recognize a returning client, and positions retransmitted messages after
+    // newer ones.
     assert!(["once", "remembered", "order"].contains(&checker), "{checker}");
 }
 
@@ -166,7 +166,7 @@ fn a_server_that_imports_for_the_wrong_user_is_caught() {
 
 #[test]
 fn a_server_that_waits_for_another_cluster_is_caught() {
-    let checker = caught!(FailsTo::ServeWhileParted, &[], 2, Some(1));
+    let checker = caught!(FailsTo::ServeWhilePartitioned, &[], 2, Some(1));
     assert!(["answered", "class-reads"].contains(&checker), "{checker}");
 }
 
@@ -215,15 +215,15 @@ fn the_correct_chat_passes_all_checks_and_runs_cover_all_features() {
             let what = match seen {
                 Observation::LoggedIn { user, cluster, .. } if is_away(user, *cluster) => "guests",
                 Observation::Received(Received { from: Some(_), .. }) => "fetched from another cluster",
-                Observation::Received(_) => "got",
+                Observation::Received(_) => "received",
                 Observation::Shown { .. } => "shown",
-                Observation::Abandoned { .. } => "given up",
+                Observation::Abandoned { .. } => "abandoned",
                 Observation::VisitDone { .. } => "visits",
                 Observation::Moved { .. } => "moves",
                 Observation::Deleted { .. } => "deleted",
                 Observation::LeftGroup { .. } => "left a group",
-                Observation::HistoryRead(looked) if looked.messages.len() > 7 => "looked back",
-                Observation::PresenceList { .. } => "asked who is there",
+                Observation::HistoryRead(looked) if looked.messages.len() > 7 => "history reads",
+                Observation::PresenceList { .. } => "presence requests",
                 Observation::Closing { lost: Some(_) } => "lost clusters",
                 _ => continue,
             };
@@ -232,22 +232,22 @@ fn the_correct_chat_passes_all_checks_and_runs_cover_all_features() {
     }
     println!("{counts:?}");
     let enough = [
-        ("got", 1_000),
+        ("received", 1_000),
         ("shown", 1_000),
         ("fetched from another cluster", 100),
-        ("given up", 1),
+        ("abandoned", 1),
         ("visits", 8),
         ("moves", 20),
         ("guests", 4),
         ("lost clusters", 1),
         ("left a group", 1),
-        ("looked back", 8),
+        ("history reads", 8),
         ("deleted", 1),
-        ("asked who is there", 8),
+        ("presence requests", 8),
     ];
     for (what, least) in enough {
         let count = counts.get(what).copied().unwrap_or_default();
-        assert!(count >= least, "too little happens to find anything: {what} {count}");
+        assert!(count >= least, "the runs cover too few events: {what} {count}");
     }
 }
 
@@ -280,7 +280,7 @@ fn a_client_that_shows_a_message_wrongly_is_caught() {
     assert_eq!(sees(&[got(1), shown(1), got(1), got(2), shown(2)]), Ok(()));
     sees(&[got(1), shown(1), got(1), shown(1)]).expect_err("twice");
     sees(&[got(1), got(2), shown(2), shown(1)]).expect_err("in another order");
-    sees(&[got(1), shown(1), shown(2)]).expect_err("before it has come");
+    sees(&[got(1), shown(1), shown(2)]).expect_err("shown before it arrived");
 }
 
 #[test]
@@ -302,13 +302,12 @@ fn a_server_that_does_not_announce_a_deletion_is_caught() {
     assert_eq!(judged(&[presence(true), deleted(1), asked()]), Ok(()));
     assert_eq!(judged(&[deleted(0)]), Ok(()));
     let again = [presence(true), deleted(0), Observation::LoggedOut { client }, logged_in.clone(), asked()];
-    assert_eq!(judged(&again), Ok(()), "who comes again knows nothing");
-    judged(&[presence(true), deleted(0), asked()])
-        .expect_err("the answer does not say that somebody is gone");
+    assert_eq!(judged(&again), Ok(()), "a new log-in resets the known presence");
+    judged(&[presence(true), deleted(0), asked()]).expect_err("a presence list does not announce a deletion");
 }
 
 #[test]
-fn the_same_plan_is_the_same_run() {
+fn the_simulation_is_deterministic() {
     let run = |seed| MessengerScenario.run(&plan(seed), None).figures.digest;
     assert_eq!(run(3), run(3));
     assert_ne!(run(3), run(4));

@@ -1,9 +1,10 @@
-//! The users of the simulated chat. Each has a client, registers in every cluster, writes, reads, and moves
+//! The users of the simulated chat. Each has a client, logs in to every cluster, and sends, reads and moves
 //! between clusters on command.
 //!
-//! There are two kinds of clients. *Ours* is [`client::Client`](crate::messenger::client::Client).
-//! The client of the *class* of 2017 neither numbers its messages nor acknowledges any. It gives up messages
-//! without an answer, and the messages that it has received count as read with its next request.
+//! There are two kinds of clients. A *native* client is ovid's
+//! [`client::Client`](crate::messenger::client::Client). A *class* client imitates the 2017 class's client,
+//! which neither numbers nor acknowledges messages. It abandons messages that get no response, and the
+//! messages that it has received count as read with its next request.
 
 mod class;
 mod ours;
@@ -39,9 +40,9 @@ pub(super) struct Identity {
     pub(super) kind: Kind,
     /// The addresses of the servers in each cluster.
     pub(super) servers: Vec<Vec<SocketAddr>>,
-    /// The only cluster in which it registers, if it is a guest in the others.
+    /// For a guest, the only cluster in which the user registers.
     pub(super) home: Option<usize>,
-    /// A group that it creates in each cluster, and the users that it adds.
+    /// A group that the user creates in each cluster, and the members to add.
     pub(super) makes: Option<(String, Vec<String>)>,
 }
 
@@ -52,7 +53,7 @@ pub(super) enum User {
 }
 
 impl User {
-    /// Makes a new client for a device.
+    /// Creates a new client for a device.
     pub(super) fn new(who: Identity, seed: u64, journal: &Journal, current_clients: &CurrentClients) -> Self {
         let mut rng = Rng::new(seed);
         let kind = who.kind;
@@ -63,10 +64,16 @@ impl User {
         }
     }
 
-    /// Carries out a command: `write <user or group> <bytes>`, `leave` for another server, `move <cluster>`,
-    /// `part` from a group, `back` to read the history of a conversation, `delete` the user and register a
-    /// new one of the same name, `settle` in the current cluster, `round` to visit both clusters after a long
-    /// while, `visit` to check twice which messages arrive.
+    /// Carries out a command:
+    /// - `write <user or group> <bytes>` sends a message.
+    /// - `leave` reconnects to another server.
+    /// - `move <cluster>` moves to another cluster.
+    /// - `part <group>` leaves a group.
+    /// - `back <name>` reads the history of a conversation.
+    /// - `delete` deletes the user and registers a new one with the same name.
+    /// - `settle` stays in the current cluster from now on.
+    /// - `round` visits both clusters after a long delay.
+    /// - `visit` runs a class client's redelivery check.
     fn obey(&mut self, now: Time, mut commands: Commands<'_>, out: &mut Outbox<NoMessage>) {
         let Some(line) = commands.take() else { return };
         let line = String::from_utf8_lossy(line).into_owned();
@@ -87,7 +94,7 @@ impl User {
             (["settle"], Self::Ours(ours)) => ours.settle(now),
             (["settle"], Self::Class(class)) => class.observer.tour.clear(),
             (["visit"], Self::Class(class)) => class.visit(now, out),
-            (other, _) => unreachable!("no command of this world: {other:?}"),
+            (other, _) => unreachable!("unknown command: {other:?}"),
         }
     }
 }
@@ -123,13 +130,13 @@ impl Agent for User {
     }
 }
 
-/// The identity and the cluster of a client. It records the client's observations.
+/// Records a client's observations, and tracks its identity and current cluster.
 #[derive(Debug)]
 struct Observer {
     who: Identity,
     client: ClientId,
     cluster: usize,
-    /// The clusters in which it still has to register.
+    /// The clusters in which the user has yet to log in.
     tour: Vec<usize>,
     written: u64,
     journal: Journal,
@@ -147,12 +154,12 @@ impl Observer {
         Self { who, client, cluster, tour, written: 0, journal, current_clients }
     }
 
-    /// Whether it registers in its current cluster.
+    /// Whether the user registers in the current cluster.
     fn registers(&self) -> bool {
         self.who.home.is_none_or(|home| home == self.cluster)
     }
 
-    /// Whether other clusters can know it: guests must register at home first.
+    /// Whether other clusters can authenticate the user. Guests must register in their home cluster first.
     fn is_known(&self) -> bool {
         is_known(&self.who, &self.journal)
     }
@@ -161,7 +168,7 @@ impl Observer {
         self.journal.borrow_mut().push(seen);
     }
 
-    /// Moves to another cluster, where it is a new client.
+    /// Moves to another cluster as a new client.
     fn move_to(&mut self, cluster: usize) {
         let from = self.client;
         self.client = new_client(&self.current_clients, self.who.device);
@@ -175,7 +182,7 @@ impl Observer {
         self.record(Observation::LoggedIn { client: self.client, user: self.who.name.clone(), cluster });
     }
 
-    /// The servers of its cluster in random order.
+    /// The current cluster's servers in random order.
     fn servers(&self, rng: &mut Rng) -> Vec<SocketAddr> {
         let mut servers = self.who.servers[self.cluster].clone();
         rng.shuffle(&mut servers);
@@ -209,7 +216,7 @@ impl Observer {
             let (client, user, upto) = (self.client, read.user.clone(), self.place(&read.position));
             self.record(Observation::ReadMark { client, connection, user, upto });
         }
-        // Answers to requests for the history are not pushed messages.
+        // History responses do not count as pushed messages.
         if let (Some(route::Payload::MessagesResponse(response)), None) = (&route.payload, &route.history_end)
         {
             for message in &response.messages {

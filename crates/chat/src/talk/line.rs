@@ -1,4 +1,4 @@
-//! One connection to a server, which sends and receives frames.
+//! A blocking, framed connection to one chat server.
 
 use std::io::{ErrorKind, Read, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -13,55 +13,57 @@ use prost::Message as _;
 use crate::proto::route::{Path, Payload};
 use crate::proto::{Route, User, put_frame, user};
 
-/// A connection without an automatic login.
+/// A connection that does not log in automatically.
 #[derive(Debug)]
 pub struct Line {
     stream: Stream,
-    /// The received part of the next frame, including its length. Nothing behind that frame is read.
+    /// The part of the next frame received so far, including its length prefix. Nothing beyond that frame is
+    /// read.
     partial: Vec<u8>,
 }
 
 impl Line {
-    /// Connects within this time; encrypted if `trust` is given.
-    pub fn connect(to: SocketAddr, patience: Duration, trust: Option<&Trust>) -> anyhow::Result<Self> {
-        let stream = Stream::connect(to, patience, trust)?;
-        stream.socket().set_write_timeout(Some(WRITE_LIMIT))?;
+    /// Connects within `timeout`, using TLS if `trust` is given.
+    pub fn connect(to: SocketAddr, timeout: Duration, trust: Option<&Trust>) -> anyhow::Result<Self> {
+        let stream = Stream::connect(to, timeout, trust)?;
+        stream.socket().set_write_timeout(Some(WRITE_TIMEOUT))?;
         Ok(Self { stream, partial: Vec::new() })
     }
 
-    /// Uses an existing connection. Each read ends with a frame, so other code can use the stream in between.
+    /// Wraps an existing connection. Reads stop at frame boundaries, so other code can use the stream in
+    /// between.
     pub fn over(stream: TcpStream) -> Self {
         Self { stream: Stream::Plain(stream), partial: Vec::new() }
     }
 
-    /// Writes frames, which include their lengths.
+    /// Writes length-prefixed frames.
     pub fn write(&mut self, frames: &[u8]) -> anyhow::Result<()> {
         self.stream.write_all(frames).context("cannot write to the server")?;
         self.stream.flush().context("cannot write to the server")
     }
 
-    /// Sends a request and waits for its answer for this long. All other frames in between are dropped.
-    pub fn ask(&mut self, route: &Route, patience: Duration) -> anyhow::Result<Route> {
+    /// Sends a request and waits up to `timeout` for its response. Discards all other frames meanwhile.
+    pub fn ask(&mut self, route: &Route, timeout: Duration) -> anyhow::Result<Route> {
         let mut frame = Vec::new();
-        put_frame(&Route { id: ASKED, ..route.clone() }, &mut frame);
+        put_frame(&Route { id: REQUEST_ID, ..route.clone() }, &mut frame);
         self.write(&frame)?;
-        let limit = Instant::now() + patience;
+        let limit = Instant::now() + timeout;
         loop {
             let left = limit.saturating_duration_since(Instant::now());
             let Some(frame) = self.receive_frame(left)? else {
-                bail!("no answer within {} s", patience.as_secs())
+                bail!("no answer within {} s", timeout.as_secs())
             };
             let answer = Route::decode(frame.as_slice()).context("the server's answer is not a Route")?;
-            if answer.id == ASKED {
+            if answer.id == REQUEST_ID {
                 return Ok(answer);
             }
         }
     }
 
-    /// The next frame, without its length; `None` if it is not complete within this time.
-    pub fn receive_frame(&mut self, patience: Duration) -> anyhow::Result<Option<Vec<u8>>> {
-        // A timeout of zero would mean none.
-        self.stream.socket().set_read_timeout(Some(patience.max(Duration::from_millis(1))))?;
+    /// The next frame without its length prefix, or `None` if it is not complete within `timeout`.
+    pub fn receive_frame(&mut self, timeout: Duration) -> anyhow::Result<Option<Vec<u8>>> {
+        // A zero timeout would mean no timeout.
+        self.stream.socket().set_read_timeout(Some(timeout.max(Duration::from_millis(1))))?;
         loop {
             let wanted = match self.partial.first_chunk() {
                 None => LENGTH_BYTES,
@@ -92,8 +94,8 @@ impl Line {
     }
 }
 
-/// Rejects a length above the limit, after which the connection cannot be used. A server that encrypts answers with
-/// TLS records, whose first bytes look like such a length.
+/// Rejects an oversized length prefix, after which the connection is unusable. A TLS server's records look
+/// like such a prefix.
 fn check_length(front: [u8; LENGTH_BYTES]) -> Result<(), FrameTooLong> {
     LengthFrames::split(&front, FRAME_BYTES_MAX).map(|_| ())
 }
@@ -109,13 +111,13 @@ pub fn user_route(name: &str, password: &str, action: user::Action) -> Route {
     Route { path: Path::User.into(), payload: Some(Payload::User(user)), ..Route::default() }
 }
 
-/// The id of a request whose answer is awaited.
-const ASKED: i64 = -1;
+/// The id used for the request being awaited.
+const REQUEST_ID: i64 = -1;
 const LENGTH_BYTES: usize = 4;
 /// The longest frame that is accepted.
 const FRAME_BYTES_MAX: usize = 64 << 20;
-/// After this time without progress a write fails, and the server counts as lost.
-const WRITE_LIMIT: Duration = Duration::from_secs(2);
+/// A write that makes no progress for this long fails, and the server counts as lost.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
 mod tests {
@@ -124,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_are_reassembled_and_nothing_behind_them_is_read() {
+    fn frames_are_reassembled_and_nothing_beyond_them_is_read() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let mut line = Line::connect(listener.local_addr().unwrap(), Duration::from_secs(5), None).unwrap();
         let (mut server, _) = listener.accept().unwrap();
@@ -134,9 +136,9 @@ mod tests {
         }
         let (front, back) = bytes.split_at(bytes.len() / 2 - 1);
         server.write_all(front).unwrap();
-        assert_eq!(line.receive_frame(Duration::from_millis(1)).unwrap(), None, "it is not whole");
+        assert_eq!(line.receive_frame(Duration::from_millis(1)).unwrap(), None, "the frame is incomplete");
         server.write_all(back).unwrap();
-        let frame = line.receive_frame(Duration::from_secs(5)).unwrap().expect("whole");
+        let frame = line.receive_frame(Duration::from_secs(5)).unwrap().expect("a complete frame");
         assert_eq!(Route::decode(frame.as_slice()).unwrap().id, 1);
         let mut rest = vec![0; bytes.len() / 2];
         line.stream.read_exact(&mut rest).unwrap();

@@ -1,4 +1,4 @@
-//! Finds missing messages at the end of a run, and sums up the history.
+//! Finds missing messages at the end of a run, and summarises the history.
 
 use std::time::Duration;
 
@@ -17,11 +17,11 @@ pub struct Counts {
     pub accepted: u64,
     /// Messages that were refused.
     pub refused: u64,
-    /// Messages whose client crashed before it received an answer.
+    /// Messages whose client crashed before it received a response.
     pub unknown: u64,
     /// Messages that clients received.
     pub received: u64,
-    /// Received messages that are new to the user, who had not received them on an earlier client or in the other cluster.
+    /// Deliveries that were the user's first copy of the message, across all their clients and clusters.
     pub first: u64,
     pub log_ins: u64,
     /// How often users logged out for a while.
@@ -32,7 +32,7 @@ pub struct Counts {
     pub crashes: u64,
     /// Users who were registered during the run and logged in again at its end.
     pub guests: u64,
-    /// Violations.
+    /// Property violations.
     pub violations: u64,
 }
 
@@ -45,13 +45,13 @@ pub struct Silence {
     pub lasts: Duration,
 }
 
-/// The figures of a run, and what is wrong.
+/// The statistics and violations of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Findings {
     pub counts: Counts,
     /// The time until a message was accepted or refused: median, 99th percentile and maximum.
     pub answers: [Duration; 3],
-    /// The time until a client that lost its server had another one: median, 99th percentile and maximum.
+    /// The time that a disconnected client took to reconnect: median, 99th percentile and maximum.
     pub absences: [Duration; 3],
     /// The longest time without an accepted message.
     pub silence: Silence,
@@ -72,7 +72,7 @@ impl History {
         self.counts.violations == 0
     }
 
-    /// The answers and messages that are still missing, as text, at most `most` of them.
+    /// Describes up to `most` responses and messages that are still missing.
     pub fn missing(&self, most: usize) -> Vec<String> {
         let mut missing: Vec<String> = self.without_answer().take(most).collect();
         missing.extend(self.undelivered().take(most.saturating_sub(missing.len())));
@@ -85,7 +85,7 @@ impl History {
         missing
     }
 
-    /// Sums up the history, once all messages had time to arrive.
+    /// Summarises the history. Call this once all messages have had time to arrive.
     pub fn into_findings(mut self) -> Findings {
         for what in self.missing(super::VIOLATIONS_MAX) {
             self.add_violation(what);
@@ -102,7 +102,7 @@ impl History {
     fn without_answer(&self) -> impl Iterator<Item = String> {
         let open = |(user, number)| self.message((user, number)).outcome == Outcome::Open;
         let ids = self.ids().filter(move |id| open(*id));
-        ids.map(|id| format!("{} of {} is not answered", name(id), self.plan.users[id.0].name))
+        ids.map(|id| format!("{} of {} got no response", name(id), self.plan.users[id.0].name))
     }
 
     /// Accepted messages that have not reached all receivers.
@@ -115,11 +115,12 @@ impl History {
             }
             let users = self.plan.users.iter().enumerate().filter(|(user, _)| missing & bit(*user) != 0);
             let names: Vec<&str> = users.map(|(_, user)| user.name.as_str()).collect();
-            let stands = sent.places.first().map_or(String::new(), |(_, place)| {
-                format!(", which stands at {}", at(sent.cluster, *place))
-            });
+            let stored = sent
+                .places
+                .first()
+                .map_or(String::new(), |(_, place)| format!(", stored at {}", at(sent.cluster, *place)));
             Some(format!(
-                "{}, accepted, written at {:.3} s{stands}, has not come to {}",
+                "{}, accepted, sent at {:.3} s{stored}, never reached {}",
                 name(id),
                 sent.at.as_secs_f64(),
                 names.join(", ")
@@ -127,7 +128,8 @@ impl History {
         })
     }
 
-    /// Messages that a client lacks after the first one of a conversation, and received messages that its read mark does not include.
+    /// Describes a client's gaps (messages missing after the first one it received in a conversation) and the
+    /// received messages that its read mark does not cover.
     fn missing_at<'a>(&'a self, instance: &'a ClientInstance) -> impl Iterator<Item = String> + 'a {
         let user = &self.plan.users[instance.user].name;
         instance.received.iter().flat_map(move |(&id, received)| {
@@ -145,7 +147,7 @@ impl History {
             });
             let unread = (received.read < last).then(|| {
                 let (of, upto) = (conversation(instance.cluster, id), received.read.0);
-                format!("{user} has got {of} up to {}, and counts as having read up to {upto}", last.0)
+                format!("{user} received {of} up to {}, but the read mark is at {upto}", last.0)
             });
             lacking.chain(unread)
         })

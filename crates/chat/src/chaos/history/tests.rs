@@ -1,4 +1,4 @@
-//! Tests with hand-written histories: a correct one, and one for each violation.
+//! Tests with fixed histories: a correct one, and one for each kind of violation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::proto::{ErrorCode, Message, message};
 const AT: Duration = Duration::from_secs(1);
 const EAST: usize = 0;
 const WEST: usize = 1;
-/// Users of the cluster east, and one of both clusters.
+/// ANN, BEN and EVE are registered only in the east cluster, TRAVELLER in both.
 const ANN: usize = 0;
 const BEN: usize = 2;
 const EVE: usize = 6;
@@ -67,7 +67,7 @@ impl Fixture {
         self.history.own_read_mark(instance, at);
     }
 
-    /// The first violation, or an empty text.
+    /// The first violation, or an empty string.
     fn first_violation(self) -> String {
         let findings = self.history.into_findings();
         assert_eq!(findings.counts.violations > 0, !findings.violations.is_empty());
@@ -94,13 +94,13 @@ fn a_correct_history_has_no_violation() {
     let mut fixture = Fixture::new();
     let (_, first) = fixture.accepted_message(ANN, To::User(BEN), 1);
     fixture.receives(BEN, EAST, place(1, 1), &first);
-    // Ben's client crashes and starts with an empty memory. Messages that it had not acknowledged arrive again.
+    // Ben's client crashes and restarts without state, so unacknowledged messages are redelivered.
     fixture.history.crash_client(fixture.instance(BEN, EAST));
     fixture.instances[BEN][EAST] = Some(fixture.history.start_client(BEN, EAST));
     fixture.receives(BEN, EAST, place(1, 1), &first);
     let (_, second) = fixture.accepted_message(ANN, To::User(BEN), 2);
     fixture.receives(BEN, EAST, place(1, 2), &second);
-    // One member of the group reads in the cluster west, which has fetched the message.
+    // One group member reads in the west cluster, which has fetched the message.
     let (third_id, third) = fixture.sends(ANN, To::Group(0));
     fixture.history.accepted(AT, third_id, Some(place(2, 1)));
     fixture.receives(EVE, EAST, place(2, 1), &third);
@@ -128,7 +128,9 @@ fn a_correct_history_has_no_violation() {
 fn an_accepted_message_that_does_not_arrive_is_found() {
     let mut fixture = Fixture::new();
     fixture.accepted_message(ANN, To::User(BEN), 1);
-    fixture.assert_violation("message 1.0, accepted, written at 1.000 s, which stands at conversation 1 of east, 1, has not come to user-3");
+    fixture.assert_violation(
+        "message 1.0, accepted, sent at 1.000 s, stored at conversation 1 of east, 1, never reached user-3",
+    );
 }
 
 #[test]
@@ -138,14 +140,14 @@ fn a_group_message_that_one_member_lacks_is_found() {
     assert_eq!(members, [ANN, TRAVELLER, EVE], "the first group of the east");
     let (_, message) = fixture.accepted_message(ANN, To::Group(0), 1);
     fixture.receives(EVE, EAST, place(1, 1), &message);
-    fixture.assert_violation("has not come to user-4");
+    fixture.assert_violation("never reached user-4");
 }
 
 #[test]
 fn a_message_without_an_answer_is_found() {
     let mut fixture = Fixture::new();
     fixture.sends(ANN, To::User(BEN));
-    fixture.assert_violation("message 1.0 of user-1 is not answered");
+    fixture.assert_violation("message 1.0 of user-1 got no response");
 }
 
 #[test]
@@ -168,20 +170,20 @@ fn a_duplicate_message_or_place_is_found() {
     let (_, message) = fixture.accepted_message(ANN, To::User(BEN), 1);
     fixture.receives(BEN, EAST, place(1, 1), &message);
     fixture.receives(BEN, EAST, place(1, 1), &message);
-    fixture.assert_violation("came to user-3 at conversation 1 of east, 1 behind 1");
+    fixture.assert_violation("reached user-3 at conversation 1 of east, 1 after 1");
 
     let mut fixture = Fixture::new();
     let (_, message) = fixture.accepted_message(ANN, To::User(BEN), 1);
     fixture.receives(BEN, EAST, place(1, 1), &message);
     fixture.receives(BEN, EAST, place(1, 2), &message);
-    fixture.assert_violation("stands at conversation 1 of east, 1 and at conversation 1 of east, 2");
+    fixture.assert_violation("appears at conversation 1 of east, 1 and at conversation 1 of east, 2");
 
     // A fetched message has one place in the other cluster for each user who has fetched it.
     let mut fixture = Fixture::new();
     let (_, message) = fixture.accepted_message(ANN, To::User(TRAVELLER), 1);
     fixture.receives(TRAVELLER, WEST, place(9, 1), &fetched(&message));
     fixture.receives(TRAVELLER, WEST, place(9, 2), &fetched(&message));
-    fixture.assert_violation("stands at conversation 9 of west, 1 and at conversation 9 of west, 2");
+    fixture.assert_violation("appears at conversation 9 of west, 1 and at conversation 9 of west, 2");
 }
 
 #[test]
@@ -189,7 +191,7 @@ fn two_messages_in_one_place_are_found() {
     let mut fixture = Fixture::new();
     fixture.accepted_message(ANN, To::User(BEN), 1);
     fixture.accepted_message(BEN, To::User(ANN), 1);
-    fixture.assert_violation("stands at conversation 1 of east, 1, as does message 1.0");
+    fixture.assert_violation("appears at conversation 1 of east, 1, as does message 1.0");
 }
 
 #[test]
@@ -199,7 +201,7 @@ fn messages_that_arrive_out_of_order_are_found() {
     let (_, second) = fixture.accepted_message(ANN, To::User(BEN), 1);
     fixture.receives(BEN, EAST, place(1, 1), &second);
     fixture.receives(BEN, EAST, place(1, 2), &first);
-    fixture.assert_violation("came to user-3 at conversation 1 of east, 2 behind message 1.1");
+    fixture.assert_violation("reached user-3 at conversation 1 of east, 2 after message 1.1");
 }
 
 #[test]
@@ -207,29 +209,29 @@ fn wrong_receivers_senders_and_texts_are_found() {
     let mut fixture = Fixture::new();
     let (_, message) = fixture.accepted_message(ANN, To::User(BEN), 1);
     fixture.receives(EVE, EAST, place(1, 1), &message);
-    fixture.assert_violation("came to user-7, who is a stranger");
+    fixture.assert_violation("reached user-7, who is not a recipient");
 
     let mut fixture = Fixture::new();
     let (_, message) = fixture.accepted_message(ANN, To::User(BEN), 1);
     fixture.receives(BEN, EAST, place(1, 1), &Message { sender_id: "user-5".into(), ..message });
-    fixture.assert_violation("came to user-3 as if from user-5 to user-3 in None");
+    fixture.assert_violation("reached user-3 as if from user-5 to user-3 in None");
 
     let mut fixture = Fixture::new();
     let (_, message) = fixture.accepted_message(ANN, To::User(TRAVELLER), 1);
     fixture.receives(TRAVELLER, WEST, place(9, 1), &message);
-    fixture.assert_violation("came to user-4 as if from user-1 to user-4 in None");
+    fixture.assert_violation("reached user-4 as if from user-1 to user-4 in None");
 
     let mut fixture = Fixture::new();
     let (_, message) = fixture.accepted_message(ANN, To::User(BEN), 1);
     let payload = message.payload.replace(' ', "-");
     fixture.receives(BEN, EAST, place(1, 1), &Message { payload, ..message.clone() });
-    fixture.assert_violation("which nobody has written");
+    fixture.assert_violation("which nobody sent");
 
     let mut fixture = Fixture::new();
     let (_, message) = fixture.accepted_message(ANN, To::User(BEN), 1);
     let payload = message.payload.clone() + "a";
     fixture.receives(BEN, EAST, place(1, 1), &Message { payload, ..message });
-    fixture.assert_violation("came to user-3 altered");
+    fixture.assert_violation("reached user-3 altered");
 }
 
 #[test]
@@ -252,9 +254,9 @@ fn a_refused_message_that_arrives_is_found_in_either_order() {
             fixture.receives(BEN, EAST, place(1, 2), &long_message);
         }
         fixture.assert_violation(if comes_first {
-            "is refused, and was got before"
+            "was refused after it had been delivered"
         } else {
-            "was refused, and came to user-3"
+            "was refused but reached user-3"
         });
     }
 }
@@ -264,19 +266,19 @@ fn wrong_answers_are_found() {
     let mut fixture = Fixture::new();
     let (id, _) = fixture.sends(ANN, To::User(BEN));
     fixture.history.refused(AT, id, ErrorCode::NotFound, "there is no such user");
-    fixture.assert_violation("is refused: NOT_FOUND (there is no such user)");
+    fixture.assert_violation("was refused: NOT_FOUND (there is no such user)");
 
     let mut fixture = Fixture::new();
     let outside = fixture.history.plan.groups[0].clone();
     assert!(outside.cluster == EAST && !outside.members.contains(&BEN));
     fixture.accepted_message(BEN, To::Group(0), 1);
-    fixture.assert_violation("is accepted, and should be refused (FORBIDDEN)");
+    fixture.assert_violation("was accepted but should have been refused (FORBIDDEN)");
 
     let mut fixture = Fixture::new();
     let (id, message) = fixture.accepted_message(ANN, To::User(BEN), 1);
     fixture.receives(BEN, EAST, place(1, 1), &message);
     fixture.history.accepted(AT, id, Some(place(1, 1)));
-    fixture.assert_violation("is answered a second time");
+    fixture.assert_violation("was answered a second time");
 }
 
 #[test]
@@ -289,7 +291,7 @@ fn read_marks_that_go_back_or_too_far_are_found() {
         "user-1 was told that user-3 has read conversation 1 of east up to 2, and then up to 1",
     );
 
-    // On another connection, to a server that lags behind, a read mark may go back.
+    // A read mark may decrease on a new connection, because the new server may lag.
     let mut fixture = Fixture::new();
     let instance = fixture.instance(ANN, EAST);
     fixture.history.received_read_mark(instance, "user-3", place(1, 2));
@@ -301,12 +303,11 @@ fn read_marks_that_go_back_or_too_far_are_found() {
     let (_, message) = fixture.accepted_message(ANN, To::User(BEN), 1);
     fixture.history.received_read_mark(fixture.instance(ANN, EAST), "user-3", place(1, 1));
     fixture.receives(BEN, EAST, place(1, 1), &message);
-    fixture.assert_violation("counted as read by user-3 before it came");
+    fixture.assert_violation("counted as read by user-3 before it arrived");
 
     let mut fixture = Fixture::new();
     let (_, message) = fixture.accepted_message(ANN, To::User(BEN), 1);
     let instance = fixture.instance(BEN, EAST);
     fixture.history.received(instance, place(1, 1), &message);
-    fixture
-        .assert_violation("user-3 has got conversation 1 of east up to 1, and counts as having read up to 0");
+    fixture.assert_violation("user-3 received conversation 1 of east up to 1, but the read mark is at 0");
 }

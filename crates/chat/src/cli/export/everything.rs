@@ -11,7 +11,7 @@ use super::output::Output;
 use super::{ExportArgs, finish, head};
 use crate::messenger::{self, ConversationId, ReadRequest, Sequence, State, Stored, UserId};
 
-/// Exports everything, or what one user has, from the folder of a stopped server.
+/// Exports the whole chat, or one user's data, from the folders of stopped servers.
 pub(super) fn export(folders: &[PathBuf], args: &ExportArgs) -> anyhow::Result<()> {
     let mut out = Output::open(args.output.as_deref(), args.force)?;
     let mut chat = StoppedChat::open(folders)?;
@@ -41,8 +41,8 @@ pub(super) fn export(folders: &[PathBuf], args: &ExportArgs) -> anyhow::Result<(
     finish(out, args, &chat.notes)
 }
 
-/// Writes a conversation with its messages, as far as `only` may see them, or any member. Returns how many messages
-/// cannot be read.
+/// Writes a conversation and the messages visible to the user `only`, or to any member if `only` is `None`.
+/// Returns the number of unreadable messages.
 fn export_conversation(
     chat: &mut StoppedChat,
     id: ConversationId,
@@ -50,7 +50,7 @@ fn export_conversation(
     out: &mut Output,
 ) -> anyhow::Result<u64> {
     let Some(conversation) = chat.state.conversation(id) else { return Ok(0) };
-    // Nobody can see what was written before the first of the present members joined.
+    // Messages sent before the earliest current member joined are visible to nobody.
     let since = |user: &UserId| conversation.since(*user).unwrap_or_default();
     let Some(reader) = only.or(conversation.members().min_by_key(since)) else { return Ok(0) };
     let first = conversation.first().max(Sequence(since(&reader).0 + 1));
@@ -128,7 +128,7 @@ fn conversation_line(state: &State, id: ConversationId, first: Sequence) -> anyh
 }
 
 fn message_line(state: &State, id: ConversationId, message: &Stored) -> MessageLine {
-    // An author in another cluster has no id here, and may still be there.
+    // An author in another cluster has no local id, but may still exist.
     let deleted = message.there.is_none() && state.user(message.sender).is_none();
     MessageLine {
         conversation: id.0,
@@ -137,7 +137,7 @@ fn message_line(state: &State, id: ConversationId, message: &Stored) -> MessageL
         from: message.sender_name.to_string(),
         deleted,
         client_time: Some(message.timestamp.clone()).filter(|time| !time.is_empty()),
-        // The chat takes only text.
+        // The chat accepts only UTF-8 text, so nothing is lost.
         text: String::from_utf8_lossy(&message.payload).into_owned(),
     }
 }

@@ -16,14 +16,14 @@ use crate::messenger::{Messages, ReadRequest, ReadResult, Record, State};
 pub(super) struct StoppedChat {
     pub(super) state: State,
     store: StoppedStore,
-    /// The shards behind the first one, counted from 0.
+    /// All shards except the first, by zero-based index.
     pub(super) shards: BTreeMap<usize, Self>,
-    /// Notes for the user: what may be missing.
+    /// Warnings about data that may be missing from the export.
     pub(super) notes: Vec<String>,
 }
 
 impl StoppedChat {
-    /// Reads everything of one log but the messages.
+    /// Loads the state of one log. Messages stay on disk.
     pub(super) fn open_log(log: &Path) -> anyhow::Result<Self> {
         let mut chat =
             Self { state: State::new(), store: open_store(log)?, shards: BTreeMap::new(), notes: Vec::new() };
@@ -32,7 +32,7 @@ impl StoppedChat {
         Ok(chat)
     }
 
-    /// The same for the log that has the users.
+    /// Like [`Self::open_log`], for the first shard's log, which holds the users.
     pub(super) fn open_first(log: &Path) -> anyhow::Result<Self> {
         let mut chat = Self::open_log(log)?;
         if chat.state.key().is_none() {
@@ -51,7 +51,7 @@ impl StoppedChat {
             ReadResult::Messages(messages) => Ok(messages),
             ReadResult::Look { look, wanted } => match self.store.read(&Read::Look(look))? {
                 Some(Found::Looked(found)) => Ok(self.state.finish_read(&wanted, &found.rows)),
-                _ => bail!("the store gives no answer"),
+                _ => bail!("the store returned no result"),
             },
         }
     }
@@ -63,7 +63,7 @@ impl StoppedChat {
         for part in 0.. {
             let read = Read::Rows { token: 0, part, bytes_max: PART_BYTES };
             let Some(Found::Rows { rows, last, .. }) = self.store.read(&read)? else {
-                bail!("the store gives no answer")
+                bail!("the store returned no result")
             };
             self.state.restore(&rows, part == 0, last).map_err(|error| anyhow::anyhow!("{error}"))?;
             if last {
@@ -73,7 +73,7 @@ impl StoppedChat {
         Ok(())
     }
 
-    /// Applies the records that the rows do not cover, as far as they are certain.
+    /// Applies the records after the snapshot that are known to be committed.
     fn apply_later_records(&mut self, log: &Path) -> anyhow::Result<()> {
         let (applied, last) = (self.store.applied().clone(), self.store.last());
         let mut entries: Vec<Entry> = Vec::new();
@@ -83,7 +83,7 @@ impl StoppedChat {
             let Some(Found::Entries { entries: more, .. }) = self.store.read(&read)? else { break };
             if more.is_empty() {
                 self.notes.push(format!(
-                    "the log is damaged from entry {from} on, and what follows is missing here: `ovid log verify {}` has more",
+                    "the log is damaged from entry {from} on, so later entries are missing from the export: `ovid log verify {}` shows details",
                     log.display()
                 ));
                 break;
@@ -99,8 +99,8 @@ impl StoppedChat {
             let later = later.map_err(|error| anyhow::anyhow!("{}: {error}", log.display()))?;
             if later.unsure > 0 {
                 self.notes.push(format!(
-                    "the last {} changes before the server stopped are not in the export, since this server alone cannot know whether they count: \
-                     start it, wait a second, and stop it again to have them",
+                    "the last {} changes before the server stopped are not in the export, because this server alone cannot tell whether they were committed: \
+                     start it, wait a second, and stop it again to include them",
                     later.unsure
                 ));
             }
@@ -119,7 +119,7 @@ impl StoppedChat {
 pub(super) fn open_store(log: &Path) -> anyhow::Result<StoppedStore> {
     StoppedStore::open(log).map_err(|error| match error {
         StoreError::InUse(_) => anyhow::anyhow!(
-            "a server uses {}: stop it first, or take the folder of a stopped one; the others go on meanwhile",
+            "a server uses {}: stop it first, or use the folder of a stopped server; the other servers can keep running",
             log.display()
         ),
         error => error.into(),
@@ -150,8 +150,8 @@ pub(super) fn find_logs(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
     Ok(logs)
 }
 
-/// The ends of the names of logs: of one that several servers share, and of one of a server alone.
+/// The extensions of log folders: a replicated log, and the local log of a single server.
 const SHARED: &str = "store";
 const LOCAL: &str = "local";
-/// How much is read at a time.
+/// The maximum size of one read.
 const PART_BYTES: usize = 4 * 1024 * 1024;

@@ -1,6 +1,7 @@
 //! The lines of an export: one JSON object each.
 //!
-//! Programs of others read them. So fields and types of lines are only ever added, and the version stays 1 as long as that is enough.
+//! Other programs parse this format, so fields and line types may only be added. The version stays 1 as long
+//! as additions are enough.
 
 use std::io::{self, Write};
 
@@ -16,12 +17,12 @@ pub(in crate::cli) enum Line {
     /// The first line.
     Export(Head),
     User(UserLine),
-    /// A conversation, which its messages follow.
+    /// A conversation. Its messages follow this line.
     Conversation(ConversationLine),
     Message(MessageLine),
     /// The last line. A file without it is not complete.
     End(End),
-    /// A line of a later version.
+    /// A line type from a later version.
     #[serde(other)]
     Unknown,
 }
@@ -30,25 +31,25 @@ pub(in crate::cli) enum Line {
 pub(in crate::cli) struct Head {
     pub format: String,
     pub version: u32,
-    /// When it was made.
+    /// When the export was created.
     pub time: String,
     /// The identity of the cluster: 32 hexadecimal digits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
-    /// The user whose data it has, if it does not have everything.
+    /// Set if the export contains only this user's data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::cli) struct UserLine {
-    /// Tells the user from a later one with the same name. Running servers do not show it.
+    /// Distinguishes the user from a later one with the same name. Absent in exports from running servers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<u64>,
     pub name: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub email: Option<String>,
-    /// Of a guest: the tag of the cluster where the account is.
+    /// For a guest, the tag of the cluster that holds the account.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub home: Option<String>,
 }
@@ -56,7 +57,7 @@ pub(in crate::cli) struct UserLine {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(in crate::cli) enum Kind {
-    /// Between two people, or of one with themselves.
+    /// Between two users, or from a user to themselves.
     Direct,
     Group,
 }
@@ -68,13 +69,13 @@ pub(in crate::cli) struct ConversationLine {
     /// The name of a group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// Who created a group.
+    /// The creator of a group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub maker: Option<String>,
-    /// The people of a direct conversation, also those who are no users any more.
+    /// The participants of a direct conversation, including deleted users.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub people: Vec<String>,
-    /// The tag of the cluster of the group or of the other person, if it is another one.
+    /// The tag of the cluster that hosts the group or the other participant, if it is a remote cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
     pub members: Vec<MemberLine>,
@@ -95,14 +96,14 @@ pub(in crate::cli) struct MemberLine {
 pub(in crate::cli) struct MessageLine {
     pub conversation: u64,
     pub number: u64,
-    /// When the chat accepted it.
+    /// When the chat accepted the message.
     pub time: String,
-    /// The name of its author.
+    /// The author's name.
     pub from: String,
-    /// Whether the author has been deleted since. A present user with that name is somebody else.
+    /// Whether the author has since been deleted. If so, a current user with that name is a different user.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub deleted: bool,
-    /// The time that the author's client gave, as it gave it.
+    /// The timestamp supplied by the author's client, unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_time: Option<String>,
     pub text: String,
@@ -116,8 +117,8 @@ pub(in crate::cli) struct End {
 }
 
 impl ConversationLine {
-    /// The line as the member `user` may see it, who comes first in it: how far others have read is left out, and so is
-    /// whether the other person of a direct conversation is still there.
+    /// Reduces the line to what the member `user` may see, and lists that member first. Hides other members'
+    /// read marks, and whether the other participant of a direct conversation still exists.
     pub(in crate::cli) fn seen_by(mut self, user: &str) -> Self {
         self.people.sort_by_key(|name| name != user);
         if self.kind == Kind::Direct {
@@ -136,7 +137,8 @@ impl Line {
     /// Writes the line with its newline.
     pub(in crate::cli) fn write(&self, out: &mut impl Write) -> io::Result<()> {
         let mut line = serde_json::to_string(self)?;
-        // Valid in JSON, but some programs take them for the end of a line. They can occur in strings only.
+        // These characters are valid in JSON, but some programs treat them as line breaks. They can only
+        // occur inside strings.
         for (separator, escape) in [('\u{85}', "\\u0085"), ('\u{2028}', "\\u2028"), ('\u{2029}', "\\u2029")] {
             if line.contains(separator) {
                 line = line.replace(separator, escape);
@@ -152,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_has_no_separator_of_lines_within_and_comes_back() {
+    fn a_line_round_trips_and_contains_no_line_separators() {
         let text = "\"quoted\" \\ \r\n\u{b}\u{c}\u{1c}\u{1e}\u{85}\u{2028}\u{2029} \u{202e}שלום 👩‍👩‍👧 \0";
         let line = Line::Message(MessageLine {
             conversation: 1,
@@ -164,7 +166,7 @@ mod tests {
             text: text.to_owned(),
         });
         let mut bytes = Vec::new();
-        line.write(&mut bytes).expect("a vector grows");
+        line.write(&mut bytes).expect("writing to a vector cannot fail");
         let written = String::from_utf8(bytes).expect("UTF-8");
         let begin = r#"{"type":"message","conversation":1,"number":2,"time":"2026-12-22T10:00:00.000Z","from":"ann","text":"#;
         assert!(written.starts_with(begin), "{written}");

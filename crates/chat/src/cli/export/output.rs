@@ -1,4 +1,4 @@
-//! Where an export goes: a file, which gets its name once it is complete, or the standard output.
+//! The destination of an export: standard output, or a temporary file that is renamed once it is complete.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, ErrorKind, Write};
@@ -11,7 +11,7 @@ use ovid_agent::text;
 
 use super::lines::{End, Line};
 
-/// An export that is being written. It counts its lines, and shows the progress if standard error is a terminal.
+/// An export in progress. Counts its lines, and shows progress if standard error is a terminal.
 pub(super) struct Output {
     out: BufWriter<Box<dyn Write>>,
     target: Target,
@@ -22,7 +22,7 @@ pub(super) struct Output {
 enum Target {
     /// The standard output, a pipe or a device.
     Stream,
-    /// A file that is written under another name first.
+    /// A file, written under a temporary name first.
     File { unfinished: PathBuf, path: PathBuf, force: bool },
 }
 
@@ -60,7 +60,7 @@ impl Output {
         Ok(())
     }
 
-    /// Writes the last line, and gives a file its name once everything is on the disk. Returns what was written.
+    /// Writes the last line, then syncs and renames a file. Returns the line counts.
     pub(super) fn finish(mut self) -> anyhow::Result<End> {
         let counts = self.counts;
         self.line(&Line::End(counts))?;
@@ -70,7 +70,7 @@ impl Output {
             let name = || -> io::Result<()> {
                 File::open(unfinished)?.sync_all()?;
                 if !force {
-                    // Fails if there is such a file by now. Renaming would replace it.
+                    // Fail if the file was created in the meantime, because `rename` would overwrite it.
                     File::create_new(path)?;
                 }
                 fs::rename(unfinished, path)
@@ -90,7 +90,7 @@ impl Output {
 }
 
 impl Drop for Output {
-    /// Removes an unfinished file. A complete one has another name.
+    /// Removes the temporary file, unless it has already been renamed.
     fn drop(&mut self) {
         self.progress.finish_and_clear();
         if let Target::File { unfinished, .. } = &self.target {
@@ -101,7 +101,7 @@ impl Drop for Output {
 
 fn open_file(path: &Path, force: bool) -> anyhow::Result<(Box<dyn Write>, Target)> {
     let opening = || format!("cannot write {}", path.display());
-    // What a link leads to is replaced, not the link.
+    // Replace the target of a symbolic link, not the link itself.
     let path = match fs::canonicalize(path) {
         Ok(path) => path,
         Err(error) if error.kind() == ErrorKind::NotFound => path.to_owned(),
@@ -125,7 +125,7 @@ fn open_file(path: &Path, force: bool) -> anyhow::Result<(Box<dyn Write>, Target
 }
 
 const BUFFER_BYTES: usize = 256 * 1024;
-/// After how many messages the progress is shown again.
+/// The number of messages between progress updates.
 const SHOWN_EVERY: u64 = 1000;
 
 #[cfg(test)]
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_gets_its_name_when_it_is_complete_and_replaces_none() {
+    fn a_file_is_renamed_when_complete_and_overwrites_only_with_force() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("chat.jsonl");
         let output = Output::open(Some(&path), false).expect("opened");
@@ -146,16 +146,16 @@ mod tests {
         drop(output);
         assert_eq!(names(folder.path()), [""; 0], "an unfinished one is removed");
         Output::open(Some(&path), false).expect("opened").finish().expect("written");
-        let written = fs::read_to_string(&path).expect("there");
+        let written = fs::read_to_string(&path).expect("the file exists");
         assert_eq!(written, "{\"type\":\"end\",\"users\":0,\"conversations\":0,\"messages\":0}\n");
         assert!(Output::open(Some(&path), false).is_err());
         Output::open(Some(&path), true).expect("opened").finish().expect("replaced");
         fs::remove_file(&path).expect("removed");
-        let late = Output::open(Some(&path), false).expect("there is none");
+        let late = Output::open(Some(&path), false).expect("the file does not exist yet");
         fs::write(&path, "from somebody else").expect("written");
-        let error = format!("{:#}", late.finish().expect_err("there is one by now"));
+        let error = format!("{:#}", late.finish().expect_err("the file exists by now"));
         assert!(error.contains("exists"), "{error}");
-        assert_eq!(fs::read_to_string(&path).expect("there"), "from somebody else");
+        assert_eq!(fs::read_to_string(&path).expect("the file exists"), "from somebody else");
         assert_eq!(names(folder.path()), ["chat.jsonl"]);
     }
 

@@ -1,4 +1,4 @@
-//! Exports what one user has, from running servers.
+//! Exports one user's data from running servers.
 
 use ovid_irc::wire::time_of;
 use ovid_server::reactor::Trust;
@@ -9,7 +9,7 @@ use super::session::Session;
 use super::{ExportArgs, finish, head, password};
 use crate::proto::{Message, conversations, message};
 
-/// Exports what a user has, as running servers show it to the user.
+/// Logs in as the user `name` and exports everything that the user can see.
 pub(super) fn export(server: &str, name: &str, args: &ExportArgs) -> anyhow::Result<()> {
     let mut out = Output::open(args.output.as_deref(), args.force)?;
     let trust = args.ca.as_deref().map(Trust::load).transpose()?;

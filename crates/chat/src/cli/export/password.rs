@@ -1,4 +1,4 @@
-//! Asks for a password.
+//! Prompts for a password.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -6,7 +6,8 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use anyhow::{Context, bail};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 
-/// The user's password: from the environment, as `ovid-chat` takes it, or typed at the terminal, which does not show it.
+/// Reads the password from the same environment variable as `ovid-chat`, or else from the terminal without
+/// echo.
 pub(super) fn ask(user: &str) -> anyhow::Result<String> {
     if let Some(password) = std::env::var_os(VARIABLE) {
         return password.into_string().ok().with_context(|| format!("{VARIABLE} is not UTF-8"));
@@ -20,14 +21,14 @@ pub(super) fn ask(user: &str) -> anyhow::Result<String> {
     write!(terminal, "{user}'s password: ").context("cannot write to the terminal")?;
     let mut silent = before.clone();
     silent.local_modes = (silent.local_modes - LocalModes::ECHO) | LocalModes::ECHONL;
-    tcsetattr(&terminal, OptionalActions::Flush, &silent).context("cannot hide what is typed")?;
+    tcsetattr(&terminal, OptionalActions::Flush, &silent).context("cannot turn off the terminal's echo")?;
     let _restored = Restored { terminal: &terminal, before };
     let mut password = String::new();
     BufReader::new(&terminal).read_line(&mut password).context("cannot read the password")?;
     Ok(password.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-/// Restores the settings of the terminal. After Ctrl-C the shell does that.
+/// Restores the terminal settings on drop. After Ctrl-C, the shell restores them instead.
 struct Restored<'t> {
     terminal: &'t File,
     before: Termios,

@@ -1,4 +1,5 @@
-//! Reads the data of one user from running servers, as any client could. The user's unread messages stay unread.
+//! Reads the data of one user from running servers, as any client could. The user's unread messages stay
+//! unread.
 
 #![expect(clippy::disallowed_methods, reason = "a command waits in real time")]
 
@@ -18,7 +19,7 @@ use crate::proto::{
 };
 use crate::talk::{Line, user_route};
 
-/// A user's session. It continues at another server if one is lost.
+/// A user's session, which fails over to another server if the connection is lost.
 pub(super) struct Session {
     pub(super) name: String,
     password: String,
@@ -30,11 +31,11 @@ pub(super) struct Session {
     token: Option<Bytes>,
     /// The identity of the cluster.
     pub(super) cluster: Option<Bytes>,
-    /// The last messages of all conversations: servers do not send them to this session.
+    /// The last position of each conversation. Sent at log-in, so that servers do not push these messages.
     have: Vec<Position>,
 }
 
-/// What a user has in the chat.
+/// A user's email address and conversations.
 pub(super) struct Profile {
     pub(super) email: Option<String>,
     pub(super) conversations: Vec<conversations::Entry>,
@@ -61,8 +62,8 @@ impl Session {
             cluster: None,
             have: Vec::new(),
         };
-        // A wrong address is reported soon.
-        session.connect(FIRST_PATIENCE)?;
+        // Use a short timeout, so that a wrong address is reported quickly.
+        session.connect(FIRST_LOG_IN_TIMEOUT)?;
         Ok(session)
     }
 
@@ -75,7 +76,7 @@ impl Session {
         };
         let answer = self.ask(&request)?;
         let conversations =
-            answer.conversations.context("the server does not name the conversations")?.entries;
+            answer.conversations.context("the server's response lacks the conversation list")?.entries;
         let email = match answer.payload {
             Some(Payload::User(user)) => user.email,
             _ => None,
@@ -85,13 +86,13 @@ impl Session {
             sequence: entry.last,
         };
         self.have = conversations.iter().map(last).collect();
-        // The server would go on sending unread messages to the present connection.
+        // Reconnect, or the server would keep pushing unread messages on this connection.
         self.line = None;
         Ok(Profile { email, conversations })
     }
 
-    /// Reads the messages of a conversation, in order, and calls `take` with each. The memory that this needs does not
-    /// grow with their number. Returns `false` if the user has left the conversation meanwhile.
+    /// Calls `take` for each message of a conversation, in order and in constant memory. Returns `false` if
+    /// the user has left the conversation meanwhile.
     pub(super) fn messages(
         &mut self,
         of: &conversations::Entry,
@@ -99,15 +100,16 @@ impl Session {
     ) -> anyhow::Result<bool> {
         let (mut from, mut count) = (1, COUNT_MAX);
         while from <= of.last {
-            // Servers read backwards from `before`, so the request ends `count` messages behind the last one written.
+            // Servers read backwards from `before`, so end the range `count` messages after the last exported
+            // one.
             let before = (from + count).min(of.last + 1);
             let Some(answer) = self.history(of, before, before - from)? else { return Ok(false) };
-            let end = answer.history_end.context("the server does not say whether there is more")?;
+            let end = answer.history_end.context("the server's response lacks `historyEnd`")?;
             let Some(Payload::MessagesResponse(response)) = answer.payload else {
-                bail!("the server answers without messages")
+                bail!("the server's response lacks the message list")
             };
             if end.more && end.before.is_some_and(|before| before > from) {
-                // Not all of them fit into one answer. Those that are missing come first.
+                // The response was truncated and lacks the oldest messages. Retry with a smaller range.
                 count = (response.messages.len() as u64).clamp(1, (count - 1).max(1));
                 continue;
             }
@@ -159,12 +161,12 @@ impl Session {
         Ok(None)
     }
 
-    /// Sends a request until a server answers it, for [`PATIENCE`] at most.
+    /// Retries a request until a server responds, for at most [`FAILOVER_TIMEOUT`].
     fn ask(&mut self, request: &Route) -> anyhow::Result<Route> {
-        let limit = Instant::now() + PATIENCE;
+        let limit = Instant::now() + FAILOVER_TIMEOUT;
         loop {
             let Some(line) = &mut self.line else {
-                self.connect(PATIENCE)?;
+                self.connect(FAILOVER_TIMEOUT)?;
                 continue;
             };
             let why = match line.ask(request, ANSWER_LIMIT) {
@@ -180,13 +182,13 @@ impl Session {
             if Instant::now() >= limit {
                 return Err(why);
             }
-            thread::sleep(PAUSE);
+            thread::sleep(RETRY_DELAY);
         }
     }
 
-    /// Connects to the next server that lets the user in.
-    fn connect(&mut self, patience: Duration) -> anyhow::Result<()> {
-        let limit = Instant::now() + patience;
+    /// Connects to the next server that accepts the log-in.
+    fn connect(&mut self, timeout: Duration) -> anyhow::Result<()> {
+        let limit = Instant::now() + timeout;
         loop {
             let Some(server) = self.servers.get(self.next_server % self.servers.len().max(1)).copied() else {
                 bail!("the host has no address")
@@ -209,12 +211,12 @@ impl Session {
                 return Err(why);
             }
             if self.next_server.is_multiple_of(self.servers.len()) {
-                thread::sleep(PAUSE);
+                thread::sleep(RETRY_DELAY);
             }
         }
     }
 
-    /// Logs in. Returns why the server refuses that, if it does.
+    /// Logs in at `server`. Returns the error code and reason if the server rejects the log-in.
     fn try_server(&mut self, server: SocketAddr) -> anyhow::Result<Option<(ErrorCode, String)>> {
         let mut line = Line::connect(server, DIAL_LIMIT, self.trust.as_ref())?;
         let mut request = user_route(&self.name, &self.password, user::Action::Access);
@@ -231,7 +233,7 @@ impl Session {
         if let Some(refusal) = refusal(&answer) {
             return Ok(Some(refusal));
         }
-        let welcome = answer.welcome.context("the server is too old: it says nothing about itself")?;
+        let welcome = answer.welcome.context("the server is too old: its log-in response lacks `welcome`")?;
         if let (Some(before), Some(now)) = (&self.cluster, &welcome.cluster) {
             ensure!(before == now, "{server} belongs to another cluster");
         }
@@ -258,8 +260,8 @@ fn refusal(answer: &Route) -> Option<(ErrorCode, String)> {
 const COUNT_MAX: u64 = 1000;
 const DIAL_LIMIT: Duration = Duration::from_secs(2);
 const ANSWER_LIMIT: Duration = Duration::from_secs(10);
-/// How long the first log-in is tried.
-const FIRST_PATIENCE: Duration = Duration::from_secs(3);
-/// How long other servers are tried when one is lost.
-const PATIENCE: Duration = Duration::from_secs(20);
-const PAUSE: Duration = Duration::from_millis(300);
+/// How long the first log-in is retried.
+const FIRST_LOG_IN_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long other servers are tried after a connection is lost.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(20);
+const RETRY_DELAY: Duration = Duration::from_millis(300);

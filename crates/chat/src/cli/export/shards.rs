@@ -1,4 +1,4 @@
-//! Reads a chat with shards from the data folders of stopped boxes.
+//! Reads a sharded chat from the data folders of stopped boxes.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use anyhow::{Context, bail, ensure};
 use super::folder::{StoppedChat, find_logs, open_store};
 
 impl StoppedChat {
-    /// Reads everything but the messages. The folders together need a log of each shard.
+    /// Loads the chat's state. Messages stay on disk. Together the folders must contain a log of every shard.
     pub(super) fn open(folders: &[PathBuf]) -> anyhow::Result<Self> {
         let mut logs = Vec::new();
         for folder in folders {
@@ -44,8 +44,8 @@ impl StoppedChat {
     }
 }
 
-/// The log whose rows cover the most: later entries may never have been committed. Empty logs do not count: a box has one
-/// for each shard of which it has no replica.
+/// The log with the most recent snapshot. The snapshot decides because later entries may never have been
+/// committed. Empty logs are ignored: a box has an empty log for every shard that it does not replicate.
 fn most_complete<'a>(logs: &[&'a PathBuf]) -> anyhow::Result<Option<&'a Path>> {
     let ends =
         logs.iter().map(|log| open_store(log).map(|it| (it.applied().index, it.last(), log.as_path())));

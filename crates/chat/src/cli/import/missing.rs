@@ -1,4 +1,4 @@
-//! Compares a file with the chat: what is left to import, and what cannot be imported.
+//! Compares an export with the chat, to find what remains to be imported and what conflicts.
 
 use std::collections::BTreeMap;
 
@@ -6,24 +6,26 @@ use super::plan::{Conversation, Plan};
 use super::reading::Mistakes;
 use crate::messenger::file_import::{Account, Destination, Finding, Form, SourceKey, Step};
 
-/// What the chat lacks of a file.
+/// The parts of an export that the chat does not have yet.
 #[derive(Debug, Default)]
 pub(super) struct Missing {
     pub(super) accounts: Vec<Account>,
-    /// The conversations that were imported before, by their ids in the file, each with its last imported message.
+    /// The conversations that were imported before, by their ids in the file, each with its last imported
+    /// message.
     pub(super) known: BTreeMap<u64, u64>,
 }
 
-/// A user who gets conversations of the file by `--merge`.
+/// An existing user who receives imported conversations through `--merge`.
 struct Merged<'p> {
     name: &'p str,
     conversations: usize,
-    /// The messages of those conversations that one of the file may be added to, by their names.
+    /// The message counts, by name, of the user's existing conversations that imported ones may be merged
+    /// into.
     messages: BTreeMap<String, u64>,
 }
 
 impl Missing {
-    /// Asks the chat about all users and conversations. Fails if some of them cannot be imported.
+    /// Checks all users and conversations against the chat. Fails if any of them cannot be imported.
     pub(super) fn find(
         plan: &Plan,
         file: &str,
@@ -45,8 +47,9 @@ impl Missing {
                     mistakes.add(user.line, &format!("--merge {old}: the chat has no user {new}"));
                 }
                 Finding::NameTaken | Finding::OtherMembers => {
-                    let cure = format!("use --rename {old}=NEW, or --merge {old} if that is the same person");
-                    mistakes.add(user.line, &format!("the name {new} is taken: {cure}"));
+                    let remedy =
+                        format!("use --rename {old}=NEW, or --merge {old} if that is the same person");
+                    mistakes.add(user.line, &format!("the name {new} is taken: {remedy}"));
                 }
             }
         }
@@ -72,8 +75,8 @@ impl Missing {
     }
 }
 
-/// Checks a new conversation against the limits, together with what its members have already. Old messages are added at
-/// the end of a conversation, where they would push out newer ones.
+/// Checks that a new conversation fits the limits, counting its members' existing data. Imported messages are
+/// appended, so exceeding the limit would evict the newer messages that are already there.
 fn check_room(
     conversation: &Conversation,
     merged: &mut BTreeMap<SourceKey, Merged<'_>>,
@@ -89,7 +92,7 @@ fn check_room(
     let all = present.unwrap_or_default() + conversation.messages;
     if present > Some(0) && all > to.history_max {
         return Err(format!(
-            "with the messages that the chat has, this needs {all} as its limit history_max"
+            "together with the existing messages, this needs history_max to be at least {all}"
         ));
     }
     for (key, _) in members {

@@ -1,4 +1,4 @@
-//! The first passwords of imported users: a file with a name and a password a line.
+//! The initial passwords of imported users, kept in a file with one name and password per line.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -16,11 +16,12 @@ use super::progress;
 use crate::messenger::file_import::{Account, Destination};
 use crate::messenger::is_name;
 
-/// Gives each new account the hash of its password. The passwords are on the disk before any account exists.
+/// Sets the password hash of each new account. The passwords are synced to disk before any account is
+/// created.
 pub(super) fn give(path: &Path, accounts: &mut [Account], to: &Destination) -> anyhow::Result<()> {
     let new: Vec<&mut Account> = accounts.iter_mut().filter(|account| account.hash.is_some()).collect();
     let passwords = complete(path, new.iter().map(|account| account.name.as_str())).with_context(|| {
-        format!("nothing was imported, since {} cannot take the passwords", path.display())
+        format!("nothing was imported, because the passwords cannot be written to {}", path.display())
     })?;
     let cost = PasswordCost { memory_kib: to.password_memory_kib, passes: to.password_passes };
     for account in progress("hashing passwords", new.len() as u64).wrap_iter(new.into_iter()) {
@@ -34,7 +35,7 @@ pub(super) fn give(path: &Path, accounts: &mut [Account], to: &Destination) -> a
     Ok(())
 }
 
-/// Adds a random password for each name that the file lacks. Returns all of them.
+/// Appends a random password for each name that is not in the file yet. Returns all passwords in the file.
 pub(super) fn complete<'n>(
     path: &Path,
     names: impl Iterator<Item = &'n str>,
@@ -66,11 +67,11 @@ pub(super) fn complete<'n>(
     }
     file.write_all(more.as_bytes())?;
     file.sync_all()?;
-    File::open(path.canonicalize()?.parent().context("it is in no folder")?)?.sync_all()?;
+    File::open(path.canonicalize()?.parent().context("it has no parent folder")?)?.sync_all()?;
     Ok(passwords)
 }
 
-/// A line that a crash has cut short must not become a weak password.
+/// Enforces a minimum length, so that a line truncated by a crash cannot become a weak password.
 fn is_password(text: &str) -> bool {
     (12..=1024).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
 }

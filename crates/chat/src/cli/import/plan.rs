@@ -1,7 +1,7 @@
-//! Checks an export, and decides what its users and conversations become.
+//! Validates an export and maps its users and conversations to those of the destination chat.
 //!
-//! With one user, nothing in the file is trusted: a user may have written it. Nobody else becomes a member or an
-//! author then, and no name of a group is taken.
+//! In a single-user import the file is untrusted, because the user may have written it. No other user then
+//! becomes a member or an author, and no group name is claimed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
@@ -23,18 +23,18 @@ use crate::messenger::{Refused, is_name};
 
 #[derive(Clone, Debug, Default, Args)]
 pub(super) struct Choices {
-    /// Import only what this user has, visible to nobody else. Always give it for a file that a user has brought
+    /// Import only this user's data, visible to nobody else. Always use this for a file supplied by a user
     #[arg(long, value_name = "NAME")]
     pub(super) user: Option<String>,
-    /// Give a user or a group of the file another name; can be repeated
+    /// Rename a user or a group of the file; can be repeated
     #[arg(long, value_name = "OLD=NEW", value_parser = renaming)]
     pub(super) rename: Vec<(String, String)>,
-    /// This user of the file has an account in the chat already, which gets their conversations; can be repeated
+    /// Merge this user's conversations into their existing account in the chat; can be repeated
     #[arg(long, value_name = "NAME")]
     pub(super) merge: Vec<String>,
 }
 
-/// Everything of a file but its messages.
+/// The contents of an export, except for its messages.
 #[derive(Default)]
 pub(super) struct Plan {
     /// The identity of the chat that was exported.
@@ -44,12 +44,12 @@ pub(super) struct Plan {
     pub(super) conversations: BTreeMap<u64, Conversation>,
     pub(super) notes: BTreeSet<&'static str>,
     choices: Choices,
-    /// The places in `users`, by the names in the file.
+    /// Indexes into `users`, by the name in the file.
     by_name: BTreeMap<String, usize>,
-    /// The names that users and groups get.
+    /// The names that the imported users and groups will have.
     names: BTreeSet<String>,
     counts: End,
-    /// The conversation whose messages follow.
+    /// The conversation whose messages are being read.
     current: Option<u64>,
 }
 
@@ -57,7 +57,7 @@ pub(super) struct User {
     pub(super) line: u64,
     /// The name in the file.
     pub(super) name: String,
-    /// With an empty hash until there is a password.
+    /// The hash is empty until a password has been assigned.
     pub(super) account: Account,
     conversations: usize,
 }
@@ -67,17 +67,17 @@ pub(super) struct Conversation {
     /// The name of a group in the file.
     pub(super) name: Option<String>,
     pub(super) header: Header,
-    /// For each member of the header, the first message that it may see.
+    /// The first message that each member in `header` may see.
     pub(super) firsts: Vec<u64>,
     people: Vec<String>,
-    /// The number of its last message, and how many are imported.
+    /// The number of the last message in the file.
     last: u64,
     pub(super) messages: u64,
 }
 
 impl Conversation {
-    /// Whether one of the first `joined` members has left and come back since the message `upto`. In the chat it is still
-    /// a member, and would see what was written meanwhile.
+    /// Whether one of the first `joined` members left and rejoined after message `upto`. The destination
+    /// still lists that user as a member, and would show them the messages sent while they were away.
     pub(super) fn has_rejoined(&self, upto: u64, joined: usize) -> bool {
         let next = upto.max(self.header.start) + 1;
         self.messages > 0 && self.last >= next && self.firsts.iter().take(joined).any(|first| *first > next)
@@ -85,7 +85,7 @@ impl Conversation {
 }
 
 impl Plan {
-    /// Reads a whole file. The error names its bad lines.
+    /// Reads and validates a whole file. The error lists the invalid lines.
     pub(super) fn read(
         from: impl Read,
         file: &str,
@@ -101,7 +101,7 @@ impl Plan {
         while let Some((number, line)) = next()? {
             last = number;
             if end.is_some() {
-                mistakes.add(number, "a line behind the line `end`: import each export by itself");
+                mistakes.add(number, "a line follows the `end` line: import each export separately");
                 break;
             }
             let checked = match line {
@@ -128,7 +128,7 @@ impl Plan {
         plan.check_choices(file).map(|()| plan)
     }
 
-    /// A message as it is sent.
+    /// Converts a message line to the form that is sent to the server.
     pub(super) fn text(&self, conversation: &Conversation, line: MessageLine) -> anyhow::Result<Text> {
         let time_ms = parse_time(&line.time);
         let time_ms = time_ms
@@ -154,8 +154,9 @@ impl Plan {
         let Line::Export(head) = first else { bail!("an export begins with a line of the type `export`") };
         ensure!(head.format == FORMAT, "expected the format {FORMAT:?}, not {:?}", head.format);
         ensure!(head.version == VERSION, "this program reads version {VERSION}, not {}", head.version);
-        let source =
-            head.cluster.context("`cluster` is missing: any text that tells the source from all others")?;
+        let source = head
+            .cluster
+            .context("`cluster` is missing: set it to any text that uniquely identifies the source")?;
         let choices = Choices { user: choices.user.clone().or(head.user), ..choices.clone() };
         Ok(Self { source, choices, ..Self::default() })
     }
@@ -165,7 +166,7 @@ impl Plan {
             Line::User(user) => self.add_user(number, user),
             Line::Conversation(conversation) => self.add_conversation(number, conversation, to),
             Line::Message(message) => self.check_message(message, to),
-            Line::Export(_) | Line::End(_) => bail!("another export begins: import each one by itself"),
+            Line::Export(_) | Line::End(_) => bail!("another export begins: import each one separately"),
             Line::Unknown => {
                 self.notes.insert("lines of unknown types are skipped");
                 Ok(())
@@ -183,11 +184,11 @@ impl Plan {
             self.notes.insert("guests from other clusters get accounts and passwords of their own");
         }
         let is_short = email.as_ref().is_none_or(|email| email.len() <= EMAIL_BYTES_MAX);
-        // One user's export has an id only if the operator has made it.
+        // A single-user export has an id only if an operator created it, so the key ignores the id.
         let key = self.key(&json!(["user", name, id.filter(|_| self.choices.user.is_none())]));
         let hash = (!self.choices.merge.contains(&name)).then(String::new);
         let account = Account { key, name: self.new_name(&name), email, hash };
-        // Even with a mistake, so that the lines which name this user are not reported as well.
+        // Add the user even if the line is invalid, to avoid follow-up errors on lines that mention the user.
         self.by_name.insert(name.clone(), self.users.len());
         self.users.push(User { line, name: name.clone(), account, conversations: 0 });
         ensure!(is_short, "an email address has at most {EMAIL_BYTES_MAX} bytes");
@@ -221,7 +222,7 @@ impl Plan {
         }
         let form = self.form(&line, to)?;
         let membership = self.key(&members.iter().map(|(key, _)| json!(key.0)).collect()).0;
-        // This counts only if there are no messages.
+        // Only used if the conversation has no messages.
         let start = line.members.iter().filter_map(|member| member.read).max().unwrap_or(0).min(NUMBER_MAX);
         let conversation = Conversation {
             line: number,
@@ -271,7 +272,7 @@ impl Plan {
         within(line.members.len(), to.members_max, "members_max")?;
         let maker = line.maker.as_ref().unwrap_or(first);
         let key = self.key_of(maker).filter(|_| line.members.iter().any(|member| member.name == *maker));
-        let maker = key.with_context(|| format!("the maker {maker:?} is no member"))?;
+        let maker = key.with_context(|| format!("the maker {maker:?} is not a member"))?;
         Ok(Form::Group { name: self.take_name(&name)?, maker })
     }
 
@@ -293,7 +294,7 @@ impl Plan {
             self.notes
                 .insert("gaps between the numbers of messages are closed, so later ones get lower numbers");
         }
-        // A chat removes old messages by pages, so an export may have some more than its limit.
+        // The chat trims history in whole pages, so an export may slightly exceed the limit.
         ensure!(
             conversation.messages != to.history_max.saturating_add(HISTORY_SLACK),
             "the chat keeps {} messages of a conversation: raise its limit history_max",
@@ -314,7 +315,7 @@ impl Plan {
         within(text.payload.len(), to.payload_bytes_max, "payload_bytes_max")
     }
 
-    /// Fails if an option names somebody who is not imported.
+    /// Fails if an option names a user or group that is not being imported.
     fn check_choices(&self, file: &str) -> anyhow::Result<()> {
         for name in self.choices.user.iter().chain(&self.choices.merge) {
             ensure!(self.by_name.contains_key(name), "{file} has no user {name:?} to import");
@@ -344,7 +345,7 @@ impl Plan {
         self.by_name.get(name).map(|place| self.users[*place].account.key)
     }
 
-    /// Keys are stored, so this must never change. Each single user's import has keys of its own.
+    /// Keys are stored, so this derivation must never change. Each single-user import has its own key space.
     fn key(&self, what: &Value) -> SourceKey {
         let only = self.choices.user.as_ref().map(|name| [name.clone(), self.new_name(name)]);
         let hash = Sha256::digest(json!([self.source, only, what]).to_string());
@@ -353,11 +354,12 @@ impl Plan {
 }
 
 fn within(count: usize, most: usize, limit: &str) -> anyhow::Result<()> {
-    ensure!(count <= most, "this needs {count} as the chat's limit {limit}, which is {most}");
+    ensure!(count <= most, "this needs {limit} to be at least {count}, but the chat's limit is {most}");
     Ok(())
 }
 
-/// Checks a name that is only shown. Other chats may have other rules for names.
+/// Validates a name that is only displayed. The check is lenient because other chats may have other naming
+/// rules.
 fn check_label(name: &str) -> anyhow::Result<()> {
     let fits = (1..=LABEL_BYTES_MAX).contains(&name.len()) && !name.chars().any(char::is_control);
     ensure!(fits, "expected a name of 1 to {LABEL_BYTES_MAX} bytes without control characters, not {name:?}");
@@ -369,7 +371,7 @@ fn renaming(text: &str) -> Result<(String, String), String> {
     if is_name(new) { Ok((old.to_owned(), new.to_owned())) } else { Err(Refused::BadName.to_string()) }
 }
 
-/// The tag of the cluster in which the groups of a single user appear.
+/// The cluster tag under which the groups of a single-user import appear.
 const IMPORTED: &str = "imported";
 const LABEL_BYTES_MAX: usize = 256;
 const HISTORY_SLACK: u64 = 65;

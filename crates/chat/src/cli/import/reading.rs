@@ -1,4 +1,4 @@
-//! Reads the lines of an export, and collects their mistakes.
+//! Parses the lines of an export and collects errors.
 
 use std::io::{self, BufRead as _, BufReader, Read};
 
@@ -7,13 +7,13 @@ use ovid_agent::text::{Utf8Reader, printable};
 
 use crate::cli::export::lines::Line;
 
-/// The lines of a file that are not blank, each with its number.
+/// The non-blank lines of a file, with their line numbers.
 pub(super) struct Lines<R> {
     from: BufReader<Utf8Reader<R>>,
     number: u64,
 }
 
-/// The mistakes of a file. The first ones are shown, and all are counted.
+/// The errors found in a file. All are counted, but only the first few are shown.
 pub(super) struct Mistakes<'f> {
     file: &'f str,
     shown: Vec<String>,
@@ -25,7 +25,7 @@ impl<R: Read> Lines<R> {
         Self { from: BufReader::new(Utf8Reader::new(from)), number: 0 }
     }
 
-    /// The next line, or what is wrong with it.
+    /// The next line number, with the parsed line or its error.
     pub(super) fn read(&mut self) -> io::Result<Option<(u64, Result<Line, String>)>> {
         loop {
             let mut bytes = Vec::new();
@@ -48,7 +48,7 @@ fn parse(bytes: &[u8]) -> Result<Line, String> {
     let text = str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
     let text = text.ok_or("this is not UTF-8: unpack the file, or save it as UTF-8")?;
     if !text.trim_start().starts_with('{') {
-        return Err("expected one JSON object a line".to_owned());
+        return Err("expected one JSON object per line".to_owned());
     }
     serde_json::from_str(text).map_err(|error| {
         let what = error.to_string();
@@ -56,7 +56,7 @@ fn parse(bytes: &[u8]) -> Result<Line, String> {
         if error.is_data() {
             what.to_owned()
         } else {
-            format!("expected one JSON object a line: {what} at column {}", error.column())
+            format!("expected one JSON object per line: {what} at column {}", error.column())
         }
     })
 }

@@ -1,4 +1,4 @@
-//! Cuts an export into parts, each of which fits into a record.
+//! Splits an export into parts that each fit into one log record.
 
 use std::io::Read;
 use std::mem::take;
@@ -32,7 +32,7 @@ impl<D: FnMut(Part) -> anyhow::Result<()>> Sender<D> {
         Self { deliver, part: Part::default(), bytes: 0 }
     }
 
-    /// Sends what is missing of the file from which the plan was made. Returns the number of messages.
+    /// Rereads the file behind `plan` and sends the missing parts. Returns the number of messages sent.
     pub(super) fn send(mut self, from: impl Read, plan: &Plan, missing: &Missing) -> anyhow::Result<u64> {
         for account in &missing.accounts {
             self.push(Step::User(account.clone()))?;
@@ -90,7 +90,8 @@ impl<D: FnMut(Part) -> anyhow::Result<()>> Sender<D> {
         if self.part.0.is_empty() { Ok(()) } else { (self.deliver)(take(&mut self.part)) }
     }
 
-    /// Servers push the messages of a record to all who are members after it. So new members begin a new record.
+    /// Starts a new record when members join. Servers push a record's messages to everyone who is a member
+    /// after the record is applied, so earlier messages must be in an earlier record.
     fn join(&mut self, open: &mut Open<'_>, joined: usize) -> anyhow::Result<()> {
         if joined > open.joined && !open.texts.is_empty() {
             self.push(open.take_step())?;
@@ -117,8 +118,8 @@ impl Open<'_> {
     }
 }
 
-/// The usual size of a part. With the longest message on top it still fits into a record.
+/// The target size of a part. A part that exceeds it by the longest message still fits into a record.
 const PART_BYTES: usize = 128 * 1024;
-/// About the size of a message without its texts.
+/// The approximate size of a message, excluding its strings.
 const TEXT_BYTES: usize = 32;
 const CHANGED: &str = "the file has changed during the import";

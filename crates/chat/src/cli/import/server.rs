@@ -1,4 +1,4 @@
-//! The control port of a server of the chat. If the server fails, another one on this machine takes its place.
+//! Sends import commands to a chat server's control port, and fails over to other servers on this machine.
 
 #![expect(clippy::disallowed_methods, reason = "a command waits in real time")]
 
@@ -21,7 +21,7 @@ use crate::messenger::file_import::{Destination, Finding, Part, Step};
 
 pub(super) struct Server {
     configuration: Configuration,
-    /// The servers that could be reached at the beginning. The first one is in use.
+    /// The servers that were reachable at the start. The first one is in use.
     agents: VecDeque<AgentId>,
     control: Option<Control>,
 }
@@ -53,23 +53,24 @@ impl Server {
         Ok(Self { configuration, agents, control: None })
     }
 
-    /// Describes the chat. From now on only servers of this very chat take the place of the present one.
+    /// Returns the chat's identity and limits. From now on, failover is restricted to servers of that same
+    /// chat.
     pub(super) fn destination(&mut self) -> anyhow::Result<Destination> {
         let front_of = |agent: &AgentId| {
             let entry = &self.configuration.agents[agent];
             Some(entry.part().filter(|_| entry.kind == CHAT_FRONT)?.service)
         };
         match self.agents.front().and_then(front_of) {
-            // Versions without imports have no shards either.
+            // Every version that supports shards also supports imports.
             Some(service) => self.agents.retain(|agent| front_of(agent).as_ref() == Some(&service)),
             None => self.await_capable()?,
         }
-        // After an empty part the server has applied all earlier records.
+        // An empty part acts as a barrier: afterwards the server has applied all earlier records.
         self.apply(&Part::default())?;
         self.status()
     }
 
-    /// Waits until all servers of the log have confirmed that they can import.
+    /// Waits until all members of the log have confirmed that they support imports.
     fn await_capable(&mut self) -> anyhow::Result<()> {
         let limit = Instant::now() + CONFIRM_LIMIT;
         loop {
@@ -88,16 +89,16 @@ impl Server {
                 "all servers have to run a version that can import; these are down or older: {}",
                 listed(silent)
             );
-            thread::sleep(AGAIN);
+            thread::sleep(RETRY_DELAY);
         }
     }
 
-    /// What the chat knows of the user or the conversation of each step.
+    /// Looks up the user or conversation of each step in the chat.
     pub(super) fn check(&mut self, steps: Vec<Step>) -> anyhow::Result<Vec<Finding>> {
         let mut findings = Vec::new();
         let mut sender = Sender::new(|part: Part| {
             let answer = self.ask(&format!("import check {}", part.to_word()))?;
-            findings.extend(serde_json::from_str::<Vec<Finding>>(&answer).context(NOT_UNDERSTOOD)?);
+            findings.extend(serde_json::from_str::<Vec<Finding>>(&answer).context(INVALID_RESPONSE)?);
             Ok(())
         });
         steps.into_iter().try_for_each(|step| sender.push(step))?;
@@ -111,10 +112,10 @@ impl Server {
     }
 
     fn status(&mut self) -> anyhow::Result<Destination> {
-        serde_json::from_str(&self.ask("import status")?).context(NOT_UNDERSTOOD)
+        serde_json::from_str(&self.ask("import status")?).context(INVALID_RESPONSE)
     }
 
-    /// Sends a command until there is an answer. All commands of an import can be repeated.
+    /// Retries a command until a server responds. All import commands are idempotent.
     fn ask(&mut self, line: &str) -> anyhow::Result<String> {
         let (limit, mut is_reported) = (Instant::now() + ANSWER_LIMIT, false);
         loop {
@@ -123,7 +124,7 @@ impl Server {
             match control.and_then(|mut control| Ok((control.ask(line)?, control))) {
                 Ok((answer, control)) => {
                     self.control = Some(control);
-                    return Ok(answer.strip_prefix("ok ").context(NOT_UNDERSTOOD)?.to_owned());
+                    return Ok(answer.strip_prefix("ok ").context(INVALID_RESPONSE)?.to_owned());
                 }
                 Err(ControlError::Refused(why)) if why.starts_with("usage ") => {
                     bail!("{agent} runs a version that cannot import")
@@ -137,14 +138,14 @@ impl Server {
             }
             is_reported = true;
             self.agents.rotate_left(1);
-            thread::sleep(AGAIN);
+            thread::sleep(RETRY_DELAY);
         }
     }
 }
 
 fn attach(configuration: &Configuration, agent: &AgentId) -> Result<Control, ControlError> {
     let mut control = Control::connect(configuration, configuration.agents[agent].on)?;
-    // Fails if another box has this port.
+    // Fails if a different box is listening on this port.
     control.status()?;
     control.ask(&format!("attach {agent}"))?;
     Ok(control)
@@ -152,9 +153,9 @@ fn attach(configuration: &Configuration, agent: &AgentId) -> Result<Control, Con
 
 const CONFIRM_LIMIT: Duration = Duration::from_secs(10);
 const ANSWER_LIMIT: Duration = Duration::from_secs(60);
-const AGAIN: Duration = Duration::from_millis(100);
-const NOT_UNDERSTOOD: &str = "the server's answer is not understood";
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+const INVALID_RESPONSE: &str = "cannot parse the server's response";
 
-/// The type of a chat's servers, and that of its fronts if it has shards.
+/// The agent types of a chat server and of a sharded chat's front.
 const CHAT: &str = "messenger";
 const CHAT_FRONT: &str = "messenger/front";

@@ -1,4 +1,4 @@
-//! Imports into the state of a chat, without servers.
+//! Tests that import directly into a chat's state, without servers.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -30,9 +30,9 @@ fn destination() -> Destination {
     }
 }
 
-/// Why the chat cannot take the file.
+/// The reason why the chat rejects the file, if it does.
 fn refusal(state: &State, text: &str, choices: &Choices, to: &Destination) -> Option<String> {
-    let plan = Plan::read(text.as_bytes(), "file", choices, to).expect("no mistakes");
+    let plan = Plan::read(text.as_bytes(), "file", choices, to).expect("the file is valid");
     let missing = Missing::find(&plan, "file", to, |steps| Ok(state.check_part(&Part(steps))));
     missing.err().map(|error| error.to_string())
 }
@@ -50,14 +50,14 @@ fn parts(text: &str, choices: &Choices) -> anyhow::Result<Vec<Part>> {
 }
 
 fn all(text: &str) -> Vec<Part> {
-    parts(text, &Choices::default()).expect("no mistakes")
+    parts(text, &Choices::default()).expect("the file is valid")
 }
 
 fn record(part: &Part) -> Vec<u8> {
     Record { life: 1, number: 1, at_ms: 1, command: Command::ImportPart { part: part.clone() } }.encode()
 }
 
-/// Also checks that no message would be pushed to a member who may not see it.
+/// Applies the parts, and checks that no message would be pushed to a member who may not see it.
 fn apply(state: &mut State, parts: &[Part]) -> Vec<Effect> {
     let mut all = Vec::new();
     for part in parts {
@@ -82,27 +82,27 @@ fn texts(effects: &[Effect]) -> Vec<(UserId, &str)> {
     texts.collect()
 }
 
-/// A chat with the user 1.
+/// A chat with a single user, whose id is 1.
 fn chat_with(name: &str) -> State {
     let mut state = State::new();
     state.apply(1, Command::Register { name: name.to_owned(), email: None, hash: "own".to_owned() });
     state
 }
 
-/// The export with messages of these lengths at the end of the group `tea`.
+/// The test export, with messages of these lengths appended to the group `tea`.
 fn longer(lengths: &[usize]) -> String {
     let mut more = "\"I leave\"}".to_owned();
     for (number, length) in (10..).zip(lengths) {
         let (time, text) = ("2026-12-23T00:00:00Z", "x".repeat(*length));
         let line = json!({"type": "message", "conversation": 2, "number": number, "time": time, "from": "bob", "text": text});
-        write!(more, "\n{line}").expect("a string grows");
+        write!(more, "\n{line}").expect("writing to a string cannot fail");
     }
     EXPORT
         .replace("\"I leave\"}", &more)
         .replace("\"messages\":8", &format!("\"messages\":{}", 8 + lengths.len()))
 }
 
-/// The rows after attempts with a restart behind each, but for the row that counts records.
+/// The rows after these import attempts, each followed by a restart. Omits the row that counts records.
 fn rows_after<'p>(attempts: impl Iterator<Item = &'p [Part]>) -> BTreeMap<Bytes, Row> {
     let (mut state, mut rows) = (State::new(), BTreeMap::new());
     for parts in attempts {
@@ -118,7 +118,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(16))]
 
     #[test]
-    fn interrupted_imports_end_as_one_that_is_not_interrupted(
+    fn a_resumed_import_equals_an_uninterrupted_one(
         lengths in prop::collection::vec(0..65_000_usize, 0..12),
         first in 1..24_u64,
         kills in prop::collection::vec(any::<prop::sample::Index>(), 1..4),
@@ -166,7 +166,7 @@ fn an_import_can_be_repeated_if_a_member_joined_after_the_last_message() {
     let (mut state, file) =
         (State::new(), EXPORT.replace("\"read\":8,\"first\":8", "\"read\":0,\"first\":10"));
     let choices = Choices { user: Some("ann".to_owned()), ..Choices::default() };
-    apply(&mut state, &parts(&file, &choices).expect("no mistakes"));
+    apply(&mut state, &parts(&file, &choices).expect("the file is valid"));
     assert_eq!(refusal(&state, &file, &choices, &destination()), None);
 }
 
@@ -189,7 +189,7 @@ fn limits_count_what_merged_users_have_already() {
         refusal(&state, EXPORT, &choices, &Destination { conversations_max, history_max, ..destination() })
     };
     assert_eq!(refusal(7, 6), None);
-    assert!(refusal(6, 6).is_some_and(|it| it.contains("this needs 7 as its limit history_max")));
+    assert!(refusal(6, 6).is_some_and(|it| it.contains("needs history_max to be at least 7")));
     assert!(refusal(7, 5).is_some_and(|it| it.contains("ann has too many conversations")));
 }
 
@@ -207,25 +207,25 @@ fn a_repeated_import_brings_back_nothing_that_was_removed() {
 }
 
 #[test]
-fn the_file_of_one_user_reaches_nobody_else_and_speaks_for_nobody_else() {
+fn a_single_user_import_cannot_reach_or_impersonate_other_users() {
     let mut state = State::new();
     apply(&mut state, &all(EXPORT));
     let before = state.conversations_of(UserId(2)).count();
     let rename = vec![("ann".to_owned(), "eve".to_owned())];
     let choices = Choices { user: Some("ann".to_owned()), rename, merge: Vec::new() };
-    let effects = apply(&mut state, &parts(EXPORT, &choices).expect("no mistakes"));
+    let effects = apply(&mut state, &parts(EXPORT, &choices).expect("the file is valid"));
     let authors: Vec<u64> = texts(&effects).iter().map(|(author, _)| author.0).collect();
-    assert_eq!(authors, [0, 3, 0, 0, 0], "and not what was written before she came");
+    assert_eq!(authors, [0, 3, 0, 0, 0], "messages from before she joined are omitted");
     assert!(state.acquaintances(UserId(3)).is_empty());
     assert_eq!((state.users(), state.conversations_of(UserId(2)).count()), (3, before));
 }
 
 #[test]
-fn a_present_user_gets_conversations_only_by_a_merge_and_keeps_the_password() {
+fn an_existing_user_gets_conversations_only_by_a_merge_and_keeps_the_password() {
     let mut state = chat_with("ann");
     assert_eq!(apply(&mut state, &all(EXPORT)[..1]), [Effect::StepRefused(Refused::NameTaken)]);
     let choices = Choices { merge: vec!["ann".to_owned()], ..Choices::default() };
-    apply(&mut state, &parts(EXPORT, &choices).expect("no mistakes"));
+    apply(&mut state, &parts(EXPORT, &choices).expect("the file is valid"));
     assert_eq!(state.conversations_of(UserId(1)).count(), 3);
     assert_eq!(state.user(UserId(1)).expect("there").hash, "own");
 }
@@ -238,12 +238,12 @@ fn bad_lines_are_named() {
         ("\"name\":\"bob\"", "\"name\":\"rob\"", "file:4: no earlier line has the user \"bob\""),
         ("\"from\":\"bob\"", "\"from\":\"eve\"", "file:5: \"eve\" is not in this conversation"),
         ("10:00:00.000Z", "10:00:00", "file:5: expected a time"),
-        ("café?", &"x".repeat(65_537), "file:5: this needs 65537 as the chat's limit payload_bytes_max"),
+        ("café?", &"x".repeat(65_537), "file:5: this needs payload_bytes_max to be at least 65537"),
         ("\"text\"", "\"txt\"", "file:5: missing field `text`"),
         ("\"number\":2", "\"number\":1", "file:6: expected a number above 1"),
         ("\"tea\"", "\"green tea\"", "file:7: \"green tea\": a name has"),
         ("\"conversation\":2", "\"conversation\":1", "file:8: this message does not follow"),
-        ("\"welcome\"}", "\"wel", "file:9: expected one JSON object a line"),
+        ("\"welcome\"}", "\"wel", "file:9: expected one JSON object per line"),
         ("\"message\"", "\"mesage\"", "file:18: the file has"),
         ("\"end\"", "\"other\"", "file:18: the line `end` is missing"),
     ] {
@@ -255,15 +255,15 @@ fn bad_lines_are_named() {
 #[test]
 fn a_gap_between_numbers_gets_a_note() {
     let notes = |text: &str| {
-        let plan =
-            Plan::read(text.as_bytes(), "file", &Choices::default(), &destination()).expect("no mistakes");
+        let plan = Plan::read(text.as_bytes(), "file", &Choices::default(), &destination())
+            .expect("the file is valid");
         plan.notes.iter().filter(|note| note.starts_with("gaps")).count()
     };
     assert_eq!((notes(EXPORT), notes(&EXPORT.replacen("\"number\":2", "\"number\":20", 1))), (0, 1));
 }
 
 #[test]
-fn a_file_from_windows_or_from_a_later_version_gives_the_same() {
+fn a_file_from_windows_or_from_a_later_version_imports_identically() {
     assert_eq!(all(&format!("\u{feff}{}", EXPORT.replace('\n', "\r\n\r\n"))), all(EXPORT));
     assert_eq!(all(&EXPORT.replacen("}\n", ",\"more\":1}\n{\"type\":\"poll\",\"id\":1}\n", 3)), all(EXPORT));
 }

@@ -1,4 +1,5 @@
-//! The rows of one transaction. Those of a table travel as one JSON array, so that one statement writes them all.
+//! The rows of one transaction. Each table's rows are sent as one JSON array, so that a single statement
+//! writes them all.
 
 use std::borrow::Cow;
 
@@ -19,16 +20,17 @@ pub(super) struct Batch {
     pub messages: JsonRows,
     pub deleted_users: Vec<i64>,
     pub deleted_conversations: Vec<i64>,
-    /// Conversations, and the users who have left them.
+    /// Members who have left, as parallel arrays of conversation ids and user ids.
     pub left: (Vec<i64>, Vec<i64>),
-    /// Conversations that come with all their members, and whose last message in the database is requested.
+    /// Conversations to reconcile: the batch has their full member lists, and requests their last archived
+    /// message.
     pub compared: Vec<i64>,
-    /// Which ids of the database are requested.
+    /// The range of archived ids to request.
     pub sweep: Sweep,
     rows: usize,
 }
 
-/// A JSON array without its closing bracket; empty without rows.
+/// A JSON array without its closing bracket. Empty if there are no rows.
 #[derive(Debug, Default)]
 pub(super) struct JsonRows(Vec<u8>);
 
@@ -50,7 +52,7 @@ impl Batch {
         self.rows >= ROWS_MAX || self.messages.0.len() >= BYTES_MAX
     }
 
-    /// Writes a user, or deletes one whom the state does not have.
+    /// Upserts a user, or deletes the user if the state no longer has them.
     pub(super) fn add_user(&mut self, state: &State, id: UserId) {
         self.rows += 1;
         let Some(user) = state.user(id) else { return self.deleted_users.push(id.0.cast_signed()) };
@@ -62,7 +64,7 @@ impl Batch {
         }));
     }
 
-    /// Writes a conversation, and whether these users are its members.
+    /// Upserts a conversation, and upserts or deletes the membership of each of `users`.
     pub(super) fn add_conversation(
         &mut self,
         id: ConversationId,
@@ -122,7 +124,7 @@ impl Batch {
 }
 
 impl JsonRows {
-    /// The array as a parameter; `None` without rows.
+    /// The array as a statement parameter, or `None` if there are no rows.
     pub(super) fn finish(self) -> Option<SqlValue> {
         let text = String::from_utf8(self.0).expect("JSON is UTF-8");
         (!text.is_empty()).then(|| SqlValue::Text(text + "]"))
@@ -130,20 +132,21 @@ impl JsonRows {
 
     fn push(&mut self, row: &impl Serialize) {
         self.0.push(if self.0.is_empty() { b'[' } else { b',' });
-        serde_json::to_writer(&mut self.0, row).expect("rows have only texts and numbers");
+        serde_json::to_writer(&mut self.0, row).expect("rows contain only strings and numbers");
     }
 }
 
-/// A time as the database has it: at most the end of the year 9999, whatever a wrong clock has said.
+/// Clamps a time to the end of the year 9999, in case it came from a wrong clock.
 pub(super) fn archived_ms(time_ms: u64) -> u64 {
     time_ms.min(253_402_300_799_000)
 }
 
-/// Postgres refuses NUL in a text.
+/// Replaces NUL characters, which Postgres rejects in text.
 pub(super) fn without_nul(text: &str) -> Cow<'_, str> {
     if text.contains('\0') { text.replace('\0', "\u{fffd}").into() } else { text.into() }
 }
 
-/// A transaction takes no further conversation beyond these. They bound the time that it costs the event loop.
+/// Beyond either limit, no more conversations are added to a transaction. This bounds how long it blocks the
+/// event loop.
 const ROWS_MAX: usize = 4000;
 const BYTES_MAX: usize = 1024 * 1024;

@@ -1,8 +1,9 @@
-//! Decides what each transaction has. A queue holds the ids of changed users and conversations; their values are
-//! taken from the state when it is their turn.
+//! Selects the rows for each archive transaction. A queue holds the ids of changed users and conversations;
+//! their current values are read from the state when they are dequeued.
 //!
-//! At its first turn a conversation is written with all its members, and the database returns its last message. Later
-//! turns add the messages behind that one. A conversation with more than fit goes to the end of the queue.
+//! The first time a conversation is dequeued, it is written with all its members, and the database returns
+//! its last archived message. Later turns append the messages after that one. If they do not all fit, the
+//! conversation goes to the back of the queue.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::take;
@@ -18,18 +19,18 @@ use super::fresh::Fresh;
 use super::sql::Reply;
 use super::sweep::{Item, PART_IDS, Sweep};
 
-/// What one writer knows, from its barrier to its first failure.
+/// The state of one writer, from its barrier until its first failure.
 #[derive(Debug)]
 pub(super) struct Copier {
     queue: VecDeque<Item>,
     queued: BTreeMap<Item, Change>,
     ends: BTreeMap<ConversationId, End>,
     sweep: Sweep,
-    /// The time that items of the sweep have in the queue.
+    /// When this writer started. Items found by the sweep count as changed at this time.
     begun_at: Time,
     batch: Batch,
     current: Current,
-    /// The read that waits for the disk or for a shard.
+    /// The outstanding read from the disk or from a shard.
     reading: Option<ReadRequest>,
     pub(super) fresh: Fresh,
     has_diverged: bool,
@@ -38,10 +39,10 @@ pub(super) struct Copier {
 /// What the writer does next.
 pub(super) enum Next {
     Scan(RangeScan),
-    /// The state is a view, and the shard of this conversation has the messages.
+    /// The state is a front's view, so the messages must be read from the conversation's shard.
     Read(ReadRequest),
     Write(Box<Batch>),
-    /// The database has a message that the chat has not.
+    /// The database has a message that the chat does not have.
     Diverged,
     /// The queue is full.
     Overloaded,
@@ -57,16 +58,16 @@ struct Change {
 #[derive(Clone, Copy, Debug)]
 struct End {
     sequence: Sequence,
-    /// Its time in the database, until that was compared with the chat's.
+    /// The message's time in the database, until it has been checked against the chat's copy.
     unchecked_ms: Option<u64>,
 }
 
-/// What is remembered about the current transaction.
+/// Bookkeeping for the current transaction.
 #[derive(Debug, Default)]
 struct Current {
-    /// Its conversations, and since when they had waited.
+    /// The conversations in the transaction, each with the time of its oldest pending change.
     since: BTreeMap<ConversationId, Time>,
-    /// Those with further messages, and the time of the last one that was taken.
+    /// Conversations with more messages to copy, each with the time of the last message included.
     unfinished: Vec<(ConversationId, u64)>,
     messages: u64,
     sweeps: bool,
@@ -104,7 +105,7 @@ impl Copier {
         self.queued.values().map(|change| change.since).chain(self.current.since.values().copied()).min()
     }
 
-    /// Whether the database has everything that the chat had when this writer began.
+    /// Whether the database has everything that the chat had when this writer started.
     pub(super) fn has_caught_up(&self) -> bool {
         self.behind_since().is_none_or(|since| since > self.begun_at)
     }
@@ -118,7 +119,7 @@ impl Copier {
         }
     }
 
-    /// Adds to the next transaction until it is full, or messages have to be read.
+    /// Fills the next transaction until it is full or messages must be read first.
     pub(super) fn fill(&mut self, state: &State) -> Next {
         if self.queue.len() > QUEUE_MAX {
             return Next::Overloaded;
@@ -139,7 +140,8 @@ impl Copier {
         if self.has_diverged {
             return Next::Diverged;
         }
-        // The sweep waits for a short queue, so that new changes do not wait behind all of it.
+        // Advance the sweep only while the queue is short, so that new changes are not stuck behind the whole
+        // sweep.
         self.current.sweeps = self.queue.len() < PART_IDS.into();
         if self.current.sweeps {
             self.batch.sweep = self.sweep;
@@ -147,14 +149,14 @@ impl Copier {
         Next::Write(Box::new(take(&mut self.batch)))
     }
 
-    /// Takes the result of [`Next::Scan`] or [`Next::Read`].
+    /// Handles the result of [`Next::Scan`] or [`Next::Read`].
     pub(super) fn on_read(&mut self, finish: impl FnOnce(&ReadRequest) -> Messages) {
         if let Some(wanted) = self.reading.take() {
             self.add_messages(&wanted, &finish(&wanted));
         }
     }
 
-    /// The transaction has committed. Returns the number of its messages.
+    /// Handles a committed transaction, and returns the number of messages that it wrote.
     pub(super) fn committed(&mut self, state: &State, reply: &Reply, (now, unix_ms): (Time, u64)) -> u64 {
         let Current { since, mut unfinished, messages, sweeps } = take(&mut self.current);
         for &(place, time_ms) in &reply.ends {
@@ -171,7 +173,7 @@ impl Copier {
         }
         unfinished.extend(reply.not_yet_deleted.iter().map(|id| (ConversationId(id.cast_unsigned()), 0)));
         for (id, time_ms) in unfinished {
-            // The rest is not older than the last message that was taken.
+            // The remaining messages are no older than the last one copied.
             let waited = since.get(&id).map_or(Duration::ZERO, |since| now.since(*since));
             let age = Duration::from_millis(unix_ms.saturating_sub(time_ms));
             self.enqueue(Item::Conversation(id), now - waited.min(age));
@@ -250,7 +252,7 @@ impl Copier {
     }
 }
 
-/// About the most bytes of messages in one turn of a conversation.
+/// The approximate limit on the bytes of messages copied from one conversation per turn.
 pub(super) const TURN_BYTES_MAX: usize = 256 * 1024;
-/// With more users and conversations in the queue, the writer drops it and begins again.
+/// If the queue grows longer than this, the writer discards it and starts over.
 const QUEUE_MAX: usize = 200_000;

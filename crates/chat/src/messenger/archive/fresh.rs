@@ -1,5 +1,6 @@
-//! The messages that a front has seen since the last turn of their conversation. A view has no messages, and asking the
-//! shards would cost a round trip for each conversation in each transaction.
+//! A cache of the messages that a front has seen since their conversation was last copied. A front's view
+//! holds no messages, and reading them from the shards would cost one round trip per conversation and
+//! transaction.
 
 use std::collections::BTreeMap;
 
@@ -8,13 +9,13 @@ use super::copier::TURN_BYTES_MAX;
 
 #[derive(Debug, Default)]
 pub(super) struct Fresh {
-    /// The messages of each conversation, and their bytes.
+    /// The cached messages of each conversation, and their total size in bytes.
     conversations: BTreeMap<ConversationId, (Vec<Stored>, usize)>,
     bytes: usize,
 }
 
 impl Fresh {
-    /// Keeps a message if there is room. Otherwise its conversation is read from its shard.
+    /// Caches a message if there is room. Otherwise the copier reads the conversation from its shard.
     pub(super) fn add(&mut self, id: ConversationId, message: &Stored) {
         let bytes = size_of::<Stored>() + message.timestamp.len() + message.payload.len();
         if self.bytes + bytes > BYTES_MAX {

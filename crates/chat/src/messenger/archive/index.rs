@@ -1,7 +1,7 @@
-//! The full-text index of the archive: the terms of a text, and the query for messages that have them.
+//! The archive's full-text index: tokenisation, and the query that finds messages by their terms.
 //!
-//! Texts are cut into terms here and not by `to_tsvector`. That function depends on the locale of the database, takes
-//! a sentence of Chinese for one word, and fails on long messages.
+//! Text is tokenised here rather than by `to_tsvector`, which depends on the database's locale, treats a
+//! Chinese sentence as one word, and fails on long messages.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,25 +13,25 @@ use super::super::{ConversationId, Place, Sequence, State, Stored};
 use super::ArchiveSettings;
 use super::sql::{log_key, place_and_time};
 
-/// What the index knows about a search.
+/// The result of an index lookup.
 #[derive(Debug, Default)]
 pub(in crate::messenger) struct Candidates {
-    /// The last message of each conversation that the index has.
+    /// The last indexed message of each conversation.
     pub indexed: BTreeMap<ConversationId, Sequence>,
-    /// The newest messages that have all terms, with their times.
+    /// The newest messages that contain all terms, with their times.
     pub hits: Vec<(Place, u64)>,
 }
 
 impl Candidates {
-    /// Requests the messages with these words, in each conversation from the given place on. `None` if the index
-    /// cannot help, as with words of punctuation only.
+    /// Builds the query for messages that contain `words`, starting in each conversation at its place in
+    /// `firsts`. Returns `None` if the index cannot help, for example if the words are only punctuation.
     pub(in crate::messenger) fn request(
         settings: &ArchiveSettings,
         state: &State,
         words: &[String],
         firsts: impl Iterator<Item = Place>,
     ) -> Option<Work> {
-        // A term has no quote and no backslash.
+        // Terms contain no quotes or backslashes, so they need no escaping.
         let terms = words.iter().flat_map(|word| terms(word)).take(QUERY_TERMS_MAX);
         let query = terms.map(|term| format!("'{term}':*")).reduce(|all, term| all + " & " + &term)?;
         let (ids, firsts) =
@@ -67,13 +67,13 @@ impl Candidates {
     }
 }
 
-/// What a search sees of a message.
+/// The searchable text of a message: its sender's name and its payload, in lower case.
 pub(in crate::messenger) fn searched_text(message: &Stored) -> String {
     format!("{}\n{}", message.sender_name, String::from_utf8_lossy(&message.payload)).to_lowercase()
 }
 
-/// The terms of a text: the beginnings of runs of letters and digits, and the characters that stand alone. Stored
-/// rows depend on this rule.
+/// Splits a text into terms. A term is a run of letters and digits, truncated if long, or a single character
+/// for which [`stands_alone`] holds. Stored rows depend on this rule.
 pub(super) fn terms(mut text: &str) -> impl Iterator<Item = &str> {
     std::iter::from_fn(move || {
         text = text.trim_start_matches(|letter: char| !letter.is_alphanumeric() && !stands_alone(letter));
@@ -85,7 +85,8 @@ pub(super) fn terms(mut text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Emoji, and the scripts of East and Southeast Asia, most of which have no spaces between words.
+/// Whether a character is a term by itself: emoji, and East and Southeast Asian scripts, most of which do not
+/// separate words with spaces.
 fn stands_alone(letter: char) -> bool {
     match letter {
         '\u{2600}'..='\u{27bf}' | '\u{1f000}'.. => true,
@@ -96,13 +97,13 @@ fn stands_alone(letter: char) -> bool {
     }
 }
 
-/// After this time a search goes on without the index.
+/// After this timeout a search continues without the index.
 pub(in crate::messenger) const INDEX_PATIENCE: Duration = Duration::from_secs(2);
 const HITS_MAX: u16 = 1000;
 const TERM_LETTERS_MAX: usize = 40;
 const QUERY_TERMS_MAX: usize = 32;
 
-/// One statement, so that the ends and the hits are those of one moment.
+/// A single statement, so that the conversation ends and the hits come from the same snapshot.
 const SEARCH: &str = "
     WITH own AS (SELECT id FROM ovid_chat.logs WHERE cluster = $1 AND retired_at IS NULL)
     SELECT 'end', c.id, (
@@ -129,7 +130,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_beginning_of_a_word_is_found_and_cannot_change_the_query(begin in "(?s).{0,30}[a-zé]{0,50}", rest in ".*") {
+        fn a_prefix_matches_and_cannot_inject_query_syntax(begin in "(?s).{0,30}[a-zé]{0,50}", rest in ".*") {
             let text = format!("x {begin}{rest}");
             for term in terms(&begin) {
                 prop_assert!(!term.is_empty() && !term.contains(['\'', '\\', ' ', '\0']));

@@ -1,10 +1,10 @@
--- The tables of the archive: docs/run/archive.md. Each writer runs this first.
--- The schema only grows. A later version adds a block of its own, with new tables or columns that have defaults.
+-- The archive's tables, described in docs/run/archive.md. Every writer runs this script first.
+-- Schema changes are additive: a later version appends a block with new tables or columns that have defaults.
 DO $$ BEGIN
     IF current_setting('server_encoding') <> 'UTF8' THEN
         RAISE 'the archive needs a database with the encoding UTF8';
     END IF;
-    -- With a complete schema, a writer needs no right to create anything and locks no table here.
+    -- If the schema is complete, the writer needs no CREATE privilege and takes no table lock here.
     IF EXISTS (
         SELECT FROM unnest('{logs,users,conversations,members,messages,groups,read_marks}'::text[]) name
         WHERE to_regclass('ovid_chat.' || name) IS NULL

@@ -1,4 +1,5 @@
-//! The statements of the writer, and their results. The first column of each returned row says what the row is.
+//! The archive writer's SQL statements and their results. The first column of each result row is a tag that
+//! gives the row's type.
 
 use data_encoding::HEXLOWER;
 use ovid_agent::SqlValue::{Number, Numbers, Text};
@@ -9,14 +10,14 @@ use super::ArchiveSettings;
 use super::batch::{Batch, without_nul};
 use super::sweep::PART_IDS;
 
-/// The log's row as a writer saw it last. It is good for one transaction.
+/// The log's row as this writer last saw it. A lease is valid for one transaction.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Lease {
     pub log: i64,
     /// How many records the last writer had applied.
     pub records: u64,
     token: String,
-    /// The files of the tables. `TRUNCATE` changes them, and may leave the log's row alone.
+    /// The tables' file nodes. They reveal a `TRUNCATE`, which may leave the log's row unchanged.
     files: String,
 }
 
@@ -24,11 +25,12 @@ pub(super) struct Lease {
 #[derive(Debug, Default)]
 pub(super) struct Reply {
     pub lease: Lease,
-    /// The last message of each compared conversation, and its time; both are 0 without one.
+    /// The last archived message of each compared conversation, and its time. Both are 0 if there is no
+    /// message.
     pub ends: Vec<(Place, u64)>,
-    /// Deleted conversations that have messages left.
+    /// Deleted conversations that still have archived messages.
     pub not_yet_deleted: Vec<i64>,
-    /// The ids that the sweep has requested.
+    /// The ids that the sweep requested.
     pub users: Vec<i64>,
     pub conversations: Vec<i64>,
 }
@@ -62,12 +64,12 @@ pub(super) fn place_and_time(columns: &[SqlValue]) -> Option<(Place, u64)> {
     Some((Place { conversation, sequence }, time_ms.cast_unsigned()))
 }
 
-/// The parameter by which the row of a log is found.
+/// The key of a log's row, as a statement parameter.
 pub(super) fn log_key(cluster: ClusterIdentity) -> SqlValue {
     Text(HEXLOWER.encode(&cluster.0))
 }
 
-/// Creates what is missing, and returns the lease.
+/// Statements that create the schema and the log's row if necessary, and return the lease.
 pub(super) fn open(settings: &ArchiveSettings, cluster: ClusterIdentity) -> Vec<SqlStatement> {
     vec![
         SqlStatement::new(YIELD, []),
@@ -83,10 +85,10 @@ pub(super) fn retire(lease: &Lease) -> Vec<SqlStatement> {
     statements
 }
 
-/// Writes a batch of a state that has applied so many `records`.
+/// Statements that write a batch. `records` is the number of records that the state has applied.
 pub(super) fn write(lease: &Lease, records: u64, batch: Batch) -> Vec<SqlStatement> {
     let mut statements = fence(lease, records);
-    // A statement is left out if one of its parameters is absent.
+    // Omit a statement if any of its parameters is `None`.
     let mut add = |text, parameters: Vec<Option<SqlValue>>| {
         let all: Option<Vec<_>> = [Some(Number(lease.log))].into_iter().chain(parameters).collect();
         statements.extend(all.map(|all| SqlStatement::new(text, all)));
@@ -110,7 +112,7 @@ pub(super) fn write(lease: &Lease, records: u64, batch: Batch) -> Vec<SqlStateme
     statements
 }
 
-/// Fails unless the database is as the lease says, and returns the next lease.
+/// Statements that fail unless the database still matches `lease`, and return the next lease.
 fn fence(lease: &Lease, records: u64) -> Vec<SqlStatement> {
     let renewal = [Number(lease.log), Text(lease.token.clone()), Number(records.cast_signed())];
     vec![
@@ -121,10 +123,11 @@ fn fence(lease: &Lease, records: u64) -> Vec<SqlStatement> {
     ]
 }
 
-/// Postgres looks for deadlocks after a second. The writer gives up before, so that an operator's statement wins.
+/// Postgres detects deadlocks after one second. The writer times out sooner, so that an operator's statement
+/// wins.
 const YIELD: &str = "SET LOCAL lock_timeout = '500ms'";
 
-/// Keeps out `TRUNCATE`, but no other writer.
+/// Blocks `TRUNCATE`, but not other writers.
 const LOCK: &str = "
     LOCK ovid_chat.logs, ovid_chat.users, ovid_chat.conversations, ovid_chat.members, ovid_chat.messages
     IN ROW EXCLUSIVE MODE";
@@ -144,7 +147,8 @@ const RENEW: &str = "
     WHERE id = $1 AND token = $2 AND retired_at IS NULL
     RETURNING 'lease', id, records, token";
 
-/// At most once an hour: a chat and a running copy of it would fill the database by retiring each other.
+/// Retires a log at most once per hour. Otherwise a chat and a running clone of it would fill the database by
+/// retiring each other's rows.
 const RETIRE: &str = "
     UPDATE ovid_chat.logs l SET retired_at = now() WHERE id = $1 AND NOT EXISTS (
         SELECT FROM ovid_chat.logs
@@ -162,7 +166,8 @@ const PUT_USERS: &str = "
     ON CONFLICT (log, id) DO UPDATE SET name = excluded.name, email = excluded.email, home = excluded.home
     WHERE (u.name, u.email, u.home) IS DISTINCT FROM (excluded.name, excluded.email, excluded.home)";
 
-/// Long conversations take several transactions. They shrink from their ends, so that what is left has no gap.
+/// Deleting a long conversation takes several transactions. The newest messages go first, so that the
+/// remainder has no gaps.
 const DELETE_CONVERSATIONS: [&str; 4] = [
     "DELETE FROM ovid_chat.members WHERE log = $1 AND conversation = ANY($2)",
     "DELETE FROM ovid_chat.messages WHERE ctid = ANY(ARRAY(

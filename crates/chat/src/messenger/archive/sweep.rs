@@ -1,16 +1,16 @@
-//! One pass over all ids, a part at a time. The ids of the state show what the database may lack, and those of the
-//! database show what was deleted meanwhile.
+//! An incremental pass over all user and conversation ids. The state's ids find rows that the database may
+//! lack, and the database's ids find rows that must be deleted.
 
 use super::super::{ConversationId, State, UserId};
 
-/// Something to copy.
+/// A user or conversation to copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Item {
     User(UserId),
     Conversation(ConversationId),
 }
 
-/// The next id of each list; `None` at its end.
+/// A cursor for each of the four id lists. A cursor is `None` once its list is exhausted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Sweep {
     users: Option<UserId>,
@@ -33,7 +33,7 @@ impl Sweep {
         *self == Self::default()
     }
 
-    /// The next items, given the next ids of the database.
+    /// Returns the next items to copy, given the next page of ids from the database.
     pub(super) fn advance(&mut self, state: &State, users: &[i64], conversations: &[i64]) -> Vec<Item> {
         let users = part(&mut self.archived_users, |_| users.iter().copied())
             .map(|id| UserId(id.cast_unsigned()))
@@ -47,7 +47,7 @@ impl Sweep {
     }
 }
 
-/// The next ids of a list. The one behind them becomes `next`.
+/// Returns the next page of ids, and advances the cursor `next` past it.
 fn part<T, I: Iterator<Item = T>>(next: &mut Option<T>, from: impl FnOnce(T) -> I) -> std::vec::IntoIter<T> {
     let mut ids = next.take().map(from).into_iter().flatten();
     let part: Vec<T> = ids.by_ref().take(PART_IDS.into()).collect();

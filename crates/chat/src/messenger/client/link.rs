@@ -1,4 +1,4 @@
-//! The connection: which server it leads to, how the client logs in, and when it gives a server up.
+//! The client's connection: choosing a server, logging in, and failing over.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::proto::{ErrorCode, Login, Position, Route, User, Welcome, route, user
 pub(super) enum Link {
     /// No connection is wanted.
     Disconnected,
-    /// All servers were tried. The client pauses before the next round.
+    /// All servers have failed. The client backs off before the next round.
     Waiting {
         until: Time,
     },
@@ -29,7 +29,7 @@ pub(super) enum Link {
         until: Time,
         method: LogInMethod,
     },
-    /// `pinged_at` is set while a ping has no answer.
+    /// `pinged_at` is set while a ping is outstanding.
     LoggedIn {
         dial: u64,
         server: SocketAddr,
@@ -69,32 +69,32 @@ impl Link {
 }
 
 impl Client {
-    /// Connects to the next server. Non-empty `servers` replace the known ones: so a user moves to another
-    /// cluster.
+    /// Connects to the next server. If `servers` is not empty, it replaces the known servers, which is how a
+    /// user moves to another cluster.
     pub fn connect(&mut self, now: Time, servers: &[SocketAddr]) {
         self.now = now;
         self.hang_up();
         if !servers.is_empty() && servers != self.servers {
             self.servers = servers.to_vec();
             self.next_server = 0;
-            // Neither the token nor this instance's numbers may be valid there.
+            // The token and this instance's message numbers may be invalid there.
             self.token = None;
         }
         self.must_register = self.options.register;
         (self.tries, self.rounds) = (0, 0);
         self.dial_next();
-        self.end();
+        self.flush();
     }
 
-    /// Sets whether the next [`Client::connect`] registers the user if the name is free. A user of one
-    /// cluster is a guest in others, without a registration there.
+    /// Sets whether the next [`Client::connect`] registers the user if the name is free. A user registered in
+    /// one cluster can log in to others as a guest, without registering there.
     pub fn register(&mut self, register: bool) {
         self.options.register = register;
     }
 
-    /// Starts a new client instance, for a following [`Client::connect`] to another cluster. The client
-    /// remembers what it has received. Messages that the former cluster may have accepted are reported with
-    /// [`ErrorCode::ClientForgotten`].
+    /// Starts a new client instance, to prepare for a [`Client::connect`] to another cluster. The client
+    /// remembers which messages it has received. Messages that the previous cluster may have accepted are
+    /// reported with [`ErrorCode::ClientForgotten`].
     pub fn start_new_instance(&mut self, now: Time) {
         self.now = now;
         self.hang_up();
@@ -109,7 +109,7 @@ impl Client {
         if self.is_logged_in() {
             self.acknowledge_all();
         }
-        self.end();
+        self.flush();
         self.hang_up();
     }
 
@@ -120,10 +120,11 @@ impl Client {
         if matches!(self.link, Link::Waiting { .. }) {
             self.dial_next();
         }
-        self.end();
+        self.flush();
     }
 
-    /// A dial has succeeded. Returns whether the connection is wanted; if not, the host closes it.
+    /// Reports a successful dial. Returns whether the connection is still wanted; if not, the host must close
+    /// it.
     pub fn opened(&mut self, now: Time, dialled: u64) -> bool {
         self.now = now;
         let Link::Dialling { dial, server, .. } = self.link else { return false };
@@ -136,11 +137,11 @@ impl Client {
             (None, false) => LogInMethod::Password,
         };
         self.log_in(dial, server, method);
-        self.end();
+        self.flush();
         true
     }
 
-    /// A dial has failed.
+    /// Reports a failed dial.
     pub fn unreachable(&mut self, now: Time, dial: u64) {
         self.closed(now, dial);
     }
@@ -150,7 +151,7 @@ impl Client {
         if self.link.dial() == Some(dial) {
             self.connection_lost();
         }
-        self.end();
+        self.flush();
     }
 
     pub(super) fn link_timeout(&mut self) {
@@ -163,10 +164,10 @@ impl Client {
             Link::Waiting { .. } => self.dial_next(),
             Link::LoggedIn { pinged_at: pinged_at @ None, .. } => {
                 *pinged_at = Some(now);
-                // Any frame shows that the server is alive; the content of the answer does not matter.
+                // Any frame shows that the server is alive, so the content of the response does not matter.
                 self.put(&Route { id: PING, path: route::Path::Ping.into(), ..Route::default() });
             }
-            Link::Dialling { .. } | Link::LoggingIn { .. } | Link::LoggedIn { .. } => self.give_up(),
+            Link::Dialling { .. } | Link::LoggingIn { .. } | Link::LoggedIn { .. } => self.fail_over(),
         }
     }
 
@@ -186,11 +187,12 @@ impl Client {
                 self.hang_up();
                 self.emit(ClientEvent::LogInFailed { why });
             }
-            Some(_) => self.give_up(),
+            Some(_) => self.fail_over(),
         }
     }
 
-    /// The server does not know this client instance. Logs in as a new one on the same connection.
+    /// Logs in as a new client instance on the same connection, because the server does not know the current
+    /// instance.
     pub(super) fn restart_instance(&mut self) {
         self.renew_instance();
         if let Link::LoggedIn { dial, server, .. } = self.link {
@@ -208,10 +210,10 @@ impl Client {
     }
 
     fn log_in(&mut self, dial: u64, server: SocketAddr, method: LogInMethod) {
-        // A token is checked quickly. If that takes long, another server may be faster.
-        let patience =
+        // Checking a token is cheap, so fail over sooner if the server is slow.
+        let timeout =
             if method == LogInMethod::Token { self.options.log_in / 3 } else { self.options.log_in };
-        self.link = Link::LoggingIn { dial, server, method, until: self.now + patience };
+        self.link = Link::LoggingIn { dial, server, method, until: self.now + timeout };
         let password = || Some(String::from_utf8_lossy(&self.options.password.0).into_owned());
         let action =
             if method == LogInMethod::Registering { user::Action::Register } else { user::Action::Access };
@@ -247,11 +249,11 @@ impl Client {
         if let Some(in_flight_max) = welcome.in_flight_max {
             self.sending.limit_window(usize::try_from(in_flight_max).unwrap_or(usize::MAX));
         }
-        // A server that does not name its cluster is taken for one of the current cluster.
+        // If the server does not name its cluster, assume that it is the current one.
         let cluster = welcome.cluster.or_else(|| self.places.current_cluster().cloned()).unwrap_or_default();
         if self.places.enter(cluster) {
-            // Another cluster, or one that was set up anew: it has ignored the client's progress, and does
-            // not know this client instance.
+            // This is a different or re-created cluster, which has ignored the client's progress and does not
+            // know this client instance.
             return self.restart_instance();
         }
         if welcome.expected.is_some_and(|expected| expected < self.sending.first()) {
@@ -273,8 +275,8 @@ impl Client {
         }
     }
 
-    /// Gives up a server that is silent or unusable, and tries the next one.
-    pub(super) fn give_up(&mut self) {
+    /// Abandons a silent or unusable server, and tries the next one.
+    pub(super) fn fail_over(&mut self) {
         if let Some(dial) = self.link.dial() {
             self.frames.clear();
             self.outputs.push_back(ClientOutput::HangUp { dial });
@@ -295,7 +297,7 @@ impl Client {
         self.drop_connection();
     }
 
-    /// Forgets the connection and fails the requests that were under way on it.
+    /// Forgets the connection and fails its pending requests.
     fn drop_connection(&mut self) {
         self.frames.clear();
         if self.is_logged_in() {
@@ -307,11 +309,11 @@ impl Client {
         }
     }
 
-    /// Dials the next server. If all have failed in this round, pauses first.
+    /// Dials the next server, or backs off if all servers have failed in this round.
     fn dial_next(&mut self) {
         if self.tries >= self.servers.len() {
             self.tries = 0;
-            let longest = (ROUND_PAUSE * 2u32.pow(self.rounds.min(10))).min(ROUND_PAUSE_MAX);
+            let longest = (BACKOFF_MIN * 2u32.pow(self.rounds.min(10))).min(BACKOFF_MAX);
             self.rounds = self.rounds.saturating_add(1);
             self.link = Link::Waiting { until: self.now + self.rng.duration(longest / 2, longest) };
             return;
@@ -325,11 +327,11 @@ impl Client {
     }
 }
 
-/// The ids of log-ins and pings. Messages have positive ids, requests small negative ones.
+/// The route ids of log-ins and pings. Messages use positive ids, and other requests small negative ones.
 pub(super) const LOG_IN: i64 = i64::MIN;
 const PING: i64 = i64::MIN + 1;
-/// The pause after a round in which all servers failed: at first about this long, and at most.
-const ROUND_PAUSE: Duration = Duration::from_millis(50);
-const ROUND_PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The initial and maximum backoff after a round in which all servers failed.
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// The most servers that are remembered.
 const SERVERS_MAX: usize = 64;

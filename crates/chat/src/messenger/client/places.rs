@@ -1,4 +1,4 @@
-//! What a client has received and what its user has read, in all clusters that it was connected to.
+//! Tracks which messages a client has received and read, across all clusters that it has connected to.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,30 +10,31 @@ use crate::proto::{Message, Position};
 /// The position of a message. A [`Place`] is valid only within its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MessageLocation {
-    /// The identity of the cluster that delivered the message. Empty if the cluster does not state it.
+    /// The identity of the cluster that delivered the message. Empty if the cluster does not report one.
     pub cluster: Bytes,
     /// The message's place in that cluster.
     pub place: Place,
-    /// The cluster in which the message was sent and its place there, if that is a different cluster and
-    /// known.
+    /// The cluster in which the message was originally sent and its place there, if that is a different
+    /// cluster and is known.
     pub origin: Option<(Bytes, Place)>,
 }
 
-/// Progress in each conversation of each cluster. A cluster delivers the messages of a conversation in order,
-/// its own and those that it has fetched from others. So the last one stands for all before it.
+/// The client's progress in each conversation of each cluster. A cluster delivers a conversation's messages
+/// in order, including those fetched from other clusters, so the last sequence number covers all earlier
+/// ones.
 #[derive(Debug, Default)]
 pub(super) struct Places {
     /// The current cluster, once it is known.
     current: Option<Bytes>,
     clusters: BTreeMap<Bytes, BTreeMap<ConversationId, Progress>>,
-    /// Messages of another cluster that were received there first and then again in a second cluster: by
-    /// their conversation in the first, ascending, until they are read.
+    /// Redeliveries of unread messages by a second cluster, keyed by the cluster and conversation of origin
+    /// and sorted by their sequence number there. They are marked as read when the original is.
     duplicates: BTreeMap<(Bytes, ConversationId), Vec<Duplicate>>,
     /// Conversations whose read mark has to be acknowledged to the current cluster.
     unacknowledged: BTreeSet<ConversationId>,
 }
 
-/// A second delivery, at `place` of `cluster`, of message `there` of the first conversation.
+/// A redelivery at `place` in `cluster` of the message whose original sequence number is `there`.
 #[derive(Debug)]
 struct Duplicate {
     there: Sequence,
@@ -53,13 +54,13 @@ impl Places {
         self.current.as_ref()
     }
 
-    /// The next server may belong to another cluster.
+    /// Forgets the current cluster, because the next server may belong to a different one.
     pub(super) fn leave(&mut self) {
         self.current = None;
         self.unacknowledged.clear();
     }
 
-    /// Sets the current cluster. Returns whether another one was assumed before.
+    /// Sets the current cluster. Returns `true` if this replaces a different one.
     pub(super) fn enter(&mut self, cluster: Bytes) -> bool {
         if self.current.as_ref() == Some(&cluster) {
             return false;
@@ -117,12 +118,12 @@ impl Places {
         self.mark_read_in(&location.cluster, location.place);
     }
 
-    /// Whether there is something to acknowledge.
+    /// Whether any read marks are waiting to be acknowledged.
     pub(super) fn has_unacknowledged(&self) -> bool {
         !self.unacknowledged.is_empty()
     }
 
-    /// Earlier acknowledgements may have been lost: all of them are sent again.
+    /// Queues all read marks for acknowledgement again, because earlier acknowledgements may have been lost.
     pub(super) fn acknowledge_again(&mut self) {
         let progress = self.current.as_ref().and_then(|here| self.clusters.get(here));
         let read = progress.into_iter().flatten().filter(|(_, progress)| progress.read > Sequence(0));
@@ -144,8 +145,8 @@ impl Places {
         self.clusters.get(cluster)?.get(&conversation)
     }
 
-    /// The progress in a conversation. `None` if too many clusters are known already, unless this is the
-    /// current one.
+    /// The progress in a conversation. Returns `None` for a new cluster, other than the current one, if too
+    /// many are already tracked.
     fn progress_mut(&mut self, cluster: &Bytes, conversation: ConversationId) -> Option<&mut Progress> {
         if !self.clusters.contains_key(cluster) {
             let is_here = self.current.as_ref().is_none_or(|here| here == cluster);
@@ -157,7 +158,7 @@ impl Places {
         Some(self.clusters.get_mut(cluster)?.entry(conversation).or_default())
     }
 
-    /// Marks a message as received. Returns whether it is new, as far as that is known.
+    /// Marks a message as received. Returns `false` if it is a known duplicate.
     fn mark_received(&mut self, cluster: &Bytes, place: Place) -> bool {
         let Some(progress) = self.progress_mut(cluster, place.conversation) else { return true };
         let is_new = progress.received < place.sequence;
@@ -175,7 +176,7 @@ impl Places {
         if is_here {
             self.unacknowledged.insert(place.conversation);
         }
-        // Second deliveries of these messages are read as well.
+        // Mark the redeliveries of these messages as read, too.
         let key = (cluster.clone(), place.conversation);
         let Some(duplicates) = self.duplicates.get_mut(&key) else { return };
         let read = duplicates.partition_point(|duplicate| duplicate.there <= place.sequence);
@@ -189,12 +190,12 @@ impl Places {
     }
 }
 
-/// Drops one duplicate that has a later one in the same conversation, which stands for both. The last one of
-/// each conversation stays, so that in the end all are marked as read.
+/// Drops one duplicate that is covered by a later duplicate in the same conversation. The last duplicate of
+/// each conversation is kept, so all of them are eventually marked as read.
 fn drop_redundant(duplicates: &mut Vec<Duplicate>) {
-    let stands_in = |duplicate: &Duplicate| (duplicate.cluster.clone(), duplicate.place.conversation);
+    let conversation_of = |duplicate: &Duplicate| (duplicate.cluster.clone(), duplicate.place.conversation);
     let mut last = BTreeSet::new();
-    let found = (0..duplicates.len()).rev().find(|at| !last.insert(stands_in(&duplicates[*at])));
+    let found = (0..duplicates.len()).rev().find(|at| !last.insert(conversation_of(&duplicates[*at])));
     if let Some(at) = found {
         duplicates.remove(at);
     }
@@ -202,7 +203,7 @@ fn drop_redundant(duplicates: &mut Vec<Duplicate>) {
 
 /// The most clusters whose progress is remembered.
 const CLUSTERS_MAX: usize = 64;
-/// The most duplicates that are kept for one conversation until they are read.
+/// The maximum number of unread duplicates tracked per conversation.
 const DUPLICATES_MAX: usize = 4096;
 
 #[cfg(test)]
@@ -246,7 +247,7 @@ mod tests {
         assert_eq!(places.receive(&fetched(1, WEST, (7, 3))), None);
         let location = places.receive(&fetched(2, WEST, (7, 5))).expect("new");
         assert_eq!(location.origin.as_ref().map(|(_, place)| place.sequence), Some(Sequence(5)));
-        assert!(places.receive(&native(7, 1)).is_some(), "another conversation of that number");
+        assert!(places.receive(&native(7, 1)).is_some(), "a different conversation with the same id");
         go(&mut places, WEST);
         assert_eq!(places.receive(&native(7, 5)), None);
         assert!(places.receive(&native(7, 6)).is_some());
@@ -255,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_delivery_is_acknowledged_once_the_first_is_read() {
+    fn a_redelivery_is_acknowledged_once_the_first_is_read() {
         let mut places = Places::default();
         go(&mut places, WEST);
         let location = places.receive(&native(7, 3)).expect("new");
@@ -268,7 +269,7 @@ mod tests {
         let location = places.receive(&fetched(2, WEST, (7, 4))).expect("new");
         places.mark_read(&location);
         assert_eq!(places.take_unacknowledged(), [position(1, 2)]);
-        // Or only when the client has moved on again.
+        // The user may also read a message only after the client has moved on again.
         let location = places.receive(&native(7, 9)).expect("new in the east");
         go(&mut places, WEST);
         assert_eq!(places.take_unacknowledged(), [position(7, 4)], "what was read in the east");
@@ -278,15 +279,15 @@ mod tests {
         go(&mut places, EAST);
         assert_eq!(places.take_unacknowledged(), [position(1, 2), position(7, 9)]);
         assert_eq!(places.receive(&fetched(3, WEST, (7, 4))), None);
-        assert_eq!(places.take_unacknowledged(), [position(1, 3)], "at once");
+        assert_eq!(places.take_unacknowledged(), [position(1, 3)], "acknowledged immediately");
     }
 
     #[test]
-    fn the_last_of_very_many_second_deliveries_is_acknowledged() {
+    fn the_last_of_many_redeliveries_is_acknowledged() {
         let mut places = Places::default();
         let count = DUPLICATES_MAX as u64 + 10;
         go(&mut places, WEST);
-        let spots: Vec<MessageLocation> =
+        let locations: Vec<MessageLocation> =
             (1..=count).map(|sequence| places.receive(&native(7, sequence)).expect("new")).collect();
         for cluster in [EAST, NORTH] {
             go(&mut places, cluster);
@@ -295,7 +296,7 @@ mod tests {
             }
         }
         assert!(places.duplicates.values().all(|duplicates| duplicates.len() <= DUPLICATES_MAX));
-        for location in spots {
+        for location in locations {
             places.mark_read(&location);
         }
         assert_eq!(places.take_unacknowledged(), [position(1, count)]);
@@ -340,8 +341,8 @@ mod tests {
         for seed in 0..200 {
             let mut rng = Rng::new(seed);
             let (mut places, mut reported, mut waiting) = (Places::default(), Vec::new(), Vec::new());
-            // What each cluster has sent, and what was acknowledged to it. For the east: its numbers, with
-            // the places in the west.
+            // What each cluster has sent, and what was acknowledged to it. `east` maps the east's sequence
+            // numbers to the west's.
             let (mut west_sent, mut west_read) = (0, 0);
             let (mut east, mut east_read): (Vec<u64>, u64) = (Vec::new(), 0);
             let mut here = WEST;
@@ -352,7 +353,7 @@ mod tests {
                     0 => {
                         here = if here == WEST { EAST } else { WEST };
                         go(&mut places, here);
-                        // A server that has forgotten what it had sent starts again behind what was read.
+                        // A server that has forgotten what it sent resumes after the read mark.
                         if rng.below(2) == 0 {
                             west_sent = west_sent.min(west_read.max(rng.below(west_sent + 1)));
                         }
@@ -362,7 +363,7 @@ mod tests {
                         waiting.extend(places.receive(&native(7, west_sent)));
                     }
                     1..4 => {
-                        // It has fetched an unread message of the west, not always the next one.
+                        // The east has fetched an unread message from the west, not always the next one.
                         let there = east.last().copied().unwrap_or_default().max(west_read) + 1;
                         east.push(there);
                         waiting.extend(places.receive(&fetched(east.len() as u64, WEST, (7, there))));
@@ -385,7 +386,7 @@ mod tests {
                 }
             }
             assert!(reported.is_sorted_by(|one, other| one < other), "seed {seed}: {reported:?}");
-            assert_eq!(east_read, east.len() as u64, "seed {seed}: nothing waits in the east");
+            assert_eq!(east_read, east.len() as u64, "seed {seed}: nothing is unread in the east");
             let last = reported.last().copied().unwrap_or_default();
             assert_eq!(west_read, last, "seed {seed}");
         }

@@ -1,4 +1,4 @@
-//! What servers send: answers, messages and notifications; and the acknowledgements of messages.
+//! Handles responses, messages and notifications from the server, and acknowledges messages.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::{Answer, Client, ClientEvent, Place, Sequence};
 use crate::proto::{ErrorCode, Message, MessagesResponse, ReadBy, Response, Route, presence, route};
 
 impl Client {
-    /// Handles frames of a connection, without their lengths.
+    /// Handles frames received on a connection, without their length prefixes.
     pub fn frames<'f>(&mut self, now: Time, dial: u64, frames: impl Iterator<Item = &'f [u8]>) {
         self.now = now;
         for frame in frames {
@@ -24,12 +24,12 @@ impl Client {
             }
             match Route::decode(frame) {
                 Ok(route) => self.route(route),
-                // This is no chat server.
-                Err(_) => self.give_up(),
+                // The peer is not a chat server.
+                Err(_) => self.fail_over(),
             }
         }
         self.pump();
-        self.end();
+        self.flush();
     }
 
     /// Marks everything up to this message as read. The acknowledgement is sent soon.
@@ -44,7 +44,7 @@ impl Client {
         }
     }
 
-    /// Acknowledges what was read since the last acknowledgement.
+    /// Sends the read marks that have advanced since the last acknowledgement.
     pub(super) fn acknowledge_all(&mut self) {
         self.acknowledge_at = None;
         let acknowledged = self.places.take_unacknowledged();
@@ -81,7 +81,8 @@ impl Client {
     }
 
     fn pushed(&mut self, route: Route) {
-        // Messages that arrive during a second log-in, as a new client instance, come again after it.
+        // Ignore messages that arrive while logging in again as a new client instance. The server resends
+        // them afterwards.
         if let (true, Some(route::Payload::MessagesResponse(MessagesResponse { messages, .. }))) =
             (self.is_logged_in(), route.payload)
         {
@@ -116,12 +117,12 @@ impl Client {
             }),
         }
         if code == Some(ErrorCode::NotLoggedIn) && self.is_logged_in() {
-            self.give_up();
+            self.fail_over();
         }
     }
 }
 
-/// The error in an answer. `None` if the request succeeded.
+/// The error in a response, or `None` if the request succeeded.
 pub(crate) fn error(response: Response) -> Option<(ErrorCode, String)> {
     let code = ErrorCode::try_from(response.error_code()).unwrap_or(ErrorCode::Unknown);
     match (response.success, code) {
@@ -154,5 +155,5 @@ fn answer(route: Route) -> Answer {
     }
 }
 
-/// How long acknowledgements are gathered before they are sent.
+/// How long acknowledgements are batched before they are sent.
 const ACKNOWLEDGE_DELAY: Duration = Duration::from_millis(20);

@@ -1,7 +1,7 @@
-//! Outgoing messages: numbered, sent within a window, and sent again until they are answered.
+//! Outgoing messages: numbering, the send window, and retransmission.
 //!
-//! The numbers are those of the client, not of a conversation. So while the servers are busy for one recipient, messages to
-//! all others wait, too.
+//! Messages are numbered per client instance, not per conversation. This causes head-of-line blocking: while
+//! the servers answer "busy" for one recipient, messages to all others wait too.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,15 +18,15 @@ pub(super) struct Sending {
     /// The number of the first message in `waiting`.
     first: u64,
     tickets: u64,
-    /// How many of them are under way on this connection, from the first on.
-    under_way: usize,
+    /// How many messages at the front of `waiting` are in flight on this connection.
+    in_flight: usize,
     window: usize,
-    /// Counts how often sending has restarted from the first message. An answer to an earlier attempt does
-    /// not cause another restart.
+    /// Counts restarts from the first message, so that an error from an earlier attempt does not cause
+    /// another restart.
     attempt: u64,
-    /// When sending continues after a server was busy, and the next pause.
+    /// When sending resumes after the server was busy.
     retry_at: Option<Time>,
-    pause: Duration,
+    backoff: Duration,
 }
 
 #[derive(Debug)]
@@ -36,16 +36,16 @@ struct Outgoing {
     payload: String,
     /// Whether a server may have received it.
     was_sent: bool,
-    /// Whether it was answered, but a message in front of it was not.
+    /// Whether the message has a final response, but an earlier message does not.
     is_settled: bool,
 }
 
-/// The result of an answer to a message.
+/// The effect of a response to a message.
 #[derive(Debug, PartialEq)]
 pub(super) enum AnswerOutcome {
-    /// The message is settled. The program is notified.
+    /// The message has its final outcome, which must be reported to the application.
     Ticket(u64),
-    /// The answer is a duplicate or outdated, or the message will be sent again.
+    /// The response is a duplicate or stale, or the message will be retransmitted.
     Nothing,
     /// The server has forgotten this client instance.
     Forgotten,
@@ -57,11 +57,11 @@ impl Sending {
             waiting: VecDeque::new(),
             first: 1,
             tickets: 0,
-            under_way: 0,
+            in_flight: 0,
             window: window.max(1),
             attempt: 0,
             retry_at: None,
-            pause: PAUSE_MIN,
+            backoff: BACKOFF_MIN,
         }
     }
 
@@ -78,7 +78,7 @@ impl Sending {
         self.first
     }
 
-    /// The ticket of the next message.
+    /// Allocates the next ticket.
     pub(super) fn ticket(&mut self) -> u64 {
         self.tickets += 1;
         self.tickets
@@ -95,24 +95,24 @@ impl Sending {
         self.window = self.window.min(in_flight_max).max(1);
     }
 
-    /// Sends all unanswered messages again, on a new connection.
+    /// Prepares to retransmit all unanswered messages on a new connection.
     pub(super) fn resend_all(&mut self) {
-        self.under_way = 0;
+        self.in_flight = 0;
         self.retry_at = None;
-        self.pause = PAUSE_MIN;
+        self.backoff = BACKOFF_MIN;
         self.attempt += 1;
     }
 
-    /// Writes frames of messages, as far as the window allows.
+    /// Appends as many message frames as the window allows.
     pub(super) fn pump(&mut self, now: Time, sender: &str, frames: &mut Vec<u8>) {
         if self.retry_at.is_some_and(|at| at > now) {
             return;
         }
         self.retry_at = None;
-        while self.under_way < self.window.min(self.waiting.len()) {
-            let number = self.first + self.under_way as u64;
-            let outgoing = &mut self.waiting[self.under_way];
-            self.under_way += 1;
+        while self.in_flight < self.window.min(self.waiting.len()) {
+            let number = self.first + self.in_flight as u64;
+            let outgoing = &mut self.waiting[self.in_flight];
+            self.in_flight += 1;
             if !outgoing.is_settled {
                 outgoing.was_sent = true;
                 put_frame(&outgoing.route(number, self.attempt, sender), frames);
@@ -120,7 +120,7 @@ impl Sending {
         }
     }
 
-    /// Handles an answer to a message. `code` is `None` if it was accepted.
+    /// Handles the response to a message. `code` is `None` if the message was accepted.
     pub(super) fn on_answer(&mut self, now: Time, id: i64, code: Option<ErrorCode>) -> AnswerOutcome {
         let (number, attempt) = number_and_attempt(id);
         let Some(place) = number.checked_sub(self.first).and_then(|place| usize::try_from(place).ok()) else {
@@ -133,7 +133,7 @@ impl Sending {
             Some(ErrorCode::ClientForgotten) if is_current => return AnswerOutcome::Forgotten,
             Some(_) => {
                 if is_current {
-                    self.resend_after_pause(now);
+                    self.resend_after_backoff(now);
                 }
                 return AnswerOutcome::Nothing;
             }
@@ -143,17 +143,17 @@ impl Sending {
         };
         outgoing.is_settled = true;
         let ticket = outgoing.ticket;
-        self.pause = PAUSE_MIN;
+        self.backoff = BACKOFF_MIN;
         while self.waiting.front().is_some_and(|first| first.is_settled) {
             self.waiting.pop_front();
             self.first += 1;
-            self.under_way = self.under_way.saturating_sub(1);
+            self.in_flight = self.in_flight.saturating_sub(1);
         }
         AnswerOutcome::Ticket(ticket)
     }
 
-    /// Numbers from 1 again, for a new client instance. Returns the tickets of messages whose outcome is
-    /// unknown.
+    /// Restarts the numbering at 1 for a new client instance. Returns the tickets of messages whose outcome
+    /// is unknown.
     pub(super) fn renumber(&mut self) -> Vec<u64> {
         let lost = self.waiting.iter().filter(|one| one.was_sent && !one.is_settled).map(|one| one.ticket);
         let lost = lost.collect();
@@ -163,12 +163,12 @@ impl Sending {
         lost
     }
 
-    /// The server did not accept a message. Sends from the first unanswered one on again, after a pause.
-    fn resend_after_pause(&mut self, now: Time) {
-        self.under_way = 0;
+    /// Backs off after a transient error, then retransmits from the first unanswered message.
+    fn resend_after_backoff(&mut self, now: Time) {
+        self.in_flight = 0;
         self.attempt += 1;
-        self.retry_at = Some(now + self.pause);
-        self.pause = (self.pause * 2).min(PAUSE_MAX);
+        self.retry_at = Some(now + self.backoff);
+        self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
     }
 }
 
@@ -196,7 +196,7 @@ impl Outgoing {
     }
 }
 
-/// The id of a message's route: its number and the attempt.
+/// The route id of a message, which encodes its number and the attempt.
 fn id(number: u64, attempt: u64) -> i64 {
     ((number << ATTEMPT_BITS) | (attempt % ATTEMPTS)).cast_signed() & i64::MAX
 }
@@ -206,7 +206,7 @@ fn number_and_attempt(id: i64) -> (u64, u64) {
     (id >> ATTEMPT_BITS, id % ATTEMPTS)
 }
 
-/// Whether an error is final: the message is refused and its number used up.
+/// Whether an error is final, meaning that the message is rejected and its number is consumed.
 fn is_final(code: ErrorCode) -> bool {
     !matches!(
         code,
@@ -220,6 +220,6 @@ fn is_final(code: ErrorCode) -> bool {
 
 const ATTEMPT_BITS: u32 = 8;
 const ATTEMPTS: u64 = 1 << ATTEMPT_BITS;
-/// The pause before messages are sent again to a busy server: at first, and at most.
-const PAUSE_MIN: Duration = Duration::from_millis(20);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The initial and maximum backoff before retransmitting to a busy server.
+const BACKOFF_MIN: Duration = Duration::from_millis(20);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);

@@ -1,4 +1,4 @@
-//! The client with simulated servers.
+//! Tests of the client against simulated servers.
 
 mod breaking;
 
@@ -62,7 +62,7 @@ impl Harness {
     }
 
     fn dial(&self) -> u64 {
-        self.dials.last().expect("it has dialled").0
+        self.dials.last().expect("the client has dialled").0
     }
 
     fn open(&mut self) -> bool {
@@ -82,7 +82,7 @@ impl Harness {
     fn log_in(&mut self) -> Route {
         self.collect_outputs();
         assert!(self.open());
-        let asked = self.sent.pop().expect("it wants to log in");
+        let asked = self.sent.pop().expect("a log-in request");
         let welcome = Welcome { token: Some(Bytes::from_static(b"token")), ..Welcome::default() };
         self.receive(&Route { welcome: Some(welcome), ..answer(asked.id, None) });
         asked
@@ -109,7 +109,7 @@ impl Harness {
         ticket
     }
 
-    /// Takes the messages that the client has sent: the ids of their routes, numbers and payloads.
+    /// Takes the messages that the client has sent, as (route id, number, payload).
     fn messages(&mut self) -> Vec<(i64, u64, String)> {
         let messages = std::mem::take(&mut self.sent).into_iter().filter_map(|route| match route.payload {
             Some(route::Payload::Message(message)) => {
@@ -182,7 +182,7 @@ fn the_client_logs_in_by_password_and_later_by_token() {
 }
 
 #[test]
-fn a_taken_name_or_refused_token_leads_to_the_password_and_a_wrong_password_ends_the_attempts() {
+fn log_in_falls_back_to_the_password_and_stops_if_it_is_wrong() {
     let mut harness = Harness::new(
         ClientOptions { register: true, ..ClientOptions::new("ann", "secret", vec![server(1)]) },
         1,
@@ -194,20 +194,20 @@ fn a_taken_name_or_refused_token_leads_to_the_password_and_a_wrong_password_ends
         Some(route::Payload::User(user)) => (user.action(), user.password.is_some()),
         other => panic!("{other:?}"),
     };
-    let asked = harness.sent.pop().expect("it wants to be registered");
+    let asked = harness.sent.pop().expect("a registration request");
     assert_eq!(action(&asked), (user::Action::Register, true));
     harness.receive(&answer(asked.id, Some(ErrorCode::NameTaken)));
-    let asked = harness.sent.pop().expect("it wants to log in");
+    let asked = harness.sent.pop().expect("a log-in request");
     assert_eq!(action(&asked), (user::Action::Access, true));
     let welcome = Welcome { token: Some(Bytes::from_static(b"old")), ..Welcome::default() };
     harness.receive(&Route { welcome: Some(welcome), ..answer(asked.id, None) });
     harness.break_link();
     harness.wait(100);
     assert!(harness.open());
-    let asked = harness.sent.pop().expect("it wants to log in");
+    let asked = harness.sent.pop().expect("a log-in request");
     assert_eq!(action(&asked), (user::Action::Access, false));
     harness.receive(&answer(asked.id, Some(ErrorCode::WrongPassword)));
-    let asked = harness.sent.pop().expect("it wants to log in");
+    let asked = harness.sent.pop().expect("a log-in request");
     assert_eq!(action(&asked), (user::Action::Access, true));
     harness.receive(&answer(asked.id, Some(ErrorCode::WrongPassword)));
     assert_eq!(harness.events.pop(), Some(ClientEvent::LogInFailed { why: "why".into() }));
@@ -229,7 +229,7 @@ fn unanswered_messages_are_sent_again_with_their_numbers_and_reported_once() {
     let again = harness.messages();
     let texts: Vec<_> = again.iter().map(|(_, number, text)| (*number, text.as_str())).collect();
     assert_eq!(texts, [(2, "b"), (3, "c")]);
-    // Answers may be duplicated, or come from the previous connection.
+    // Responses may be duplicated, or come from the previous connection.
     for id in [again[0].0, again[0].0, sent[1].0, again[1].0] {
         harness.receive(&answer(id, None));
     }
@@ -238,7 +238,7 @@ fn unanswered_messages_are_sent_again_with_their_numbers_and_reported_once() {
 }
 
 #[test]
-fn messages_are_sent_in_a_window_and_again_from_the_first_that_was_busy() {
+fn messages_are_windowed_and_retransmitted_from_the_first_busy_one() {
     let mut harness = Harness::logged_in(1);
     harness.client.sending.limit_window(3);
     for text in ["a", "b", "c", "d", "e"] {
@@ -252,8 +252,8 @@ fn messages_are_sent_in_a_window_and_again_from_the_first_that_was_busy() {
     harness.receive(&answer(sent[2].0, Some(ErrorCode::OutOfOrder)));
     assert_eq!(harness.numbers(), [0; 0]);
     harness.wait(20);
-    assert_eq!(harness.numbers(), [2, 3, 4], "once for both answers");
-    // An error for an earlier attempt does not affect the current one. A success does count.
+    assert_eq!(harness.numbers(), [2, 3, 4], "one retransmission for both errors");
+    // An error for an earlier attempt is ignored, but a success counts.
     harness.receive(&answer(sent[2].0, Some(ErrorCode::OutOfOrder)));
     harness.wait(1);
     assert_eq!(harness.numbers(), [0; 0]);
@@ -263,7 +263,7 @@ fn messages_are_sent_in_a_window_and_again_from_the_first_that_was_busy() {
 }
 
 #[test]
-fn a_message_that_is_refused_for_good_uses_up_its_number() {
+fn a_permanently_refused_message_consumes_its_number() {
     let mut harness = Harness::logged_in(1);
     for text in ["a", "b"] {
         harness.send(text);
@@ -293,7 +293,7 @@ fn a_forgotten_client_instance_restarts_with_the_messages_never_sent() {
     else {
         panic!("{:?}", harness.events)
     };
-    let asked = harness.sent.pop().expect("it logs in again");
+    let asked = harness.sent.pop().expect("a second log-in request");
     harness.receive(&answer(asked.id, None));
     let texts: Vec<_> = harness.messages().into_iter().map(|(_, number, text)| (number, text)).collect();
     assert_eq!(texts, [(1, "b".to_owned())]);
@@ -328,7 +328,7 @@ fn duplicates_are_dropped_and_reported_messages_acknowledged_on_each_connection(
 }
 
 #[test]
-fn a_silent_server_is_left_for_the_next_within_two_seconds() {
+fn the_client_fails_over_from_a_silent_server_within_two_seconds() {
     let mut harness = Harness::logged_in(2);
     harness.wait(599);
     assert_eq!(harness.sent, []);
@@ -349,7 +349,7 @@ fn a_silent_server_is_left_for_the_next_within_two_seconds() {
 }
 
 #[test]
-fn pauses_grow_while_no_server_can_be_reached() {
+fn backoff_grows_while_no_server_can_be_reached() {
     let mut harness = Harness::with_servers(3);
     harness.client.connect(harness.now, &[]);
     harness.collect_outputs();
@@ -358,10 +358,12 @@ fn pauses_grow_while_no_server_can_be_reached() {
         rounds.push(harness.now);
         for number in 1..=3 {
             assert_eq!(harness.dials.pop().map(|(_, to)| to), Some(server(number)));
-            harness.client.unreachable(harness.now, harness.client.link.dial().expect("it dials"));
+            harness
+                .client
+                .unreachable(harness.now, harness.client.link.dial().expect("the client is dialling"));
             harness.collect_outputs();
         }
-        assert_eq!(harness.dials, [], "it waits");
+        assert_eq!(harness.dials, [], "the client backs off");
         harness.now = harness.client.deadline().expect("another round is due");
         harness.client.timeout(harness.now);
         harness.collect_outputs();
@@ -370,8 +372,8 @@ fn pauses_grow_while_no_server_can_be_reached() {
     assert!(pauses[0] <= Duration::from_millis(50), "{pauses:?}");
     assert!(pauses.iter().all(|pause| *pause <= Duration::from_secs(2)), "{pauses:?}");
     assert!(pauses[10] >= Duration::from_secs(1), "{pauses:?}");
-    // When discovery finds a server, the client dials at once.
-    harness.client.unreachable(harness.now, harness.client.link.dial().expect("it dials"));
+    // When discovery finds a server, the client dials immediately.
+    harness.client.unreachable(harness.now, harness.client.link.dial().expect("the client is dialling"));
     harness.collect_outputs();
     assert_eq!(harness.dials.last().map(|(_, to)| *to), Some(server(2)));
 }
@@ -396,11 +398,11 @@ fn every_request_gets_an_answer_even_if_the_connection_is_lost() {
 }
 
 #[test]
-fn a_cluster_that_was_set_up_anew_is_distinguished_from_the_former_one() {
+fn a_recreated_cluster_is_distinguished_from_its_predecessor() {
     let mut harness = Harness::with_servers(1);
     harness.client.connect(harness.now, &[]);
     let in_cluster = |harness: &mut Harness, cluster: &'static [u8]| {
-        let asked = harness.sent.pop().expect("it wants to log in");
+        let asked = harness.sent.pop().expect("a log-in request");
         let welcome = Welcome { cluster: Some(Bytes::from_static(cluster)), ..Welcome::default() };
         harness.receive(&Route { welcome: Some(welcome), ..answer(asked.id, None) });
         asked.login.expect("a log-in")
@@ -416,9 +418,10 @@ fn a_cluster_that_was_set_up_anew_is_distinguished_from_the_former_one() {
     let again = in_cluster(&mut harness, b"two");
     assert_eq!((&again.client, again.have.len()), (&first.client, 1));
     assert_eq!(again.cluster.as_deref(), Some(&b"one"[..]), "its progress is in that cluster");
-    // The client has yet to state its progress in this cluster. Messages that arrive before that come again.
+    // The client has not yet reported its progress in this cluster, so messages that arrive now will be
+    // resent.
     harness.receive(&push(2, "for another instance"));
-    // It logs in again on the same connection.
+    // The client logs in again on the same connection.
     let anew = in_cluster(&mut harness, b"two");
     assert!(anew.client != first.client && anew.have.is_empty());
     assert_eq!(anew.cluster.as_deref(), Some(&b"two"[..]));
@@ -432,7 +435,7 @@ fn a_cluster_that_was_set_up_anew_is_distinguished_from_the_former_one() {
 }
 
 #[test]
-fn a_message_too_long_for_any_server_is_refused_at_once() {
+fn a_message_too_long_for_any_server_is_refused_immediately() {
     let mut harness = Harness::with_servers(1);
     harness.client.connect(harness.now, &[]);
     harness.log_in();

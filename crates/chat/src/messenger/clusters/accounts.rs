@@ -1,5 +1,5 @@
-//! Queries about accounts: whether a user who is not registered here is at home in another cluster, and whether the
-//! password is right.
+//! Account queries: asks other clusters whether they are the home of a user who is not registered here, and
+//! whether a password is correct.
 
 use crate::messenger::{Home, Origin};
 use crate::proto::{Account, Route, route};
@@ -7,35 +7,36 @@ use crate::proto::{Account, Route, route};
 /// A query to other clusters.
 #[derive(Clone, Debug)]
 pub struct AccountQuery {
-    /// Identifies the answer.
+    /// Matches the response to the query.
     pub token: u64,
     /// The name of the user.
     pub user: String,
     /// The tag of the only cluster to ask; `None` for all.
     pub only: Option<String>,
-    /// The hash of the password that the user has shown.
+    /// The hash of the password that the user supplied.
     pub proof: Option<String>,
-    /// Whether to wait for clusters that could not be reached recently.
+    /// Whether to wait even for clusters that were recently unreachable.
     pub waits: bool,
 }
 
-/// The answer of other clusters to an [`AccountQuery`].
+/// The combined response of other clusters to an [`AccountQuery`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AccountAnswer {
-    /// The user's home account, and the algorithm, parameters and salt with which its password is hashed there.
+    /// The user's home account, and the algorithm, parameters and salt with which its password is hashed
+    /// there.
     Home(Home, String),
     PasswordChecked(bool),
-    /// No cluster that has answered knows the user.
+    /// None of the clusters that responded knows the user.
     NotFound {
-        /// The clusters that have answered.
+        /// The clusters that responded.
         answered: Vec<Origin>,
-        /// Whether these are all clusters that should have been asked.
+        /// Whether every relevant cluster responded.
         all: bool,
     },
 }
 
 impl AccountQuery {
-    /// The query as it is sent. Its negative number cannot be that of a subscription.
+    /// The query's wire form. Its id is negative, so it cannot collide with a subscription's id.
     pub(super) fn route(&self) -> Route {
         let id = i64::try_from(self.token).map_or(i64::MIN, |token| -token);
         let account = Account { user: self.user.clone(), proof: self.proof.clone(), ..Account::default() };

@@ -1,4 +1,4 @@
-//! The messages of one user that are sent to one other cluster.
+//! The sending side of a subscription: streams one user's messages to one other cluster.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -10,10 +10,10 @@ use crate::messenger::{
 };
 use crate::proto::{Message, Position, message};
 
-/// One subscription: how far each of the user's conversations has been sent, and which messages have not arrived yet.
+/// One subscription, with a cursor for each of the user's conversations and the messages still in flight.
 #[derive(Debug)]
 pub(super) struct Feed {
-    /// Its number on the connection.
+    /// The subscription's id on the connection.
     pub(super) id: i64,
     user: UserId,
     cursors: BTreeMap<ConversationId, Cursor>,
@@ -21,7 +21,7 @@ pub(super) struct Feed {
     behind: BTreeSet<ConversationId>,
     in_flight: usize,
     in_flight_bytes: usize,
-    /// The range scan that is under way, and its request.
+    /// The token and request of the outstanding range scan.
     scan: Option<(u64, ReadRequest)>,
 }
 
@@ -29,8 +29,8 @@ pub(super) struct Feed {
 struct Cursor {
     /// The last message that was sent or need not be sent.
     sent: Sequence,
-    /// Messages that were sent and have not arrived yet, with their sizes in bytes.
-    not_arrived: VecDeque<(Sequence, usize)>,
+    /// The messages in flight, with their sizes in bytes.
+    unconfirmed: VecDeque<(Sequence, usize)>,
 }
 
 /// The next step of a feed.
@@ -38,20 +38,21 @@ struct Cursor {
 pub(super) enum FeedStep {
     /// Send these messages.
     Messages(Vec<Message>),
-    /// Do this range scan for the next messages.
+    /// Run this range scan to load the next messages.
     Scan(RangeScan),
     /// Nothing to send for now.
     Idle,
 }
 
-/// Whether a conversation is sent to other clusters. Messages that came from another cluster are not forwarded.
+/// Whether a conversation is sent to other clusters. Messages that came from another cluster are not
+/// forwarded.
 pub(super) fn is_served(conversation: &Conversation) -> bool {
     matches!(conversation.kind(), Kind::Direct(..) | Kind::Group { .. } | Kind::Former { .. })
 }
 
 impl Feed {
-    /// A feed of all unread messages of a user, except those that are reported as [`arrived`](Self::arrived) before
-    /// the first is sent.
+    /// Creates a feed of the user's unread messages. Messages reported as [`arrived`](Self::arrived) before
+    /// sending starts are skipped.
     pub(super) fn new(id: i64, user: UserId, state: &State) -> Self {
         let mut feed = Self {
             id,
@@ -70,7 +71,8 @@ impl Feed {
         feed
     }
 
-    /// Notes a new message in one of the user's conversations. True if there may be something to send.
+    /// Records a new message in one of the user's conversations. Returns `true` if there may be something to
+    /// send.
     pub(super) fn posted(&mut self, conversation: ConversationId, sequence: Sequence) -> bool {
         let known = self.cursors.get(&conversation).is_some_and(|cursor| cursor.sent >= sequence);
         if !known {
@@ -79,17 +81,17 @@ impl Feed {
         !known
     }
 
-    /// Notes that the other cluster has everything up to this place, whether this feed has sent it or that of another
-    /// server. False if the conversation is not one that the feed sends.
+    /// Records that the other cluster has all messages up to `place`, whether from this feed or from another
+    /// server's. Returns `false` if the feed does not serve that conversation.
     pub(super) fn arrived(&mut self, place: Place, state: &State) -> bool {
-        // Arrived messages make room for others, even if the user has left the conversation in the meantime.
+        // Free the window even if the user has since left the conversation.
         if let Some(cursor) = self.cursors.get_mut(&place.conversation) {
-            while let Some((sequence, bytes)) = cursor.not_arrived.front()
+            while let Some((sequence, bytes)) = cursor.unconfirmed.front()
                 && *sequence <= place.sequence
             {
                 self.in_flight -= 1;
                 self.in_flight_bytes -= bytes;
-                cursor.not_arrived.pop_front();
+                cursor.unconfirmed.pop_front();
             }
         }
         let found = state.conversation(place.conversation).filter(|found| is_served(found));
@@ -97,8 +99,8 @@ impl Feed {
             return false;
         };
         let cursor = self.cursors.entry(place.conversation);
-        let cursor = cursor.or_insert_with(|| Cursor { sent: mark, not_arrived: VecDeque::new() });
-        // Messages that this server has not applied yet are sent once it has.
+        let cursor = cursor.or_insert_with(|| Cursor { sent: mark, unconfirmed: VecDeque::new() });
+        // Clamp to the last applied message. Later ones are sent once this server has applied them.
         cursor.sent = cursor.sent.max(place.sequence.min(found.last()));
         true
     }
@@ -113,13 +115,13 @@ impl Feed {
             if room == 0 || room_bytes == 0 {
                 break;
             }
-            // The user may have read further here.
+            // The user may have read further in this cluster.
             let Some(mark) = state.mark(self.user, conversation) else {
                 self.behind.remove(&conversation);
                 continue;
             };
             let cursor = self.cursors.entry(conversation);
-            let cursor = cursor.or_insert_with(|| Cursor { sent: mark, not_arrived: VecDeque::new() });
+            let cursor = cursor.or_insert_with(|| Cursor { sent: mark, unconfirmed: VecDeque::new() });
             cursor.sent = cursor.sent.max(mark);
             let wanted = ReadRequest {
                 from: Sequence(cursor.sent.0 + 1),
@@ -143,12 +145,12 @@ impl Feed {
         FeedStep::Idle
     }
 
-    /// Whether a range scan is under way.
+    /// Whether a range scan is outstanding.
     pub(super) fn is_scanning(&self) -> bool {
         self.scan.is_some()
     }
 
-    /// The messages from the rows of a range scan; `None` if this feed has not asked for it.
+    /// Returns the messages in a range scan's result, or `None` if this feed did not request the scan.
     pub(super) fn on_rows(&mut self, result: &RangeRows, state: &State) -> Option<Vec<Message>> {
         let (_, wanted) = self.scan.take_if(|(token, _)| *token == result.token)?;
         let messages = state.finish_read(&wanted, &result.rows);
@@ -178,14 +180,14 @@ impl Feed {
             let bytes = stored.payload.len() + MESSAGE_BYTES;
             self.in_flight += 1;
             self.in_flight_bytes += bytes;
-            cursor.not_arrived.push_back((stored.sequence, bytes));
+            cursor.unconfirmed.push_back((stored.sequence, bytes));
             messages.push(message);
         }
         messages
     }
 }
 
-/// A message as another cluster gets it; `None` for the user's own, which are not sent.
+/// Converts a message to its wire form. Returns `None` for the user's own messages, which are not sent.
 fn message_of(
     conversation: ConversationId,
     found: &Conversation,
@@ -216,8 +218,8 @@ fn message_of(
     })
 }
 
-/// The most messages in one Route, and the most bytes of them.
+/// The limits on the messages in one Route, by count and by bytes.
 const READ_MAX: usize = 256;
 const READ_BYTES_MAX: usize = 256 * 1024;
-/// About the size of a message without its text.
+/// The approximate size of a message without its payload.
 const MESSAGE_BYTES: usize = 100;

@@ -13,7 +13,7 @@ use super::{ClusterSettings, DiscoveryEvent};
 pub(super) struct Known {
     own_tag: String,
     clusters: BTreeMap<String, BTreeMap<SocketAddr, Age>>,
-    /// Whether there are new servers of which the other servers of this cluster should be notified.
+    /// Whether there are new servers to announce within this cluster.
     changed: bool,
 }
 
@@ -21,7 +21,7 @@ pub(super) struct Known {
 enum Age {
     /// From the configuration: never forgotten.
     Configured,
-    /// When it was last announced.
+    /// Discovered at run time, and last announced at this time.
     Discovered(Time),
 }
 
@@ -34,7 +34,7 @@ impl Known {
         Self { own_tag: settings.group_tag.clone(), clusters, changed: false }
     }
 
-    /// Applies the result of discovery. True if it names a server that was not known.
+    /// Applies a discovery event. Returns `true` if it adds a new server.
     pub(super) fn on_discovered(&mut self, now: Time, heard: &DiscoveryEvent) -> bool {
         match heard {
             DiscoveryEvent::Here { tag, server } => self.add_server(now, tag, *server),
@@ -49,7 +49,7 @@ impl Known {
         }
     }
 
-    /// Notes that a server of the cluster `tag` is alive. True if it was not known.
+    /// Records that a server of the cluster `tag` is alive. Returns `true` if the server is new.
     pub(super) fn add_server(&mut self, now: Time, tag: &str, server: SocketAddr) -> bool {
         let full = self.clusters.len() >= CLUSTERS_MAX && !self.clusters.contains_key(tag);
         if tag == self.own_tag || check_tag(tag).is_err() || full {
@@ -77,12 +77,12 @@ impl Known {
         true
     }
 
-    /// Forgets servers that were not announced for a long time.
+    /// Expires discovered servers that have not been announced recently.
     pub(super) fn forget(&mut self, now: Time) {
         for servers in self.clusters.values_mut() {
             servers.retain(|_, age| match age {
                 Age::Configured => true,
-                Age::Discovered(at) => now.since(*at) < HEARD_AGE_MAX,
+                Age::Discovered(at) => now.since(*at) < DISCOVERED_TTL,
             });
         }
         self.clusters.retain(|_, servers| !servers.is_empty());
@@ -92,16 +92,16 @@ impl Known {
         self.clusters.keys()
     }
 
-    /// The addresses of a cluster's servers. Those announced most recently come first, since they are most likely
-    /// alive.
+    /// The addresses of a cluster's servers. Those announced most recently come first, since they are most
+    /// likely alive.
     pub(super) fn addresses(&self, tag: &str) -> Vec<SocketAddr> {
         let Some(servers) = self.clusters.get(tag) else { return Vec::new() };
-        let lately = |age: &Age| match age {
+        let announced_at = |age: &Age| match age {
             Age::Configured => Time::ZERO,
             Age::Discovered(at) => *at,
         };
         let mut servers: Vec<(Time, SocketAddr)> =
-            servers.iter().map(|(server, age)| (lately(age), *server)).collect();
+            servers.iter().map(|(server, age)| (announced_at(age), *server)).collect();
         servers.sort_by_key(|(at, server)| (std::cmp::Reverse(*at), *server));
         servers.into_iter().map(|(_, server)| server).collect()
     }
@@ -111,7 +111,8 @@ impl Known {
         std::mem::take(&mut self.changed)
     }
 
-    /// The servers that are not in the configuration, so that the other servers of this cluster may not know them.
+    /// The discovered servers. They are not in the configuration, so the other servers of this cluster may
+    /// not know them.
     pub(super) fn learned_servers(&self) -> Vec<(String, Vec<SocketAddr>)> {
         let learned = |(tag, servers): (&String, &BTreeMap<SocketAddr, Age>)| {
             let heard = servers.iter().filter(|(_, age)| matches!(age, Age::Discovered(_)));
@@ -122,8 +123,8 @@ impl Known {
     }
 }
 
-/// How long a server that is not in the configuration is remembered after it was last announced.
-const HEARD_AGE_MAX: Duration = Duration::from_secs(600);
+/// How long a discovered server is remembered after its last announcement.
+const DISCOVERED_TTL: Duration = Duration::from_secs(600);
 
 #[cfg(test)]
 mod tests {
@@ -155,12 +156,12 @@ mod tests {
         assert!(known.add_server(Time::ZERO, "west", at("10.0.0.2:1")));
         assert!(known.take_changed());
         assert!(!known.add_server(Time::ZERO, "west", at("10.0.0.1:1")), "known from the beginning");
-        let half = Time::ZERO + HEARD_AGE_MAX / 2;
+        let half = Time::ZERO + DISCOVERED_TTL / 2;
         assert!(!known.add_server(half, "north", at("10.0.1.1:1")));
-        known.forget(Time::ZERO + HEARD_AGE_MAX);
+        known.forget(Time::ZERO + DISCOVERED_TTL);
         assert_eq!(known.addresses("west"), [at("10.0.0.1:1")]);
         assert_eq!(known.learned_servers(), [("north".to_owned(), vec![at("10.0.1.1:1")])]);
-        known.forget(half + HEARD_AGE_MAX);
+        known.forget(half + DISCOVERED_TTL);
         assert_eq!(known.tags().collect::<Vec<_>>(), ["west"]);
         assert!(!known.take_changed());
     }
@@ -187,7 +188,7 @@ mod tests {
         let west = known.addresses("west");
         assert_eq!(west.len(), ADDRESSES_MAX);
         assert_eq!(west[0], at("10.0.0.3:500"), "the latest comes first");
-        assert!(west.contains(&at("10.0.0.1:1")), "and what is configured is still there");
+        assert!(west.contains(&at("10.0.0.1:1")), "the configured server is kept");
         assert!(!known.add_server(Time::ZERO, "east", at("10.0.0.3:1")), "this cluster itself");
         assert!(!known.add_server(Time::ZERO, "", at("10.0.0.3:1")));
     }

@@ -1,4 +1,4 @@
-//! The messages that are fetched for one user from one other cluster.
+//! The receiving side of a subscription: queues one user's messages from one other cluster.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -8,11 +8,12 @@ use ovid_agent::time::Time;
 use crate::messenger::{Command, ConversationId, Effect, Imported, Origin, Progress, Sequence, UserId};
 use crate::proto::{Message, message};
 
-/// The messages of one user that have come from one other cluster and are not in the log yet, in order. One batch at
-/// a time is proposed: if a second one were committed first, the messages of the first would be skipped as old.
+/// A user's messages that were received from another cluster but are not committed yet, in order. Only one
+/// batch is proposed at a time: if a later batch were committed first, the earlier one would be skipped as a
+/// duplicate.
 #[derive(Debug)]
 pub(super) struct Pull {
-    /// The number of the subscription on its connection.
+    /// The subscription's id on the connection.
     pub(super) id: i64,
     queue: VecDeque<Imported>,
     queue_bytes: usize,
@@ -22,31 +23,31 @@ pub(super) struct Pull {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum BatchState {
     Nothing,
-    /// The first messages of the queue, this many, are proposed under this token.
+    /// A batch is proposed: its token, and the number of messages that it takes from the front of the queue.
     Proposed(u64, usize),
-    /// The batch was not committed, or may not have been. It is proposed again at this time.
+    /// The batch was not committed, or its outcome is unknown. It will be proposed again at this time.
     Retry(Time),
-    /// The subscription has ended. It is made again at this time.
+    /// The subscription has ended, and will be renewed at this time.
     Paused(Time),
 }
 
-/// Why messages are not accepted. The fault is with the other cluster.
+/// A protocol violation by the other cluster.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum PullError {
-    /// There are more than the subscription allows.
+    /// It sent more messages than the subscription's window allows.
     TooMany,
     /// A message has no place, or comes from a third cluster.
     Invalid,
 }
 
 impl Pull {
-    /// An empty queue for the subscription with this number.
+    /// An empty queue for the subscription `id`.
     pub(super) fn new(id: i64) -> Self {
         Self { id, queue: VecDeque::new(), queue_bytes: 0, batch: BatchState::Nothing }
     }
 
-    /// Adds messages to the queue. `progress` is how far a conversation is imported. Messages that are imported
-    /// already are skipped, and their conversations returned.
+    /// Queues messages. `progress` returns a conversation's import progress. Messages that are already
+    /// imported are skipped, and the progress of their conversations is returned.
     pub(super) fn take(
         &mut self,
         messages: Vec<Message>,
@@ -74,7 +75,7 @@ impl Pull {
         if full { Err(PullError::TooMany) } else { Ok(known) }
     }
 
-    /// The next batch to propose, if there are messages and no other batch is under way.
+    /// The next batch to propose, if there are messages and no other batch is outstanding.
     pub(super) fn next(&mut self, now: Time, token: u64, from: &Origin, user: UserId) -> Option<Command> {
         let free = match self.batch {
             BatchState::Nothing => true,
@@ -95,13 +96,13 @@ impl Pull {
         Some(Command::Import { from: from.clone(), user, messages })
     }
 
-    /// Whether the batch under way was proposed under this token.
+    /// Whether the outstanding batch has this token.
     pub(super) fn waits_for(&self, token: u64) -> bool {
         matches!(self.batch, BatchState::Proposed(waiting, _) if waiting == token)
     }
 
-    /// Removes the imported messages of the committed batch from the queue. True if all of it was imported; the rest
-    /// stays for later.
+    /// Removes the messages that the committed batch imported. Returns `true` if that was the whole batch;
+    /// otherwise the rest stays queued.
     pub(super) fn committed(&mut self, effects: &[Effect]) -> bool {
         let BatchState::Proposed(_, count) = self.batch else { return false };
         self.batch = BatchState::Nothing;
@@ -120,24 +121,24 @@ impl Pull {
         taken == count
     }
 
-    /// Proposes the batch again at this time.
+    /// Schedules the batch to be proposed again.
     pub(super) fn retry_at(&mut self, at: Time) {
         self.batch = BatchState::Retry(at);
     }
 
-    /// Ends the subscription until this time, and drops what is queued.
+    /// Suspends the subscription until the given time, and discards the queue.
     pub(super) fn pause(&mut self, until: Time) {
         self.queue.clear();
         self.queue_bytes = 0;
         self.batch = BatchState::Paused(until);
     }
 
-    /// Whether the subscription has ended for now.
+    /// Whether the subscription is suspended.
     pub(super) fn is_paused(&self) -> bool {
         matches!(self.batch, BatchState::Paused(_))
     }
 
-    /// When the batch has to be proposed again, or the subscription made again.
+    /// When the batch must be proposed again or the subscription renewed.
     pub(super) fn due(&self) -> Option<Time> {
         match self.batch {
             BatchState::Retry(at) | BatchState::Paused(at) => Some(at),
@@ -162,19 +163,19 @@ fn imported(message: Message) -> Option<Imported> {
     })
 }
 
-/// About the size of a message in a record, in bytes.
+/// The approximate size of a message in a record, in bytes.
 fn weight(imported: &Imported) -> usize {
     let group = imported.group.as_ref().map_or(0, String::len);
     imported.payload.len() + imported.sender.len() + imported.timestamp.len() + group + 32
 }
 
-/// The most messages in one batch, and the most bytes of them: far below the limit of a record.
+/// The limits on one batch, by count and by bytes. Both are far below the size limit of a record.
 const BATCH_MAX: usize = 256;
 const BATCH_BYTES_MAX: usize = 256 * 1024;
 /// Longer messages do not fit into a record.
 const MESSAGE_BYTES_MAX: usize = 768 * 1024;
-/// The most messages in the queue, and the most bytes of them. The other side has to stay below that, since it may
-/// only send a limited number before they are reported as arrived.
+/// The limits on the queue, by count and by bytes. A correct peer never reaches them, because its send window
+/// is smaller.
 const QUEUE_MAX: usize = 8 * super::IN_FLIGHT_MAX;
 const QUEUE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
@@ -202,7 +203,7 @@ mod tests {
         Effect::Imported { conversation: ConversationId(conversation), progress }
     }
 
-    /// The progress of a conversation from which nothing was fetched.
+    /// The progress of a conversation from which nothing has been fetched.
     fn fresh(_: ConversationId) -> Progress {
         Progress::default()
     }
@@ -231,7 +232,7 @@ mod tests {
         let later = Time::from_nanos(5);
         pull.retry_at(later);
         assert_eq!(next(&mut pull, Time::ZERO, 3), nothing, "not yet");
-        // Messages that came in the meantime may follow in the same batch.
+        // Messages that arrived in the meantime may join the retried batch.
         assert_eq!(next(&mut pull, later, 4), [1, 2, 3]);
         // The inbox has become full in the meantime.
         assert!(!pull.committed(&[imported_upto(7, 2)]));

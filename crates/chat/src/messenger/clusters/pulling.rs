@@ -1,4 +1,4 @@
-//! Fetches messages from other clusters, over one connection to each, while users are online here.
+//! Subscribes to the messages of online users in other clusters, over one connection per cluster.
 
 mod connection;
 mod fetching;
@@ -26,16 +26,16 @@ use crate::proto::Route;
 use crate::proto::network_discovery_packet::Mode;
 use crate::proto::route::{Path, Payload};
 
-/// The connections that this server has opened to other clusters.
+/// This server's outgoing connections to other clusters.
 #[derive(Debug)]
 pub(super) struct Pulling {
     settings: ClusterSettings,
     rng: Rng,
-    /// The users who are online here, or were until a moment ago, with the names by which other clusters know them.
+    /// The users who are online here or recently were, with the names by which other clusters know them.
     users: BTreeMap<UserId, Arc<str>>,
     names: BTreeMap<Arc<str>, UserId>,
-    /// Users who have gone offline, and until when their subscriptions stay: their last read marks may not be in the
-    /// log yet.
+    /// When the subscriptions of each offline user expire. The grace period lets their last read marks commit
+    /// and be reported.
     going_offline: BTreeMap<UserId, Time>,
     clusters: BTreeMap<String, Cluster>,
     conns: BTreeMap<Conn, String>,
@@ -51,7 +51,7 @@ pub(super) struct Pulling {
     counts: Counts,
 }
 
-/// A proposal without a result.
+/// An outstanding proposal.
 #[derive(Debug)]
 struct PendingProposal {
     tag: String,
@@ -62,7 +62,7 @@ struct PendingProposal {
 #[derive(Debug)]
 struct Cluster {
     link: Link,
-    /// Counts attempts, to select the next of its addresses.
+    /// Counts connection attempts, to rotate through the cluster's addresses.
     turn: usize,
     backoff: Duration,
 }
@@ -78,7 +78,7 @@ enum Link {
         at: SocketAddr,
         since: Time,
     },
-    /// The other side has to identify itself.
+    /// Waiting for the peer's handshake response.
     Greeting {
         conn: Conn,
         at: SocketAddr,
@@ -175,7 +175,7 @@ impl Pulling {
         }
     }
 
-    /// Connects to every known cluster without a connection, if a user is online or a query waits.
+    /// Connects to every known cluster that has no connection, if a user is online or a query is pending.
     pub(super) fn reach_all<M>(&mut self, now: Time, known: &Known, out: &mut Outbox<M>) {
         if !self.is_needed() || self.settings.between.is_none() {
             return;
@@ -214,7 +214,7 @@ impl Pulling {
         out.outside(NetworkRequest::Dial { token, to: at, frame_bytes_max, tls });
     }
 
-    /// A dialled connection is open.
+    /// Handles a successful dial.
     pub(super) fn opened<M>(&mut self, now: Time, token: u64, conn: Conn, out: &mut Outbox<M>) {
         let tag = self.dials.remove(&token);
         let cluster = tag.as_ref().and_then(|tag| self.clusters.get_mut(tag));
@@ -229,13 +229,13 @@ impl Pulling {
             let route = route(1, Path::NetworkDiscovery, Some(Payload::NetworkDiscoveryPacket(packet)));
             out.outside(NetworkRequest::Frames { conn, bytes: frame(&route) });
         } else {
-            // The dial was given up in the meantime.
+            // The dial was abandoned in the meantime.
             self.closing.insert(conn);
             out.outside(NetworkRequest::HangUp { conn });
         }
     }
 
-    /// A dial has failed.
+    /// Handles a failed dial.
     pub(super) fn unreachable<M>(&mut self, now: Time, token: u64, out: &mut Outbox<M>) {
         let Some(tag) = self.dials.remove(&token) else { return };
         let link = self.clusters.get(&tag).map(|cluster| &cluster.link);
@@ -244,7 +244,7 @@ impl Pulling {
         }
     }
 
-    /// Whether this part has opened the connection.
+    /// Whether `conn` is one of these outgoing connections.
     pub(super) fn owns(&self, conn: Conn) -> bool {
         self.conns.contains_key(&conn) || self.closing.contains(&conn)
     }
@@ -280,7 +280,7 @@ impl Pulling {
         self.propose(now, &tag);
     }
 
-    /// Closes a connection, or gives up a dial, and tries the next address after a while.
+    /// Closes a connection or abandons a dial, and schedules the next address after a backoff.
     fn fail<M>(&mut self, now: Time, tag: &str, out: &mut Outbox<M>) {
         let Some(cluster) = self.clusters.get_mut(tag) else { return };
         let conn = match &cluster.link {
@@ -348,9 +348,9 @@ impl Pulling {
         if self.tick_at.is_none_or(|at| at > now) {
             return;
         }
-        // Tokens ascend, so the oldest proposal comes first.
+        // Tokens increase, so the oldest proposal comes first.
         while let Some((token, waiting)) = self.waiting.first_key_value()
-            && now.since(waiting.since) >= RESULT_AFTER_MAX
+            && now.since(waiting.since) >= PROPOSAL_TIMEOUT
         {
             self.on_proposal_result(now, *token, ProposalResult::Unknown, out);
         }
@@ -378,17 +378,17 @@ impl Pulling {
             Link::Backoff(at) if *at <= now || is_asked => self.dial(now, tag, known, out),
             Link::Idle | Link::Backoff(_) => {}
             Link::Dialling { since, .. } | Link::Greeting { since, .. } => {
-                if now.since(*since) >= GREETING_MAX {
+                if now.since(*since) >= HANDSHAKE_TIMEOUT {
                     self.fail(now, tag, out);
                 }
             }
             Link::Up(up) => {
                 let silence = now.since(up.last_heard);
-                let unused = up.idle_since.is_some_and(|idle| now.since(idle) >= IDLE_MAX);
-                if unused || silence >= SILENCE_MAX {
+                let unused = up.idle_since.is_some_and(|idle| now.since(idle) >= IDLE_TIMEOUT);
+                if unused || silence >= SILENCE_TIMEOUT {
                     return self.fail(now, tag, out);
                 }
-                if silence >= SILENCE_MAX / 2 && !up.is_pinged {
+                if silence >= SILENCE_TIMEOUT / 2 && !up.is_pinged {
                     up.is_pinged = true;
                     out.outside(NetworkRequest::Frames {
                         conn: up.conn,
@@ -422,18 +422,18 @@ impl Pulling {
     }
 }
 
-/// How often deadlines are checked, while there are any.
+/// How often timers are checked while any are active.
 const TICK: Duration = Duration::from_millis(100);
-/// How long a dial may take, and the greeting.
-const GREETING_MAX: Duration = Duration::from_secs(3);
-/// After half of this time without a message the other cluster gets a ping; after all of it the connection is closed.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// How long the subscriptions of a user stay who has gone offline. Read marks are collected for a moment and then
-/// proposed, which normally takes less.
+/// The timeout for a dial, and separately for the handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+/// A connection that is silent for half of this time is pinged. After the full time it is closed.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a user's subscriptions outlive their last session. Batching and committing the last read marks
+/// normally takes less.
 const OFFLINE_GRACE: Duration = Duration::from_secs(2);
-/// How long a connection stays open that no user needs.
-const IDLE_MAX: Duration = Duration::from_secs(30);
+/// How long an unused connection stays open.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const BACKOFF_MIN: Duration = Duration::from_millis(200);
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
-/// After this time without a result a proposal counts as unknown. The log answers long before that, or never.
-const RESULT_AFTER_MAX: Duration = Duration::from_secs(6);
+/// After this timeout a proposal's outcome counts as unknown. The log responds much sooner or not at all.
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(6);

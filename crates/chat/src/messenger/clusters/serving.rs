@@ -1,5 +1,5 @@
-//! Serves the connections of other clusters: the users to which they have subscribed, and how far the messages of
-//! each were sent and acknowledged.
+//! Serves incoming connections from other clusters: tracks their subscriptions, and how far each user's
+//! messages have been sent and acknowledged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -19,17 +19,17 @@ use crate::proto::{
     Welcome, messages_request, read_route,
 };
 
-/// The connections of other clusters to this server.
+/// The incoming connections from other clusters.
 #[derive(Debug)]
 pub(super) struct Serving {
     settings: ClusterSettings,
     sessions: BTreeMap<Conn, Session>,
     /// The connections with a subscription to each user.
     subscribed: BTreeMap<UserId, BTreeSet<Conn>>,
-    /// Range scans under way, and the feeds that they are for.
+    /// Outstanding range scans by token, with the feeds that requested them.
     scans: BTreeMap<u64, (Conn, UserId)>,
     last_token: u64,
-    /// Queries about accounts that wait until the state is up to date, each with its connection and number.
+    /// Account queries that are waiting for a barrier, each with its connection and request id.
     queries: BTreeMap<u64, (Conn, i64, Account)>,
     marks: Vec<(UserId, Place)>,
     counts: Counts,
@@ -39,11 +39,12 @@ pub(super) struct Serving {
 struct Session {
     tag: String,
     feeds: BTreeMap<UserId, Feed>,
-    /// Requested users who do not exist here, with the numbers of the requests.
+    /// Requested users who do not exist here, with the ids of the requests.
     absent: BTreeMap<String, i64>,
     /// The connection is being closed.
     is_closing: bool,
-    /// For a cluster of the class of 2017, which pulls once and acknowledges nothing: what was sent to it.
+    /// Set if the peer is a 2017 class server, which pulls instead of subscribing and never acknowledges.
+    /// Tracks what was sent to it.
     pulled: Option<ClassPull>,
 }
 
@@ -80,8 +81,8 @@ impl Serving {
         own.clone_into(&mut self.settings.own);
     }
 
-    /// Takes over a connection on which the peer has identified itself as another cluster. False if the peer is
-    /// refused; then nothing is answered.
+    /// Takes over a connection whose peer has identified itself as another cluster. Returns `false`, without
+    /// responding, if the peer is rejected.
     pub(super) fn adopt<M>(
         &mut self,
         conn: Conn,
@@ -114,8 +115,8 @@ impl Serving {
         true
     }
 
-    /// Takes over a connection on which a server of the class of 2017 pulls. It does not identify itself, but is
-    /// known by its address.
+    /// Takes over a connection from a 2017 class server. Such a server sends no handshake, and is recognised
+    /// by its address.
     pub(super) fn adopt_class(&mut self, conn: Conn, tag: String) -> bool {
         let has_room = self.sessions.len() < SESSIONS_MAX;
         if has_room {
@@ -130,7 +131,7 @@ impl Serving {
         self.sessions.contains_key(&conn)
     }
 
-    /// A connection is closed. If the other side closed it properly, it has received everything that it has pulled.
+    /// Handles a closed connection. After a clean close, everything that the peer pulled counts as received.
     pub(super) fn closed(&mut self, conn: Conn, why: Why) {
         if why == Why::Closed {
             self.mark_pulled_as_read(conn);
@@ -165,7 +166,7 @@ impl Serving {
         }
     }
 
-    /// Handles a Route of another cluster.
+    /// Handles a Route from another cluster.
     pub(super) fn on_route<M>(&mut self, conn: Conn, request: &Route, state: &State, out: &mut Outbox<M>) {
         let is_closing = self.sessions.get(&conn).is_none_or(|session| session.is_closing);
         if !is_closing && self.route(conn, request, state, out).is_none() {
@@ -185,7 +186,7 @@ impl Serving {
         out.outside(NetworkRequest::HangUp { conn });
     }
 
-    /// Handles a pull of a class server for a user's messages. It gets the unread ones, and an answer even if there
+    /// Handles a class server's pull for a user's unread messages. The server gets a response even if there
     /// are none.
     fn pull<M>(&mut self, conn: Conn, request: &Route, name: &str, state: &State, out: &mut Outbox<M>) {
         let before = self.marks.len();
@@ -198,7 +199,7 @@ impl Serving {
             });
         };
         let mut feed = Feed::new(request.id, user, state);
-        // The messages of its last pull are not marked as read yet.
+        // Skip the messages of the previous pull, whose read marks are not committed yet.
         for (_, place) in self.marks[before..].iter().filter(|(of, _)| *of == user) {
             feed.arrived(*place, state);
         }
@@ -206,7 +207,7 @@ impl Serving {
         self.pump(conn, user, state, out);
     }
 
-    /// Counts pulled messages as read, since these clusters do not acknowledge.
+    /// Marks pulled messages as read, because class servers never acknowledge.
     fn mark_pulled_as_read(&mut self, conn: Conn) {
         let session = self.sessions.get_mut(&conn);
         if let Some(pulled) = session.and_then(|session| session.pulled.as_mut()) {
@@ -218,7 +219,7 @@ impl Serving {
         }
     }
 
-    /// Handles one Route; `None` if it is invalid.
+    /// Handles one Route. Returns `None` if it is invalid.
     fn route<M>(&mut self, conn: Conn, request: &Route, state: &State, out: &mut Outbox<M>) -> Option<()> {
         let is_pulling = self.sessions.get(&conn).is_some_and(|session| session.pulled.is_some());
         match &request.payload {
@@ -275,7 +276,7 @@ impl Serving {
         out.outside(NetworkRequest::Frames { conn, bytes });
     }
 
-    /// Notifies the clusters that have asked for a user of this name that they can subscribe now.
+    /// Notifies the clusters that requested this user's name earlier that they can subscribe now.
     pub(super) fn registered<M>(&mut self, user: UserId, state: &State, out: &mut Outbox<M>) {
         let Some(user) = state.user(user) else { return };
         for (conn, session) in &mut self.sessions {
@@ -287,8 +288,8 @@ impl Serving {
         }
     }
 
-    /// Handles a query about an account. It is answered once the state is up to date: the user may have just
-    /// registered, or changed the password.
+    /// Handles an account query. The response waits for a barrier, because the user may have just registered
+    /// or changed their password.
     fn on_account_query<M>(&mut self, conn: Conn, request: &Route, out: &mut Outbox<M>) {
         let Some(account) = request.account.clone() else { return };
         if self.queries.len() >= QUERIES_MAX {
@@ -299,7 +300,7 @@ impl Serving {
         out.barrier(self.last_token);
     }
 
-    /// The state is up to date for a query.
+    /// Responds to the account query whose barrier has completed.
     pub(super) fn barrier<M>(&mut self, token: u64, state: &State, out: &mut Outbox<M>) {
         let Some((conn, id, query)) = self.queries.remove(&token) else { return };
         if self.sessions.contains_key(&conn) {
@@ -309,8 +310,8 @@ impl Serving {
         }
     }
 
-    /// Ends the subscriptions to a removed user. A cluster that asks again finds the new owner of the name, if there
-    /// is one.
+    /// Ends the subscriptions to a deleted user. A cluster that resubscribes gets the name's new owner, if
+    /// there is one.
     pub(super) fn unregistered<M>(&mut self, user: UserId, out: &mut Outbox<M>) {
         for conn in self.subscribed.remove(&user).unwrap_or_default() {
             let session = self.sessions.get_mut(&conn);
@@ -338,7 +339,8 @@ impl Serving {
         }
     }
 
-    /// Another cluster reports which of a user's messages it has, and which of those the user has read there.
+    /// Handles a receipt: which of a user's messages the other cluster has, and which of them the user has
+    /// read there.
     fn arrived<M>(&mut self, conn: Conn, user: UserId, request: &Route, state: &State, out: &mut Outbox<M>) {
         let feed = self.sessions.get_mut(&conn).and_then(|session| session.feeds.get_mut(&user));
         let Some(feed) = feed else { return };
@@ -354,12 +356,12 @@ impl Serving {
         self.pump(conn, user, state, out);
     }
 
-    /// The read marks to move.
+    /// Takes the read marks to advance.
     pub(super) fn take_marks(&mut self) -> Vec<(UserId, Place)> {
         std::mem::take(&mut self.marks)
     }
 
-    /// A message was added to a conversation.
+    /// Sends a newly appended message to the subscribers of its recipients.
     pub(super) fn posted<M>(
         &mut self,
         conversation: ConversationId,
@@ -405,11 +407,12 @@ impl Serving {
         }
     }
 
-    /// Handles a feed with nothing to send for now. That ends a pull, which gets an empty answer if it had none.
+    /// Called when a feed has nothing more to send. This completes a class server's pull, with an empty
+    /// response if nothing was sent.
     fn finish_pull<M>(&mut self, conn: Conn, user: UserId, state: &State, out: &mut Outbox<M>) {
         let Some(session) = self.sessions.get_mut(&conn) else { return };
         let Some(class_pull) = &mut session.pulled else { return };
-        // A range scan may still be under way.
+        // A range scan may still be outstanding.
         if session.feeds.get(&user).is_none_or(Feed::is_scanning) {
             return;
         }
@@ -425,7 +428,7 @@ impl Serving {
     pub(super) fn on_rows<M>(&mut self, result: &RangeRows, state: &State, out: &mut Outbox<M>) {
         let Some((conn, user)) = self.scans.remove(&result.token) else { return };
         let feed = self.sessions.get_mut(&conn).and_then(|session| session.feeds.get_mut(&user));
-        // The feed may have ended in the meantime, and another one begun.
+        // The feed may have ended or been replaced in the meantime.
         let Some(messages) = feed.and_then(|feed| feed.on_rows(result, state)) else { return };
         self.send(conn, user, messages, state, out);
         self.pump(conn, user, state, out);
@@ -470,8 +473,8 @@ impl Serving {
     }
 }
 
-/// The answer to a server of the class. It has no header, because some of these servers number its types differently
-/// and would take it for something else.
+/// The response to a class server's pull. It has no header, because some class servers number the header
+/// types differently and would misread it.
 fn pulled(id: i64, user: &str, messages: Vec<Message>) -> Route {
     let id_of = Some(user.to_owned());
     let response = MessagesResponse { r#type: messages_request::Type::User.into(), id: id_of, messages };
@@ -479,14 +482,14 @@ fn pulled(id: i64, user: &str, messages: Vec<Message>) -> Route {
     Route { header: None, ..route(id, Path::MessagesResponse, payload) }
 }
 
-/// The answer to a query about an account. Guests are not reported.
+/// The response to an account query. Guests are treated as unknown.
 fn account(query: Account, state: &State) -> Account {
     let found = state.find_user(&query.user).filter(|user| state.home(*user).is_none());
     let Some((id, user)) = found.and_then(|id| Some((id, state.user(id)?))) else {
         return Account { user: query.user, ..Account::default() };
     };
     let hashing = user.hash.rsplit_once('$').map_or("", |(hashing, _)| hashing);
-    // The duration of the comparison reveals nothing about the hash.
+    // Compare in constant time, so that timing reveals nothing about the hash.
     let is_right = |proof: String| !hashing.is_empty() && SharedSecret::new(user.hash.as_str()).is(&proof);
     Account {
         user: query.user,
@@ -497,7 +500,7 @@ fn account(query: Account, state: &State) -> Account {
     }
 }
 
-/// The answer to a refused subscription.
+/// The response to a rejected subscription.
 fn failure(id: i64, code: ErrorCode, why: &str) -> Route {
     let (message, error_code) = (Some(why.to_owned()), Some(code.into()));
     let response = Response { success: Some(false), message, error_code };
@@ -505,9 +508,9 @@ fn failure(id: i64, code: ErrorCode, why: &str) -> Route {
 }
 
 const NO_USER: &str = "there is no such user here";
-/// The most connections of other clusters to this server.
+/// The maximum number of incoming connections from other clusters.
 const SESSIONS_MAX: usize = 256;
 /// The most subscriptions on one connection.
 const FEEDS_MAX: usize = 65_536;
-/// The most queries about accounts that wait. Beyond that the oldest is dropped.
+/// The maximum number of pending account queries. Beyond that, the oldest is dropped.
 const QUERIES_MAX: usize = 4096;

@@ -7,8 +7,8 @@ use std::net::SocketAddr;
 use ovid_agent::{Mistake, Setup};
 use sha2::{Digest, Sha256};
 
-/// The secret that clusters and their clients share. It is never shown. Only hashes of it are compared, so that the
-/// duration of a comparison reveals nothing about it.
+/// A secret shared by clusters and their clients. It is never displayed. Comparisons use its hash, so that
+/// their timing reveals nothing about it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SharedSecret {
     text: String,
@@ -16,13 +16,13 @@ pub struct SharedSecret {
 }
 
 impl SharedSecret {
-    /// The secret `text`.
+    /// Wraps `text` as a secret.
     pub fn new(text: impl Into<String>) -> Self {
         let text = text.into();
         Self { hash: hash(&text), text }
     }
 
-    /// Whether `given` is the secret. The duration depends only on the length of `given`.
+    /// Whether `given` equals the secret. The running time depends only on the length of `given`.
     pub fn is(&self, given: &str) -> bool {
         let differing = self.hash.iter().zip(hash(given)).fold(0, |sum, (one, other)| sum | (one ^ other));
         differing == 0
@@ -44,21 +44,21 @@ fn hash(text: &str) -> [u8; 32] {
     Sha256::digest(text.as_bytes()).into()
 }
 
-/// The attributes about this cluster and others, checked.
+/// The validated settings for this cluster and its connections to others.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterSettings {
     /// The name of this cluster, the same on all its servers.
     pub group_tag: String,
-    /// The secret that clients need in order to find a server. Without it none is found.
+    /// The secret that clients need for discovery. If it is unset, clients cannot discover servers.
     pub secret: Option<SharedSecret>,
-    /// The secret that other clusters need. It allows fetching the messages of any user, so it can differ from the
-    /// secret of the clients.
+    /// The secret that other clusters need. It allows fetching the messages of any user, so it can differ
+    /// from the secret of the clients.
     pub between: Option<SharedSecret>,
-    /// The UDP address on which the leader answers clients and clusters in search of a server.
+    /// The UDP address on which the leader answers discovery requests from clients and clusters.
     pub discovery: Option<SocketAddr>,
-    /// Configured clusters, with the addresses of their servers for clients.
+    /// The configured clusters, with their servers' client addresses.
     pub clusters: BTreeMap<String, Vec<SocketAddr>>,
-    /// Discovery ports of other clusters, which are asked regularly.
+    /// The discovery addresses of other clusters, which are polled periodically.
     pub ask: Vec<SocketAddr>,
     /// The `host:port` at which clients and other clusters reach this server.
     pub own: String,
@@ -67,8 +67,8 @@ pub struct ClusterSettings {
 }
 
 impl ClusterSettings {
-    /// Reads the attributes `group_tag`, `secret`, `cluster_secret`, `discovery`, `clusters` and `ask`. `own` is the
-    /// `host:port` at which clients reach this server.
+    /// Reads the attributes `group_tag`, `secret`, `cluster_secret`, `discovery`, `clusters` and `ask`. `own`
+    /// is the `host:port` at which clients reach this server.
     pub fn configure(setup: &mut Setup<'_>, own: &str, tls: bool) -> Result<Self, Mistake> {
         let group_tag: String = setup.attr_or("group_tag", GROUP_TAG_DEFAULT.to_owned())?;
         check_tag(&group_tag).map_err(|what| Mistake::in_attr("group_tag", what))?;
@@ -109,7 +109,7 @@ impl ClusterSettings {
             }
         }
         if !ask.is_empty() && discovery.is_none() {
-            let what = "needs the attribute \"discovery\", the address from which other clusters are asked";
+            let what = "needs the attribute \"discovery\", the address from which other clusters are polled";
             return Err(Mistake::in_attr("ask", what));
         }
         Ok(Self { group_tag, secret, between, discovery, clusters, ask, own: own.to_owned(), tls })
@@ -142,12 +142,12 @@ fn address(name: &str, text: &str) -> Result<SocketAddr, Mistake> {
     let expected = "expected an address and a port such as \"127.0.0.1:8888\"";
     match text.parse::<SocketAddr>() {
         Ok(address) if address.port() != 0 => Ok(address),
-        Ok(_) => Err(Mistake::in_attr(name, format!("{expected}; nobody can find port 0 in {text:?}"))),
+        Ok(_) => Err(Mistake::in_attr(name, format!("{expected}; port 0 is not allowed in {text:?}"))),
         Err(_) => Err(Mistake::in_attr(name, format!("{expected}, not {text:?}"))),
     }
 }
 
-/// The tag of a cluster whose configuration gives none.
+/// The default cluster tag.
 const GROUP_TAG_DEFAULT: &str = "chat";
 /// The longest tag of a cluster, in bytes.
 pub(in crate::messenger) const TAG_BYTES_MAX: usize = 64;
@@ -187,15 +187,15 @@ mod tests {
             r#"{"group_tag": "east", "secret": "s", "discovery": "127.0.0.1:8888", "ask": ["127.0.0.2:8888"],
                 "clusters": {"west": ["10.0.0.1:4001", "[::1]:4002"]}}"#,
         )
-        .expect("right");
+        .expect("valid settings");
         assert_eq!(settings.group_tag, "east");
         assert_eq!(settings.clusters["west"].len(), 2);
         assert!(settings.secret.is_some_and(|secret| secret.is("s")));
-        assert!(settings.between.is_some_and(|secret| secret.is("s")), "if nothing else is said");
-        let two = configured(r#"{"secret": "s", "cluster_secret": "t"}"#).expect("right");
+        assert!(settings.between.is_some_and(|secret| secret.is("s")), "cluster_secret defaults to secret");
+        let two = configured(r#"{"secret": "s", "cluster_secret": "t"}"#).expect("valid settings");
         assert!(two.secret.is_some_and(|secret| secret.is("s")));
         assert!(two.between.is_some_and(|secret| secret.is("t")));
-        assert_eq!(configured("{}").expect("alone").group_tag, GROUP_TAG_DEFAULT);
+        assert_eq!(configured("{}").expect("valid settings").group_tag, GROUP_TAG_DEFAULT);
     }
 
     #[test]
@@ -208,7 +208,7 @@ mod tests {
             (r#"{"secret": "s", "discovery": "here"}"#, "attrs.discovery: expected an address and a port"),
             (r#"{"secret": "s", "clusters": {"chat": ["127.0.0.1:1"]}}"#, "\"chat\" is this cluster itself"),
             (r#"{"secret": "s", "clusters": {"west": []}}"#, "expected 1 to 16 addresses of \"west\""),
-            (r#"{"secret": "s", "clusters": {"west": ["127.0.0.1:0"]}}"#, "nobody can find port 0"),
+            (r#"{"secret": "s", "clusters": {"west": ["127.0.0.1:0"]}}"#, "port 0 is not allowed"),
             (r#"{"secret": "s", "ask": ["127.0.0.1:8888"]}"#, "attrs.ask: needs the attribute \"discovery\""),
         ] {
             let error = configured(attrs).expect_err(attrs);

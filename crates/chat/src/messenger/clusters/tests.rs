@@ -12,11 +12,11 @@ use self::net::Net;
 const EAST: usize = 0;
 const WEST: usize = 1;
 
-/// Two clusters with the same two users: ann is online in the first, bob in the second.
+/// Two clusters that both have the users ann and bob. Returns each user's id in each cluster.
 fn pair(seed: u64) -> (Net, [UserId; 2], [UserId; 2]) {
     let mut net = Net::new(seed, &[("east", 3), ("west", 2)]);
     let ann = [net.register(EAST, "ann"), net.register(WEST, "ann")];
-    // So that users have different ids in the two clusters.
+    // Register an extra user, so that bob's id differs between the clusters.
     net.register(WEST, "carol");
     let bob = [net.register(EAST, "bob"), net.register(WEST, "bob")];
     (net, ann, bob)
@@ -32,7 +32,7 @@ fn texts(net: &Net, group: usize, user: UserId) -> Vec<String> {
     net.fetched(group, user).into_iter().map(|(_, _, text)| text).collect()
 }
 
-/// How far ann has read in the west what bob has written to her there.
+/// Ann's read mark in her conversation with bob in the west.
 fn read_in_west(net: &Net, ann: UserId, bob: UserId) -> Sequence {
     let state = &net.groups[WEST].state;
     state.mark(ann, state.direct(ann, bob).expect("there")).expect("a member")
@@ -73,7 +73,7 @@ fn unread_imports_are_not_fetched_again_and_later_reads_are_reported() {
     net.online(EAST, 0, ann[0]);
     run(&mut net, 200);
     let sent = net.sent.len();
-    // She goes to another server, with all of it unread.
+    // Ann moves to another server without reading anything.
     net.offline(EAST, 0, ann[0]);
     net.online(EAST, 1, ann[0]);
     run(&mut net, 200);
@@ -82,7 +82,7 @@ fn unread_imports_are_not_fetched_again_and_later_reads_are_reported() {
         _ => 0,
     };
     assert_eq!(net.sent[sent..].iter().map(messages).sum::<usize>(), 0);
-    // She reads it while no server here has a subscription for her, and comes again.
+    // She reads the messages while no server here has a subscription for her, then comes back online.
     net.offline(EAST, 1, ann[0]);
     run(&mut net, 500);
     net.read(EAST, ann[0], true);
@@ -91,7 +91,11 @@ fn unread_imports_are_not_fetched_again_and_later_reads_are_reported() {
     net.online(EAST, 2, ann[0]);
     run(&mut net, 200);
     assert_eq!(read_in_west(&net, ann[1], bob[1]), Sequence(40));
-    assert_eq!((texts(&net, EAST, ann[0]).len(), net.proposed(EAST)), (40, 40), "each in the log once");
+    assert_eq!(
+        (texts(&net, EAST, ann[0]).len(), net.proposed(EAST)),
+        (40, 40),
+        "each message is proposed once"
+    );
 }
 
 #[test]
@@ -106,7 +110,7 @@ fn messages_are_fetched_once_and_in_order_whatever_breaks() {
             west.push(number.to_string());
             net.post(EAST, ann[0], Target::User(bob[0]), &format!("re {number}"));
             east.push(format!("re {number}"));
-            // She moves between servers, and is sometimes on two of them; and servers fail and recover.
+            // Ann moves between servers and is sometimes on two at once, while servers fail and recover.
             match number % 12 {
                 0 => net.read(EAST, ann[0], false),
                 1 => net.online(EAST, number % 3, ann[0]),
@@ -138,7 +142,7 @@ fn messages_are_fetched_once_and_in_order_whatever_breaks() {
 }
 
 #[test]
-fn two_servers_that_fetch_the_same_do_not_hold_each_other_up() {
+fn two_servers_fetching_for_the_same_user_do_not_block_each_other() {
     let (mut net, ann, bob) = pair(12);
     for number in 0..5_000 {
         net.post(WEST, bob[1], Target::User(ann[1]), &format!("{number}"));
@@ -150,7 +154,7 @@ fn two_servers_that_fetch_the_same_do_not_hold_each_other_up() {
     assert_eq!(texts(&net, EAST, ann[0]).len(), 5_000);
     net.read(EAST, ann[0], true);
     run(&mut net, 200);
-    // One goes offline, and the other one gets the new messages.
+    // Ann goes offline on one server, and the other server fetches the new messages.
     net.offline(EAST, 0, ann[0]);
     for number in 5_000..5_100 {
         net.post(WEST, bob[1], Target::User(ann[1]), &format!("{number}"));
@@ -160,7 +164,7 @@ fn two_servers_that_fetch_the_same_do_not_hold_each_other_up() {
     assert_eq!(read_in_west(&net, ann[1], bob[1]), Sequence(5_000));
 }
 
-/// How far bob's messages to ann are read in the west.
+/// Ann's read mark in her conversation with bob in the west, if that conversation exists.
 fn read_there(net: &Net, ann: UserId, bob: UserId) -> Option<Sequence> {
     let state = &net.groups[WEST].state;
     state.mark(ann, state.direct(ann, bob)?)
@@ -202,7 +206,7 @@ fn reads_just_before_going_offline_are_reported() {
 }
 
 #[test]
-fn a_new_user_with_the_name_of_a_removed_one_is_subscribed_at_once() {
+fn a_new_user_with_the_name_of_a_removed_one_is_subscribed_immediately() {
     let (mut net, ann, bob) = pair(16);
     net.online(EAST, 0, ann[0]);
     run(&mut net, 200);
@@ -258,7 +262,7 @@ fn messages_are_marked_as_read_there_only_after_they_are_read_here() {
 }
 
 #[test]
-fn group_messages_are_fetched_for_each_member_except_its_own() {
+fn group_messages_are_fetched_for_each_member_except_the_sender() {
     let (mut net, ann, bob) = pair(3);
     net.apply(WEST, Command::CreateGroup { by: bob[1], name: "friends".to_owned() });
     let group = net.groups[WEST].state.find_group("friends").expect("there");
@@ -299,7 +303,7 @@ fn fetched_messages_are_not_forwarded() {
     assert!(sent_messages.clone().count() >= 2);
     assert!(
         sent_messages.clone().all(|(server, _)| *server == 0),
-        "only by the cluster that it was written in"
+        "only the source cluster sends the message"
     );
 }
 
@@ -329,7 +333,7 @@ fn a_subscription_moves_to_the_new_owner_of_a_name() {
 }
 
 #[test]
-fn a_cluster_that_is_set_up_anew_under_its_tag_is_a_different_one() {
+fn a_recreated_cluster_with_the_same_tag_is_a_different_cluster() {
     for is_known in [true, false] {
         let (mut net, ann, bob) = pair(10);
         if is_known {
@@ -371,7 +375,7 @@ fn a_cluster_that_is_down_delays_nobody() {
 }
 
 #[test]
-fn an_inbox_that_is_full_waits_until_there_is_room() {
+fn fetching_waits_while_the_inbox_is_full() {
     let (mut net, ann, bob) = pair(7);
     let limits = super::super::Limits { unread_max: 10, ..super::super::Limits::default() };
     net.apply(EAST, Command::Limits { limits });
@@ -403,7 +407,7 @@ fn an_inbox_that_is_full_waits_until_there_is_room() {
 }
 
 #[test]
-fn a_connection_that_nobody_needs_is_closed() {
+fn an_idle_connection_is_closed() {
     let (mut net, ann, _) = pair(8);
     net.online(EAST, 0, ann[0]);
     run(&mut net, 50);

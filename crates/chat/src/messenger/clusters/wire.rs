@@ -1,4 +1,4 @@
-//! Builds and reads the Routes that servers of different clusters, and clients in search of a server, exchange.
+//! Builds and parses the Routes used between clusters and for discovery.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -11,8 +11,8 @@ use crate::proto::{
     Header, MessagesRequest, NetworkDiscoveryPacket, Route, header, messages_request, put_frame,
 };
 
-/// A discovery packet of this cluster that names the server at `server`, `host:port`. `None` without a secret, or if
-/// `server` has another form.
+/// A discovery packet from this cluster that advertises `server`. Returns `None` if there is no secret or
+/// `server` is not `host:port`.
 pub(in crate::messenger) fn packet(
     settings: &ClusterSettings,
     secret: Option<&SharedSecret>,
@@ -33,8 +33,8 @@ pub(in crate::messenger) fn packet(
     })
 }
 
-/// The server that a packet names. If its address is not a number, or is unspecified, it is the address from which
-/// the packet came.
+/// The server that a packet advertises. If the packet has a host name or an unspecified address, the source
+/// address `from` is used instead.
 pub(in crate::messenger) fn server_of(packet: &NetworkDiscoveryPacket, from: IpAddr) -> Option<SocketAddr> {
     let port = u16::try_from(packet.node_port).ok().filter(|port| *port != 0)?;
     let named = packet.node_address.parse::<IpAddr>().ok().filter(|ip| !ip.is_unspecified());
@@ -53,7 +53,7 @@ pub(super) fn subscription(id: i64, user: &str) -> Route {
     route(id, Path::MessagesRequest, Some(Payload::MessagesRequest(request)))
 }
 
-/// A Route as a frame, with its length in front.
+/// Encodes a Route as a length-prefixed frame.
 pub(in crate::messenger) fn frame(route: &Route) -> Bytes {
     let mut bytes = Vec::new();
     put_frame(route, &mut bytes);

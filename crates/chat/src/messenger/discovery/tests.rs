@@ -28,7 +28,7 @@ fn servers() -> Vec<ServerLoad> {
     [(1, 5), (2, 1), (3, 9)].map(load).to_vec()
 }
 
-fn question(sender: Sender) -> NetworkDiscoveryPacket {
+fn discovery_request(sender: Sender) -> NetworkDiscoveryPacket {
     NetworkDiscoveryPacket {
         mode: Mode::Request.into(),
         sender: sender.into(),
@@ -107,7 +107,7 @@ fn the_secret_of_clients_is_not_accepted_from_clusters() {
     open.on_event(Time::ZERO, &NetworkEvent::Listening { port: DISCOVERY_PORT, at: at("127.0.0.1:8888") });
     open.sent();
     let answers = |open: &mut Open, sender, secret: &str| {
-        let packet = NetworkDiscoveryPacket { secret: secret.to_owned(), ..question(sender) };
+        let packet = NetworkDiscoveryPacket { secret: secret.to_owned(), ..discovery_request(sender) };
         let (found, answers) = open.ask(Time::ZERO, packet);
         let secrets = answers.into_iter().map(|(_, route)| match route.payload {
             Some(Payload::NetworkDiscoveryPacket(packet)) => packet.secret,
@@ -124,13 +124,13 @@ fn the_secret_of_clients_is_not_accepted_from_clusters() {
 }
 
 #[test]
-fn clients_are_sent_to_the_servers_in_turn() {
+fn clients_are_sent_to_the_servers_round_robin() {
     let mut open = Open::new();
     let mut given = Vec::new();
     for _ in 0..6 {
-        let (found, answers) = open.ask(Time::ZERO, question(Sender::EndUserClient));
-        assert_eq!(found, None, "a client is no cluster");
-        // To the port where the class's programs listen, and to the datagram's source.
+        let (found, answers) = open.ask(Time::ZERO, discovery_request(Sender::EndUserClient));
+        assert_eq!(found, None, "a client is not a cluster");
+        // The response goes to the port where the class's programs listen, and to the datagram's source.
         let to: Vec<SocketAddr> = answers.iter().map(|(to, _)| *to).collect();
         assert_eq!(to, [at("10.9.9.9:8888"), at("10.1.1.1:50000")]);
         assert_eq!(answers[0].1, answers[1].1);
@@ -147,7 +147,8 @@ fn clients_are_sent_to_the_servers_in_turn() {
 fn a_client_that_asks_for_it_gets_the_least_loaded_server() {
     let mut open = Open::new();
     for _ in 0..3 {
-        let packet = NetworkDiscoveryPacket { least_loaded: Some(true), ..question(Sender::EndUserClient) };
+        let packet =
+            NetworkDiscoveryPacket { least_loaded: Some(true), ..discovery_request(Sender::EndUserClient) };
         let (_, answers) = open.ask(Time::ZERO, packet);
         assert_eq!(named(&answers[0].1), "10.0.0.2:4002");
     }
@@ -156,14 +157,16 @@ fn a_client_that_asks_for_it_gets_the_least_loaded_server() {
 #[test]
 fn only_one_answer_is_sent_if_both_addresses_are_the_same() {
     let mut open = Open::new();
-    let bytes = datagram_of(1, question(Sender::EndUserClient));
+    let bytes = datagram_of(1, discovery_request(Sender::EndUserClient));
     let from = at("10.9.9.9:8888");
     open.on_event(Time::ZERO, &NetworkEvent::Datagram { port: DISCOVERY_PORT, from, bytes: &bytes });
     assert_eq!(open.sent().len(), 1);
-    // Names and unusable addresses get no second answer.
+    // Host names and unusable addresses get no second response.
     for name in ["client.example", "0.0.0.0", "224.0.0.1", ""] {
-        let packet =
-            NetworkDiscoveryPacket { node_address: name.to_owned(), ..question(Sender::EndUserClient) };
+        let packet = NetworkDiscoveryPacket {
+            node_address: name.to_owned(),
+            ..discovery_request(Sender::EndUserClient)
+        };
         let (_, answers) = open.ask(Time::ZERO, packet);
         assert_eq!(answers.len(), 1, "{name}");
     }
@@ -172,16 +175,20 @@ fn only_one_answer_is_sent_if_both_addresses_are_the_same() {
 #[test]
 fn another_cluster_is_remembered_and_gets_this_servers_address() {
     let mut open = Open::new();
-    let (found, answers) = open.ask(Time::ZERO, question(Sender::ExternalServerNode));
+    let (found, answers) = open.ask(Time::ZERO, discovery_request(Sender::ExternalServerNode));
     let server = at("10.9.9.9:5001");
     assert_eq!(found, Some(DiscoveryEvent::Here { tag: "west".to_owned(), server }));
     assert_eq!(named(&answers[0].1), "10.0.0.1:4001");
-    let gone =
-        NetworkDiscoveryPacket { mode: Mode::RemoveNode.into(), ..question(Sender::ExternalServerNode) };
+    let gone = NetworkDiscoveryPacket {
+        mode: Mode::RemoveNode.into(),
+        ..discovery_request(Sender::ExternalServerNode)
+    };
     let (found, answers) = open.ask(Time::ZERO, gone);
     assert_eq!((found, answers.len()), (Some(DiscoveryEvent::Gone { tag: "west".to_owned(), server }), 0));
-    let ours =
-        NetworkDiscoveryPacket { group_tag: Some("east".to_owned()), ..question(Sender::ExternalServerNode) };
+    let ours = NetworkDiscoveryPacket {
+        group_tag: Some("east".to_owned()),
+        ..discovery_request(Sender::ExternalServerNode)
+    };
     let (found, answers) = open.ask(Time::ZERO, ours);
     assert_eq!((found, answers.len()), (None, 0), "requests of our own cluster are not answered");
 }
@@ -191,8 +198,11 @@ fn a_sender_without_the_secret_gets_no_answer() {
     let mut open = Open::new();
     for sender in [Sender::EndUserClient, Sender::ExternalServerNode] {
         for mode in [Mode::Request, Mode::Response, Mode::RemoveNode] {
-            let packet =
-                NetworkDiscoveryPacket { mode: mode.into(), secret: "sesam".to_owned(), ..question(sender) };
+            let packet = NetworkDiscoveryPacket {
+                mode: mode.into(),
+                secret: "sesam".to_owned(),
+                ..discovery_request(sender)
+            };
             let (found, answers) = open.ask(Time::ZERO, packet);
             assert_eq!((found, answers.len()), (None, 0));
         }
@@ -201,14 +211,14 @@ fn a_sender_without_the_secret_gets_no_answer() {
 }
 
 #[test]
-fn a_source_gets_a_bounded_number_of_answers_a_second() {
+fn each_source_is_rate_limited() {
     let mut open = Open::new();
     let mut answered = 0;
     for _ in 0..ANSWERS_PER_SOURCE_MAX + 50 {
-        answered += u32::from(!open.ask(Time::ZERO, question(Sender::EndUserClient)).1.is_empty());
+        answered += u32::from(!open.ask(Time::ZERO, discovery_request(Sender::EndUserClient)).1.is_empty());
     }
     assert_eq!(answered, ANSWERS_PER_SOURCE_MAX);
-    let (_, answers) = open.ask(Time::ZERO + WINDOW, question(Sender::EndUserClient));
+    let (_, answers) = open.ask(Time::ZERO + WINDOW, discovery_request(Sender::EndUserClient));
     assert_eq!(answers.len(), 2, "the limit is per second");
 }
 
@@ -217,7 +227,7 @@ fn only_the_leader_opens_the_port_and_it_retries() {
     let mut open = Open::new();
     open.discovery.leads(Time::ZERO, false, &mut open.out);
     assert_eq!(open.sent(), [NetworkRequest::Shut { port: DISCOVERY_PORT }]);
-    let (_, answers) = open.ask(Time::ZERO, question(Sender::EndUserClient));
+    let (_, answers) = open.ask(Time::ZERO, discovery_request(Sender::EndUserClient));
     assert_eq!(answers.len(), 0, "a datagram that was on its way is not answered");
 
     open.discovery.leads(Time::ZERO, true, &mut open.out);
@@ -229,7 +239,7 @@ fn only_the_leader_opens_the_port_and_it_retries() {
     assert_eq!(open.sent(), [], "too early");
     open.discovery.timeout(again, &mut open.out);
     assert!(matches!(open.sent()[..], [NetworkRequest::Listen { .. }]));
-    // It loses the leadership before the port is open.
+    // The server loses leadership before the port is open.
     open.discovery.leads(again, false, &mut open.out);
     assert_eq!(open.sent(), [NetworkRequest::Shut { port: DISCOVERY_PORT }]);
     open.on_event(again, &NetworkEvent::Listening { port: DISCOVERY_PORT, at: at("127.0.0.1:8888") });
@@ -245,7 +255,9 @@ fn only_the_leader_opens_the_port_and_it_retries() {
 fn other_clusters_are_asked_and_their_answers_remembered() {
     let mut open = Open::new();
     open.discovery.timeout(Time::ZERO, &mut open.out);
-    let [NetworkRequest::Datagram { to, bytes, .. }] = &open.sent()[..] else { panic!("one question") };
+    let [NetworkRequest::Datagram { to, bytes, .. }] = &open.sent()[..] else {
+        panic!("expected one request")
+    };
     assert_eq!(*to, at("10.0.0.9:8888"));
     // The other cluster runs the same code.
     let theirs =
@@ -259,7 +271,9 @@ fn other_clusters_are_asked_and_their_answers_remembered() {
     );
     let server = at("10.0.0.1:4001");
     assert_eq!(found, Some(DiscoveryEvent::Here { tag: "east".to_owned(), server }));
-    let [NetworkRequest::Datagram { to, bytes, .. }] = &other.sent()[..] else { panic!("one answer") };
+    let [NetworkRequest::Datagram { to, bytes, .. }] = &other.sent()[..] else {
+        panic!("expected one response")
+    };
     assert_eq!(*to, server_port(server));
     let found = open.on_event(
         Time::ZERO,

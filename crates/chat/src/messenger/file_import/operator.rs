@@ -16,10 +16,10 @@ pub(in crate::messenger) struct Operator {
     id: String,
     settings: Arc<Settings>,
     is_alone: bool,
-    /// Tells the records of this run from all others.
+    /// An incarnation number that distinguishes this process's records from all others.
     life: u64,
     proposed: u64,
-    /// The commands that wait for their records, by the numbers of these.
+    /// The commands waiting for their records to commit, by record number.
     waiting: BTreeMap<u64, Request>,
     /// The ids of the linked servers that can apply parts.
     capable: BTreeMap<Peer, String>,
@@ -31,7 +31,7 @@ impl Operator {
             id: setup.id().to_owned(),
             settings,
             is_alone: setup.log() == LogKeeper::Disk,
-            // The records of clients take their number from the same seed.
+            // Inverted, because the front draws its incarnation number from the same seed.
             life: !setup.rng().number(),
             proposed: 0,
             waiting: BTreeMap::new(),
@@ -39,7 +39,7 @@ impl Operator {
         }
     }
 
-    /// Whether the next command is one of an import.
+    /// Whether the next command is an import command.
     pub(in crate::messenger) fn is_meant(commands: &Commands<'_>) -> bool {
         commands.peek().is_some_and(|line| line.starts_with(b"import "))
     }
@@ -62,7 +62,7 @@ impl Operator {
         turn.out.reply(request, answer);
     }
 
-    /// Another server says that it can apply parts.
+    /// Handles another server's confirmation that it supports imports.
     pub(in crate::messenger) fn confirmed(
         &mut self,
         peer: Peer,
@@ -76,12 +76,12 @@ impl Operator {
         }
     }
 
-    /// The server may come back with another version.
+    /// Forgets a server's confirmation, because it may restart with a different version.
     pub(in crate::messenger) fn link_down(&mut self, peer: Peer) {
         self.capable.remove(&peer);
     }
 
-    /// Answers the command that waits for this record, if there is one.
+    /// Responds to the command that is waiting for this record, if there is one.
     pub(in crate::messenger) fn settle(
         &mut self,
         (life, number): (u64, u64),
@@ -104,12 +104,15 @@ impl Operator {
         out.reply(request, answer);
     }
 
-    /// Also asks the other servers whether they can apply parts. A later answer names them.
+    /// Handles `import status`. Also asks the other servers whether they support imports; a later response
+    /// will list those that do.
     fn status(&self, turn: &mut Turn<'_>, links: &BTreeSet<Peer>) -> String {
         for peer in links.iter().filter(|peer| !self.capable.contains_key(peer)) {
             turn.out.send(*peer, MessengerMessage::CanImport { id: self.id.clone(), answer: false });
         }
-        let Some(key) = turn.state.key() else { return "error busy the chat has not begun yet".to_owned() };
+        let Some(key) = turn.state.key() else {
+            return "error busy the chat is not initialised yet".to_owned();
+        };
         let limits = turn.state.limits();
         let destination = Destination {
             cluster: key.identity().0,
@@ -145,5 +148,5 @@ impl Operator {
     }
 }
 
-/// An import sends one part at a time, and sends it again if there is no answer.
+/// A small limit suffices: an import sends one part at a time, and resends it only if it gets no response.
 const WAITING_MAX: usize = 16;

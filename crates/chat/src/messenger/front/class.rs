@@ -1,10 +1,9 @@
-//! Log-in of the class's own client, which knows no passwords. Only servers with `quirks` accept it.
+//! Passwordless log-in for the 2017 class's client. Only servers with `quirks` accept it.
 //!
-//! This client registers without a password, and registers again each time it connects. It ignores answers
-//! and shows nothing but messages. So a name that was registered without a password is open to every client
-//! that logs in in this way.
-//! A name with a password stays closed to such a client, and a name without one to clients that send a
-//! password.
+//! That client registers without a password every time it connects, ignores responses, and displays only
+//! messages. A name registered without a password is therefore open to every client that logs in this way.
+//! Such clients cannot use a name that has a password, and clients that send a password cannot use a name
+//! that has none.
 
 use ovid_agent::Conn;
 
@@ -15,7 +14,7 @@ use crate::messenger::{Command, Effect, Outcome, Refused, State, UserId, is_name
 use crate::proto::{ErrorCode, Login, Route, User, route, user};
 
 impl Front {
-    /// Whether a client registers or logs in without a password, as the class's own does.
+    /// Whether this is a passwordless registration or log-in, as sent by the class's client.
     pub(super) fn is_without_password(&self, user: &User, login: Option<&Login>) -> bool {
         let is_wanted = user.action() != user::Action::Delete && user.password().is_empty();
         self.settings.quirks && is_wanted && login.is_none()
@@ -63,8 +62,8 @@ impl Front {
         self.propose(turn, Command::Register { name: user.uname, email, hash: String::new() }, waiter);
     }
 
-    /// The registration without a password was applied. If another client has registered the same name first,
-    /// this one logs in to it as well.
+    /// Completes a passwordless registration after its record was applied. If another client registered the
+    /// same name first, this client logs in as that user too.
     pub(super) fn registered_without_password(
         &mut self,
         turn: &mut Turn<'_>,
@@ -94,13 +93,12 @@ impl Front {
         self.release(turn, conn);
     }
 
-    /// Takes the requests for a user's messages on connections without a log-in.
+    /// Takes the message requests received on connections without a log-in.
     pub(in crate::messenger) fn take_pulls(&mut self) -> Vec<(Conn, Route)> {
         std::mem::take(&mut self.pulls)
     }
 
-    /// A request for a user's messages came neither from a logged-in client nor from a server of another
-    /// cluster.
+    /// Rejects a message request that came from neither a logged-in client nor another cluster.
     pub(in crate::messenger) fn refuse_message_request(&mut self, turn: &mut Turn<'_>, conn: Conn, id: i64) {
         self.answer_not_logged_in(turn, conn, id);
         self.release(turn, conn);
@@ -112,7 +110,7 @@ impl Front {
         self.answer(turn.now, conn, &wire::failed(id, ErrorCode::NotLoggedIn, why));
     }
 
-    /// A registration without a password failed. Handles the requests that were held back behind it.
+    /// Resumes the held requests after a passwordless registration has failed.
     pub(super) fn abandon_step(&mut self, turn: &mut Turn<'_>, conn: Conn) {
         if let Some(client) = self.clients.get_mut(&conn) {
             client.step = None;
@@ -126,6 +124,6 @@ fn user_without_password(state: &State, name: &str) -> Option<UserId> {
 }
 
 fn name_has_password(id: i64) -> Route {
-    let why = "the name belongs to somebody with a password: choose another one";
+    let why = "the name belongs to a user with a password: choose another one";
     wire::failed(id, ErrorCode::NameTaken, why)
 }

@@ -17,42 +17,41 @@ use crate::proto::{
 pub(super) struct Client {
     pub(super) peer: SocketAddr,
     pub(super) identity: Identity,
-    /// Whether a step is under way that holds back the client's further requests, and these requests.
+    /// Whether a step is in progress, during which the client's further requests are queued in `held`.
     pub(super) is_on_hold: bool,
     pub(super) held: HeldRequests,
-    /// The step, if it waits for time, the log or a computation.
+    /// The current step, if it is waiting for a timer, the log or a computation.
     pub(super) step: Option<StepKey>,
-    /// Since when the same request has been retried.
+    /// When the current request was first retried.
     pub(super) retrying_since: Option<Time>,
-    /// Requests without an answer.
+    /// The number of requests that have no response yet.
     pub(super) unanswered: usize,
-    /// Frames that are sent at the end of this turn.
+    /// Frames to send at the end of this turn.
     pub(super) outgoing: Vec<u8>,
     /// Bytes sent since the send buffer was last reported empty.
     pub(super) sent_bytes: usize,
-    /// Whether the client is in the list of those with data to send.
+    /// Whether the client is in `Front::touched`.
     pub(super) is_touched: bool,
     /// How the client's program numbers the fields of a `Route`.
     pub(super) numbering: Numbering,
-    /// The user's name, if the client is the class's own, which knows no passwords and shows nothing but
-    /// messages.
+    /// The user's name if this is the class's client, which has no passwords and displays only messages.
     pub(super) shows_messages_only: Option<String>,
-    /// Whether the client is a part of this server, which serves a client of another protocol.
+    /// Whether this is an internal client, acting for an IRC or HTTP user.
     pub(super) is_inside: bool,
 }
 
-/// Where the step of a client is kept.
+/// Where a client's current step is stored.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum StepKey {
-    /// Among the active steps.
+    /// In `Front::steps`.
     Active(u64),
-    /// Among the delayed steps.
+    /// In `Front::delayed_steps`.
     Delayed(Time, u64),
-    /// Among the proposals.
+    /// In `Front::proposals`.
     Proposal,
 }
 
-/// Requests that are held back, in order, with their sizes in bytes.
+/// Requests waiting for an earlier request to finish, in order, with their sizes in bytes.
 #[derive(Debug, Default)]
 pub(super) struct HeldRequests {
     routes: VecDeque<(Route, usize)>,
@@ -65,7 +64,7 @@ pub(super) enum Identity {
     /// Not logged in.
     Unknown,
     User(Box<Session>),
-    /// A server of another cluster. The cluster code handles the connection.
+    /// A server of another cluster. `Clusters` handles the connection.
     OtherCluster,
 }
 
@@ -75,23 +74,23 @@ pub(super) struct Session {
     pub(super) name: Arc<str>,
     /// The client instance, if the client numbers its messages.
     pub(super) instance: Option<ClientInstance>,
-    /// Whether the client supports the protocol's extensions, such as acknowledgements. Clients of the class
-    /// of 2017 do not.
+    /// Whether the client supports the protocol's extensions, such as acknowledgements. The 2017 class's
+    /// clients do not.
     pub(super) has_extensions: bool,
     /// Whether it receives messages that its own user sends from other clients.
     pub(super) echo: bool,
-    /// The conversations that are not live, with the last message that was sent of each. In all others each
-    /// message is sent as it is applied.
+    /// The conversations with a backlog, each with the last message sent. In all other conversations,
+    /// messages are pushed as they are applied.
     pub(super) behind: BTreeMap<ConversationId, Sequence>,
-    /// Whether a range scan for its backlog is under way.
+    /// Whether a range scan for the backlog is outstanding.
     pub(super) is_scanning: bool,
-    /// The conversation with which the backlog continues.
+    /// The conversation at which backlog delivery resumes.
     pub(super) backlog_from: ConversationId,
-    /// For clients that do not acknowledge: the last messages sent since the latest request, and those that
-    /// are sent at the end of this turn.
+    /// For clients that do not acknowledge: the last message sent in each conversation since the client's
+    /// latest request. `outgoing_upto` tracks the messages that are not flushed yet.
     pub(super) pushed_upto: BTreeMap<ConversationId, Sequence>,
     outgoing_upto: BTreeMap<ConversationId, Sequence>,
-    /// Encoded messages that are sent at the end of this turn.
+    /// Encoded messages to send at the end of this turn.
     outgoing_messages: Vec<u8>,
     read_by: BTreeMap<(Arc<str>, ConversationId), Sequence>,
     presence: BTreeMap<Arc<str>, bool>,
@@ -132,27 +131,28 @@ impl Client {
         }
     }
 
-    /// Whether another request of so many bytes may be held back. Before the log-in the limit is lower: it
-    /// has to cover the log-in and the requests right behind it.
+    /// Whether another request of this size can be held. The limit is lower before log-in, where it only has
+    /// to cover the log-in and the requests pipelined after it.
     pub(super) fn may_hold(&self, bytes: usize) -> bool {
-        let bytes_max = if self.session().is_some() { HELD_BYTES_MAX } else { HELD_BYTES_STRANGER_MAX };
+        let bytes_max = if self.session().is_some() { HELD_BYTES_MAX } else { HELD_BYTES_ANONYMOUS_MAX };
         self.held.bytes + bytes <= bytes_max
     }
 
-    /// Whether a user is logged in with a client of the class of 2017. Such a client neither waits nor
-    /// retries. So requests that it sends too fast are held back, and a message is answered only when its
-    /// outcome is known.
+    /// Whether a user is logged in with a 2017 class client. Such a client neither waits nor retries, so its
+    /// excess requests are held instead of rejected, and a message gets a response only once its outcome is
+    /// known.
     pub(super) fn is_class_client(&self) -> bool {
         self.session().is_some_and(|session| !session.has_extensions)
     }
 
-    /// Whether further requests of such a client are held back until some are answered or sent data has left.
+    /// Whether a class client's further requests must be held until responses are sent or the send buffer
+    /// drains.
     pub(super) fn is_full(&self, in_flight_max: usize) -> bool {
-        let under_way = self.unanswered.saturating_sub(self.held.len());
-        self.is_class_client() && (under_way >= in_flight_max || self.is_overloaded())
+        let in_flight = self.unanswered.saturating_sub(self.held.len());
+        self.is_class_client() && (in_flight >= in_flight_max || self.is_overloaded())
     }
 
-    /// Adds an answer to the data that is sent at the end of this turn.
+    /// Queues a response for the end of this turn.
     pub(super) fn put_answer(&mut self, put: impl FnOnce(&mut Vec<u8>)) {
         let start = self.outgoing.len();
         put(&mut self.outgoing);
@@ -161,18 +161,18 @@ impl Client {
         }
     }
 
-    /// Whether so much data is on its way to the client that its requests are refused.
+    /// Whether so much output is pending that the client's requests are rejected.
     pub(super) fn is_overloaded(&self) -> bool {
         self.sent_bytes + self.outgoing.len() >= OVERLOADED_BYTES
     }
 
-    /// Whether so much data is on its way to the client that messages have to wait.
+    /// Whether so much output is pending that pushing messages must pause.
     pub(super) fn is_congested(&self) -> bool {
         let outgoing_messages = self.session().map_or(0, |session| session.outgoing_messages.len());
         self.sent_bytes + self.outgoing.len() + outgoing_messages >= CONGESTED_BYTES
     }
 
-    /// Adds a message to the data that is sent at the end of this turn.
+    /// Queues a message for the end of this turn.
     pub(super) fn push(
         &mut self,
         kind: &Kind,
@@ -193,7 +193,7 @@ impl Client {
         }
     }
 
-    /// Takes all data that has to be sent.
+    /// Takes all queued output.
     pub(super) fn take_outgoing(&mut self, quirks: bool) -> Vec<u8> {
         self.encode_outgoing(quirks);
         if let Identity::User(session) = &mut self.identity {
@@ -269,7 +269,7 @@ impl Session {
         !self.read_by.is_empty() || !self.presence.is_empty() || !self.members.is_empty()
     }
 
-    /// A user has read up to a message.
+    /// Queues a notification that a user has read up to a message.
     pub(super) fn notify_read(&mut self, name: &Arc<str>, upto: Place) {
         if self.has_extensions {
             let mark = self.read_by.entry((Arc::clone(name), upto.conversation)).or_default();
@@ -277,14 +277,14 @@ impl Session {
         }
     }
 
-    /// A user is online now, or offline.
+    /// Queues a notification that a user came online or went offline.
     pub(super) fn notify_presence(&mut self, name: &Arc<str>, online: bool) {
         if self.has_extensions {
             self.presence.insert(Arc::clone(name), online);
         }
     }
 
-    /// A user, perhaps this session's own, has joined a group or left it.
+    /// Queues a notification that a user, possibly this session's own, joined or left a group.
     pub(super) fn notify_member(&mut self, group: &Arc<str>, name: &Arc<str>, belongs: bool) {
         if self.has_extensions {
             self.members.entry(Arc::clone(group)).or_default().insert(Arc::clone(name), belongs);
@@ -325,18 +325,18 @@ impl Session {
     }
 }
 
-/// The length in front of each frame.
+/// The size of a frame's length prefix.
 const LENGTH_BYTES: usize = 4;
-/// Messages wait while so many bytes are on their way. Not below [`ovid_agent::DRAINED_BYTES`], as an empty
-/// buffer is reported only from that size on.
+/// Pushing pauses while this many bytes are pending. Must be at least [`ovid_agent::DRAINED_BYTES`], because
+/// the host reports a drained buffer only from that size on.
 const CONGESTED_BYTES: usize = 256 * 1024;
-/// The most bytes of requests that are held back for a user, and for a client that is not logged in.
+/// The limits on the bytes of held requests, after and before log-in.
 const HELD_BYTES_MAX: usize = 4 * 1024 * 1024;
-const HELD_BYTES_STRANGER_MAX: usize = 64 * 1024;
-/// Requests are refused while so many bytes are on their way.
+const HELD_BYTES_ANONYMOUS_MAX: usize = 64 * 1024;
+/// Requests are rejected while this many bytes are pending.
 const OVERLOADED_BYTES: usize = 4 * 1024 * 1024;
-/// The size at which a frame with messages is complete. It may be a little larger.
+/// A frame of messages is closed once it reaches this size, so it may be slightly larger.
 const BATCH_BYTES: usize = 32 * 1024;
-/// The same for clients that take the result of one `recv` for a whole frame.
+/// The frame size for clients that assume that one `recv` returns a whole frame.
 const BATCH_BYTES_QUIRKS: usize = 1024;
 const BATCH_BYTES_KEPT: usize = 4096;

@@ -1,4 +1,4 @@
-//! Connections of clients: accepting them, reading their frames, answering, closing.
+//! Client connections: accepting, reading frames, responding and closing.
 
 use std::net::SocketAddr;
 
@@ -13,7 +13,7 @@ use crate::messenger::State;
 use crate::proto::{ErrorCode, NetworkDiscoveryPacket, Response, Route, read_route, route};
 
 impl Front {
-    /// A client has connected.
+    /// Accepts a new client connection.
     pub(in crate::messenger) fn opened(&mut self, turn: &mut Turn<'_>, conn: Conn, peer: SocketAddr) {
         if let Err(why) = self.make_room(turn) {
             let mut bytes = Vec::new();
@@ -24,7 +24,7 @@ impl Front {
         self.clients.insert(conn, Client::new(peer));
     }
 
-    /// Makes room for another client, or says why there is none.
+    /// Makes room for another client, or returns the reason why it cannot be accepted.
     pub(super) fn make_room(&mut self, turn: &mut Turn<'_>) -> Result<(), &'static str> {
         if self.remote.lacks_shards || (turn.state.shards().is_some() && !turn.state.is_view()) {
             return Err(super::TOO_FEW_SHARDS);
@@ -34,7 +34,8 @@ impl Front {
         }
         if self.clients.len() >= self.settings.connections_max {
             self.counts.busy += 1;
-            // A connection without a log-in must not keep out new clients.
+            // Evict the oldest connection without a log-in, so that such connections cannot lock out new
+            // clients.
             let oldest = self.clients.iter().find(|(_, client)| matches!(client.identity, Identity::Unknown));
             let Some(oldest) = oldest.map(|(conn, _)| *conn) else { return Err(TOO_MANY) };
             self.answer(turn.now, oldest, &wire::failed(0, ErrorCode::Busy, TOO_MANY));
@@ -43,7 +44,7 @@ impl Front {
         Ok(())
     }
 
-    /// A client has sent frames.
+    /// Handles frames received from a client.
     pub(in crate::messenger) fn frames(&mut self, turn: &mut Turn<'_>, conn: Conn, frames: LengthFrames<'_>) {
         for frame in frames {
             // An earlier frame may have caused the connection to be closed.
@@ -61,14 +62,15 @@ impl Front {
         }
     }
 
-    /// A client begins a frame beyond the limit. Its request cannot be read, so the answer has the id 0.
+    /// Rejects an oversized frame and closes the connection. The request's id cannot be read, so the response
+    /// has id 0.
     pub(in crate::messenger) fn frame_too_long(&mut self, turn: &mut Turn<'_>, conn: Conn, bytes_max: usize) {
         let why = format!("a request may have at most {bytes_max} bytes");
         self.answer(turn.now, conn, &wire::failed(0, ErrorCode::TooLong, &why));
         self.hang_up(turn, conn);
     }
 
-    /// A connection is closed.
+    /// Cleans up after a closed connection.
     pub(in crate::messenger) fn closed(&mut self, now: Time, state: &State, conn: Conn) {
         let Some(client) = self.clients.remove(&conn) else { return };
         if let Some(step) = client.step {
@@ -84,8 +86,7 @@ impl Front {
         self.clients.get(&conn).map(|client| client.peer)
     }
 
-    /// Hands a connection of another cluster's server to the cluster code. Returns the requests that were
-    /// held back.
+    /// Hands another cluster's connection over to `Clusters`. Returns its held requests.
     pub(in crate::messenger) fn hand_over(&mut self, conn: Conn) -> Vec<Route> {
         let Some(client) = self.clients.get_mut(&conn) else { return Vec::new() };
         client.identity = Identity::OtherCluster;
@@ -93,7 +94,7 @@ impl Front {
         client.held.take()
     }
 
-    /// Closes a connection, after sending what is pending for it.
+    /// Flushes a connection's queued output and closes it.
     pub(in crate::messenger) fn hang_up(&mut self, turn: &mut Turn<'_>, conn: Conn) {
         if let Some(client) = self.clients.get_mut(&conn) {
             let bytes = client.take_outgoing(self.settings.quirks);
@@ -110,7 +111,7 @@ impl Front {
         self.closed(turn.now, turn.state, conn);
     }
 
-    /// Takes the greetings of servers of other clusters: connection, request id and greeting.
+    /// Takes the handshakes from other clusters' servers, as (connection, request id, packet).
     pub(in crate::messenger) fn take_cluster_greetings(
         &mut self,
     ) -> Vec<(Conn, i64, NetworkDiscoveryPacket)> {
@@ -136,8 +137,9 @@ impl Front {
         }
     }
 
-    /// Answers a request whose outcome this server will not learn. Clients of the class of 2017 understand only
-    /// "yes" and "no", and would wait for ever: their connection is closed, as if the server had crashed.
+    /// Responds to a request whose outcome this server will never learn. The 2017 class's clients understand
+    /// only success and failure, and would wait forever, so their connection is closed as if the server had
+    /// crashed.
     pub(super) fn answer_unknown(&mut self, turn: &mut Turn<'_>, conn: Conn, id: i64, why: &str) {
         if self.clients.get(&conn).is_some_and(Client::is_class_client) {
             self.hang_up(turn, conn);
@@ -146,7 +148,7 @@ impl Front {
         }
     }
 
-    /// The client whose request is about to be answered, if it is still connected.
+    /// Counts a request as answered and schedules a flush. Returns the client if it is still connected.
     pub(super) fn answering(&mut self, now: Time, conn: Conn) -> Option<&mut Client> {
         let client = self.clients.get_mut(&conn)?;
         client.unanswered = client.unanswered.saturating_sub(1);

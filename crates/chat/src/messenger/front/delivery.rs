@@ -15,8 +15,7 @@ use crate::messenger::{
 };
 
 impl Front {
-    /// Notifies the sessions that an applied change concerns. `from` is the connection that requested the
-    /// change.
+    /// Notifies the sessions affected by an applied change. `from` is the connection that requested it.
     pub(super) fn effect(&mut self, turn: &mut Turn<'_>, from: Option<Conn>, effect: &Effect) {
         match effect {
             Effect::Posted { conversation, message } => {
@@ -29,7 +28,7 @@ impl Front {
             Effect::Group { group, change: GroupChange::Left(user) } => self.left(turn, *group, *user),
             Effect::Read { user, upto } => self.notify_read(turn, *user, *upto),
             Effect::Unregistered { user, name, acquaintances } => {
-                // The state has already forgotten who the acquaintances are, so the effect names them.
+                // The state has already dropped the user's contacts, so the effect lists them.
                 if self.is_online(*user) {
                     self.notify(acquaintances, |session| session.notify_presence(name, false));
                     self.flush_soon(turn.now);
@@ -38,7 +37,7 @@ impl Front {
                     self.hang_up(turn, conn);
                 }
             }
-            // Sessions that logged in with the old password end.
+            // End the sessions that logged in with the old password.
             Effect::PasswordChanged(user) => {
                 for conn in self.sessions.get(user).cloned().unwrap_or_default() {
                     if Some(conn) != from {
@@ -55,11 +54,11 @@ impl Front {
         }
     }
 
-    /// Sends a new message to the sessions that are live.
+    /// Pushes a new message to the sessions for which its conversation is live.
     fn deliver(&mut self, turn: &mut Turn<'_>, from: Option<Conn>, id: ConversationId, message: &Stored) {
         let Some(conversation) = turn.state.conversation(id) else { return };
         let Self { clients, sessions, touched, counts, .. } = self;
-        // Looked up only when needed: most members are connected to other servers.
+        // Look up the recipient's name lazily, because most members are connected to other servers.
         let (mut to, mut pushed) = (None, 0);
         for member in conversation.members() {
             for conn in sessions.get(&member).into_iter().flatten() {
@@ -90,8 +89,8 @@ impl Front {
         self.flush_soon(turn.now);
     }
 
-    /// A user has read further. Notifies the user's other sessions and, unless the conversation is large, its
-    /// other members.
+    /// Announces an advanced read mark to the user's other sessions and, unless the conversation is large, to
+    /// its other members.
     fn notify_read(&mut self, turn: &mut Turn<'_>, user: UserId, upto: Place) {
         let Some(conversation) = turn.state.conversation(upto.conversation) else { return };
         let Some(name) = turn.state.user(user).map(|user| Arc::clone(&user.name)) else { return };
@@ -101,7 +100,7 @@ impl Front {
         self.flush_soon(turn.now);
     }
 
-    /// Adds a notification for the sessions of these users. It leaves at the end of this turn.
+    /// Queues a notification for all sessions of these users.
     pub(super) fn notify(
         &mut self,
         users: &BTreeSet<UserId>,
@@ -119,7 +118,7 @@ impl Front {
         }
     }
 
-    /// The client's send buffer is empty, so it gets more of its backlog.
+    /// Resumes backlog delivery and held requests after the client's send buffer has drained.
     pub(in crate::messenger) fn drained(&mut self, turn: &mut Turn<'_>, conn: Conn) {
         if let Some(client) = self.clients.get_mut(&conn) {
             client.sent_bytes = 0;
@@ -149,7 +148,8 @@ impl Front {
                 Reading::Later(token, wanted) => {
                     if let Some(session) = self.clients.get_mut(&conn).and_then(Client::session_mut) {
                         session.is_scanning = true;
-                        // A busy conversation grows during each read from its shard, so the others take turns with it.
+                        // A busy conversation grows during each read from its shard, so rotate through the
+                        // conversations to avoid starving the others.
                         if turn.state.is_view() {
                             session.backlog_from = ConversationId(wanted.conversation.0 + 1);
                         }
@@ -161,12 +161,12 @@ impl Front {
         }
     }
 
-    /// A range scan has returned.
+    /// Handles the result of a range scan.
     pub(in crate::messenger) fn on_rows(&mut self, turn: &mut Turn<'_>, found: &RangeRows) {
         self.on_read(turn, found.token, |state, wanted| state.finish_read(wanted, &found.rows));
     }
 
-    /// A read has ended. `finish` gives its messages.
+    /// Handles a completed read. `finish` produces its messages.
     pub(in crate::messenger) fn on_read(
         &mut self,
         turn: &mut Turn<'_>,
@@ -177,8 +177,8 @@ impl Front {
             Some(PendingScan::CatchUp { conn, behind, wanted }) => {
                 let Some(session) = self.clients.get_mut(&conn).and_then(Client::session_mut) else { return };
                 session.is_scanning = false;
-                // Meanwhile another user may have logged in on this connection, or the client may have asked
-                // for all unread messages again.
+                // In the meantime another user may have logged in on this connection, or the client may have
+                // requested all unread messages again.
                 if session.user == wanted.reader && session.behind.get(&wanted.conversation) == Some(&behind)
                 {
                     let messages = finish(turn.state, &wanted);
@@ -218,7 +218,7 @@ impl Front {
         if let Some(session) = client.session_mut() {
             match read.next {
                 Some(next) => session.behind.insert(id, Sequence(next.0 - 1)),
-                // New messages may have come since the read began: it ended with the last one of that time.
+                // The read ended at what was then the last message, and newer ones have arrived since.
                 None if last > Some(wanted.upto) => session.behind.insert(id, wanted.upto),
                 None => session.behind.remove(&id),
             };
@@ -234,5 +234,5 @@ fn is_with_itself(kind: &Kind) -> bool {
 /// The limits of one read for a session that is behind.
 const BACKLOG_READ_MAX: usize = 500;
 const BACKLOG_READ_BYTES_MAX: usize = 128 * 1024;
-/// In larger groups members are not notified of each other's read marks.
+/// In groups larger than this, members are not notified of each other's read marks.
 const READ_NOTIFIED_MAX: usize = 64;

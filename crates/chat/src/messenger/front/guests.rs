@@ -1,15 +1,14 @@
-//! Users of other clusters: how they log in here, and how messages reach them.
+//! Guests: users whose account is in another cluster.
 //!
-//! **Log-in.** A name that is unknown here may belong to a user of another cluster. The known clusters are
-//! asked for it. The user's home cluster answers how it hashes their password.
-//! This server hashes the password in the same way and sends the hash to the home cluster, which confirms or
-//! rejects it. Once confirmed, the user is a *guest* here: a local user whose home cluster vouches for them
-//! at each log-in by password.
-//! Between such log-ins a token of this cluster is enough, for [`TOKEN_GUEST_MS`]. While the home cluster
-//! does not answer, the password that it confirmed last is accepted.
+//! **Log-in.** A name that is unknown here may belong to a user of another cluster, so the known clusters are
+//! queried for it. The user's home cluster responds with its password hashing parameters. This server hashes
+//! the password with them and sends the hash to the home cluster, which confirms or rejects it. Once
+//! confirmed, the user is a *guest*: a local user whose home cluster verifies every password log-in. Between
+//! those, a token from this cluster is accepted for [`TOKEN_GUEST_MS`]. While the home cluster is
+//! unreachable, the last password that it confirmed is accepted.
 //!
-//! **Messages.** A user of another cluster becomes a guest when someone here writes to them, and gets the
-//! message in their home cluster.
+//! **Messages.** A user of another cluster also becomes a guest when a local user sends them a message. They
+//! receive that message in their home cluster.
 
 use std::time::Duration;
 
@@ -24,13 +23,13 @@ use crate::proto::{ErrorCode, Route};
 
 /// Log-ins.
 impl Front {
-    /// Whether a user's password has to be checked by another cluster, or may have to be as the name is
+    /// Whether the password may have to be checked by another cluster, because the user is a guest or is
     /// unknown here.
     pub(super) fn may_be_guest(&self, state: &State, user: Option<UserId>) -> bool {
         self.settings.clusters.between.is_some() && user.is_none_or(|user| state.home(user).is_some())
     }
 
-    /// Looks for the home cluster of a user who logs in.
+    /// Looks up the home cluster of a user who is logging in.
     pub(super) fn find_home(
         &mut self,
         turn: &Turn<'_>,
@@ -44,7 +43,7 @@ impl Front {
         self.ask_clusters(turn.now, conn, StepKind::GuestLogIn(Box::new(guest)), (name, only, None));
     }
 
-    /// Asks other clusters a question that holds up a client.
+    /// Starts a step that sends an account query to other clusters.
     fn ask_clusters(
         &mut self,
         now: Time,
@@ -55,16 +54,16 @@ impl Front {
         let waits = matches!(kind, StepKind::GuestLogIn(_));
         let token = self.begin_step(now, conn, kind);
         self.inquiries.push(AccountQuery { token, user, only, proof, waits });
-        // The questions are forwarded with the next input, so that one has to come at once.
+        // Queries are forwarded after the next input, so trigger one immediately.
         self.flush_at.get_or_insert(now);
     }
 
-    /// Takes the questions for other clusters.
+    /// Takes the queued account queries for other clusters.
     pub(in crate::messenger) fn take_account_queries(&mut self) -> Vec<AccountQuery> {
         std::mem::take(&mut self.inquiries)
     }
 
-    /// Other clusters have answered, or the question timed out.
+    /// Handles the response to an account query, or its timeout.
     pub(in crate::messenger) fn on_account_answer(
         &mut self,
         turn: &mut Turn<'_>,
@@ -103,7 +102,7 @@ impl Front {
                 let waiter = Waiter::Client(conn, PendingRequest { id, on_commit });
                 self.propose(turn, Command::Vouch { name, home, hash: Some(hash) }, waiter);
             }
-            // The home cluster may have hashed another Unicode form.
+            // The home cluster may have hashed a different Unicode form of the password.
             (GuestStage::Proving(home, hashing, _), AccountAnswer::PasswordChecked(false)) => {
                 self.hash_for_home(turn, conn, (credentials, user), home, hashing);
             }
@@ -114,8 +113,8 @@ impl Front {
             {
                 self.reject_credentials(turn, conn, &credentials);
             }
-            // Either the home cluster was set up anew under the same tag and does not know this user, or no
-            // cluster does.
+            // Either the home cluster was re-created with the same tag and does not know this user, or no
+            // cluster knows them.
             (_, AccountAnswer::Home(..) | AccountAnswer::NotFound { all: true, .. }) => {
                 if has_never_logged_in {
                     self.reject_credentials(turn, conn, &credentials);
@@ -129,14 +128,18 @@ impl Front {
                 self.check_here(turn, conn, credentials, user);
             }
             (_, AccountAnswer::NotFound { all: false, .. }) => {
-                self.answer(turn.now, conn, &wire::failed(credentials.id, ErrorCode::Unknown, NOT_ASKED));
+                self.answer(
+                    turn.now,
+                    conn,
+                    &wire::failed(credentials.id, ErrorCode::Unknown, CLUSTER_UNREACHABLE),
+                );
                 self.release(turn, conn);
             }
         }
     }
 
-    /// Hashes the next Unicode form of a guest's password with the home cluster's parameters. After the last
-    /// form the password is wrong.
+    /// Hashes the next Unicode form of a guest's password with the home cluster's parameters. Rejects the
+    /// log-in if no form is left.
     fn hash_for_home(
         &mut self,
         turn: &mut Turn<'_>,
@@ -154,7 +157,7 @@ impl Front {
         self.compute(turn, conn, StepKind::GuestLogIn(Box::new(guest)), work);
     }
 
-    /// A guest's password is hashed. Asks the home cluster whether it is right.
+    /// Sends the hash of a guest's password to the home cluster for verification.
     pub(super) fn hashed_for_home(&mut self, turn: &Turn<'_>, conn: Conn, guest: GuestLogIn, hash: String) {
         let GuestLogIn { credentials, user, stage } = guest;
         let GuestStage::Hashing(home, hashing) = stage else { return };
@@ -173,7 +176,7 @@ impl Front {
             && self.unknown_names.get(name).is_none_or(|until| *until <= now)
     }
 
-    /// Looks up the user that a request names in other clusters, before the request is handled.
+    /// Suspends a request while the user that it names is looked up in other clusters.
     pub(super) fn find_recipient(&mut self, now: Time, conn: Conn, route: Route, name: &str) {
         let kind = StepKind::FindRecipient(Box::new(route), name.to_owned());
         self.ask_clusters(now, conn, kind, (name.to_owned(), None, None));
@@ -189,11 +192,11 @@ impl Front {
         if self.unknown_names.len() >= UNKNOWN_NAMES_MAX {
             self.unknown_names.clear();
         }
-        // Whatever the answer, the name is not looked up again at once.
+        // Whatever the result, suppress further lookups of this name for a while.
         self.unknown_names.insert(name.clone(), turn.now + UNKNOWN_NAME_TTL);
         if let AccountAnswer::Home(home, hashing) = answer {
             let asked = PendingRequest { id: route.id, on_commit: OnCommit::Retry(Box::new(route)) };
-            // A user without a password at home needs none here.
+            // A user who has no password in their home cluster needs none here.
             let hash = hashing.is_empty().then(String::new);
             let command = Command::Vouch { name, home, hash };
             return self.propose(turn, command, Waiter::Client(conn, asked));
@@ -209,7 +212,7 @@ impl Front {
     }
 }
 
-/// Reads the parameters from the beginning of a hash in PHC format, with a salt of sixteen bytes.
+/// Parses the salt and cost from the prefix of a PHC hash string. The salt must be 16 bytes long.
 fn salt_and_cost(hashing: &str) -> Option<HashParameters> {
     let (cost, salt) = hashing.strip_prefix("$argon2id$v=19$m=")?.split_once(",p=1$")?;
     let (memory_kib, passes) = cost.split_once(",t=")?;
@@ -228,10 +231,10 @@ fn salt_and_cost(hashing: &str) -> Option<HashParameters> {
 }
 
 const BASE64: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-const NOT_ASKED: &str = "a cluster that may know the user does not answer at the moment";
+const CLUSTER_UNREACHABLE: &str = "a cluster that may know the user does not answer at the moment";
 /// How long a guest's token is valid: a day.
 pub(super) const TOKEN_GUEST_MS: u64 = 24 * 3600 * 1000;
-/// How long a name is not looked up again, and for how many names that is remembered.
+/// The lifetime and capacity of the cache that suppresses repeated name lookups.
 const UNKNOWN_NAME_TTL: Duration = Duration::from_secs(5);
 const UNKNOWN_NAMES_MAX: usize = 1000;
 
@@ -243,13 +246,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_is_hashed_as_it_was_at_home() {
+    fn salt_and_cost_are_parsed_from_a_phc_prefix() {
         let password = Secret("correct horse".into());
         let (salt, cost) = (*b"sixteen bytes!?\xff", PasswordCost { memory_kib: 8, passes: 2 });
         let Done::Hash(hash) = compute(&Work::HashPassword { password, salt, cost }) else {
             panic!("a hash")
         };
-        let (hashing, _) = hash.rsplit_once('$').expect("PHC's form");
+        let (hashing, _) = hash.rsplit_once('$').expect("a PHC string");
         assert_eq!(salt_and_cost(hashing), Some(HashParameters { salt, cost }));
         for other in [
             "",

@@ -1,4 +1,4 @@
-//! Requests for messages: unread ones once more, or a part of a conversation's history.
+//! Message requests: redelivery of unread messages, and pages of a conversation's history.
 
 use std::sync::Arc;
 
@@ -11,13 +11,13 @@ use crate::messenger::{
 };
 use crate::proto::{ErrorCode, History, HistoryEnd, MessagesRequest, messages_request};
 
-/// A range scan under way, and what its rows are for.
+/// The purpose of an outstanding range scan.
 #[derive(Debug)]
 pub(super) enum PendingScan {
     /// The next messages of a session's backlog.
     CatchUp {
         conn: Conn,
-        /// The last message of this conversation that the session was sent.
+        /// The last message of this conversation that was sent to the session.
         behind: Sequence,
         wanted: ReadRequest,
     },
@@ -83,11 +83,12 @@ impl Front {
         }
     }
 
-    /// Sends unread messages again, from the first of each conversation on.
+    /// Resends the unread messages of these conversations.
     fn resend_unread(&mut self, turn: &mut Turn<'_>, conn: Conn, unread: &[(ConversationId, Sequence)]) {
         let Some(session) = self.clients.get_mut(&conn).and_then(super::Client::session_mut) else { return };
         for (conversation, first) in unread {
-            // The session may be further behind, with messages that its user has read elsewhere.
+            // The session's backlog may start earlier, with messages that the user has read on another
+            // client.
             let upto = Sequence(first.0 - 1);
             session
                 .behind
@@ -108,7 +109,8 @@ impl Front {
         }
     }
 
-    /// Answers with the messages that were read. If the scan found none but there are more, reads on.
+    /// Responds with the messages that were read. If there are none but the range is not exhausted, continues
+    /// reading.
     pub(super) fn answer_history(
         &mut self,
         turn: &mut Turn<'_>,
@@ -152,8 +154,8 @@ impl Front {
     }
 }
 
-/// Finds a user's conversation by name: another user's, a group's, or `name@tag` for one of another cluster. `#` with
-/// its number finds any: several can have one name, if users were deleted.
+/// Finds one of a user's conversations by name: a user name, a group name, or `name@tag` for another cluster.
+/// `#id` selects by id, which is needed because conversations with deleted users can share a name.
 fn conversation(
     state: &State,
     user: UserId,
@@ -166,12 +168,12 @@ fn conversation(
         return Some(ConversationId(number)).filter(belongs);
     }
     let wants_group = kind == messages_request::Type::Group;
-    let role = match name.split_once('@') {
+    let by_name = match name.split_once('@') {
         Some((theirs, cluster)) => state.foreign(user, cluster, theirs, wants_group),
         None if wants_group => state.find_group(name),
         None => state.find_user(name).and_then(|other| state.direct(user, other)),
     };
-    role.filter(belongs).or_else(|| {
+    by_name.filter(belongs).or_else(|| {
         state.conversations_of(user).find(|id| match state.conversation(*id).map(Conversation::kind) {
             Some(Kind::Former { name: gone, .. }) => !wants_group && **gone == *name,
             _ => false,
@@ -198,8 +200,7 @@ const HISTORY_DEFAULT: usize = 100;
 const HISTORY_MAX: usize = 1000;
 const HISTORY_BYTES_MAX: usize = 1024 * 1024;
 
-/// The name of a message's recipient. `None` if that user has been deleted, as the name is not known any
-/// more.
+/// The name of a message's recipient, or `None` if that user has been deleted.
 pub(super) fn receiver(state: &State, conversation: &Conversation, message: &Stored) -> Option<Arc<str>> {
     let name = |user: UserId| state.user(user).map(|user| Arc::clone(&user.name));
     match conversation.kind() {

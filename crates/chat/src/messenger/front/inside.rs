@@ -1,5 +1,5 @@
-//! Clients that are a part of this server: the interface for IRC is the chat's client for each of its own clients. What
-//! holds for other clients holds for them: log-ins, limits, the order of requests, the delivery of messages.
+//! Internal clients. The IRC and HTTP gateway acts as an in-process chat client for each of its users, so the
+//! same log-in, limits, request ordering and delivery rules apply to them.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,16 +14,16 @@ use super::{Front, Turn};
 use crate::messenger::{ReadRequest, UserId};
 use crate::proto::{Route, messages_request};
 
-/// What such a client is sent.
+/// Output for an internal client.
 #[derive(Debug)]
 pub(in crate::messenger) enum Inside {
     Frames(Conn, Vec<u8>),
-    /// It is not served any longer.
+    /// The front has closed the client's connection.
     Closed(Conn),
 }
 
 impl Front {
-    /// Serves a client from now on, or says why not.
+    /// Accepts an internal client, or returns the reason why it cannot.
     pub(in crate::messenger) fn open_inside(
         &mut self,
         turn: &mut Turn<'_>,
@@ -41,13 +41,13 @@ impl Front {
         numbers.map(u64::to_be_bytes).concat().into()
     }
 
-    /// Takes a request of such a client.
+    /// Handles a request from an internal client.
     pub(in crate::messenger) fn request_inside(&mut self, turn: &mut Turn<'_>, conn: Conn, route: Route) {
         let bytes = route.encoded_len();
         self.on_request(turn, conn, route, bytes);
     }
 
-    /// Reads a part of a history, in either direction. The answer to request `id` has the messages.
+    /// Reads a range of history in either direction. The messages arrive in the response to request `id`.
     pub(in crate::messenger) fn read_inside(
         &mut self,
         turn: &mut Turn<'_>,

@@ -1,9 +1,8 @@
 //! Registration and log-in.
 //!
-//! A log-in first waits until the state is up to date, so that a user who has just registered on another
-//! server is known. Then a thread of the host checks the password. An unknown name takes as long as a known
-//! one.
-//! Wrong passwords delay further attempts, by name and by address.
+//! A log-in first waits for a barrier, so that a user who has just registered on another server is known. A
+//! host thread then checks the password. An unknown name takes as long as a known one. Wrong passwords
+//! throttle further attempts, both by name and by address.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
@@ -34,7 +33,7 @@ impl Front {
     ) {
         let Some(peer) = self.end_session(turn, conn) else { return };
         let password = user.password.unwrap_or_default();
-        // No user can have this name or password. So the attempt is not throttled, which would take memory.
+        // No user can have this name or password, so reject it without spending memory on throttling.
         if !is_name(&user.uname) || password.len() > PASSWORD_BYTES_MAX {
             return self.answer_wrong_credentials(turn.now, conn, id);
         }
@@ -58,7 +57,7 @@ impl Front {
         address: IpAddr,
         credentials: Credentials,
     ) {
-        // An address that may not try at all must not delay others who log in with the same name.
+        // Check the address first: a blocked address must not delay others who log in with the same name.
         let by_address = self.failures_by_address.reserve(&network(address), turn.now);
         let at = by_address
             .and_then(|at| Some(at.max(self.failures_by_name.reserve(&credentials.name, turn.now)?)));
@@ -93,7 +92,7 @@ impl Front {
         } else if email.as_ref().is_some_and(|email| email.len() > EMAIL_BYTES_MAX) {
             Some((ErrorCode::Invalid, format!("an email address has at most {EMAIL_BYTES_MAX} bytes")))
         } else if self.computing >= COMPUTING_MAX {
-            Some((ErrorCode::Busy, "too many passwords are being looked at".to_owned()))
+            Some((ErrorCode::Busy, "too many password checks are in progress".to_owned()))
         } else {
             None
         };
@@ -108,7 +107,7 @@ impl Front {
         self.compute(turn, conn, StepKind::Register(registration), work);
     }
 
-    /// A password was hashed or compared.
+    /// Continues a step after a password was hashed or compared.
     pub(in crate::messenger) fn computed(&mut self, turn: &mut Turn<'_>, token: u64, done: Done) {
         self.computing = self.computing.saturating_sub(1);
         let Some(Step { conn, kind, .. }) = self.take_step(token) else { return };
@@ -133,7 +132,7 @@ impl Front {
                 }
             }
             (kind, _) => {
-                self.answer_step(turn, conn, &kind, ErrorCode::Busy, "the server has too much to do");
+                self.answer_step(turn, conn, &kind, ErrorCode::Busy, "the server is overloaded");
                 self.release(turn, conn);
             }
         }
@@ -204,7 +203,7 @@ impl Front {
         self.notify_presence_of(now, state, [user].into());
     }
 
-    /// Checks credentials, now that the state is up to date.
+    /// Checks credentials after the barrier has completed.
     pub(super) fn check(&mut self, turn: &mut Turn<'_>, conn: Conn, credentials: Credentials) {
         let found = turn.state.find_user(&credentials.name);
         let hash = found.and_then(|user| turn.state.user(user)).map(|user| user.hash.clone());
@@ -245,7 +244,7 @@ impl Front {
         self.compare(turn, conn, credentials, stored);
     }
 
-    /// Compares the next Unicode form of a password. After the last one the password is wrong.
+    /// Compares the next Unicode form of a password. Rejects the credentials if no form is left.
     fn compare(
         &mut self,
         turn: &mut Turn<'_>,
@@ -257,19 +256,19 @@ impl Front {
             return self.reject_credentials(turn, conn, &credentials);
         };
         if self.computing >= COMPUTING_MAX {
-            let why = "too many passwords are being looked at";
+            let why = "too many password checks are in progress";
             self.answer(turn.now, conn, &wire::failed(credentials.id, ErrorCode::Busy, why));
             return self.release(turn, conn);
         }
         let work = match &stored {
             Some(stored) => Work::CheckPassword { password, hash: stored.hash.clone() },
-            // Takes as long, so that the time does not show whether the name exists.
+            // Hash the password anyway, so that timing does not reveal whether the name exists.
             None => self.hashing(password),
         };
         self.compute(turn, conn, StepKind::ComparePassword(credentials, stored), work);
     }
 
-    /// A password was right. It may have been changed since the comparison began.
+    /// Continues after a password has matched, unless it was changed during the comparison.
     fn password_accepted(
         &mut self,
         turn: &mut Turn<'_>,
@@ -307,7 +306,7 @@ impl Front {
         self.answer(now, conn, &wire::failed(id, ErrorCode::WrongPassword, why));
     }
 
-    /// What a client with the protocol's extensions learns at its log-in.
+    /// The `Welcome` for a client that supports the protocol's extensions.
     fn welcome(&mut self, turn: &Turn<'_>, user: UserId, login: &Login) -> Welcome {
         let expected = instance(login).map(|instance| turn.state.expected(user, instance).unwrap_or(1));
         Welcome {
@@ -343,8 +342,8 @@ fn instance(login: &Login) -> Option<ClientInstance> {
     login.client.as_ref()?[..].try_into().ok().map(ClientInstance)
 }
 
-/// The network that an address is throttled by. For IPv6 that is the network of 64 bits, which one user may
-/// own.
+/// The key by which an address is throttled. For IPv6 this is the /64 prefix, since one user may own all of
+/// it.
 fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
@@ -352,16 +351,16 @@ fn network(address: IpAddr) -> IpAddr {
     }
 }
 
-/// The client's progress in this cluster's conversations. Another cluster, or an earlier one with this tag,
-/// uses the same numbers for other conversations, so its progress is ignored.
+/// The client's progress in this cluster's conversations. Progress from another cluster, or from an earlier
+/// one with the same tag, is ignored, because its ids refer to different conversations.
 fn have<'l>(state: &State, login: &'l Login) -> &'l [Position] {
     let own = state.key().map(ClusterKey::identity);
-    let is_meant = |cluster: &Bytes| own.is_some_and(|own| own.0[..] == cluster[..]);
-    if login.cluster.as_ref().is_none_or(is_meant) { &login.have } else { &[] }
+    let is_own = |cluster: &Bytes| own.is_some_and(|own| own.0[..] == cluster[..]);
+    if login.cluster.as_ref().is_none_or(is_own) { &login.have } else { &[] }
 }
 
-/// The backlog of a session: from behind what its client has or, where that is unknown, from behind what the
-/// user has read.
+/// A new session's backlog. Each conversation resumes after the last message that the client has or, if that
+/// is unknown, after the user's read mark.
 fn behind(
     state: &State,
     user: UserId,
@@ -381,5 +380,5 @@ fn behind(
     behind
 }
 
-/// The most password computations under way or queued.
+/// The maximum number of password computations, running or queued.
 const COMPUTING_MAX: usize = 64;

@@ -1,4 +1,4 @@
-//! Read marks of users, gathered so that one log record holds many of them.
+//! Batches users' read marks, so that one log record holds many of them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,29 +10,29 @@ use super::super::{ConversationId, Place, Sequence, UserId};
 /// Read marks that have not been proposed yet.
 #[derive(Debug, Default)]
 pub(super) struct Marks {
-    gathered: BTreeMap<(UserId, ConversationId), Sequence>,
+    pending: BTreeMap<(UserId, ConversationId), Sequence>,
     due: Option<Time>,
 }
 
 impl Marks {
     pub(super) fn read(&mut self, now: Time, user: UserId, upto: Place) {
-        let mark = self.gathered.entry((user, upto.conversation)).or_default();
+        let mark = self.pending.entry((user, upto.conversation)).or_default();
         *mark = upto.sequence.max(*mark);
-        self.due.get_or_insert(now + GATHER);
+        self.due.get_or_insert(now + BATCH_DELAY);
     }
 
     /// Takes the marks that are due, up to one record's worth.
     pub(super) fn take(&mut self, now: Time) -> Option<Vec<(UserId, Place)>> {
-        if self.gathered.len() < MARKS_MAX && self.due.is_none_or(|due| now < due) {
+        if self.pending.len() < MARKS_MAX && self.due.is_none_or(|due| now < due) {
             return None;
         }
         let mut marks = Vec::new();
         while marks.len() < MARKS_MAX
-            && let Some(((user, conversation), sequence)) = self.gathered.pop_first()
+            && let Some(((user, conversation), sequence)) = self.pending.pop_first()
         {
             marks.push((user, Place { conversation, sequence }));
         }
-        self.due = self.due.filter(|_| !self.gathered.is_empty());
+        self.due = self.due.filter(|_| !self.pending.is_empty());
         if marks.is_empty() { None } else { Some(marks) }
     }
 
@@ -45,7 +45,7 @@ impl Marks {
     }
 }
 
-/// How long marks are gathered before they are proposed.
-const GATHER: Duration = Duration::from_millis(50);
-/// The most marks in one record. When there are so many, they are proposed at once.
+/// How long marks are batched before they are proposed.
+const BATCH_DELAY: Duration = Duration::from_millis(50);
+/// The maximum number of marks in one record. A full batch is proposed immediately.
 const MARKS_MAX: usize = 256;

@@ -1,11 +1,12 @@
-//! Preparation of passwords before they are hashed, and password changes.
+//! Password normalisation and password changes.
 //!
-//! One password can arrive as different bytes: a Mac may send `é` as a letter and an accent where others send
-//! one character. So passwords are prepared according to the profile `OpaqueString` of RFC 8265 (section
-//! 4.2.2): any space becomes an ASCII space, and the text is normalised to form C.
-//! Of what that profile forbids only control characters are refused. The rest would reject emoji that
-//! consist of several, and characters that are newer than the server.
-//! Names need none of this: they are ASCII, and case counts.
+//! The same password can arrive as different bytes: a Mac may send `é` as a letter plus an accent, where
+//! others send one character. Passwords are therefore prepared with the `OpaqueString` profile of RFC 8265
+//! (section 4.2.2): every space becomes an ASCII space, and the text is normalised to NFC. Of the characters
+//! that the profile forbids, only control characters are rejected. Enforcing the rest would reject emoji
+//! sequences, and characters newer than the server.
+//!
+//! Names need no normalisation, because they are case-sensitive ASCII.
 
 use ovid_agent::{Conn, Secret};
 use unicode_normalization::UnicodeNormalization as _;
@@ -28,7 +29,7 @@ impl Front {
         let Some(client) = self.clients.get(&conn) else { return };
         let (peer, Some(session)) = (client.peer, client.session()) else { return };
         if turn.state.home(session.user).is_some() {
-            let why = "a password is changed in the cluster where its user is at home";
+            let why = "a guest must change their password in their home cluster";
             return self.answer(turn.now, conn, &wire::failed(id, ErrorCode::Forbidden, why));
         }
         let name = session.name.to_string();
@@ -38,16 +39,16 @@ impl Front {
         if change.old.len() > PASSWORD_BYTES_MAX {
             return self.answer_wrong_credentials(turn.now, conn, id);
         }
-        // A client that got no answer repeats the request, with an old password that is no longer valid. So
-        // the new one is accepted in its place.
+        // A client that missed the response retries with an old password that is no longer valid. Accept the
+        // new password too, to make the request idempotent.
         let mut forms = forms(&change.new);
         forms.extend(self::forms(&change.old));
         let purpose = Purpose::ChangePassword(prepared(&change.new));
         self.admit(turn, conn, peer.ip(), Credentials { id, name, forms, purpose });
     }
 
-    /// The new password is hashed. Proposes the change, which is refused if the old password has changed
-    /// meanwhile.
+    /// Proposes the change once the new password is hashed. The state rejects it if the old password has
+    /// changed meanwhile.
     pub(super) fn propose_password(
         &mut self,
         turn: &mut Turn<'_>,
@@ -61,20 +62,20 @@ impl Front {
         self.release(turn, conn);
     }
 
-    /// Answers a password change. Tokens for the old password are void, so the client gets a new one.
+    /// Responds to a password change with a new token, because the change invalidates all earlier tokens.
     pub(super) fn password_changed(&mut self, turn: &Turn<'_>, conn: Conn, id: i64, user: UserId) {
         let welcome = Welcome { token: token::new(turn, user), ..Welcome::default() };
         self.answer(turn.now, conn, &Route { welcome: Some(welcome), ..wire::done(id) });
     }
 }
 
-/// Checks a new password.
+/// Validates a new password.
 pub(super) fn check_new(password: &str) -> Result<(), String> {
     if password.is_empty() || password.len() > PASSWORD_BYTES_MAX {
         return Err(format!("a password has 1 to {PASSWORD_BYTES_MAX} bytes"));
     }
     if password.chars().any(char::is_control) {
-        return Err("a password has no control characters, such as a tab or the end of a line".to_owned());
+        return Err("a password must not contain control characters, such as a tab or a newline".to_owned());
     }
     Ok(())
 }
@@ -85,8 +86,8 @@ pub(super) fn prepared(password: &str) -> Secret {
     secret(&spaced.nfc().collect::<String>())
 }
 
-/// The forms in which a password may have been hashed, the likeliest last. Earlier versions hashed passwords
-/// as they came.
+/// The forms in which a password may have been hashed, most likely last. Earlier versions hashed passwords
+/// without normalising them.
 pub(super) fn forms(password: &str) -> Vec<Secret> {
     let mut forms = Vec::new();
     if !password.is_ascii() {
@@ -106,7 +107,7 @@ fn secret(text: &str) -> Secret {
     Secret(text.as_bytes().to_vec().into())
 }
 
-/// Whether Unicode calls this a space (category Zs).
+/// Whether this is a Unicode space separator (category Zs).
 fn is_space(character: char) -> bool {
     matches!(
         character,
@@ -130,13 +131,13 @@ mod tests {
         assert_eq!(bytes("cafe\u{301}"), "caf\u{e9}");
         assert_eq!(bytes("open\u{a0}\u{3000}sesame"), "open  sesame");
         assert_eq!(bytes("π\u{df}å"), "π\u{df}å", "the example of RFC 8265, section 4.3");
-        assert_eq!(bytes("Ann"), "Ann", "case counts");
-        assert_ne!(bytes("\u{fb01}"), "fi", "what only looks alike stays different");
+        assert_eq!(bytes("Ann"), "Ann", "case is preserved");
+        assert_ne!(bytes("\u{fb01}"), "fi", "compatibility characters are not folded");
     }
 
     #[test]
-    fn a_password_that_was_hashed_as_it_came_is_among_its_forms() {
-        assert_eq!(texts(&forms("sesame")), ["sesame"], "one hash for most");
+    fn a_password_that_was_hashed_unprepared_is_among_its_forms() {
+        assert_eq!(texts(&forms("sesame")), ["sesame"], "an ASCII password needs one hash");
         assert_eq!(texts(&forms("")), [""; 0]);
         let (composed, decomposed) = ("caf\u{e9}", "cafe\u{301}");
         assert_eq!(texts(&forms(composed)), [decomposed, composed]);

@@ -1,4 +1,5 @@
-//! Presence of users on all servers, group membership notifications, and the list of a user's conversations.
+//! Presence notifications, group membership notifications, and the list of a user's conversations. A user's
+//! *acquaintances* are the users who share a conversation with them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,7 +24,7 @@ impl Front {
         let payload =
             conversations.as_ref().and_then(|_| profile(turn.state, user)).map(route::Payload::User);
         let answer = if presence.is_none() && conversations.is_none() {
-            wire::failed(request.id, ErrorCode::Invalid, "nothing is asked for")
+            wire::failed(request.id, ErrorCode::Invalid, "the request is empty")
         } else {
             Route {
                 id: request.id,
@@ -37,7 +38,7 @@ impl Front {
         self.answer(turn.now, conn, &answer);
     }
 
-    /// Notifies the acquaintances of these users whether they are online.
+    /// Sends the presence of these users to their acquaintances.
     pub(super) fn notify_presence_of(&mut self, now: Time, state: &State, users: Affected) {
         for user in users {
             let Some(name) = state.user(user).map(|user| Arc::clone(&user.name)) else { continue };
@@ -47,8 +48,8 @@ impl Front {
         self.flush_soon(now);
     }
 
-    /// Two users begin a conversation. Each is notified whether the other is online: earlier presence changes
-    /// were not sent, as they were strangers then.
+    /// Sends the two users of a new direct conversation each other's presence. They were not acquaintances
+    /// before, so they have received no presence changes.
     pub(super) fn introduce(&mut self, turn: &Turn<'_>, id: ConversationId) {
         let Some(Kind::Direct(one, other)) = turn.state.conversation(id).map(Conversation::kind) else {
             return;
@@ -61,8 +62,8 @@ impl Front {
         self.flush_soon(turn.now);
     }
 
-    /// A group has a new member. The connected members are notified of it, and it is notified of their
-    /// presence. The cost grows with the connected members, not with their acquaintances.
+    /// Announces a new group member to the connected members, and sends it their presence. The cost is
+    /// proportional to the connected members, not to their acquaintances.
     pub(super) fn joined(&mut self, turn: &Turn<'_>, group: ConversationId, user: UserId) {
         let Some((name, joined)) = names(turn.state, group, user) else { return };
         let online = self.is_online(user);
@@ -90,8 +91,8 @@ impl Front {
         self.flush_soon(turn.now);
     }
 
-    /// A member has left a group or was deleted. If it was deleted, its acquaintances are notified separately
-    /// that it is offline.
+    /// Announces that a member left a group or was deleted. A deleted user's acquaintances are told
+    /// separately that the user is offline.
     pub(super) fn left(&mut self, turn: &Turn<'_>, group: ConversationId, user: UserId) {
         let Some((name, left)) = names(turn.state, group, user) else { return };
         let mut notified = self.connected_members(turn.state, group);
@@ -116,7 +117,7 @@ impl Front {
         self.sessions.contains_key(&user) || self.other_servers.is_online(user)
     }
 
-    /// The presence of the acquaintances of `user`: of all of them, or of those that the request names.
+    /// The presence of all acquaintances of `user`, or only of those named in the request.
     fn presence(&self, state: &State, user: UserId, who: &WhoRequest) -> Presence {
         let named: BTreeSet<UserId> =
             who.users.iter().take(ACQUAINTANCES_MAX).filter_map(|name| state.find_user(name)).collect();
@@ -132,8 +133,8 @@ impl Front {
 
 /// Other servers.
 impl Front {
-    /// This server's address, sessions and online users, for another server. An announcement that is no
-    /// `answer` asks for the other server's in return.
+    /// The announcement of this server's address, sessions and online users. Unless `answer` is set, it asks
+    /// the peer for its own announcement.
     pub(super) fn announcement(&self, answer: bool) -> MessengerMessage {
         MessengerMessage::Here {
             clients: if self.readiness == Readiness::UpToDate {
@@ -147,18 +148,17 @@ impl Front {
         }
     }
 
-    /// A link to another server is up.
     pub(in crate::messenger) fn link_up(&mut self, peer: Peer, out: &mut Outbox<MessengerMessage>) {
         self.other_servers.link_up(peer, self.announcement(false), out);
     }
 
-    /// A link to another server is down.
+    /// Treats the users of a disconnected server as offline.
     pub(in crate::messenger) fn link_down(&mut self, turn: &mut Turn<'_>, peer: Peer) {
         let affected = self.other_servers.link_down(peer);
         self.notify_presence_of(turn.now, turn.state, affected);
     }
 
-    /// A message from another server of this cluster.
+    /// Handles a message from another server of this cluster.
     pub(in crate::messenger) fn on_server_message(
         &mut self,
         turn: &mut Turn<'_>,
@@ -173,7 +173,7 @@ impl Front {
     }
 }
 
-/// What a user has given about themselves, without the password.
+/// A user's profile, without the password.
 fn profile(state: &State, user: UserId) -> Option<proto::User> {
     let user = state.user(user)?;
     Some(proto::User {
@@ -184,7 +184,6 @@ fn profile(state: &State, user: UserId) -> Option<proto::User> {
     })
 }
 
-/// The conversations of `user`.
 fn conversations(state: &State, user: UserId) -> Conversations {
     let mut names = 0;
     let entries = state.conversations_of(user).filter_map(|id| {
@@ -218,7 +217,7 @@ fn conversations(state: &State, user: UserId) -> Conversations {
     Conversations { entries: entries.collect() }
 }
 
-/// The names of a group and of a present or former member.
+/// The names of a group and of a current or former member.
 fn names(state: &State, group: ConversationId, user: UserId) -> Option<(Arc<str>, Arc<str>)> {
     let Kind::Group { name, .. } = state.conversation(group)?.kind() else { return None };
     Some((Arc::clone(name), Arc::clone(&state.user(user)?.name)))

@@ -9,12 +9,12 @@ use ovid_agent::{Outbox, Peer};
 use super::super::UserId;
 use super::super::message::MessengerMessage;
 
-/// What the other servers have announced, and this server's changes that were not sent yet.
+/// The presence announced by other servers, and this server's unsent changes.
 #[derive(Debug, Default)]
 pub(super) struct OtherServers {
     servers: BTreeMap<Peer, Server>,
     links: BTreeSet<Peer>,
-    /// Users of this server who came online or went offline since changes were sent last.
+    /// Local users who came online or went offline since the last update was sent.
     changed: BTreeMap<UserId, bool>,
     due: Option<Time>,
 }
@@ -30,20 +30,20 @@ struct Server {
 pub(super) type Affected = BTreeSet<UserId>;
 
 impl OtherServers {
-    /// A link to a server is up: sends it this server's announcement.
+    /// Sends this server's announcement on a new link.
     pub(super) fn link_up(&mut self, peer: Peer, here: MessengerMessage, out: &mut Outbox<MessengerMessage>) {
         self.links.insert(peer);
         out.send(peer, here);
     }
 
-    /// Sends the announcement to all servers again: when it has changed as a whole, or to ask for theirs.
+    /// Resends the full announcement to all servers, either because it has changed or to request theirs.
     pub(super) fn announce(&self, here: &MessengerMessage, out: &mut Outbox<MessengerMessage>) {
         for peer in &self.links {
             out.send(*peer, here.clone());
         }
     }
 
-    /// A link is down: the server's users count as offline.
+    /// Forgets a disconnected server, whose users then count as offline.
     pub(super) fn link_down(&mut self, peer: Peer) -> Affected {
         self.links.remove(&peer);
         self.servers.remove(&peer).map(|server| server.online).unwrap_or_default()
@@ -78,24 +78,24 @@ impl OtherServers {
         self.servers.values().any(|server| server.online.contains(&user))
     }
 
-    /// The other live servers: their address for clients and number of sessions.
+    /// The client address and session count of each other live server.
     pub(super) fn servers(&self) -> impl Iterator<Item = (&str, u64)> {
         let has_clients = |server: &&Server| !server.clients.is_empty();
         self.servers.values().filter(has_clients).map(|server| (server.clients.as_str(), server.sessions))
     }
 
-    /// A user's first session on this server began, or the last one ended.
+    /// Records that a user's first session on this server began or their last one ended.
     pub(super) fn presence_changed(&mut self, now: Time, user: UserId, online: bool) {
         self.changed.insert(user, online);
         self.session_count_changed(now);
     }
 
-    /// The number of sessions on this server has changed.
+    /// Schedules an update because this server's session count has changed.
     pub(super) fn session_count_changed(&mut self, now: Time) {
-        self.due.get_or_insert(now + GATHER);
+        self.due.get_or_insert(now + BATCH_DELAY);
     }
 
-    /// Sends the gathered changes to the other servers, if they are due.
+    /// Sends the batched changes to the other servers, if they are due.
     pub(super) fn send_changes(&mut self, now: Time, sessions: u64, out: &mut Outbox<MessengerMessage>) {
         if self.due.is_none_or(|due| now < due) {
             return;
@@ -115,5 +115,5 @@ impl OtherServers {
     }
 }
 
-/// How long changes are gathered before they are sent.
-const GATHER: Duration = Duration::from_millis(50);
+/// How long changes are batched before they are sent.
+const BATCH_DELAY: Duration = Duration::from_millis(50);

@@ -1,4 +1,4 @@
-//! Proposals that are not settled yet, and who waits for each.
+//! Tracks this server's outstanding proposals and the waiter for each.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -8,15 +8,14 @@ use ovid_agent::time::Time;
 
 use super::super::{Command, Place, Record, UserId};
 
-/// Proposals of this server, by their numbers.
+/// This server's outstanding proposals, by number.
 #[derive(Debug)]
 pub(super) struct Proposals {
     pub(super) life: u64,
-    /// The number of the first in `waiting`.
+    /// The number of the first proposal in `waiting`.
     first: u64,
     waiting: VecDeque<Option<Waiting>>,
-    /// Proposals that have waited for longer than [`PATIENCE`], but whose clients are answered only when the
-    /// outcome is known.
+    /// Proposals older than [`REQUEST_TIMEOUT`] whose clients get a response only once the outcome is known.
     overdue: BTreeMap<u64, Waiter>,
 }
 
@@ -26,20 +25,20 @@ struct Waiting {
     waiter: Waiter,
 }
 
-/// Who gets the outcome of a proposal.
+/// The recipient of a proposal's outcome.
 #[derive(Debug)]
 pub(in crate::messenger) enum Waiter {
-    /// A client, which gets an answer.
+    /// A client that is waiting for a response.
     Client(Conn, PendingRequest),
-    /// No one. If the proposal fails, these marks are proposed again.
+    /// A batch of read marks, which is proposed again if the proposal fails.
     Marks(Vec<(UserId, Place)>),
-    /// The cluster code, under this token.
+    /// `Clusters`, with its token for the proposal.
     Clusters(u64),
-    /// No one. If the proposal fails, the leader proposes the settings again, if they still differ.
+    /// The leader's settings, which are proposed again if the proposal fails and they still differ.
     Settings,
 }
 
-/// A client's request whose proposal is under way.
+/// A client request whose proposal is outstanding.
 #[derive(Clone, Debug, PartialEq)]
 pub(in crate::messenger) struct PendingRequest {
     /// The request's id.
@@ -47,42 +46,41 @@ pub(in crate::messenger) struct PendingRequest {
     pub on_commit: OnCommit,
 }
 
-/// What follows when the proposal is committed.
+/// What to do when the proposal is committed.
 #[derive(Clone, Debug, PartialEq)]
 pub(in crate::messenger) enum OnCommit {
-    /// The answer "done".
+    /// Respond with plain success.
     Answer,
-    /// The answer to an accepted message, with its position.
+    /// Respond with the accepted message's position.
     Posted,
-    /// The answer to a numbered message that is refused, with the reason.
+    /// Respond with the reason why a numbered message was rejected.
     MessageRefused,
-    /// The answer to a password change, with a new token.
+    /// Respond to a password change with a new token.
     PasswordChanged,
-    /// A user of another cluster has become a guest. The request that names them is handled now.
+    /// Retry the request, now that the remote user it names has become a guest.
     Retry(Box<crate::proto::Route>),
-    /// The client is logged in after its registration.
+    /// Log the newly registered client in.
     LogIn(Box<crate::proto::Login>),
-    /// The same for a client of the class of 2017, which sends no `Login`.
+    /// Log in a newly registered 2017 class client, which sends no `Login`.
     LogInClassClient,
-    /// The same without a password. If another client has registered the name first, the client is logged in
-    /// to it as well.
+    /// Log in after a passwordless registration, even if another client registered the name first.
     LogInWithoutPassword(String),
 }
 
 impl Proposals {
-    /// `life` is a random number that differs in each run of each server.
+    /// `life` is a random incarnation number, which differs for each run of each server.
     pub(super) fn new(life: u64) -> Self {
         Self { life, first: 1, waiting: VecDeque::new(), overdue: BTreeMap::new() }
     }
 
-    /// Numbers a proposal. Returns its record.
+    /// Assigns the next number to a proposal, and returns its encoded record.
     pub(super) fn add(&mut self, now: Time, at_ms: u64, command: Command, waiter: Waiter) -> Vec<u8> {
         let number = self.first + self.waiting.len() as u64;
         self.waiting.push_back(Some(Waiting { since: now, waiter }));
         Record { life: self.life, number, at_ms, command }.encode()
     }
 
-    /// Settles a record. Returns its waiter if this server has proposed it.
+    /// Removes and returns a record's waiter, if this server proposed the record.
     pub(super) fn settle(&mut self, life: u64, number: u64) -> Option<Waiter> {
         if life != self.life {
             return None;
@@ -94,7 +92,7 @@ impl Proposals {
         Some(waiting.waiter)
     }
 
-    /// The client that waits for a proposal that is not overdue.
+    /// The client waiting for a proposal, unless the proposal is overdue.
     pub(super) fn client(&self, number: u64) -> Option<Conn> {
         let at = usize::try_from(number.checked_sub(self.first)?).ok()?;
         match self.waiting.get(at)?.as_ref()?.waiter {
@@ -103,7 +101,7 @@ impl Proposals {
         }
     }
 
-    /// Takes a proposal that has waited for too long, with its number.
+    /// Takes the oldest proposal and its number, if it has timed out.
     pub(super) fn expired(&mut self, now: Time) -> Option<(u64, Waiter)> {
         let number = self.first;
         let waiting = self.waiting.front_mut()?.take_if(|waiting| waiting.since + PATIENCE <= now)?;
@@ -111,12 +109,12 @@ impl Proposals {
         Some((number, waiting.waiter))
     }
 
-    /// Keeps the waiter of a proposal that has waited for too long.
+    /// Keeps the waiter of a timed-out proposal as overdue.
     pub(super) fn keep_waiting(&mut self, number: u64, waiter: Waiter) {
         self.overdue.insert(number, waiter);
     }
 
-    /// When the first of them has waited for too long.
+    /// When the oldest proposal times out.
     pub(super) fn deadline(&self) -> Option<Time> {
         Some(self.waiting.front()?.as_ref()?.since + PATIENCE)
     }
@@ -132,7 +130,7 @@ impl Proposals {
         self.waiting.len()
     }
 
-    /// Removes settled entries from the front, so that the first one is always waiting.
+    /// Removes settled entries from the front, so that the first entry is always outstanding.
     fn skip_settled(&mut self) {
         while self.waiting.front().is_some_and(Option::is_none) {
             self.waiting.pop_front();
@@ -141,5 +139,5 @@ impl Proposals {
     }
 }
 
-/// How long a proposal may take before the client gets the answer "unknown".
+/// How long a request may wait for the log before the client gets the response "unknown".
 pub(in crate::messenger) const PATIENCE: Duration = Duration::from_secs(5);

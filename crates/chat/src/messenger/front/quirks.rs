@@ -1,13 +1,14 @@
-//! Padding and hiding of frames for clients of the class of 2017.
+//! Frame padding that works around a framing bug in the 2017 class's clients.
 //!
-//! Such a client passes everything that `recv` returned to its parser, lengths included, and the parser skips
-//! unknown fields. So the four bytes b0 b1 b2 b3 of a length have to parse as two fields without a meaning:
-//! b0 b1 as field 0 with a number of one byte, which that parser skips, and b2 b3 as a number in the field
-//! that b2 names.
-//! This holds for b0 = 0, b1, b2, b3 < 128 and b2 divisible by 8: then b2 names a field with a number. Where
-//! the parser knows the field with another type, it drops the value. Where it is the id or the path of the
-//! `Route`, the true value comes later and replaces it.
-//! A frame whose length does not fit gets an unknown field as padding.
+//! Such a client passes everything that `recv` returns to its protobuf parser, including the length prefixes.
+//! The parser skips unknown fields, so the four length bytes b0 b1 b2 b3 must parse as two harmless fields:
+//! b0 b1 as field 0 with a one-byte varint, and b2 b3 as a varint in the field that b2 names.
+//!
+//! This holds if b0 = 0, b1, b2, b3 < 128, and b2 is divisible by 8 (the varint wire type). If the parser
+//! knows that field with another type, it drops the value. If the field is the `Route`'s id or path, the real
+//! value follows and overwrites it.
+//!
+//! A frame with any other length is padded with an unknown field.
 
 /// Frames of this size or more are not padded by [`pad`].
 pub(super) const FRAME_BYTES_MAX: usize = 0x80_0000 - PAD_BYTES_MAX;
@@ -23,17 +24,17 @@ pub(super) fn pad(bytes: &mut Vec<u8>, start: usize) {
     put_filler(bytes, padded - length - HEAD_BYTES);
 }
 
-/// Appends an unknown field with `filler` bytes in it.
+/// Appends an unknown field with `filler` bytes of content.
 fn put_filler(bytes: &mut Vec<u8>, filler: usize) {
     bytes.extend_from_slice(&TAG);
-    // Three bytes whatever the number is, so that every length can be reached.
+    // Always use a three-byte varint, so that every total length can be reached.
     bytes.extend([filler & 0x7f | 0x80, filler >> 7 & 0x7f | 0x80, filler >> 14].map(low_byte));
     bytes.resize(bytes.len() + filler, 0);
 }
 
-/// Hides the encoded `Route` that begins at `start` from such a parser: the end of its length parses as a
-/// field 0 that holds the whole `Route`, and the rest is an unknown field. An answer would otherwise replace
-/// messages that the same `recv` has returned. Returns false if the `Route` is too long for that.
+/// Hides the encoded `Route` at `start` from the class's parser, where a response would otherwise overwrite
+/// messages from the same `recv`. The end of the length prefix then parses as a field 0 that contains the
+/// whole `Route`, and the rest as an unknown field. Returns `false` if the `Route` is too long to hide.
 pub(super) fn hide(bytes: &mut Vec<u8>, start: usize) -> bool {
     let length = bytes.len() - start;
     if length >= 0x80 {
@@ -43,13 +44,13 @@ pub(super) fn hide(bytes: &mut Vec<u8>, start: usize) -> bool {
     true
 }
 
-/// Whether such a parser skips the four bytes of this length.
+/// Whether the class's parser skips the four bytes of this length.
 fn is_skipped(length: usize) -> bool {
     let [b0, b1, b2, b3] = u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes();
     b0 == 0 && b1 < 128 && b2 < 128 && b2 % 8 == 0 && b3 < 128
 }
 
-/// The least length from `length` on that is skipped.
+/// The smallest skipped length that is at least `length`.
 fn next_skipped(length: usize) -> usize {
     let mut length = length;
     if length & 0x80 != 0 {
@@ -68,12 +69,12 @@ fn low_byte(number: usize) -> u8 {
     number.to_le_bytes()[0]
 }
 
-/// The tag of the unused field 1,000,000, which holds bytes.
+/// The tag of the unused length-delimited field 1,000,000.
 const TAG: [u8; 4] = [0x82, 0xa4, 0xe8, 0x03];
 const HEAD_BYTES: usize = TAG.len() + 3;
-/// With so many bytes more than the `Route` has, the length parses as field 0 with the `Route` in it.
+/// Adding this many bytes makes the length prefix parse as a field 0 that contains the `Route`.
 const HIDDEN_BYTES: usize = 0x200;
-/// The longest gap is that between 0x7f.. and the next 64 KiB.
+/// The longest padding spans the gap from 0x7f.. to the next multiple of 64 KiB.
 const PAD_BYTES_MAX: usize = 0x1_0000;
 
 #[cfg(test)]
@@ -86,7 +87,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_padded_frame_has_a_length_that_is_skipped_and_says_the_same(
+        fn a_padded_frame_has_a_skipped_length_and_decodes_unchanged(
             length in prop_oneof![0..300_usize, 0..70_000_usize, 0..FRAME_BYTES_MAX],
             before in 0..9_usize,
         ) {
@@ -98,7 +99,7 @@ mod tests {
                 error_code: None,
             }));
             let mut bytes = vec![9; before];
-            route.encode(&mut bytes).expect("a vector grows");
+            route.encode(&mut bytes).expect("writing to a vector cannot fail");
             let plain = bytes.len();
             pad(&mut bytes, before);
             if plain - before < FRAME_BYTES_MAX {
@@ -115,7 +116,7 @@ mod tests {
     fn a_hidden_frame_is_one_field_and_the_filler() {
         let route = Route { id: 7, path: 8, ..Route::default() };
         let mut bytes = vec![9, 9];
-        route.encode(&mut bytes).expect("a vector grows");
+        route.encode(&mut bytes).expect("writing to a vector cannot fail");
         let plain = bytes.len() - 2;
         assert!(hide(&mut bytes, 2));
         assert_eq!(Route::decode(&bytes[2..]), Ok(route));

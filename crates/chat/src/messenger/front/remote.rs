@@ -1,4 +1,5 @@
-//! What the clients' side needs where its state is a view of [shards](super::super::shards), which have the messages.
+//! Support for a sharded chat, where the front's state is only a view and the messages are stored in the
+//! [shards](super::super::shards).
 
 use std::collections::VecDeque;
 
@@ -11,28 +12,28 @@ use super::{Front, PATIENCE, Turn, UP_TO_DATE, wire};
 use crate::messenger::{Messages, Outcome, ReadRequest, ReadResult, Refused};
 use crate::proto::ErrorCode;
 
-/// Why a server lets no client in.
+/// The error that clients get from a server configured with too few shards.
 pub(in crate::messenger) const TOO_FEW_SHARDS: &str =
     "the chat has more shards than the configuration of this server";
 
 #[derive(Debug, Default)]
 pub(super) struct Remote {
-    /// Reads that were not passed to their shards yet.
+    /// Reads that have not been forwarded to their shards yet.
     reads: Vec<(u64, ReadRequest)>,
-    /// When the latest reads are given up, with their tokens.
+    /// The deadlines and tokens of recent reads.
     expiring: VecDeque<(Time, u64)>,
     pub(super) lacks_shards: bool,
 }
 
-/// A read that was begun.
+/// The result of starting a read.
 pub(super) enum Reading {
     Done(Messages),
-    /// The result comes under this token, for this narrowed request.
+    /// The result will arrive with this token. The request has been narrowed to the range being read.
     Later(u64, ReadRequest),
 }
 
 impl Front {
-    /// Reads messages: from memory, from the disk, or from their shard.
+    /// Starts reading messages from memory, from disk, or from their shard.
     pub(super) fn begin_read(&mut self, turn: &mut Turn<'_>, wanted: &ReadRequest) -> Reading {
         let token = self.token();
         if turn.state.is_view() {
@@ -54,7 +55,7 @@ impl Front {
         std::mem::take(&mut self.remote.reads)
     }
 
-    /// Ends the reads that no shard has answered in time. A backlog is read again.
+    /// Expires reads that no shard has answered in time. Backlog reads are retried.
     pub(in crate::messenger) fn expire_reads(&mut self, turn: &mut Turn<'_>) {
         while let Some(&(_, token)) = self.remote.expiring.front().filter(|(at, _)| *at <= turn.now) {
             self.remote.expiring.pop_front();
@@ -74,11 +75,12 @@ impl Front {
         }
     }
 
-    /// A proposal has an outcome without a record of its own.
+    /// Completes a proposal whose outcome was decided without a record of its own.
     pub(in crate::messenger) fn decided(&mut self, turn: &mut Turn<'_>, number: u64, outcome: &Outcome) {
         let conn = self.proposer(number);
         self.applied(turn, (self.life(), number), outcome);
-        // A page would count from 1 again under the same client instance, which some shards still know.
+        // Disconnect an internal client. The web page would otherwise restart numbering at 1 with the same
+        // client instance, which some shards still know.
         if *outcome == Outcome::Refused(Refused::Forgotten)
             && let Some(conn) = conn.filter(|conn| self.clients.get(conn).is_some_and(|it| it.is_inside))
         {
@@ -94,12 +96,12 @@ impl Front {
         token == UP_TO_DATE || self.steps.contains_key(&token)
     }
 
-    /// The number by which records show that this run of the server has proposed them.
+    /// The incarnation number that marks the records proposed by this run of the server.
     pub(in crate::messenger) fn life(&self) -> u64 {
         self.proposals.life
     }
 
-    /// The client that waits for a proposal.
+    /// The client that is waiting for a proposal.
     pub(in crate::messenger) fn proposer(&self, number: u64) -> Option<Conn> {
         self.proposals.client(number)
     }

@@ -1,4 +1,4 @@
-//! Requests of clients: which are handled at once, which are held back, and what each of them does.
+//! Client requests: flow control, ordering and dispatch.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::proto::{
 };
 
 impl Front {
-    /// Handles a request now, or holds it back behind one that is under way.
+    /// Handles a request now, or holds it until an earlier request has finished.
     pub(super) fn on_request(&mut self, turn: &mut Turn<'_>, conn: Conn, route: Route, bytes: usize) {
         let Some(client) = self.clients.get_mut(&conn) else { return };
         let (in_flight_max, is_class_client) = (self.settings.in_flight_max, client.is_class_client());
@@ -28,17 +28,17 @@ impl Front {
         // A ping does not wait for a password check.
         let waits = must_wait && !is_ping(&route);
         let held_max = in_flight_max * if is_class_client { 16 } else { 2 };
-        if wants_answer(&route) {
+        if needs_response(&route) {
             client.unanswered += 1;
             let busy = if is_class_client {
                 let is_busy = waits && (client.held.len() >= held_max || !client.may_hold(bytes));
-                is_busy.then(|| "too much waits for what was asked before".to_owned())
+                is_busy.then(|| "too many requests are queued behind an earlier one".to_owned())
             } else if client.unanswered > in_flight_max {
-                Some(format!("at most {} requests at once", self.settings.in_flight_max))
+                Some(format!("at most {} requests may be in flight", self.settings.in_flight_max))
             } else if client.is_overloaded() {
-                Some("read what was answered before".to_owned())
+                Some("too many responses are unread: read them before sending more requests".to_owned())
             } else if waits && !client.may_hold(bytes) {
-                Some("too much waits for what was asked before".to_owned())
+                Some("too many requests are queued behind an earlier one".to_owned())
             } else {
                 None
             };
@@ -50,16 +50,16 @@ impl Front {
             return self.request(turn, conn, route, false);
         }
         if client.held.len() >= held_max || !client.may_hold(bytes) {
-            // Only a flood of requests that need no answer gets here.
+            // Only a flood of requests that need no response gets here.
             return self.hang_up(turn, conn);
         }
         client.held.push(route, bytes);
     }
 
-    /// Handles a request. If it names an unknown user or group, that is final only with `is_up_to_date`.
-    /// Otherwise the request is retried once the state is up to date.
+    /// Handles a request. An unknown user or group is an error only if `is_up_to_date`; otherwise the request
+    /// is retried after a barrier.
     pub(super) fn request(&mut self, turn: &mut Turn<'_>, conn: Conn, mut route: Route, is_up_to_date: bool) {
-        // The chat may have got its shards after this client connected.
+        // The chat may have been sharded after this client connected.
         if turn.state.shards().is_some() && !turn.state.is_view() {
             return self.hang_up(turn, conn);
         }
@@ -77,7 +77,7 @@ impl Front {
                 self.cluster_greeting(turn, conn, id, packet);
             }
             Some(route::Payload::MessagesResponse(_) | route::Payload::Response(_)) => {}
-            None if !wants_answer(&route) => {}
+            None if !needs_response(&route) => {}
             Some(payload @ route::Payload::MessagesRequest(_)) if !logged_in && self.settings.quirks => {
                 if let Some(client) = self.clients.get_mut(&conn) {
                     client.is_on_hold = true;
@@ -116,7 +116,8 @@ impl Front {
             return self.log_in_without_password(turn, conn, id, user, is_up_to_date);
         }
         match user.action() {
-            // There are no users before the cluster's key: the key identifies the cluster to all of them.
+            // Registration waits for the cluster key, because every user must learn the cluster's identity
+            // from it.
             user::Action::Register if turn.state.key().is_none() && is_short(&user) => {
                 let payload = Some(route::Payload::User(user));
                 let path = route::Path::User.into();
@@ -135,7 +136,7 @@ impl Front {
                     self.answer(turn.now, conn, &wire::failed(id, ErrorCode::NotLoggedIn, why));
                 }
                 Some((_, name)) if **name != *user.uname => {
-                    let why = "a user can only delete itself";
+                    let why = "users can only delete their own account";
                     self.answer(turn.now, conn, &wire::failed(id, ErrorCode::Forbidden, why));
                 }
                 Some((user, _)) => {
@@ -146,7 +147,7 @@ impl Front {
         }
     }
 
-    /// A server of another cluster introduces itself. The cluster code decides about it.
+    /// Queues the handshake of another cluster's server for `Clusters` to accept or reject.
     fn cluster_greeting(&mut self, turn: &mut Turn<'_>, conn: Conn, id: i64, packet: NetworkDiscoveryPacket) {
         let is_server = packet.sender() == network_discovery_packet::Sender::ExternalServerNode
             && packet.mode() == network_discovery_packet::Mode::Request;
@@ -156,7 +157,7 @@ impl Front {
                 self.cluster_greetings.push((conn, id, packet));
             }
             _ => {
-                let why = "discovery is asked by a datagram";
+                let why = "discovery requests must be sent by UDP";
                 self.answer(turn.now, conn, &wire::failed(id, ErrorCode::Invalid, why));
             }
         }
@@ -172,12 +173,11 @@ impl Front {
         let Some(session) = self.session(conn) else { return };
         let (from, instance, id) = (session.user, session.instance, route.id);
         let invalid = match (message.action(), message.number, instance) {
-            // A client of the class of 2017 reports that it has read a message. The request itself has
-            // already moved its read mark.
+            // This is a class client's read receipt. The request itself has already advanced the read mark.
             (message::Action::Update, ..) => return self.answer(turn.now, conn, &wire::done(id)),
-            (message::Action::Delete, ..) => Some("messages are not deleted one by one"),
+            (message::Action::Delete, ..) => Some("single messages cannot be deleted"),
             (_, Some(0), _) => Some("messages are numbered from 1"),
-            (_, Some(_), None) => Some("whoever numbers messages names its client instance when it logs in"),
+            (_, Some(_), None) => Some("numbered messages require a client instance in the log-in"),
             _ => None,
         };
         if let Some(why) = invalid {
@@ -223,8 +223,8 @@ impl Front {
         }
     }
 
-    /// Refuses a message. If it has a number, that is used up in its turn, so that the messages behind it can
-    /// be accepted.
+    /// Rejects a message. A numbered message must still consume its number through the log, so that later
+    /// messages can be accepted.
     fn refuse_message(
         &mut self,
         turn: &mut Turn<'_>,
@@ -290,10 +290,9 @@ impl Front {
         }
     }
 
-    /// Records how far a client has read: what it acknowledges or, if it never acknowledges, what it was sent
-    /// before this request.
-    /// An acknowledgement that does not move the mark is answered to this session only, with the current
-    /// mark.
+    /// Records how far a client has read: the positions it acknowledges or, if it never acknowledges, the
+    /// messages sent before this request. If an acknowledgement does not advance the mark, only this session
+    /// is sent the current mark.
     fn record_read_marks(&mut self, turn: &mut Turn<'_>, conn: Conn, acknowledged: &[Position]) {
         let Some(client) = self.clients.get_mut(&conn) else { return };
         let (is_overloaded, mut is_notified) = (client.is_overloaded(), false);
@@ -339,12 +338,12 @@ impl Front {
     }
 }
 
-/// Whether a request needs an answer. Acknowledgements alone do not, nor do answers.
-fn wants_answer(route: &Route) -> bool {
+/// Whether a Route needs a response. Bare acknowledgements and responses do not.
+fn needs_response(route: &Route) -> bool {
     match &route.payload {
         Some(route::Payload::MessagesResponse(_) | route::Payload::Response(_)) => false,
         Some(_) => true,
-        None => route.acknowledged.is_empty() || asks_for_more(route),
+        None => route.acknowledged.is_empty() || has_extension_request(route),
     }
 }
 
@@ -352,11 +351,11 @@ fn is_ping(route: &Route) -> bool {
     route.path() == route::Path::Ping
         && route.payload.is_none()
         && route.acknowledged.is_empty()
-        && !asks_for_more(route)
+        && !has_extension_request(route)
 }
 
-/// Whether a request asks for something outside its payload.
-fn asks_for_more(route: &Route) -> bool {
+/// Whether a Route carries a request in an extension field outside its payload.
+fn has_extension_request(route: &Route) -> bool {
     route.who.is_some()
         || route.conversations_request.is_some()
         || route.password_change.is_some()

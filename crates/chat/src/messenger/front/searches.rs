@@ -1,4 +1,5 @@
-//! Requests to search messages. A [`Search`] waits for the index of the archive, for the disk, or for its next turn.
+//! Runs search requests. A [`Search`] waits for the archive's index, for the disk, or for its next time
+//! slice.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,15 +16,16 @@ use super::remote::Reading;
 use super::{Front, Turn, wire};
 use crate::proto::{ErrorCode, HistoryEnd, SearchRequest, messages_request};
 
-/// The tokens of queries to the index. A late result must not be taken for that of a password.
+/// The tokens of index queries. They have their own range, so that a late result is not mistaken for a
+/// password computation's.
 pub(in crate::messenger) const INDEX_TOKENS: std::ops::Range<u64> = 1 << 55..1 << 56;
 
 /// The searches of one server.
 #[derive(Debug, Default)]
 pub(super) struct Searches {
-    /// By the token of what they wait for.
+    /// The running searches, keyed by the token that each is waiting for.
     running: BTreeMap<u64, Running>,
-    /// Searches that have asked the index, and those that got its answer in time.
+    /// The number of searches that queried the index. `indexed` counts those that got a response in time.
     asked: u64,
     indexed: u64,
     failures: u64,
@@ -34,11 +36,11 @@ struct Running {
     conn: Conn,
     id: i64,
     search: Search,
-    /// The read that waits for the disk.
+    /// The outstanding read.
     reading: Option<ReadRequest>,
-    /// When it goes on without what it waits for.
+    /// When the search resumes, even if the awaited result has not arrived.
     resume_at: Time,
-    /// When it is answered with what was found so far.
+    /// The deadline for responding with the results found so far.
     until: Time,
 }
 
@@ -57,7 +59,7 @@ impl Front {
         let Some(user) = self.session(conn).map(|session| session.user) else { return };
         let only = request.conversation.map(ConversationId);
         let own = self.searches.running.values().filter(|running| running.search.user == user).count();
-        let search = if own >= SEARCHES_OF_USER_MAX || self.searches.running.len() >= SEARCHES_MAX {
+        let search = if own >= SEARCHES_PER_USER_MAX || self.searches.running.len() >= SEARCHES_MAX {
             Err((ErrorCode::Busy, "too many searches are in progress"))
         } else if only.is_some_and(|only| turn.state.mark(user, only).is_none()) {
             Err((ErrorCode::NotFound, "there is no such conversation"))
@@ -72,14 +74,15 @@ impl Front {
         let archive = self.settings.archive.as_ref();
         let query = archive
             .and_then(|archive| Candidates::request(archive, turn.state, &search.words, search.firsts()));
-        // A search begins in a turn of its own, so that many requests in one frame meet the limit.
+        // Start the search in a later turn, so that many requests in one frame all count against the limit.
         let (token, mut resume_at) = (INDEX_TOKENS.start + self.token(), turn.now);
         if let Some(query) = query {
             self.searches.asked += 1;
             resume_at = turn.now + INDEX_PATIENCE;
             turn.out.compute(token, query);
         }
-        let running = Running { conn, id, search, reading: None, resume_at, until: turn.now + TIME_MAX };
+        let running =
+            Running { conn, id, search, reading: None, resume_at, until: turn.now + SEARCH_TIMEOUT };
         self.searches.running.insert(token, running);
     }
 
@@ -136,8 +139,8 @@ impl Front {
             return self.answer(turn.now, running.conn, &answer);
         }
         let mut token = self.token();
-        running.resume_at = turn.now + PAUSE;
-        for _ in 0..READS_IN_A_TURN {
+        running.resume_at = turn.now + YIELD_DELAY;
+        for _ in 0..READS_PER_TURN {
             let Some(wanted) = running.search.next_read().filter(|_| turn.now < running.until) else {
                 return self.answer_search(turn, &running);
             };
@@ -174,8 +177,8 @@ impl Front {
 }
 
 const SEARCHES_MAX: usize = 64;
-const SEARCHES_OF_USER_MAX: usize = 4;
-const TIME_MAX: Duration = Duration::from_secs(5);
-/// After so many reads from memory a search pauses, so that other clients are served.
-const READS_IN_A_TURN: usize = 16;
-const PAUSE: Duration = Duration::from_millis(1);
+const SEARCHES_PER_USER_MAX: usize = 4;
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// After this many in-memory reads a search yields, so that other clients are served.
+const READS_PER_TURN: usize = 16;
+const YIELD_DELAY: Duration = Duration::from_millis(1);

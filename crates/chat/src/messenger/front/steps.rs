@@ -1,5 +1,5 @@
-//! Steps that hold up a client's further requests: waiting for an up-to-date state, for a password
-//! computation, or for a delay after wrong passwords.
+//! Steps: asynchronous operations that block a client's later requests. A step waits for a barrier, a
+//! password computation, another cluster, or a throttling delay.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use super::{Front, STEP_PATIENCE, Turn, UP_TO_DATE, wire};
 use crate::messenger::{Home, UserId};
 use crate::proto::{ErrorCode, Login, Route};
 
-/// A step under way for a client. The client's further requests are held back until it ends.
+/// A step in progress. The client's later requests are held until it ends.
 #[derive(Debug)]
 pub(super) struct Step {
     pub(super) since: Time,
@@ -21,25 +21,25 @@ pub(super) struct Step {
 
 #[derive(Debug)]
 pub(super) enum StepKind {
-    /// A password check is delayed, after too many wrong passwords.
+    /// A password check, delayed after too many wrong passwords.
     Throttled(Credentials),
-    /// The state has to be up to date before a password or a token is checked.
+    /// Waiting for a barrier before a password or token is checked.
     CheckCredentials(Credentials),
-    /// A password is compared. Without a stored one the check fails, but takes as long.
+    /// Comparing a password. Without a stored password the check fails, but takes just as long.
     ComparePassword(Credentials, Option<StoredPassword>),
-    /// The password of a new user is hashed.
+    /// Hashing a new user's password.
     Register(Registration),
-    /// The new password of a user is hashed.
+    /// Hashing a user's new password.
     ChangePassword(PasswordUpdate),
     /// The log-in of a user whose home may be another cluster.
     GuestLogIn(Box<GuestLogIn>),
-    /// A request names an unknown user, who is looked up in other clusters.
+    /// Looking up an unknown user, named in a request, in other clusters.
     FindRecipient(Box<Route>, String),
-    /// A request names an unknown user or group. It is retried once the state is up to date.
+    /// Waiting for a barrier before retrying a request that names an unknown user or group.
     RetryRequest(Box<Route>),
 }
 
-/// A password or a token that is to be checked.
+/// A password or token to check.
 #[derive(Debug)]
 pub(super) struct Credentials {
     pub(super) id: i64,
@@ -49,12 +49,12 @@ pub(super) struct Credentials {
     pub(super) purpose: Purpose,
 }
 
-/// What follows if the credentials are right.
+/// What to do if the credentials are valid.
 #[derive(Debug)]
 pub(super) enum Purpose {
-    /// A session begins.
+    /// Start a session.
     LogIn(Option<Box<Login>>),
-    /// This password replaces the old one.
+    /// Replace the old password with this one.
     ChangePassword(Secret),
 }
 
@@ -86,18 +86,18 @@ pub(super) struct PasswordUpdate {
 #[derive(Debug)]
 pub(super) struct GuestLogIn {
     pub(super) credentials: Credentials,
-    /// The user's id here, if they have been here before.
+    /// The user's local id, if they are already a guest.
     pub(super) user: Option<UserId>,
     pub(super) stage: GuestStage,
 }
 
 #[derive(Debug)]
 pub(super) enum GuestStage {
-    /// Other clusters are asked whether they are the user's home.
+    /// Querying other clusters for the user's home.
     FindingHome,
-    /// The password is hashed with the home cluster's parameters.
+    /// Hashing the password with the home cluster's parameters.
     Hashing(Home, HashParameters),
-    /// The home cluster checks the hash.
+    /// Waiting for the home cluster to verify the hash.
     Proving(Home, HashParameters, String),
 }
 
@@ -114,12 +114,11 @@ impl Front {
         self.ask_barrier(turn, conn, StepKind::RetryRequest(Box::new(route)));
     }
 
-    /// Retries a request after a short delay, once the state is up to date. After [`STEP_PATIENCE`] the
-    /// client gets an error.
+    /// Retries a request after a short delay and a barrier. After [`STEP_TIMEOUT`] the client gets an error.
     pub(super) fn retry_later(&mut self, now: Time, conn: Conn, route: Route) {
         let Some(client) = self.clients.get_mut(&conn) else { return };
         if *client.retrying_since.get_or_insert(now) + STEP_PATIENCE <= now {
-            return self.answer(now, conn, &wire::failed(route.id, ErrorCode::Unknown, NOT_AGREED));
+            return self.answer(now, conn, &wire::failed(route.id, ErrorCode::Unknown, NO_CONSENSUS));
         }
         let (at, token) = (now + RETRY_DELAY, self.token());
         self.hold(conn, StepKey::Delayed(at, token));
@@ -138,7 +137,7 @@ impl Front {
             .insert((at, token), Step { since: at, conn, kind: StepKind::Throttled(credentials) });
     }
 
-    /// A barrier is reached: the state is up to date for the step that waited.
+    /// Continues the step whose barrier has completed.
     pub(in crate::messenger) fn barrier(&mut self, turn: &mut Turn<'_>, token: u64) {
         if token == UP_TO_DATE {
             return self.confirm_up_to_date(turn.out);
@@ -178,13 +177,13 @@ impl Front {
         }
     }
 
-    /// Ends steps that took too long. Their clients get the answer "unknown".
+    /// Ends steps that have timed out. Their clients get the response "unknown".
     pub(super) fn steps_expired(&mut self, turn: &mut Turn<'_>) {
         while let Some((token, step)) = self.steps.first_key_value()
             && step.since + STEP_PATIENCE <= turn.now
             && let Some(Step { conn, kind, .. }) = self.take_step(*token)
         {
-            self.answer_step(turn, conn, &kind, ErrorCode::Unknown, NOT_AGREED);
+            self.answer_step(turn, conn, &kind, ErrorCode::Unknown, NO_CONSENSUS);
             self.release(turn, conn);
         }
     }
@@ -236,8 +235,8 @@ impl Front {
         Some(step)
     }
 
-    /// Drops the step of a closed connection. A computation cannot be stopped: it stays counted until it
-    /// ends.
+    /// Drops the step of a closed connection. A computation cannot be cancelled, so it stays counted until it
+    /// finishes.
     pub(super) fn forget_step(&mut self, key: StepKey) {
         match key {
             StepKey::Proposal => {}
@@ -266,16 +265,15 @@ impl Front {
         }
     }
 
-    /// The step is over: handles the requests that were held back.
+    /// Ends a client's hold and handles its held requests.
     pub(super) fn release(&mut self, turn: &mut Turn<'_>, conn: Conn) {
-        // A retried request may have begun another step, which holds back the later requests again.
+        // A retried request may have started another step, which keeps the later requests on hold.
         let Some(client) = self.clients.get_mut(&conn).filter(|client| client.step.is_none()) else { return };
         (client.is_on_hold, client.retrying_since) = (false, None);
         self.process_held(turn, conn);
     }
 
-    /// Handles requests that were held back, until one of them begins a step or the client has too many under
-    /// way.
+    /// Handles held requests until one starts a step or the client has too many in flight.
     pub(super) fn process_held(&mut self, turn: &mut Turn<'_>, conn: Conn) {
         while let Some(client) = self.clients.get_mut(&conn)
             && !client.is_on_hold
@@ -297,6 +295,6 @@ impl Credentials {
     }
 }
 
-const NOT_AGREED: &str = "the servers do not agree at the moment";
+const NO_CONSENSUS: &str = "the servers do not agree at the moment";
 /// The delay before a request is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(20);

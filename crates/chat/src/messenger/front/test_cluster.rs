@@ -1,5 +1,5 @@
-//! A simulated cluster of a few messengers, for tests: it plays their hosts, their log and their clients.
-//! Everything between clients and servers is encoded as frames.
+//! A small simulated cluster for tests. It stands in for the chat servers' hosts, their log and their
+//! clients. All client traffic is encoded as real frames.
 
 mod routes;
 
@@ -23,13 +23,13 @@ use crate::messenger::testing::Disk;
 use crate::messenger::{Command, Messenger, MessengerMessage, Record};
 use crate::proto::{ErrorCode, Login, Message, Position, Route, route};
 
-/// A few messengers with a common log.
+/// A few chat servers that share a log.
 pub(super) struct TestCluster {
     pub(super) now: Time,
     pub(super) servers: Vec<Server>,
     /// The committed records.
     log: Vec<Vec<u8>>,
-    /// Records that were proposed, with the server of each.
+    /// Pending proposals, each with the server that made it.
     proposed: VecDeque<(usize, Vec<u8>)>,
     /// Whether the log commits records and answers barriers.
     pub(super) is_up: bool,
@@ -37,18 +37,18 @@ pub(super) struct TestCluster {
     ids: i64,
 }
 
-/// A messenger with the state of its host.
+/// A chat server and the state of its host.
 pub(super) struct Server {
     pub(super) messenger: Messenger,
     applied: usize,
     rows: Disk,
     received: BTreeMap<Conn, Vec<u8>>,
-    /// Responses to HTTP requests. What follows of an open one is added to its body.
+    /// Responses to HTTP requests. Later chunks of a streaming response are appended to its body.
     responses: BTreeMap<Exchange, HttpResponse>,
     pub(super) closed: BTreeSet<Conn>,
     pending: VecDeque<Pending>,
     pub(super) scans: usize,
-    /// Whether clients read slowly: then an empty send buffer is not reported.
+    /// Simulates slow clients: if set, drained send buffers are not reported.
     pub(super) is_slow: bool,
     sent_bytes: BTreeMap<Conn, usize>,
 }
@@ -74,7 +74,7 @@ impl TestCluster {
         Self::with(servers, "{}")
     }
 
-    /// With attributes in addition to the required ones.
+    /// Creates a cluster with these attributes in addition to the required ones.
     pub(super) fn with(servers: usize, attrs: &str) -> Self {
         let mut cluster = Self::silent(servers, attrs);
         cluster.is_up = true;
@@ -82,7 +82,7 @@ impl TestCluster {
         cluster
     }
 
-    /// The same, with a log that commits nothing yet.
+    /// Like [`Self::with`], but the log does not commit anything yet.
     pub(super) fn silent(servers: usize, attrs: &str) -> Self {
         let mut cluster = Self {
             now: Time::since_start(Duration::from_secs(100)),
@@ -111,7 +111,7 @@ impl TestCluster {
         }
     }
 
-    /// The server crashes, and restarts from its rows and the records after them.
+    /// Crashes a server and restarts it from its rows and the later records.
     pub(super) fn restart(&mut self, server: usize, attrs: &str) {
         self.write_rows(server);
         self.restart_from_rows(server, attrs);
@@ -128,7 +128,7 @@ impl TestCluster {
         self.settle();
     }
 
-    /// The server crashes, and restarts with a row that it does not understand.
+    /// Crashes a server and restarts it with a corrupt row.
     pub(super) fn restart_with_damage(&mut self, server: usize) {
         self.write_rows(server);
         let row = (Bytes::from_static(b"n"), Bytes::from_static(&[99]));
@@ -136,8 +136,8 @@ impl TestCluster {
         self.restart_from_rows(server, "{}");
     }
 
-    /// The running server's state is replaced by the rows of another one. Meanwhile it misses messages of
-    /// other servers.
+    /// Replaces a running server's state with another server's rows. It misses the other servers' messages
+    /// during the restore.
     pub(super) fn replace(&mut self, server: usize, by: usize) {
         self.write_rows(by);
         let rows = self.servers[by].rows.rows();
@@ -177,12 +177,12 @@ impl TestCluster {
                     self.servers[index(peer)].pending.push_back(Pending::Message(server, message));
                 }
                 Output::Outside(request) => host.request(request),
-                other => panic!("not expected of a messenger: {other:?}"),
+                other => panic!("unexpected output from a chat server: {other:?}"),
             }
         }
     }
 
-    /// Appends a record, as an earlier run or release may have left it in the log.
+    /// Appends a record directly, as if an earlier run or release had left it in the log.
     pub(super) fn record(&mut self, command: Command) {
         self.log.push(Record { life: 0, number: 0, at_ms: 0, command }.encode());
         self.settle();
@@ -251,7 +251,7 @@ impl TestCluster {
         true
     }
 
-    /// Lets time pass, in small steps.
+    /// Advances the clock in small steps.
     pub(super) fn advance(&mut self, ms: u64) {
         for _ in 0..ms.div_ceil(10) {
             self.now = self.now + Duration::from_millis(10);
@@ -279,7 +279,7 @@ impl TestCluster {
         self.settle();
     }
 
-    /// The log keeps all pending records, and its servers are told that it may have lost them.
+    /// Commits all pending records, but tells the proposers that their outcome is unknown.
     pub(super) fn lose_answers(&mut self) {
         let why = Refusal::Failed("no leader".to_owned());
         for (server, record) in std::mem::take(&mut self.proposed) {
@@ -302,7 +302,7 @@ impl TestCluster {
         TestClient { server, conn }
     }
 
-    /// A client of IRC connects.
+    /// Connects an IRC client.
     pub(super) fn connect_irc(&mut self, server: usize) -> TestClient {
         self.conns += 1;
         let conn = Conn(self.conns);
@@ -312,14 +312,14 @@ impl TestCluster {
         TestClient { server, conn }
     }
 
-    /// A client of IRC sends lines, if there are any, and takes those that it was sent.
+    /// Sends IRC lines, if any, and takes the lines received.
     pub(super) fn irc(&mut self, client: TestClient, lines: &str) -> Vec<String> {
         self.send_irc(client, lines);
         let text = String::from_utf8(self.bytes(client)).expect("text");
         text.split_terminator("\r\n").map(str::to_owned).collect()
     }
 
-    /// A client of IRC sends lines, without running the servers further.
+    /// Sends IRC lines without running the servers further.
     pub(super) fn send_irc(&mut self, client: TestClient, lines: &str) {
         let bytes = format!("{lines}\n");
         let event = NetworkEvent::Bytes { conn: client.conn, bytes: bytes.as_bytes() };
@@ -335,7 +335,7 @@ impl TestCluster {
         exchange
     }
 
-    /// The response to an HTTP request, with what has come of its body.
+    /// The response to an HTTP request, with the body received so far.
     pub(super) fn response(&mut self, server: usize, exchange: Exchange) -> HttpResponse {
         self.settle();
         self.servers[server].responses.get(&exchange).cloned().expect("a response")
@@ -356,12 +356,12 @@ impl TestCluster {
     }
 
     pub(super) fn send_bytes(&mut self, client: TestClient, bytes: &[u8]) {
-        let (frames, rest) = LengthFrames::split(bytes, usize::MAX).expect("short");
+        let (frames, rest) = LengthFrames::split(bytes, usize::MAX).expect("the frames are within the limit");
         assert_eq!(rest, b"");
         self.input(client.server, Input::Outside(NetworkEvent::Frames { conn: client.conn, frames }));
     }
 
-    /// A client begins a frame of `bytes` bytes, and the server accepts `bytes_max`.
+    /// Reports that a client has started a frame of `bytes` bytes, above the limit `bytes_max`.
     pub(super) fn begin_frame(&mut self, client: TestClient, bytes: usize, bytes_max: usize) {
         let event = NetworkEvent::FrameTooLong { conn: client.conn, bytes, bytes_max };
         self.input(client.server, Input::Outside(event));
@@ -380,12 +380,13 @@ impl TestCluster {
     /// Takes the `Route`s that a client was sent.
     pub(super) fn routes(&mut self, client: TestClient) -> Vec<Route> {
         let bytes = self.bytes(client);
-        let (frames, rest) = LengthFrames::split(&bytes, usize::MAX).expect("short");
+        let (frames, rest) =
+            LengthFrames::split(&bytes, usize::MAX).expect("the frames are within the limit");
         assert_eq!(rest, b"");
         frames.map(|frame| Route::decode(frame).expect("a Route")).collect()
     }
 
-    /// Sends a request and takes its answer. Other frames stay to be taken later.
+    /// Sends a request and takes its response. Other frames stay queued.
     pub(super) fn ask(&mut self, client: TestClient, mut route: Route) -> Route {
         self.ids += 1;
         route.id = self.ids;
@@ -442,7 +443,7 @@ impl Server {
         attrs.0.insert("clients".to_owned(), format!("127.0.0.1:{}", 4001 + server).into());
         attrs.0.insert("group_tag".to_owned(), "east".into());
         let mut setup = Setup::new("m", &attrs, &[], 7 + server as u64).begun_at_unix_ms(1_000_000_000_000);
-        let messenger = Messenger::configure(&mut setup).expect("right");
+        let messenger = Messenger::configure(&mut setup).expect("valid settings");
         assert_eq!(setup.unused(), []);
         Self {
             messenger,
@@ -484,7 +485,7 @@ impl Server {
                 let response = self.responses.get_mut(&to).expect("an open response");
                 response.body = [&response.body[..], &bytes].concat().into();
             }
-            other => panic!("not expected of a messenger: {other:?}"),
+            other => panic!("unexpected output from a chat server: {other:?}"),
         }
     }
 
@@ -510,7 +511,7 @@ pub(super) fn compute(work: Work) -> Done {
 }
 
 fn number(server: usize) -> Peer {
-    Peer(u32::try_from(server).expect("few"))
+    Peer(u32::try_from(server).expect("there are few servers"))
 }
 
 fn index(peer: Peer) -> usize {

@@ -1,4 +1,4 @@
-//! Throttling of password attempts: each wrong password delays the next attempt for longer.
+//! Throttles password attempts with an exponential backoff after wrong passwords.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,8 +24,8 @@ impl<K: Ord + Clone> Throttle<K> {
         Self { free, entries: BTreeMap::new() }
     }
 
-    /// Reserves the next attempt and returns its time. Later attempts wait behind it. `None` if too many are
-    /// waiting already.
+    /// Reserves a time slot for the next attempt. Later attempts queue behind it. Returns `None` if the queue
+    /// is too long.
     pub(super) fn reserve(&mut self, key: &K, now: Time) -> Option<Time> {
         let Some(entry) = self.entries.get_mut(key) else { return Some(now) };
         let at = entry.next.max(now);
@@ -36,7 +36,7 @@ impl<K: Ord + Clone> Throttle<K> {
         Some(at)
     }
 
-    /// A password was wrong.
+    /// Records a wrong password.
     pub(super) fn failed(&mut self, key: &K, now: Time) {
         if self.entries.len() >= ENTRIES_MAX && !self.entries.contains_key(key) {
             self.entries.retain(|_, entry| now.since(entry.next) < FORGET_AFTER);
@@ -52,7 +52,7 @@ impl<K: Ord + Clone> Throttle<K> {
         entry.next = entry.next.max(now + delay(entry.failures.saturating_sub(self.free)));
     }
 
-    /// A password was right. Forgets the wrong ones before it.
+    /// Records a correct password, which resets the failure count.
     pub(super) fn succeeded(&mut self, key: &K) {
         self.entries.remove(key);
     }
@@ -68,7 +68,7 @@ fn delay(failures: u32) -> Duration {
 
 const DELAY_FIRST: Duration = Duration::from_millis(250);
 const DELAY_MAX: Duration = Duration::from_secs(8);
-/// An attempt that would wait for longer is refused.
+/// An attempt that would have to wait longer than this is rejected.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 const FORGET_AFTER: Duration = Duration::from_secs(600);
 const ENTRIES_MAX: usize = 10_000;
@@ -88,7 +88,7 @@ mod tests {
         for round in 0..9 {
             let now = at(1_000_000 + round * 20_000);
             throttle.failed(&"ann", now);
-            waits.push(throttle.reserve(&"ann", now).expect("few wait").since(now).as_millis());
+            waits.push(throttle.reserve(&"ann", now).expect("the queue is short").since(now).as_millis());
         }
         assert_eq!(waits, [0, 250, 500, 1_000, 2_000, 4_000, 8_000, 8_000, 8_000]);
         assert_eq!(throttle.reserve(&"bob", at(0)), Some(at(0)), "others do not wait");

@@ -9,7 +9,7 @@ use super::super::{ClusterKey, UserId};
 use super::Turn;
 use super::guests::TOKEN_GUEST_MS;
 
-/// A token with which the user can log in until the password changes.
+/// Issues a token that is valid until it expires or the user's password changes.
 pub(super) fn new(turn: &Turn<'_>, user: UserId) -> Option<Bytes> {
     let hash = &turn.state.user(user)?.hash;
     let lasts_ms = if turn.state.home(user).is_some() { TOKEN_GUEST_MS } else { TOKEN_MS };
@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_good_for_one_user_one_password_one_cluster_and_a_time() {
+    fn a_token_is_bound_to_its_user_password_cluster_and_expiry() {
         let (key, ann) = (ClusterKey::new([7; 32]), UserId(3));
         let token = issue(&key, ann, "hash", 1_000);
         assert!(is_valid(&key, &token, ann, "hash", 999));

@@ -1,5 +1,5 @@
-//! Encoding of the `Route` frames that are sent to clients. The most frequent ones, with messages and with the
-//! positions of accepted messages, are encoded by hand; tests decode them again.
+//! Encodes the `Route` frames sent to clients. The most frequent frames, message pushes and acceptances, are
+//! encoded by hand for speed; tests check that they decode correctly.
 
 use prost::Message as _;
 use prost::encoding::{encode_varint, encoded_len_varint};
@@ -10,16 +10,17 @@ use crate::proto::{
     ErrorCode, HistoryEnd, Message, MessagesResponse, Posted, Response, Route, messages_request, route,
 };
 
-/// Appends a frame. With `quirks` a client of the class of 2017 can parse it, or skips it if it is an answer.
+/// Appends a frame. With `quirks`, the frame is padded so that a 2017 class client can parse it, or skips it
+/// if it is a response.
 pub(super) fn put_route(route: &Route, quirks: bool, bytes: &mut Vec<u8>) {
     let start = begin(bytes);
-    route.encode(bytes).expect("a vector grows");
+    route.encode(bytes).expect("writing to a vector cannot fail");
     let is_answer = matches!(route.payload, Some(route::Payload::Response(_)));
     let is_hidden = quirks && is_answer && quirks::hide(bytes, start);
     end(start, quirks && !is_hidden, bytes);
 }
 
-/// The answer to request `id`: it succeeded.
+/// A success response to request `id`.
 pub(super) fn done(id: i64) -> Route {
     let response = Response { success: Some(true), message: None, error_code: None };
     Route {
@@ -30,7 +31,7 @@ pub(super) fn done(id: i64) -> Route {
     }
 }
 
-/// The answer to request `id`: it failed, for good.
+/// A definite failure response to request `id`.
 pub(super) fn failed(id: i64, code: ErrorCode, why: impl Into<String>) -> Route {
     let response =
         Response { success: Some(false), message: Some(why.into()), error_code: Some(code.into()) };
@@ -42,7 +43,7 @@ pub(super) fn failed(id: i64, code: ErrorCode, why: impl Into<String>) -> Route 
     }
 }
 
-/// The answer to request `id` whose outcome is not known. So it reports neither success nor failure.
+/// A response to request `id` whose outcome is unknown. It reports neither success nor failure.
 pub(super) fn unknown(id: i64, why: impl Into<String>) -> Route {
     let response =
         Response { success: None, message: Some(why.into()), error_code: Some(ErrorCode::Unknown.into()) };
@@ -54,7 +55,7 @@ pub(super) fn unknown(id: i64, why: impl Into<String>) -> Route {
     }
 }
 
-/// Appends a message from the server itself, for the class's client, which shows nothing but messages.
+/// Appends a message from the server itself, for the class's client, which displays only messages.
 pub(super) fn put_note(to: &str, text: &str, quirks: bool, bytes: &mut Vec<u8>) {
     let message = Message {
         // No user can have this name.
@@ -71,13 +72,13 @@ pub(super) fn put_note(to: &str, text: &str, quirks: bool, bytes: &mut Vec<u8>) 
     put_route(&route, quirks, bytes);
 }
 
-/// The answer to a message whose number is not the next one.
+/// The response to a message whose number is not the expected one.
 pub(super) fn out_of_order(id: i64, why: impl Into<String>, expected: u64) -> Route {
     let posted = Posted { position: None, time_ms: None, expected: Some(expected) };
     Route { posted: Some(posted), ..failed(id, ErrorCode::OutOfOrder, why) }
 }
 
-/// Appends the answer to an accepted message, with its position.
+/// Appends the response to an accepted message, with its position.
 pub(super) fn put_posted(id: i64, place: Place, time_ms: u64, quirks: bool, bytes: &mut Vec<u8>) {
     let start = begin(bytes);
     put_number(ID, id.cast_unsigned(), bytes);
@@ -95,8 +96,7 @@ pub(super) fn put_posted(id: i64, place: Place, time_ms: u64, quirks: bool, byte
 
 /// Appends a message as a field of the `MessagesResponse` that [`put_messages`] completes.
 ///
-/// `to` is the other side's name: in a conversation of two users the one who did not write the message, else
-/// the group or the user.
+/// `to` is the recipient's name: the group, or the user who did not send the message.
 pub(super) fn put_message(
     kind: &Kind,
     to: &str,
@@ -152,7 +152,7 @@ pub(super) fn put_message(
     }
 }
 
-/// Appends a frame with messages. `id` is 0 if no request asked for them.
+/// Appends a frame of messages. `id` is 0 for a push.
 pub(super) fn put_messages(
     id: i64,
     of: (messages_request::Type, &str),
@@ -172,26 +172,26 @@ pub(super) fn put_messages(
     bytes.extend_from_slice(messages);
     if let Some(history_end) = history_end {
         let rest = Route { history_end: Some(history_end), ..Route::default() };
-        // Without the first four bytes: the id and the path are written above, and another copy would replace
-        // them.
+        // Skip the first four bytes, which hold a default id and path that would overwrite the ones written
+        // above.
         let rest = rest.encode_to_vec();
         bytes.extend_from_slice(&rest[4..]);
     }
     end(start, quirks, bytes);
 }
 
-/// Reserves room for a frame's length. Returns where its `Route` begins.
+/// Reserves space for a frame's length prefix. Returns the offset at which the `Route` begins.
 fn begin(bytes: &mut Vec<u8>) -> usize {
     bytes.extend_from_slice(&[0; LENGTH_BYTES]);
     bytes.len()
 }
 
-/// Writes the length of the frame that begins at `start` and ends here.
+/// Fills in the length prefix of the frame that extends from `start` to the end of `bytes`.
 fn end(start: usize, quirks: bool, bytes: &mut Vec<u8>) {
     if quirks {
         quirks::pad(bytes, start);
     }
-    let length = u32::try_from(bytes.len() - start).expect("frames are cut long before");
+    let length = u32::try_from(bytes.len() - start).expect("frames are far smaller than 4 GiB");
     bytes[start - LENGTH_BYTES..start].copy_from_slice(&length.to_be_bytes());
 }
 
@@ -210,12 +210,12 @@ fn put_bytes(tag: u8, of: &[u8], bytes: &mut Vec<u8>) {
     bytes.extend_from_slice(of);
 }
 
-/// The length of an `Origin` with this place, which itself takes one byte to write.
+/// The encoded length of an `Origin` with this place. The length always fits into one byte.
 fn origin_len(place: Place) -> usize {
     2 + IDENTITY_BYTES + 2 + position_len(place)
 }
 
-/// The length of what [`put_position`] writes, without its own length of one byte.
+/// The number of bytes that [`put_position`] writes, excluding the one-byte length.
 fn position_len(place: Place) -> usize {
     2 + encoded_len_varint(place.conversation.0) + encoded_len_varint(place.sequence.0)
 }
@@ -229,7 +229,7 @@ fn put_position(place: Place, bytes: &mut Vec<u8>) {
 const LENGTH_BYTES: usize = 4;
 const IDENTITY_BYTES: usize = 16;
 
-// Tags: the number of the field times eight, and 2 where it has a length.
+// Protobuf tags: the field number times eight, plus 2 for length-delimited fields.
 const ID: u8 = 0x08;
 const PATH: u8 = 0x10;
 const MESSAGES_RESPONSE: u8 = 0x42;

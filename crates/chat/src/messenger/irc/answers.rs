@@ -1,4 +1,4 @@
-//! What the chat sends, as events for clients of IRC.
+//! Translates the chat's responses and pushes into events for IRC and web clients.
 
 use std::sync::Arc;
 
@@ -15,11 +15,11 @@ use crate::proto::{
     ErrorCode, GroupNews, Message, MessagesResponse, Presence, Response, Route, message, route,
 };
 
-/// How many groups a client joins by itself. It can join the others.
+/// The maximum number of groups that a client joins automatically. It can join the others explicitly.
 const GROUPS_MAX: usize = 500;
 
 impl Chat<'_, '_> {
-    /// Takes a message of the chat. True if it completes the client's request.
+    /// Handles a Route from the chat. Returns `true` if it completes the client's pending request.
     pub(super) fn on_route(&mut self, client: Conn, route: Route, events: &mut Events) -> bool {
         let Some(session) = self.sessions.get_mut(&client) else { return false };
         match session.pending.take() {
@@ -37,21 +37,21 @@ impl Chat<'_, '_> {
         false
     }
 
-    /// Takes the answer to a request. False if the request needs another one.
+    /// Handles the response to a pending request. Returns `false` if a follow-up request was needed.
     fn answered(&mut self, client: Conn, mut pending: Pending, route: Route, events: &mut Events) -> bool {
         let error = match &route.payload {
             Some(route::Payload::Response(response)) => error(response),
             _ => None,
         };
         if let Some(message) =
-            self.repeats(client, &mut pending, error.as_ref().map(|(code, _)| *code), &route)
+            self.retransmission(client, &mut pending, error.as_ref().map(|(code, _)| *code), &route)
         {
             self.ask(client, message_route(message), pending);
             return false;
         }
         match (pending, error) {
             (Pending::EnterNew { name, password }, Some((ErrorCode::NameTaken, _))) => {
-                // A client that reconnects sends the same again.
+                // A reconnecting client sends `register:` again, so fall back to a log-in.
                 self.log_in(client, name, &password, Action::Access, Pending::Enter);
                 return false;
             }
@@ -64,8 +64,8 @@ impl Chat<'_, '_> {
         true
     }
 
-    /// The message that has to be sent again after this answer, if there is one.
-    fn repeats(
+    /// The message to retransmit after this response, if any.
+    fn retransmission(
         &mut self,
         client: Conn,
         pending: &mut Pending,
@@ -114,7 +114,7 @@ impl Chat<'_, '_> {
         events.reply(Event::LoggedIn { account: name, source });
     }
 
-    /// Greets a client whose user is logged in, and sends what has arrived meanwhile.
+    /// Greets a logged-in client, and delivers the Routes held until then.
     pub(super) fn greet(&mut self, client: Conn, events: &mut Events) {
         let Some(own) = self.user(client).and_then(|user| self.person(client, user)) else {
             return events.reply(Event::Rejected("The user was deleted".to_owned()));
@@ -132,7 +132,7 @@ impl Chat<'_, '_> {
         }
     }
 
-    /// The client joins a group of its user.
+    /// Joins the client to the channel of one of its user's groups.
     pub(super) fn show_group(&mut self, client: Conn, id: ConversationId, events: &mut Events) {
         let mark = self.user(client).and_then(|user| self.turn.state.mark(user, id));
         if let (Some(mark), Some(session)) = (mark, self.sessions.get_mut(&client)) {
@@ -145,7 +145,7 @@ impl Chat<'_, '_> {
         }
     }
 
-    /// A message of the client was accepted.
+    /// Handles the acceptance of the client's message.
     fn accepted(
         &mut self,
         client: Conn,
@@ -159,7 +159,8 @@ impl Chat<'_, '_> {
         if let (Some(place), Some(session)) = (place, self.sessions.get_mut(&client)) {
             session.posted(place);
             let has_all = session.has_all_upto(place);
-            // The mark may be on its way, so that the message did not count as read when it was accepted.
+            // The previous read mark may still have been in flight, in which case the message was not marked
+            // as read on acceptance.
             let mark = self.user(client).and_then(|user| self.turn.state.mark(user, place.conversation));
             if has_all && mark < Some(place.sequence) {
                 self.acknowledge(client, vec![place]);
@@ -174,7 +175,7 @@ impl Chat<'_, '_> {
         events.reply(Event::Said(Arc::new(Said { from, to, kind, text, tags: Tags::new(), stamp })));
     }
 
-    /// A part of a history was read.
+    /// Handles a page of history. Returns `false` if a second read was started.
     fn read(
         &mut self,
         client: Conn,
@@ -197,7 +198,7 @@ impl Chat<'_, '_> {
         true
     }
 
-    /// Takes what the chat sends by itself: messages, and news about users and groups.
+    /// Handles a push: messages, presence changes and group membership changes.
     fn pushed(&mut self, client: Conn, route: Route, events: &mut Events) {
         match route.payload {
             Some(route::Payload::MessagesResponse(MessagesResponse { messages, .. })) => {
@@ -246,7 +247,7 @@ impl Chat<'_, '_> {
         let id = self.turn.state.find_group(group);
         let mark = id.zip(self.user(client)).and_then(|(id, user)| self.turn.state.mark(user, id));
         let is_hidden = id.zip(self.sessions.get_mut(&client)).is_some_and(|(id, session)| {
-            // Who is added to a group again sees it again.
+            // Being re-added to a group unhides it.
             let is_own = own.as_deref().is_some_and(|own| joined.iter().any(|name| name == own));
             if is_own {
                 session.hidden.remove(&id);
@@ -271,7 +272,7 @@ impl Chat<'_, '_> {
         }
     }
 
-    /// A user who may have been deleted.
+    /// Looks up a user by name, with a placeholder if the user has been deleted.
     fn by_name(&self, client: Conn, name: &str) -> Arc<Person> {
         let found = self.turn.state.find_user(name).and_then(|user| self.person(client, user));
         found.unwrap_or_else(|| Arc::new(self.named(client, name, None)))
@@ -291,7 +292,7 @@ impl Chat<'_, '_> {
             message::Type::Single if cluster.is_some() => names.nick_of(own, None),
             message::Type::Single => names.nick_of(&message.receiver_id, None),
         };
-        // What another client has written must not be taken for a command between clients (CTCP).
+        // Replace the CTCP delimiter, so that another user's text cannot be interpreted as a CTCP command.
         let text = message.payload.replace('\u{1}', " ");
         let (kind, text) = match text.strip_prefix("/me ") {
             Some(action) => (Kind::Action, action.to_owned()),
@@ -303,7 +304,7 @@ impl Chat<'_, '_> {
     }
 }
 
-/// Answers a request that the chat has refused.
+/// Reports a rejected request to the client.
 fn failed(client: Conn, pending: Pending, (code, why): (ErrorCode, String), events: &mut Events) {
     match pending {
         Pending::LogIn => events.reply(Event::NotLoggedIn(why)),
@@ -318,7 +319,7 @@ fn failed(client: Conn, pending: Pending, (code, why): (ErrorCode, String), even
         Pending::Enter | Pending::EnterNew { .. } => events.reply(Event::Rejected(why)),
         Pending::Say { to, is_channel, .. } => {
             let number = match code {
-                // Pages say then that the message can be sent again.
+                // For numeric 437, the web page says that the message can be sent again.
                 ErrorCode::Unknown | ErrorCode::Busy if client >= WEB_CLIENTS_FROM => 437,
                 ErrorCode::NotFound if !is_channel => 401,
                 ErrorCode::TooLong => 417,
@@ -339,7 +340,7 @@ fn failed(client: Conn, pending: Pending, (code, why): (ErrorCode, String), even
     }
 }
 
-/// The error in an answer. `None` if the request succeeded.
+/// The error in a response, or `None` if the request succeeded.
 fn error(response: &Response) -> Option<(ErrorCode, String)> {
     let code = ErrorCode::try_from(response.error_code()).unwrap_or(ErrorCode::Unknown);
     let why = response.message.clone().unwrap_or_default();

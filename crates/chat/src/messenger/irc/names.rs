@@ -1,9 +1,9 @@
-//! Names of the chat as nicknames and channels.
+//! Maps chat names to IRC nicknames and channel names.
 //!
-//! IRC does not distinguish capitals, and has no dots in nicknames. So what IRC does not permit is written with signs that
-//! names of the chat never have, and every name has a form of its own:
+//! IRC names are case-insensitive, and nicknames cannot contain dots. Such characters are escaped with
+//! symbols that never occur in chat names, so every name has a unique IRC form:
 //!
-//! | the chat | a nickname | a channel |
+//! | chat name | nickname | channel |
 //! |---|---|---|
 //! | `ann` | `ann` | `#ann` |
 //! | `Ann` | `^ann` | `#^ann` |
@@ -11,7 +11,7 @@
 //! | `4ann` | `` `4ann `` | `#4ann` |
 //! | `ann` of cluster `west` | `ann[west]` | `#ann@west` |
 //!
-//! Pages and programs that use HTTP see names as they are, and `ann@west`.
+//! Web and HTTP clients see names unescaped, and remote users as `ann@west`.
 
 use ovid_agent::Conn;
 use ovid_irc::WEB_CLIENTS_FROM;
@@ -22,11 +22,11 @@ use super::super::{ConversationId, State, UserId};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Names {
     Irc,
-    /// As they are.
+    /// Unescaped.
     Plain,
 }
 
-/// The longest nickname: a name has 64 letters, and each may take two.
+/// The longest nickname. A name has up to 64 characters, and escaping can double each.
 pub(super) const NICK_BYTES_MAX: usize = 160;
 const NAME_LETTERS_MAX: usize = 64;
 const TAG_LETTERS_MAX: usize = 16;
@@ -36,7 +36,7 @@ impl Names {
         if client >= WEB_CLIENTS_FROM { Self::Plain } else { Self::Irc }
     }
 
-    /// The nickname of a user, perhaps of another cluster.
+    /// The nickname of a user, who may belong to another cluster.
     pub(super) fn nick_of(self, name: &str, cluster: Option<&str>) -> String {
         if self == Self::Plain {
             return cluster.map_or_else(|| name.to_owned(), |tag| format!("{name}@{tag}"));
@@ -45,7 +45,7 @@ impl Names {
         if !name.starts_with(|letter: char| letter.is_ascii_alphabetic() || "._".contains(letter)) {
             nick.push('`');
         }
-        put(name, "|", &mut nick);
+        escape(name, "|", &mut nick);
         if let Some(tag) = cluster {
             nick.push('[');
             nick.push_str(&short_tag(tag));
@@ -54,13 +54,13 @@ impl Names {
         nick
     }
 
-    /// The channel of a group, perhaps of another cluster.
+    /// The channel name of a group, which may belong to another cluster.
     pub(super) fn channel_of(self, name: &str, cluster: Option<&str>) -> String {
         if self == Self::Plain {
             return format!("#{}", self.nick_of(name, cluster));
         }
         let mut channel = String::from("#");
-        put(name, ".", &mut channel);
+        escape(name, ".", &mut channel);
         if let Some(tag) = cluster {
             channel.push('@');
             channel.push_str(&short_tag(tag));
@@ -68,7 +68,7 @@ impl Names {
         channel
     }
 
-    /// A nickname without its cluster, and the cluster.
+    /// Splits a nickname into its name and its cluster tag.
     pub(super) fn split(self, nick: &str) -> (&str, Option<&str>) {
         let parts = match self {
             Self::Irc => nick.trim_end_matches(']').split_once('['),
@@ -77,50 +77,50 @@ impl Names {
         parts.map_or((nick, None), |(nick, tag)| (nick, Some(tag)))
     }
 
-    /// The user's name behind a nickname, without its cluster.
+    /// The user name that a nickname encodes, without its cluster.
     pub(super) fn name_of(self, nick: &str) -> String {
         let (nick, _) = self.split(nick);
         match self {
-            Self::Irc => take(nick.strip_prefix('`').unwrap_or(nick), '|'),
+            Self::Irc => unescape(nick.strip_prefix('`').unwrap_or(nick), '|'),
             Self::Plain => nick.to_owned(),
         }
     }
 
-    /// The name that somebody means who types a new one. In IRC capitals mean nothing.
+    /// The user name to use for a newly typed nickname. IRC is case-insensitive, so it is lowercased first.
     pub(super) fn new_name(self, nick: &str) -> String {
         if self == Self::Irc { self.name_of(&nick.to_ascii_lowercase()) } else { self.name_of(nick) }
     }
 
-    /// The group's name behind a channel. `None` for a group of another cluster.
+    /// The group name that a channel name encodes, or `None` for a group of another cluster.
     pub(super) fn group_of(self, channel: &str) -> Option<String> {
         let name = channel.strip_prefix('#').filter(|name| !name.contains('@'))?;
-        Some(if self == Self::Irc { take(name, '.') } else { name.to_owned() })
+        Some(if self == Self::Irc { unescape(name, '.') } else { name.to_owned() })
     }
 
-    /// The name that a new group gets.
+    /// The group name to use when a channel is created.
     pub(super) fn new_group(self, channel: &str) -> Option<String> {
         if self == Self::Irc { self.group_of(&channel.to_ascii_lowercase()) } else { self.group_of(channel) }
     }
 
-    /// The user whom a nickname means. People may also type the name as it is.
+    /// Finds the user for a nickname. The unescaped name is accepted too.
     pub(super) fn find_user(self, state: &State, nick: &str) -> Option<UserId> {
         let find = |nick: &str| state.find_user(&self.name_of(nick));
         let found = find(nick).or_else(|| find(&nick.to_ascii_lowercase()))?;
         let (_, Some(tag)) = self.split(nick) else { return Some(found) };
-        // With a cluster, only a guest from there is meant.
+        // A nickname with a cluster tag matches only a guest from that cluster.
         let home = &state.home(found)?.cluster.tag;
         short_tag(home).eq_ignore_ascii_case(&short_tag(tag)).then_some(found)
     }
 
-    /// The group that a channel means.
+    /// Finds the group for a channel name.
     pub(super) fn find_group(self, state: &State, channel: &str) -> Option<ConversationId> {
         let find = |channel: &str| state.find_group(&self.group_of(channel)?);
         find(channel).or_else(|| find(&channel.to_ascii_lowercase()))
     }
 }
 
-fn put(name: &str, dot: &str, out: &mut String) {
-    // Other clusters may have longer names, with any letters.
+fn escape(name: &str, dot: &str, out: &mut String) {
+    // Other clusters may have longer names with arbitrary characters.
     for letter in name.chars().take(NAME_LETTERS_MAX) {
         match letter {
             '.' => out.push_str(dot),
@@ -131,13 +131,13 @@ fn put(name: &str, dot: &str, out: &mut String) {
     }
 }
 
-/// A cluster's tag, which may be any text, as a part of a name.
+/// Sanitises and shortens a cluster tag, which may be any text, for use in a name.
 pub(super) fn short_tag(tag: &str) -> String {
     let tag = tag.chars().take(TAG_LETTERS_MAX);
     tag.map(|letter| if letter.is_ascii_alphanumeric() { letter.to_ascii_lowercase() } else { '-' }).collect()
 }
 
-fn take(text: &str, dot: char) -> String {
+fn unescape(text: &str, dot: char) -> String {
     let (mut name, mut is_capital) = (String::with_capacity(text.len()), false);
     for letter in text.chars() {
         match letter {
@@ -159,7 +159,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_name_has_a_form_of_its_own_that_irc_permits(
+        fn every_name_has_a_unique_valid_irc_form(
             name in "[a-zA-Z0-9._-]{1,64}", other in "[aA0._-]{1,3}", more in "[aA0._-]{1,3}",
         ) {
             let (nick, channel) = (Names::Irc.nick_of(&name, None), Names::Irc.channel_of(&name, None));
@@ -178,7 +178,7 @@ mod tests {
         assert_eq!(
             Names::Irc.nick_of("ann!x@y \u{e9}", Some("west")),
             "ann-x-y--[west]",
-            "it cannot look like another user"
+            "a remote name cannot impersonate another user"
         );
         assert!(Names::Irc.nick_of(&"A".repeat(256), Some("west")).len() <= NICK_BYTES_MAX);
         assert_eq!(

@@ -1,4 +1,4 @@
-//! Requests of clients of IRC, as requests of the chat's protocol.
+//! Translates the requests of IRC and web clients into the chat's protocol.
 
 use std::sync::Arc;
 
@@ -18,11 +18,11 @@ use crate::proto::{
     messages_request, route, user,
 };
 
-/// Before a password: the user is new.
+/// The password prefix that registers a new user.
 const REGISTER: &str = "register:";
 const NO_ACCOUNT: &str =
     "Log in by SASL or with a server password. For a new user, put register: before the password";
-/// A nickname with a cluster, whose name without it is taken here.
+/// The error for a remote nickname whose bare name belongs to a different local user.
 const OTHER_USER: &str = "This name belongs to another user here";
 
 impl Chat<'_, '_> {
@@ -45,7 +45,7 @@ impl Chat<'_, '_> {
             Request::Enter(entry) => return self.enter(client, &entry, events),
             Request::Nick(_) => events.numeric(484, &[], "Your nickname is your name in the chat"),
             Request::Join { channel, .. } => return self.join(client, channel, events),
-            // Pages have no clients that would hide a group.
+            // Only IRC clients can hide a group. A web client leaves it.
             Request::Part { channel, .. } if client >= WEB_CLIENTS_FROM => {
                 let own = self.user(client).and_then(|user| self.person(client, user));
                 let nick = own.map(|own| own.nick.to_string()).unwrap_or_default();
@@ -100,7 +100,7 @@ impl Chat<'_, '_> {
         Progress::Done
     }
 
-    /// Sends a request to the chat. Returns its number.
+    /// Sends a request to the chat, and returns its id.
     fn send(&mut self, client: Conn, route: Route) -> i64 {
         let Some(session) = self.sessions.get_mut(&client) else { return 0 };
         let id = session.next_id();
@@ -108,14 +108,14 @@ impl Chat<'_, '_> {
         id
     }
 
-    /// The client's user has read up to here.
+    /// Marks the messages up to these places as read.
     pub(super) fn acknowledge(&mut self, client: Conn, places: Vec<Position>) {
         let acknowledged = places.into_iter().map(Into::into).collect();
         self.send(client, Route { path: route::Path::Header.into(), acknowledged, ..Route::default() });
     }
 
     pub(super) fn ask(&mut self, client: Conn, route: Route, pending: Pending) -> Progress {
-        // The answer is taken after this, even if it is ready at once.
+        // Setting `pending` afterwards is safe: even an immediate response is handled only after this call.
         let id = self.send(client, route);
         if let Some(session) = self.sessions.get_mut(&client) {
             session.pending = Some((id, pending));
@@ -123,7 +123,7 @@ impl Chat<'_, '_> {
         Progress::Later
     }
 
-    /// The name of an account as its user may have typed it.
+    /// Resolves a typed account name, which may be in nickname form, to the user's name.
     fn account(&self, client: Conn, typed: &str) -> String {
         if self.turn.state.find_user(typed).is_some() {
             return typed.to_owned();
@@ -154,7 +154,8 @@ impl Chat<'_, '_> {
         self.ask(client, Route { path: route::Path::User.into(), payload, login, ..Route::default() }, then);
     }
 
-    /// The last messages of a user's conversations. Pages read what they show, so they are not sent what is unread.
+    /// The last position in each of a user's conversations. Web clients fetch what they display, so their
+    /// log-in claims these positions to suppress the backlog.
     fn newest(&self, name: &str) -> Vec<ProtoPosition> {
         let state = self.turn.state;
         let conversations = state.find_user(name).into_iter().flat_map(|user| state.conversations_of(user));
@@ -165,7 +166,8 @@ impl Chat<'_, '_> {
         last.collect()
     }
 
-    /// The client has said who it is. Without SASL, it logs in now by the password that it has sent.
+    /// Completes IRC registration. If the client did not use SASL, logs in with the server password that it
+    /// sent.
     fn enter(&mut self, client: Conn, entry: &Entry, events: &mut Events) -> Progress {
         if self.user(client).is_some() {
             self.greet(client, events);
@@ -191,7 +193,7 @@ impl Chat<'_, '_> {
         if let Some((id, _)) = self.own_group(client, &channel) {
             if self.sessions.get_mut(&client).is_some_and(|session| session.hidden.remove(&id)) {
                 self.show_group(client, id, events);
-                // What has come meanwhile is unread.
+                // Request the messages that arrived while the group was hidden. They are still unread.
                 if let Some(name) = self.conversation_name(id) {
                     let request = MessagesRequest { r#type: messages_request::Type::Group.into(), id: name };
                     let payload = Some(route::Payload::MessagesRequest(request));
@@ -247,7 +249,7 @@ impl Chat<'_, '_> {
                 if let Some(action) = command.strip_prefix("ACTION ") {
                     (Kind::Action, action.to_owned())
                 } else {
-                    events.numeric(404, &[to], "The chat passes on no CTCP");
+                    events.numeric(404, &[to], "The chat does not relay CTCP");
                     return Progress::Done;
                 }
             }
@@ -266,7 +268,7 @@ impl Chat<'_, '_> {
             };
             (name.to_string(), self.channel_name(client, id).unwrap_or_default())
         } else {
-            // Another cluster may know a user whom this one does not.
+            // The user may exist in another cluster, even if unknown here.
             let user = names.find_user(state, to).and_then(|user| state.user(user));
             let name = user.map_or_else(|| names.new_name(to), |user| user.name.to_string());
             if user.is_none() && state.find_user(&name).is_some() {
@@ -359,7 +361,7 @@ impl Chat<'_, '_> {
         Progress::Later
     }
 
-    /// The conversations with their last message between two times.
+    /// The conversations whose last message falls between two times.
     fn targets(&self, client: Conn, (after, before): (u64, u64), limit: usize) -> Vec<(Arc<str>, u64)> {
         let Some(user) = self.user(client) else { return Vec::new() };
         let state = self.turn.state;
@@ -385,7 +387,7 @@ fn group_route(action: group::Action, name: String, user: Option<String>) -> Rou
     Route { path: route::Path::Group.into(), payload: Some(route::Payload::Group(group)), ..Route::default() }
 }
 
-/// The id of a message: its conversation and its number there.
+/// The IRC message id, made of the conversation id and the sequence number.
 pub(super) fn id_of(Position { conversation, sequence }: Position) -> Arc<str> {
     format!("{}-{}", conversation.0, sequence.0).into()
 }
@@ -398,12 +400,12 @@ fn position(id: &str) -> Option<Position> {
     })
 }
 
-/// How a part of a history is read: by one request or, around a time, by two.
+/// Converts a `CHATHISTORY` range into one read, or two for `AROUND`.
 fn reads(all: ReadRequest, part: &Part, limit: usize) -> (ReadRequest, Option<ReadRequest>) {
     let number = |id: &str| {
         position(id).filter(|at| at.conversation == all.conversation).map_or(u64::MAX - 1, |at| at.sequence.0)
     };
-    let behind = |wanted: ReadRequest, place: &Place| match place {
+    let after = |wanted: ReadRequest, place: &Place| match place {
         Place::Id(id) => ReadRequest { from: Sequence(number(id).saturating_add(1)), ..wanted },
         Place::Time(at) => ReadRequest { since_ms: at.saturating_add(1), ..wanted },
     };
@@ -414,9 +416,9 @@ fn reads(all: ReadRequest, part: &Part, limit: usize) -> (ReadRequest, Option<Re
     let backwards = ReadRequest { backwards: true, ..all };
     match part {
         Part::Latest(None) => (backwards, None),
-        Part::Latest(Some(place)) => (behind(backwards, place), None),
+        Part::Latest(Some(place)) => (after(backwards, place), None),
         Part::Before(place) => (before(backwards, place), None),
-        Part::After(place) => (behind(all, place), None),
+        Part::After(place) => (after(all, place), None),
         Part::Between(one, other) => {
             let is_forwards = match (one, other) {
                 (Place::Id(one), Place::Id(other)) => number(one) <= number(other),
@@ -424,7 +426,7 @@ fn reads(all: ReadRequest, part: &Part, limit: usize) -> (ReadRequest, Option<Re
                 _ => true,
             };
             let (first, last) = if is_forwards { (one, other) } else { (other, one) };
-            (before(behind(ReadRequest { backwards: !is_forwards, ..all }, first), last), None)
+            (before(after(ReadRequest { backwards: !is_forwards, ..all }, first), last), None)
         }
         Part::Around(place) => {
             let from = match place {

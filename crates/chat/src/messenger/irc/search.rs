@@ -1,4 +1,4 @@
-//! Searches of pages, as requests of the chat's protocol.
+//! Translates web searches into the chat's protocol.
 
 use ovid_agent::Conn;
 use ovid_irc::{Event, Events, Progress};
@@ -15,7 +15,7 @@ impl Chat<'_, '_> {
         only: Option<&str>,
         limit: usize,
     ) -> Progress {
-        // No conversation has the id 0, so the chat refuses an unknown name.
+        // Map an unknown name to id 0, which no conversation has, so that the chat rejects the search.
         let conversation = only.map(|name| self.find_conversation(client, name).map_or(0, |id| id.0));
         let search = Some(SearchRequest { words, conversation, limit: limit.try_into().ok() });
         self.ask(client, Route { search, ..Route::default() }, Pending::Search)

@@ -1,4 +1,5 @@
-//! Answers to questions of clients, from the state of the chat. Clients learn only what their user may know.
+//! Answers the queries of IRC and web clients from the chat's state. A client sees only what its user is
+//! allowed to see.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use super::Chat;
 use super::names::{self, Names};
 use super::session::Session;
 
-/// How many users a search looks at.
+/// The maximum number of users that a user search considers.
 const PEOPLE_MAX: usize = 2000;
 
 impl Chat<'_, '_> {
@@ -21,13 +22,14 @@ impl Chat<'_, '_> {
         Some(self.sessions.get(&client)?.user.as_ref()?.0)
     }
 
-    /// A user of this cluster, as the client's user sees it.
+    /// A user of this cluster, as seen by the client's user.
     pub(super) fn person(&self, client: Conn, user: UserId) -> Option<Arc<Person>> {
         let own = self.user(client);
         self.seen(client, user, own.is_some_and(|own| own == user || self.shares(own, user)))
     }
 
-    /// A user as the client's user sees it. `is_known`: the two share a conversation, or are the same.
+    /// Like [`Self::person`]. `is_known` says whether the two users share a conversation or are the same
+    /// user.
     fn seen(&self, client: Conn, user: UserId, is_known: bool) -> Option<Arc<Person>> {
         let own = self.user(client);
         let name = Arc::clone(&self.turn.state.user(user)?.name);
@@ -59,18 +61,18 @@ impl Chat<'_, '_> {
         conversations.any(|conversation| conversation.is_member(other))
     }
 
-    /// The group behind a channel, if the client's user is a member.
+    /// The group for a channel name, if the client's user is a member.
     pub(super) fn own_group(&self, client: Conn, channel: &str) -> Option<(ConversationId, &Conversation)> {
         let (state, user) = (self.turn.state, self.user(client)?);
         let found = Names::of(client).find_group(state, channel).or_else(|| {
-            let is_meant = |name: String| name.eq_ignore_ascii_case(channel);
-            state.conversations_of(user).find(|id| self.channel_name(client, *id).is_some_and(is_meant))
+            let is_match = |name: String| name.eq_ignore_ascii_case(channel);
+            state.conversations_of(user).find(|id| self.channel_name(client, *id).is_some_and(is_match))
         })?;
         let conversation = state.conversation(found)?;
         conversation.is_member(user).then_some((found, conversation))
     }
 
-    /// The conversation with a user, or that of a channel.
+    /// The conversation for a nickname or a channel name.
     pub(super) fn find_conversation(&self, client: Conn, target: &str) -> Option<ConversationId> {
         if target.starts_with('#') {
             return self.own_group(client, target).map(|(id, _)| id);
@@ -78,12 +80,12 @@ impl Chat<'_, '_> {
         let (state, user) = (self.turn.state, self.user(client)?);
         let other = Names::of(client).find_user(state, target);
         other.and_then(|other| state.direct(user, other)).or_else(|| {
-            let is_meant = |name: String| name.eq_ignore_ascii_case(target);
-            state.conversations_of(user).find(|id| self.place_name(client, *id).is_some_and(is_meant))
+            let is_match = |name: String| name.eq_ignore_ascii_case(target);
+            state.conversations_of(user).find(|id| self.place_name(client, *id).is_some_and(is_match))
         })
     }
 
-    /// The channel of a conversation, or the nickname of the other user.
+    /// The IRC target of a conversation: its channel name, or the other user's nickname.
     pub(super) fn place_name(&self, client: Conn, id: ConversationId) -> Option<String> {
         let state = self.turn.state;
         self.channel_name(client, id).or_else(|| match state.conversation(id)?.kind() {

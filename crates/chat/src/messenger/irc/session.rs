@@ -1,4 +1,4 @@
-//! What the interface knows about one client of IRC.
+//! The gateway's state for one IRC or web client.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,33 +15,34 @@ pub(super) struct Session {
     pub(super) user: Option<(UserId, Arc<str>)>,
     /// Whether the client has been greeted. Until then it gets no messages.
     pub(super) is_in: bool,
-    /// What has arrived before.
+    /// Routes that arrived before the greeting.
     pub(super) held: Vec<Route>,
-    /// The request that is under way, and its number.
+    /// The pending request and its id.
     pub(super) pending: Option<(i64, Pending)>,
     ids: i64,
     /// Groups that the client does not show.
     pub(super) hidden: BTreeSet<ConversationId>,
-    /// The last message of each conversation that the client was sent. It has all before that one.
+    /// The last message sent to the client in each conversation. The client has all earlier ones.
     sent: BTreeMap<ConversationId, Sequence>,
-    /// The last message of each conversation that was sent to the client, and the last that it has confirmed.
+    /// For each conversation, the last message from another user that was sent to the client, and the last
+    /// one that it confirmed.
     others: BTreeMap<ConversationId, (Sequence, Sequence)>,
-    /// Only of a page.
+    /// Message numbering, for web clients only.
     pub(super) numbers: Option<Numbers>,
-    /// Messages from this client that lie behind others which it has not been sent yet.
+    /// This client's accepted messages that follow other messages which it has not been sent yet.
     own: BTreeSet<(ConversationId, Sequence)>,
 }
 
-/// What follows when a request is answered.
+/// What to do when the response to a request arrives.
 #[derive(Debug)]
 pub(super) enum Pending {
     /// A log-in by SASL.
     LogIn,
     /// A new account.
     Register,
-    /// A log-in by `PASS`. The client enters afterwards.
+    /// A log-in by `PASS`, after which the client is greeted.
     Enter,
-    /// The same for a user who may be new. If not, the name and the password are those of a log-in.
+    /// A registration by `PASS`. If the user already exists, the name and password are used to log in.
     EnterNew {
         name: String,
         password: Secret,
@@ -51,14 +52,14 @@ pub(super) enum Pending {
         is_channel: bool,
         kind: Kind,
         text: String,
-        /// The message, if it has a number and can be sent again.
+        /// The message, if it is numbered and can therefore be retransmitted.
         numbered: Option<Box<Numbered>>,
     },
     /// A new group, which the client joins.
     Create {
         channel: String,
     },
-    /// A change of a group. If it succeeds, the client gets this answer.
+    /// A group membership change. On success, the client gets `answer`.
     Change {
         nick: String,
         channel: String,
@@ -73,12 +74,12 @@ pub(super) enum Pending {
     },
 }
 
-/// The numbers of the messages that a page posts, by which the chat accepts each once.
+/// Numbers a web client's messages, so that the chat can deduplicate them.
 #[derive(Debug)]
 pub(super) struct Numbers {
     next: u64,
-    /// A message of which it is not known whether it was accepted.
-    unsure: Option<Message>,
+    /// The last numbered message, if its outcome is unknown.
+    in_doubt: Option<Message>,
 }
 
 /// A message with a number.
@@ -88,24 +89,28 @@ pub(super) struct Numbered {
     tries: u32,
 }
 
-/// How often a message is sent again before its sender learns that nobody knows what has become of it.
+/// How often a message is retransmitted before its sender is told that the outcome is unknown.
 const TRIES_MAX: u32 = 4;
 
 impl Numbers {
     pub(super) fn new() -> Self {
-        Self { next: 1, unsure: None }
+        Self { next: 1, in_doubt: None }
     }
 
-    /// Gives a message its number. A message that is repeated keeps the one it had. While the last number is in doubt, others have none.
+    /// Assigns a number to a message. While an earlier message is in doubt, a retry of it keeps its number
+    /// and all other messages are sent unnumbered.
     pub(super) fn number(&self, message: &mut Message) -> Option<Box<Numbered>> {
-        message.number = match &self.unsure {
+        message.number = match &self.in_doubt {
             None => Some(self.next),
-            Some(unsure) => unsure.number.filter(|_| Message { number: None, ..unsure.clone() } == *message),
+            Some(in_doubt) => {
+                in_doubt.number.filter(|_| Message { number: None, ..in_doubt.clone() } == *message)
+            }
         };
         message.number.map(|_| Box::new(Numbered { message: message.clone(), tries: 0 }))
     }
 
-    /// A message was answered, perhaps by an error. Returns it if it has to be sent again, perhaps with another number.
+    /// Handles the response to a numbered message. Returns the message if it must be retransmitted, possibly
+    /// with a different number.
     pub(super) fn answered(
         &mut self,
         numbered: &mut Numbered,
@@ -117,9 +122,9 @@ impl Numbers {
         let may_repeat = numbered.tries <= TRIES_MAX;
         let again = match (error, expected) {
             (Some(ErrorCode::Unknown), _) => Some(number),
-            // An earlier message was refused without using up its number.
+            // An earlier message was rejected without consuming its number.
             (Some(ErrorCode::OutOfOrder), Some(expected)) => Some(expected),
-            (Some(ErrorCode::ClientForgotten), _) if self.unsure.is_none() => Some(1),
+            (Some(ErrorCode::ClientForgotten), _) if self.in_doubt.is_none() => Some(1),
             _ => None,
         };
         if let Some(number) = again.filter(|_| may_repeat) {
@@ -127,19 +132,20 @@ impl Numbers {
             return Some(numbered.message.clone());
         }
         self.next = number + 1;
-        self.unsure = (error == Some(ErrorCode::Unknown)).then(|| numbered.message.clone());
+        self.in_doubt = (error == Some(ErrorCode::Unknown)).then(|| numbered.message.clone());
         None
     }
 }
 
 impl Session {
-    /// The number of the next request.
+    /// Allocates the next request id.
     pub(super) fn next_id(&mut self) -> i64 {
         self.ids += 1;
         self.ids
     }
 
-    /// A user has logged in. The server sends what the user has not read.
+    /// Resets the session for a newly logged-in user. The server will push the messages after the user's read
+    /// marks.
     pub(super) fn log_in(&mut self, state: &State, user: UserId, name: Arc<str>) {
         let marks = state.conversations_of(user).filter_map(|id| Some((id, state.mark(user, id)?)));
         self.sent = marks.collect();
@@ -148,12 +154,12 @@ impl Session {
         self.user = Some((user, name));
     }
 
-    /// The user has become a member of a group, in which messages up to this one are not for them.
+    /// Records that the user joined a group and cannot see the messages up to `since`.
     pub(super) fn joined(&mut self, conversation: ConversationId, since: Sequence) {
         self.sent.entry(conversation).or_insert(since);
     }
 
-    /// A message has arrived for the client. True if the client has not had it.
+    /// Records a pushed message. Returns `true` if the client does not have it yet.
     pub(super) fn receives(&mut self, Place { conversation, sequence }: Place) -> bool {
         if self.hidden.contains(&conversation)
             || self.sent.get(&conversation).is_some_and(|sent| sequence <= *sent)
@@ -162,7 +168,7 @@ impl Session {
         }
         self.sent.insert(conversation, sequence);
         let is_own = self.own.remove(&(conversation, sequence));
-        // Those that lie behind it now are not needed any more.
+        // Entries before this message are no longer needed.
         let range = (conversation, Sequence(0))..(conversation, sequence);
         let old: Vec<_> = self.own.range(range).copied().collect();
         for place in old {
@@ -174,7 +180,8 @@ impl Session {
         !is_own
     }
 
-    /// The client has confirmed a message. Returns up to where it has all messages: its own ones follow by themselves.
+    /// Records that the client confirmed a message. Returns the place up to which it has all messages,
+    /// including its own messages that follow.
     pub(super) fn confirmed(&mut self, place: Place) -> Place {
         let (last, confirmed) = self.others.entry(place.conversation).or_default();
         *confirmed = place.sequence.max(*confirmed);
@@ -182,14 +189,14 @@ impl Session {
         if *last <= *confirmed { Place { sequence: sent.max(place.sequence), ..place } } else { place }
     }
 
-    /// Whether the client has all messages up to this one, which it has written.
+    /// Whether the client has confirmed everything before this message, which it sent itself.
     pub(super) fn has_all_upto(&self, Place { conversation, sequence }: Place) -> bool {
         let is_confirmed = self.others.get(&conversation).is_none_or(|(last, confirmed)| last <= confirmed);
         is_confirmed && self.sent.get(&conversation) == Some(&sequence)
     }
 
-    /// The chat answers first and sends messages afterwards. If the answer is about a message of the client, this takes
-    /// the messages of others that come before it in the same conversation.
+    /// Extracts the pushed messages that precede the client's own accepted message in its conversation. The
+    /// front sends responses before pushes, so the echo would otherwise overtake them.
     pub(super) fn take_earlier(&self, routes: &mut [Route]) -> Option<Route> {
         let Some((id, Pending::Say { .. })) = &self.pending else { return None };
         let own = routes.iter().find(|route| route.id == *id)?.posted.as_ref()?.position?;
@@ -208,9 +215,9 @@ impl Session {
         Some(Route { path: route::Path::MessagesResponse.into(), payload, ..Route::default() })
     }
 
-    /// A message of the client was accepted.
+    /// Records that the client's own message was accepted.
     pub(super) fn posted(&mut self, Place { conversation, sequence }: Place) {
-        // The answer may come before older messages of others. So a new conversation counts from its beginning.
+        // The response may overtake older messages from others, so a new conversation starts at 0.
         let sent = self.sent.entry(conversation).or_default();
         if sequence.0 == sent.0 + 1 {
             *sent = sequence;
@@ -220,7 +227,8 @@ impl Session {
     }
 }
 
-/// How many own messages are remembered while older ones of others are on their way. Beyond it, some come back.
+/// How many of the client's own messages are remembered while older ones from others are in flight. Beyond
+/// this limit, some are echoed back.
 const OWN_MAX: usize = 10_000;
 
 #[cfg(test)]
@@ -246,7 +254,7 @@ mod tests {
         session.posted(place(7));
         assert!(
             session.receives(place(5)) && session.receives(place(6)),
-            "messages of others lie before its own"
+            "other users' messages precede its own"
         );
         assert!(!session.receives(place(7)) && session.receives(place(8)));
         assert!(session.own.is_empty());
@@ -270,7 +278,7 @@ mod tests {
         assert_eq!(post("a", &[(None, None)]), [Some(1)]);
         assert_eq!(post("b", &[unknown, (None, None)]), [Some(2), Some(2)]);
         assert_eq!(post("c", &[unknown; 5]), [Some(3); 5]);
-        assert_eq!(post("d", &[(None, None)]), [None], "it must not take the number of the other one");
+        assert_eq!(post("d", &[(None, None)]), [None], "it must not take the number of the message in doubt");
         assert_eq!(post("c", &[(None, None)]), [Some(3)]);
         assert_eq!(post("e", &[(Some(ErrorCode::Busy), None)]), [Some(4)]);
         assert_eq!(post("f", &[(Some(ErrorCode::OutOfOrder), Some(4)), (None, None)]), [Some(5), Some(4)]);
@@ -279,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn own_messages_behind_the_last_confirmed_one_are_read_as_well() {
+    fn own_messages_after_the_last_confirmed_one_are_read_as_well() {
         let mut session = Session::default();
         session.receives(place(1));
         session.posted(place(2));
@@ -293,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_hidden_group_receives_can_still_be_sent() {
+    fn messages_of_a_hidden_group_are_delivered_once_it_is_shown() {
         let mut session = Session::default();
         session.hidden.insert(ConversationId(1));
         assert!(!session.receives(place(1)));

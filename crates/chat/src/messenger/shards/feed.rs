@@ -1,7 +1,8 @@
-//! A front's connection to one shard: which member it uses, and what it has received and not applied yet.
+//! A front's connection to one shard: the member in use, and the records received but not yet applied.
 //!
-//! All members are probed at each tick. A reply shows that the member reaches a majority and has applied everything, so
-//! the same probes choose the member and serve as read barriers. Whatever has no reply is asked again at the next tick.
+//! All members are probed on each tick. A reply shows that the member reaches a majority and is up to date,
+//! so the same probes both select the member and serve as read barriers. Requests without a reply are resent
+//! on the next tick.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -18,30 +19,32 @@ use crate::messenger::{Command, ConversationId, MessengerMessage, ReadRequest, R
 pub(super) struct Feed {
     life: u64,
     shard: usize,
-    /// The routes to its members, by rank. Lower ranks are preferred.
+    /// The routes to the shard's members, by rank. Lower ranks are preferred.
     pub(super) routes: BTreeMap<usize, String>,
-    /// The members that have answered a probe, each with its rank and the time of its last answer.
+    /// The members that have answered a probe, each with its rank and the time of its last reply.
     members: BTreeMap<Peer, (usize, Time)>,
     current: Option<Peer>,
     pub(super) stage: Stage,
     attempt: u64,
-    /// The position up to which the view has the records, and the next ones.
+    /// The position up to which the view has applied this shard's records. `inbox` holds the next records.
     pub(super) position: u64,
     pub(super) inbox: VecDeque<(Record, Receipt)>,
-    /// The last round of probes whose position the view has reached, and later rounds with their positions.
+    /// The last probe round whose position the view has reached. `rounds` holds the later rounds and their
+    /// positions.
     round: u64,
     rounds: VecDeque<(u64, u64)>,
-    /// Reads by their tokens, each with the time when it was sent.
+    /// Pending reads by token, each with the time at which it was sent.
     reads: BTreeMap<u64, (ReadRequest, Option<Time>)>,
-    /// The conversations for which a copy was proposed since the last tick and has not come back.
+    /// The conversations whose copy update was proposed since the last tick and has not been applied yet.
     pub(super) copying: BTreeSet<ConversationId>,
 }
 
 #[derive(Debug)]
 pub(super) enum Stage {
-    /// The summary is being read: its bytes so far, and when the last part came.
+    /// Downloading the summary (the shard's state without messages): the bytes so far, and when the last part
+    /// arrived.
     Loading(Vec<u8>, Time),
-    /// The summary waits until the view has this version of the directory.
+    /// The summary is complete, but waits until the view has this directory version.
     Loaded(Box<State>, u64),
     Following,
 }
@@ -65,7 +68,7 @@ impl Feed {
         }
     }
 
-    /// Begins again with a new summary.
+    /// Starts over with a new summary.
     pub(super) fn reload(&mut self, now: Time) {
         (self.stage, self.position) = (Stage::Loading(Vec::new(), now), 0);
         self.attempt += 1;
@@ -77,7 +80,7 @@ impl Feed {
         self.current.is_some()
     }
 
-    /// Whether a member has answered a probe lately.
+    /// Whether any member has answered a probe recently.
     pub(super) fn answers(&self, now: Time) -> bool {
         self.members.values().any(|(_, at)| now <= *at + LAG_MAX)
     }
@@ -100,7 +103,7 @@ impl Feed {
         }
     }
 
-    /// The last round of probes such that the view has all that was committed before it.
+    /// The latest probe round for which the view has everything that was committed before that round.
     pub(super) fn round_reached(&mut self) -> u64 {
         while let Some(&(round, _)) = self.rounds.front().filter(|(_, position)| *position <= self.position) {
             self.round = round;
@@ -115,8 +118,8 @@ impl Feed {
         self.current == Some(member)
     }
 
-    /// Chooses the member to use, and returns whether it is another one. A member that works is given up for a
-    /// preferred one only while no proposal is under way (`is_idle`), which a later one could overtake.
+    /// Selects the member to use, and returns whether it changed. A working member is replaced by a preferred
+    /// one only while no proposal is in flight (`is_idle`), because a later proposal could overtake it.
     pub(super) fn choose(&mut self, now: Time, is_idle: bool) -> bool {
         let latest = self.members.values().map(|(_, at)| *at).max().unwrap_or(now);
         self.members.retain(|_, (_, at)| latest <= *at + LAG_MAX);
@@ -134,21 +137,22 @@ impl Feed {
         true
     }
 
-    /// Gives up on replies that are overdue. `is_wanted` says whether a read is still needed.
+    /// Expires overdue requests so that they are resent. `is_wanted` says whether a read is still needed.
     pub(super) fn tick(&mut self, now: Time, is_wanted: impl Fn(u64) -> bool) {
         self.copying.clear();
         self.reads.retain(|token, (_, sent_at)| {
             sent_at.take_if(|at| *at + LAG_MAX < now);
             is_wanted(*token)
         });
-        // A member that has restarted does not have the rest of its summary.
-        if matches!(&self.stage, Stage::Loading(bytes, at) if !bytes.is_empty() && *at + SUMMARY_PATIENCE < now)
+        // A member that has restarted no longer has the rest of this summary.
+        if matches!(&self.stage, Stage::Loading(bytes, at) if !bytes.is_empty() && *at + SUMMARY_TIMEOUT < now)
         {
             self.reload(now);
         }
     }
 
-    /// Asks for what the view needs next, unless something waits to be applied.
+    /// Requests the next summary part or the next records, unless received data is still waiting to be
+    /// applied.
     pub(super) fn ask(&self, out: &mut Outbox<MessengerMessage>) {
         match &self.stage {
             Stage::Loading(bytes, _) => {
@@ -183,7 +187,7 @@ impl Feed {
         Ok(())
     }
 
-    /// Whether the records behind this position are those that are needed next.
+    /// Whether the records after this position are the ones needed next.
     pub(super) fn needs(&self, after: u64) -> bool {
         self.is_following() && self.inbox.is_empty() && after == self.position
     }
@@ -201,14 +205,14 @@ impl Feed {
         self.send(Request::Propose { record: record.encode().into() }, out);
     }
 
-    /// Proposes a command for whose outcome no client waits.
+    /// Proposes a command that no client is waiting for.
     pub(super) fn propose_own(&self, command: ShardCommand, out: &mut Outbox<MessengerMessage>) {
         self.propose(&Record { life: 0, number: 0, at_ms: 0, command: Command::Shard(command) }, out);
     }
 
-    /// Updates the first copies that are behind the directory.
+    /// Proposes updates for the first few copies that lag behind the directory.
     pub(super) fn update_copies(&mut self, view: &State, out: &mut Outbox<MessengerMessage>) {
-        for id in view.stale_copies(self.shard).take(COPIES_AT_ONCE) {
+        for id in view.stale_copies(self.shard).take(COPIES_IN_FLIGHT_MAX) {
             if self.copying.insert(id)
                 && let Some(command) = view.copy_command(id)
             {
@@ -225,10 +229,10 @@ impl Feed {
         self.reads.remove(&token);
     }
 
-    /// Sends the oldest reads, unless they are under way.
+    /// Sends the oldest reads, unless they are already in flight.
     pub(super) fn send_reads(&mut self, now: Time, out: &mut Outbox<MessengerMessage>) {
         let mut reads = std::mem::take(&mut self.reads);
-        for (&token, (wanted, sent_at)) in reads.iter_mut().take(READS_AT_ONCE) {
+        for (&token, (wanted, sent_at)) in reads.iter_mut().take(READS_IN_FLIGHT_MAX) {
             if sent_at.is_none() {
                 *sent_at = Some(now);
                 self.send(Request::Read { token, position: self.position, wanted: *wanted }, out);
@@ -252,10 +256,10 @@ impl Feed {
 }
 
 const PORT: Port = Port(1);
-/// A member whose last answer is so much older than that of another one is not used.
+/// A member is not used if its last reply is this much older than another member's.
 const LAG_MAX: Duration = Duration::from_millis(1200);
-const SUMMARY_PATIENCE: Duration = Duration::from_secs(5);
+const SUMMARY_TIMEOUT: Duration = Duration::from_secs(5);
 const ROUNDS_MAX: usize = 16;
-const COPIES_AT_ONCE: usize = 128;
-/// Each reply may have a mebibyte, and all of them have to fit into the queue of a link.
-const READS_AT_ONCE: usize = 8;
+const COPIES_IN_FLIGHT_MAX: usize = 128;
+/// Each reply can be 1 MiB, and all of them must fit into a link's queue.
+const READS_IN_FLIGHT_MAX: usize = 8;

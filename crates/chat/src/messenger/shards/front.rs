@@ -1,8 +1,8 @@
-//! The agent to which the clients of a chat with shards connect. It stands in for the log of a [`Messenger`]: it takes
-//! that one's proposals, barriers and reads to the shards, and keeps its state up to date.
+//! The agent that serves the clients of a sharded chat. It stands in for the log of an inner [`Messenger`]:
+//! it forwards the proposals, barriers and reads to the shards, and keeps the inner state up to date.
 //!
-//! **Routes.** `1/<shard>.<rank>` leads to one member of a shard, both counted from 1. Any other route leads to other
-//! fronts, which exchange who is online.
+//! **Routes.** `1/<shard>.<rank>` leads to one member of a shard; both numbers start at 1. All other routes
+//! lead to other fronts, which exchange presence.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use ovid_agent::{
 use ovid_log::front::parse_route;
 
 use super::feed::{Feed, Stage};
-use super::member::ARCHIVER_SILENCE_MAX;
+use super::member::ARCHIVER_LEASE;
 use super::router::Router;
 use super::wire::{Reply, ShardMessage};
 use crate::messenger::archive::Archive;
@@ -30,21 +30,21 @@ pub struct ShardFront {
     /// The outputs of `chat`.
     outputs: Outbox<MessengerMessage>,
     life: u64,
-    /// One for each shard of the configuration or of the directory.
+    /// One feed for each shard known from the configuration or the directory.
     feeds: Vec<Feed>,
-    /// The number of shards in the configuration, and the highest one that the directory has reported.
+    /// The configured number of shards. `divided` is the highest number that the directory has reported.
     configured: usize,
     divided: usize,
-    /// Whether the view has all shards, so that clients are served.
+    /// Whether the view includes all shards, so that clients can be served.
     is_loaded: bool,
     /// Whether the directory, a copy or a member has changed since the router was notified.
     has_changed: bool,
     router: Router,
-    /// The last round of probes, and the tokens of barriers with the round that each needs.
+    /// The latest probe round. `barriers` holds each pending barrier's required round and token.
     round: u64,
     barriers: VecDeque<(u64, u64)>,
     tick_at: Time,
-    /// Until when the leader of the directory lets this front write the archive.
+    /// When this front's lease to write the archive expires. The directory's leader grants it.
     archives_until: Time,
     /// The shards that did not answer at the last tick, counted from 1.
     silent: Vec<usize>,
@@ -56,7 +56,8 @@ impl Configure for ShardFront {
     fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
         for (name, what) in UNSUPPORTED {
             if setup.attr::<serde_json::Value>(name)?.is_some_and(|value| value != false) {
-                let what = format!("a chat with several shards cannot {what}; take this or \"shards\" away");
+                let what =
+                    format!("a chat with several shards cannot {what}; remove this attribute or \"shards\"");
                 return Err(Mistake::in_attr(name, what));
             }
         }
@@ -101,7 +102,9 @@ impl Agent for ShardFront {
                 self.on_message(now, from, message, out);
             }
             Input::Commands { commands } if !self.is_loaded && Operator::is_meant(&commands) => {
-                commands.obey(out, |_, _| Some("error busy it catches up with the shards".to_owned()));
+                commands.obey(out, |_, _| {
+                    Some("error busy the server is catching up with the shards".to_owned())
+                });
             }
             input => {
                 match input {
@@ -163,7 +166,7 @@ impl ShardFront {
         self.feeds.extend((self.feeds.len()..shards).map(|shard| Feed::new(life, shard)));
     }
 
-    /// The number of shards that the view needs. At first it knows only of the directory.
+    /// The number of shards that the view needs. Initially the view knows only the directory.
     fn shards(&self) -> usize {
         self.chat.state.shards().unwrap_or(1)
     }
@@ -195,7 +198,8 @@ impl ShardFront {
         }
     }
 
-    /// Begins or stops to write the archive. Half a view must not reach it, which would delete the rest.
+    /// Starts or stops writing the archive. A partial view must not be archived, because the rest would be
+    /// deleted.
     fn follow_archiver(&mut self, now: Time) {
         let should = self.is_loaded && now < self.archives_until;
         if let Some(archive) = self.chat.archive.as_mut().filter(|archive| archive.is_leading() != should) {
@@ -208,7 +212,7 @@ impl ShardFront {
         self.feeds.iter().for_each(|feed| feed.probe(self.round, out));
     }
 
-    /// Chooses the member of a shard, and asks it for what the view needs.
+    /// Selects a shard's member, and requests the data that the view needs from it.
     fn choose_member(&mut self, now: Time, shard: usize, out: &mut Outbox<MessengerMessage>) {
         if self.feeds[shard].choose(now, self.router.is_idle(shard)) {
             self.router.member_lost(now, shard);
@@ -264,7 +268,7 @@ impl ShardFront {
                     self.choose_member(now, shard, out);
                 }
                 if let Some(archives) = archives {
-                    self.archives_until = if archives { now + ARCHIVER_SILENCE_MAX } else { now };
+                    self.archives_until = if archives { now + ARCHIVER_LEASE } else { now };
                     self.follow_archiver(now);
                 }
             }
@@ -289,7 +293,7 @@ impl ShardFront {
         Ok(())
     }
 
-    /// Closes all connections, and begins again with summaries.
+    /// Closes all client connections and rebuilds the view from new summaries.
     fn drop_view(&mut self, now: Time, out: &mut Outbox<MessengerMessage>) {
         self.chat.front.restore_begins(&mut self.outputs, now);
         (self.chat.state, self.router, self.is_loaded) = (State::new(), Router::default(), false);
@@ -300,7 +304,8 @@ impl ShardFront {
         self.chat.handle(now, Input::Timeout, &mut self.outputs);
     }
 
-    /// Applies to the view what has arrived, as far as it does not wait for another shard.
+    /// Applies the received summaries and records to the view, except those that are waiting for another
+    /// shard.
     fn follow(&mut self, now: Time, out: &mut Outbox<MessengerMessage>) {
         while let Some(shard) = (0..self.shards()).find(|shard| self.can_follow(*shard)) {
             if let Stage::Loaded(state, _) = std::mem::replace(&mut self.feeds[shard].stage, Stage::Following)
@@ -326,7 +331,8 @@ impl ShardFront {
             | (_, Some(Command::Shard(ShardCommand::Copy { version, .. }))) => {
                 !view.lacks_directory(*version)
             }
-            // A summary may wait for later records of the directory. No client is connected until then.
+            // During loading, a summary may be waiting for later directory records, so `After` is ignored. No
+            // client is connected then.
             (_, Some(Command::Shard(ShardCommand::After { shard, position }))) if self.is_loaded => {
                 self.feeds.get(*shard).is_none_or(|other| other.position >= *position)
             }
@@ -369,7 +375,7 @@ impl ShardFront {
         self.in_turn(now, out, |front, turn| drop(front.applied(turn, proposal, &outcome)));
     }
 
-    /// Answers barriers and sends proposals, copies and reads, until nothing is left.
+    /// Completes barriers and sends proposals, copy updates and reads, until nothing is left.
     fn serve(&mut self, now: Time, out: &mut Outbox<MessengerMessage>) {
         if !self.is_loaded {
             return;
@@ -399,7 +405,7 @@ impl ShardFront {
         self.feeds.iter_mut().for_each(|feed| feed.send_reads(now, out));
     }
 
-    /// Calls the part of the messenger that has the clients.
+    /// Calls the inner server's `Front`, then carries out its outputs.
     fn in_turn(
         &mut self,
         now: Time,
@@ -414,15 +420,16 @@ impl ShardFront {
         self.carry_out(now, out);
     }
 
-    /// Takes the outputs of the messenger. This happens before the view changes, in which it has looked names up.
+    /// Carries out the inner server's outputs. This must happen before the view changes, because they contain
+    /// ids looked up in it.
     fn carry_out(&mut self, now: Time, out: &mut Outbox<MessengerMessage>) {
         let Messenger { front, state: view, archive, .. } = &mut self.chat;
         for output in self.outputs.drain() {
             match output {
                 Output::Propose { record: bytes } => {
-                    let record = Record::decode(&bytes).expect("the messenger has just encoded it");
+                    let record = Record::decode(&bytes).expect("the chat server has just encoded the record");
                     if matches!(record.command, Command::Shard(ShardCommand::Import(_))) {
-                        // The importing program repeats a part that gets no answer.
+                        // The import command resends a part that gets no response.
                         self.feeds[0].propose(&record, out);
                         continue;
                     }
@@ -447,7 +454,7 @@ impl ShardFront {
     }
 }
 
-/// The attributes that need the whole chat in one log.
+/// The attributes that require an unsharded chat, each with the feature that it enables.
 const UNSUPPORTED: [(&str, &str); 6] = [
     ("clusters", "know other clusters"),
     ("ask", "know other clusters"),
@@ -458,5 +465,5 @@ const UNSUPPORTED: [(&str, &str); 6] = [
 ];
 const TICK: Duration = Duration::from_millis(500);
 const TICK_LOADING: Duration = Duration::from_millis(100);
-/// Links to the members on one box come up together, and cause one tick.
+/// Links to the members on one box come up together, so a short delay combines them into one tick.
 const TICK_AFTER_LINK: Duration = Duration::from_millis(10);

@@ -1,4 +1,4 @@
-//! A member of the log of one shard. It has no clients, and answers the requests of fronts.
+//! A member of one shard's replicated log. It has no clients, and serves the requests of fronts.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -21,21 +21,23 @@ use crate::messenger::{
 #[derive(Debug)]
 pub struct Member {
     shard: usize,
-    /// What the log gets while this member leads. Only the directory has a key.
+    /// The key and limits that this member proposes while it leads. Only the directory stores a key.
     key: ClusterKey,
     limits: Limits,
     leads: bool,
     state: State,
-    /// Why the state must not be used.
-    trouble: Option<String>,
-    /// The latest records, up to the position of the state.
+    /// The reason why the state is unusable, if it is.
+    failure: Option<String>,
+    /// The most recent records, ending at the state's position.
     recent: VecDeque<(Bytes, Receipt)>,
     recent_bytes: usize,
     recent_bytes_max: usize,
     fronts: BTreeMap<Peer, Follower>,
-    /// Whether a barrier is under way. There is one at a time, for the probes that came before it.
+    /// Whether a barrier is outstanding. There is one at a time, and it covers the probes that arrived before
+    /// it.
     awaits_barrier: bool,
-    /// Range scans under way, each with its front, the life of that front, and its token there.
+    /// Outstanding range scans, each with its front, that front's incarnation, the front's token and the
+    /// request.
     scans: BTreeMap<u64, (Peer, u64, u64, ReadRequest)>,
     tokens: u64,
     flush_at: Option<Time>,
@@ -44,18 +46,18 @@ pub struct Member {
     not_understood: u64,
 }
 
-/// What a front waits for.
+/// A front's pending requests.
 #[derive(Debug)]
 struct Follower {
     life: u64,
     heard_at: Time,
     /// The rank of this member among the front's routes, once it has probed.
     rank: Option<usize>,
-    /// The rounds of the probes for the present barrier and for the next one.
+    /// The probe rounds covered by the current barrier and by the next one.
     probe: Option<u64>,
     next_probe: Option<u64>,
     fetch: Option<u64>,
-    /// The summary that it reads, with its attempt and when it has last asked for a part.
+    /// The summary that the front is downloading, with its attempt number and the time of its last request.
     summary: Option<(u64, Bytes, Time)>,
 }
 
@@ -73,7 +75,7 @@ impl Configure for Member {
             limits,
             leads: setup.log() == LogKeeper::Disk,
             state: State::new(),
-            trouble: None,
+            failure: None,
             recent: VecDeque::new(),
             recent_bytes: 0,
             recent_bytes_max: RECENT_BYTES_MAX,
@@ -95,7 +97,7 @@ impl Agent for Member {
     fn handle(&mut self, now: Time, input: Input<'_, MessengerMessage>, out: &mut Outbox<MessengerMessage>) {
         match input {
             Input::Restore { rows, first, last } => self.restore(rows, first, last.is_some()),
-            Input::StoreFailed { why } => self.trouble = Some(why.to_owned()),
+            Input::StoreFailed { why } => self.failure = Some(why.to_owned()),
             Input::Committed { record, .. } => self.apply(now, record),
             Input::Leads { leads } => {
                 self.leads = leads;
@@ -111,7 +113,7 @@ impl Agent for Member {
                 from,
                 message: MessengerMessage::Shard(ShardMessage::Request { life, shard, request }),
                 ..
-            } if shard == self.shard && self.trouble.is_none() => {
+            } if shard == self.shard && self.failure.is_none() => {
                 self.on_request(now, (from, life), request, out);
             }
             Input::Barrier { .. } => self.on_barrier(now, out),
@@ -153,25 +155,25 @@ impl Agent for Member {
     }
 
     fn about(&self) -> Option<String> {
-        self.trouble.as_ref().map(|why| format!("serves no front: {why}"))
+        self.failure.as_ref().map(|why| format!("serves no front: {why}"))
     }
 }
 
 impl Member {
-    /// The same member, which keeps only so many bytes of records for fronts that are behind.
+    /// Sets how many bytes of recent records are kept for lagging fronts.
     pub(crate) fn keeping(self, recent_bytes_max: usize) -> Self {
         Self { recent_bytes_max, ..self }
     }
 
     fn restore(&mut self, rows: &[Row], first: bool, last: bool) {
         if first {
-            (self.trouble, self.recent_bytes) = (None, 0);
+            (self.failure, self.recent_bytes) = (None, 0);
             self.recent.clear();
             self.scans.clear();
         }
         if let Err(WireError(why)) = self.state.restore(rows, first, last) {
             warn!("messenger: the stored rows of a shard cannot be decoded: {why}");
-            self.trouble = Some("the rows that were kept are not understood".to_owned());
+            self.failure = Some("the stored rows cannot be decoded".to_owned());
         }
     }
 
@@ -186,23 +188,23 @@ impl Member {
         let receipt = self.state.receipt(&outcome);
         self.posted += u64::from(matches!(receipt, Receipt::Posted { .. }));
         self.recent.push_back((Bytes::copy_from_slice(record), receipt));
-        self.recent_bytes += record.len() + RECORD_BYTES_BESIDE;
+        self.recent_bytes += record.len() + RECORD_OVERHEAD_BYTES;
         while self.recent_bytes > self.recent_bytes_max
             && let Some((oldest, _)) = self.recent.pop_front()
         {
-            self.recent_bytes -= oldest.len() + RECORD_BYTES_BESIDE;
+            self.recent_bytes -= oldest.len() + RECORD_OVERHEAD_BYTES;
         }
         self.flush_at = Some(now);
     }
 
-    /// Forgets fronts that have gone, and proposes the settings that the log lacks.
+    /// Forgets silent fronts and, on the leader, proposes any settings that the log lacks.
     fn tick(&mut self, now: Time, out: &mut Outbox<MessengerMessage>) {
         self.tick_at = now + TICK;
         self.fronts.retain(|_, front| {
-            front.summary.take_if(|(_, _, asked_at)| *asked_at + SILENCE_MAX < now);
-            now <= front.heard_at + SILENCE_MAX
+            front.summary.take_if(|(_, _, asked_at)| *asked_at + FRONT_TIMEOUT < now);
+            now <= front.heard_at + FRONT_TIMEOUT
         });
-        if !self.leads || self.trouble.is_some() {
+        if !self.leads || self.failure.is_some() {
             return;
         }
         let mut propose = |command| out.propose(Record { life: 0, number: 0, at_ms: 0, command }.encode());
@@ -246,7 +248,7 @@ impl Member {
                 (front.fetch, front.summary) = (Some(after), None);
                 self.flush_at = Some(now);
             }
-            // Records from before the division cannot be followed.
+            // A view cannot follow records from before the chat was sharded.
             Request::Summary { .. } if self.shard == 0 && self.state.shards().is_none() => {}
             Request::Summary { attempt, offset } => {
                 let summary = match front.summary.take() {
@@ -291,7 +293,7 @@ impl Member {
         let (position, shards) = (self.state.position(), self.state.shards().unwrap_or_default());
         let writer = self.archiver(now);
         for (peer, front) in &mut self.fronts {
-            if let Some((round, rank)) = front.probe.take().zip(front.rank).filter(|_| self.trouble.is_none())
+            if let Some((round, rank)) = front.probe.take().zip(front.rank).filter(|_| self.failure.is_none())
             {
                 let archives = writer.map(|writer| writer == *peer);
                 let probed = Reply::Probed { round, rank, position, shards, archives };
@@ -301,19 +303,19 @@ impl Member {
         self.ask_barrier(out);
     }
 
-    /// The front that should write the archive, if this member leads the directory: the nearest one that is alive.
+    /// If this member leads the directory, the front that should write the archive: the nearest live one.
     fn archiver(&self, now: Time) -> Option<Peer> {
-        let alive = self.fronts.iter().filter(|(_, front)| now <= front.heard_at + ARCHIVER_SILENCE_MAX);
+        let alive = self.fronts.iter().filter(|(_, front)| now <= front.heard_at + ARCHIVER_LEASE);
         let nearest = alive.filter_map(|(peer, front)| Some((front.rank?, *peer))).min();
         nearest.map(|(_, peer)| peer).filter(|_| self.leads && self.shard == 0)
     }
 
-    /// Sends new records to the fronts that wait for them.
+    /// Sends new records to the fronts that are waiting for them.
     fn flush(&mut self, out: &mut Outbox<MessengerMessage>) {
         self.flush_at = None;
         let position = self.state.position();
         for (peer, front) in &mut self.fronts {
-            let Some(after) = front.fetch.take_if(|after| *after < position && self.trouble.is_none()) else {
+            let Some(after) = front.fetch.take_if(|after| *after < position && self.failure.is_none()) else {
                 continue;
             };
             let missing = usize::try_from(position - after).unwrap_or(usize::MAX);
@@ -321,7 +323,7 @@ impl Member {
                 let mut bytes = 0;
                 let records = self.recent.range(first..).take_while(|(record, _)| {
                     let has_room = bytes < REPLY_BYTES;
-                    bytes += record.len() + RECORD_BYTES_BESIDE;
+                    bytes += record.len() + RECORD_OVERHEAD_BYTES;
                     has_room
                 });
                 Reply::Records { after, records: records.cloned().collect() }
@@ -336,16 +338,17 @@ fn reply(shard: usize, (front, life): (Peer, u64), reply: Reply, out: &mut Outbo
 }
 
 const TICK: Duration = Duration::from_secs(1);
-/// A front that has asked nothing for so long is forgotten.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// After so long without a message between the archiving front and the directory's leader, another front takes over.
-pub(super) const ARCHIVER_SILENCE_MAX: Duration = Duration::from_secs(3);
-/// A front that is further behind begins again with summaries.
+/// A front that sends no request for this long is forgotten.
+const FRONT_TIMEOUT: Duration = Duration::from_secs(30);
+/// If the archiving front and the directory's leader exchange no message for this long, another front takes
+/// over.
+pub(super) const ARCHIVER_LEASE: Duration = Duration::from_secs(3);
+/// The size of the buffer of recent records. A front that lags further behind must reload summaries.
 const RECENT_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// About the memory of a recent record without its bytes.
-const RECORD_BYTES_BESIDE: usize = 96;
-/// The size at which a reply is complete. Its last record may exceed it.
+/// The approximate memory overhead of a buffered record.
+const RECORD_OVERHEAD_BYTES: usize = 96;
+/// A reply is closed once it reaches this size, so its last record may exceed it.
 const REPLY_BYTES: usize = 1024 * 1024;
 const SCANS_MAX: usize = 4096;
-/// The members of a group have to fit into one record.
+/// A group's member list must fit into one record.
 const MEMBERS_MOST: usize = 50_000;

@@ -1,4 +1,4 @@
-//! Lets `ovid backup` check that the shards of a restored chat fit together.
+//! Lets `ovid backup` check that the shards of a restored chat are consistent with each other.
 
 use std::any::Any;
 

@@ -1,7 +1,7 @@
-//! Sends the proposals of a front's clients to their shards, in the order of each connection.
+//! Routes a front's client proposals to their shards, preserving the order within each connection.
 //!
-//! The proposals of one connection form a *lane*. Those for the same log are sent without waiting for each other. One
-//! for another log waits until all before it have an outcome.
+//! The proposals of one connection form a *lane*. Consecutive proposals for the same log are pipelined. A
+//! proposal for a different log waits until all earlier ones have an outcome.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -19,16 +19,17 @@ use crate::messenger::{
 #[derive(Debug, Default)]
 pub(super) struct Router {
     lanes: BTreeMap<Conn, Lane>,
-    /// The lanes that may be able to go on, and those that wait for the directory, a copy or a member.
+    /// The lanes that may be able to make progress. `blocked` holds those waiting for the directory, a copy
+    /// or a member.
     ready: BTreeSet<Conn>,
     blocked: BTreeSet<Conn>,
-    /// The proposals that were sent, by their numbers.
+    /// The proposals in flight, by number.
     sent: BTreeMap<u64, Sent>,
-    /// Changes of groups that the directory has made, each with the version that the copy has to reach.
+    /// Group changes that the directory has applied, each with the version that the group's copy must reach.
     copying: BTreeMap<u64, (ConversationId, u64)>,
-    /// The bytes of all proposals without an outcome.
+    /// The total size of all proposals without an outcome.
     bytes: usize,
-    /// The outcomes that were decided here, by the numbers of their proposals.
+    /// Outcomes that the router decided itself, with their proposal numbers.
     pub(super) results: VecDeque<(u64, Result<Outcome, Refusal>)>,
 }
 
@@ -36,10 +37,11 @@ pub(super) struct Router {
 struct Lane {
     waiting: VecDeque<Proposal>,
     bytes: usize,
-    /// How many proposals are under way, and the last one of them.
-    under_way: usize,
+    /// The number of proposals in flight. `last` describes the most recent one.
+    in_flight: usize,
     last: Option<(Track, Option<Numbered>)>,
-    /// A client instance that has sent its first message and that no shard knows yet. It is new, not forgotten.
+    /// A client instance that has sent its first message but is not known to any shard yet. It is new, rather
+    /// than forgotten.
     new_instance: Option<(UserId, ClientInstance)>,
 }
 
@@ -48,10 +50,10 @@ struct Proposal {
     record: Record,
     bytes: usize,
     until: Time,
-    /// The version of the directory, and its newest conversation, when the receiver's name was looked up.
+    /// The directory's version and newest conversation at the time when the recipient's name was looked up.
     version: u64,
     newest: ConversationId,
-    /// Whether the directory was asked since the last tick to begin its conversation.
+    /// Whether the directory has been asked to create the conversation since the last tick.
     is_beginning: bool,
 }
 
@@ -61,7 +63,7 @@ struct Sent {
     shard: usize,
     bytes: usize,
     until: Time,
-    /// The group that it changes.
+    /// The group that the proposal changes, if any.
     group: Option<ConversationId>,
 }
 
@@ -84,7 +86,7 @@ enum Step {
 }
 
 impl Router {
-    /// Takes the proposal of a client, which has `bytes` as a record.
+    /// Queues a client's proposal. `bytes` is its encoded size.
     pub(super) fn add(&mut self, now: Time, view: &State, conn: Conn, record: Record, bytes: usize) {
         let lane = self.lanes.entry(conn).or_default();
         if let Some(Numbered(user, instance, 1)) = numbered(&record.command)
@@ -101,7 +103,7 @@ impl Router {
         lane.waiting.push_back(Proposal {
             record,
             bytes,
-            until: now + PATIENCE,
+            until: now + PROPOSAL_TIMEOUT,
             version,
             newest,
             is_beginning: false,
@@ -109,12 +111,14 @@ impl Router {
         self.ready.insert(conn);
     }
 
-    /// Notes a proposal that belongs to no lane and was sent to `shard`.
+    /// Tracks a proposal that belongs to no lane and was sent to `shard`.
     pub(super) fn add_sent(&mut self, now: Time, number: u64, shard: usize) {
-        self.sent.insert(number, Sent { lane: None, shard, bytes: 0, until: now + PATIENCE, group: None });
+        self.sent
+            .insert(number, Sent { lane: None, shard, bytes: 0, until: now + PROPOSAL_TIMEOUT, group: None });
     }
 
-    /// The view has applied a proposal of this front. Returns whether its client can be answered now.
+    /// Called when the view has applied one of this front's proposals. Returns whether the client can be
+    /// answered now.
     pub(super) fn applied(&mut self, view: &State, number: u64, outcome: &Outcome) -> bool {
         let (version, _) = view.directory();
         let group = self.sent.get(&number).and_then(|sent| sent.group);
@@ -136,7 +140,7 @@ impl Router {
         self.results.push_back((number, result));
     }
 
-    /// The directory, a copy or the member of a shard has changed.
+    /// Retries the blocked lanes after the directory, a copy or a shard's member has changed.
     pub(super) fn unblock(&mut self, view: &State) {
         self.ready.append(&mut self.blocked);
         let copied = self.copying.iter().filter(|(_, (group, version))| view.is_copied(*group, *version));
@@ -149,14 +153,15 @@ impl Router {
         self.sent.values().all(|sent| sent.shard != shard)
     }
 
-    /// The member of a shard was given up. What it has passed on to its log shows soon, and the rest is lost.
+    /// Shortens the deadlines of the proposals sent to an abandoned member. Those that reached the log will
+    /// appear soon, and the rest are lost.
     pub(super) fn member_lost(&mut self, now: Time, shard: usize) {
         for sent in self.sent.values_mut().filter(|sent| sent.shard == shard) {
-            sent.until = sent.until.min(now + PATIENCE_AFTER_LOSS);
+            sent.until = sent.until.min(now + MEMBER_LOST_TIMEOUT);
         }
     }
 
-    /// Gives up on proposals that have waited too long, and removes lanes that are not needed.
+    /// Expires overdue proposals and removes unused lanes.
     pub(super) fn tick(&mut self, now: Time, view: &State, is_open: impl Fn(Conn) -> bool) {
         let unknown = || Refusal::Failed("a shard does not answer in time".to_owned());
         let overdue = self.sent.iter().filter(|(_, sent)| sent.until <= now).map(|(number, _)| *number);
@@ -169,7 +174,7 @@ impl Router {
             {
                 self.bytes -= bytes;
                 lane.bytes -= bytes;
-                // A numbered message may have been accepted when it was sent before.
+                // An earlier transmission of a numbered message may have been accepted.
                 let why = if numbered(&record.command).is_some() { unknown() } else { Refusal::Busy };
                 self.results.push_back((record.number, Err(why)));
             }
@@ -182,14 +187,14 @@ impl Router {
         });
     }
 
-    /// Sends what can be sent. `feeds` has all shards of the view.
+    /// Sends every proposal that is ready. `feeds` must cover all shards of the view.
     pub(super) fn dispatch(&mut self, view: &State, feeds: &[Feed], out: &mut Outbox<MessengerMessage>) {
         while let Some(conn) = self.ready.pop_first() {
             while self.dispatch_first(conn, view, feeds, out) {}
         }
     }
 
-    /// Returns whether the first proposal of a lane has left it.
+    /// Tries to dispatch the first proposal of a lane, and returns whether it was dequeued.
     fn dispatch_first(
         &mut self,
         conn: Conn,
@@ -199,7 +204,7 @@ impl Router {
     ) -> bool {
         let Some(lane) = self.lanes.get_mut(&conn) else { return false };
         let Some(mut first) = lane.waiting.pop_front() else { return false };
-        let before = lane.last.filter(|_| lane.under_way > 0).map(|(track, _)| track);
+        let before = lane.last.filter(|_| lane.in_flight > 0).map(|(track, _)| track);
         match lane.step(view, &first) {
             Step::Send(track, command)
                 if before.is_none_or(|it| it == track) && feeds[track.shard()].has_member() =>
@@ -209,7 +214,7 @@ impl Router {
                 if let Some(shard @ 1..) = group.map(|group| view.shard_of(group)) {
                     feeds[0].propose_own(ShardCommand::After { shard, position: feeds[shard].position }, out);
                 }
-                lane.under_way += 1;
+                lane.in_flight += 1;
                 lane.last = Some((track, numbered(&record.command)));
                 self.sent.insert(record.number, Sent { lane: Some(conn), shard, bytes, until, group });
                 feeds[shard].propose(&Record { command, ..record }, out);
@@ -240,7 +245,7 @@ impl Router {
         self.bytes -= bytes;
         if let Some(lane) = self.lanes.get_mut(&conn) {
             lane.bytes -= bytes;
-            lane.under_way -= 1;
+            lane.in_flight -= 1;
             self.ready.insert(conn);
         }
     }
@@ -286,13 +291,13 @@ impl Lane {
         Step::Send(Track::Messages(view.shard_of(conversation)), Command::Shard(ShardCommand::Post(post)))
     }
 
-    /// The number of a message for its shard, or the outcome that follows from the number alone.
+    /// The message number to send to the shard, or the outcome if the number alone decides it.
     fn number(
         &self,
         view: &State,
         Numbered(user, instance, number): Numbered,
     ) -> Result<MessageNumber, Outcome> {
-        let before = self.last.filter(|_| self.under_way > 0).and_then(|(_, numbered)| numbered);
+        let before = self.last.filter(|_| self.in_flight > 0).and_then(|(_, numbered)| numbered);
         let is_new = self.new_instance == Some((user, instance));
         let outcome = match view.outcome_by_number(user, instance, number) {
             Some(Outcome::Refused(Refused::Forgotten))
@@ -341,9 +346,10 @@ fn changed_group(command: &Command) -> Option<ConversationId> {
     }
 }
 
-/// A little less than the front's own patience, so that a proposal that was never sent is not answered with "unknown".
-const PATIENCE: Duration = Duration::from_millis(4400);
-const PATIENCE_AFTER_LOSS: Duration = Duration::from_millis(400);
-/// The most bytes of proposals without an outcome: of the front, and of one connection.
+/// Slightly shorter than the front's request timeout, so that a proposal that was never sent is not answered
+/// with "unknown".
+const PROPOSAL_TIMEOUT: Duration = Duration::from_millis(4400);
+const MEMBER_LOST_TIMEOUT: Duration = Duration::from_millis(400);
+/// The limits on the bytes of proposals without an outcome, per front and per connection.
 const BYTES_MAX: usize = 32 * 1024 * 1024;
 const LANE_BYTES_MAX: usize = 4 * 1024 * 1024;

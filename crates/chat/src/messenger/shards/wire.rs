@@ -1,6 +1,6 @@
-//! The messages between the fronts of a chat and the members of its shards. Any of them may be lost.
+//! The messages between a sharded chat's fronts and its shard members. Any of them may be lost.
 //!
-//! A *position* is a number of applied records of one shard.
+//! A *position* is a count of the records that one shard has applied.
 
 use std::fmt;
 
@@ -10,10 +10,10 @@ use ovid_agent::codec::encoded;
 use crate::messenger::state::Receipt;
 use crate::messenger::{Messages, ReadRequest, Stored};
 
-/// A message of a chat with shards. `life` tells the runs of a front apart.
+/// A message of a sharded chat. `life` is the front's incarnation number.
 #[derive(Clone, PartialEq, Eq)]
 pub enum ShardMessage {
-    /// The sender is a front. Other fronts answer, unless this is an `answer`.
+    /// Announces that the sender is a front. Other fronts reply, unless `answer` is set.
     Hello {
         answer: bool,
     },
@@ -31,7 +31,8 @@ pub enum ShardMessage {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// Asks for a position that covers everything committed by now. `rank` is the member's place among the routes.
+    /// Requests a position that covers everything committed so far. `rank` is the member's rank in the
+    /// front's routes.
     Probe {
         round: u64,
         rank: usize,
@@ -39,16 +40,16 @@ pub enum Request {
     Propose {
         record: Bytes,
     },
-    /// Asks for the records behind a position. The reply waits until there are some.
+    /// Requests the records after a position. The reply is delayed until there are some.
     Fetch {
         after: u64,
     },
-    /// Asks for a part of a summary of the state. A new `attempt` gets a new summary.
+    /// Requests a part of a summary (the state without messages). A new `attempt` starts a new summary.
     Summary {
         attempt: u64,
         offset: usize,
     },
-    /// Asks for messages. A member that is not at `position` yet does not reply.
+    /// Requests messages. A member that has not reached `position` does not reply.
     Read {
         token: u64,
         position: u64,
@@ -58,8 +59,8 @@ pub enum Request {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// `shards` is the number of shards that the directory has, or 0. Only the leader of the directory says whether this
-    /// front `archives` the chat.
+    /// `shards` is the directory's shard count, or 0. Only the directory's leader sets `archives`, which says
+    /// whether this front writes the archive.
     Probed {
         round: u64,
         rank: usize,
@@ -67,7 +68,7 @@ pub enum Reply {
         shards: usize,
         archives: Option<bool>,
     },
-    /// The log has not taken the record with this number, and never will.
+    /// The log rejected the record with this number, and will never commit it.
     Busy {
         number: u64,
     },
@@ -75,7 +76,7 @@ pub enum Reply {
         after: u64,
         records: Vec<(Bytes, Receipt)>,
     },
-    /// The member does not have the records behind this position any more.
+    /// The member no longer has the records after this position.
     Gone {
         after: u64,
     },
@@ -137,7 +138,7 @@ impl ShardMessage {
 }
 
 impl fmt::Debug for ShardMessage {
-    /// Leaves out the contents: summaries have the key of the chat.
+    /// Omits the contents, because summaries contain the cluster key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.kind())
     }

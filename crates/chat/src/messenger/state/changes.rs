@@ -1,24 +1,24 @@
-//! What the archive needs of the state: which parts have changed, and all ids in order. Changes are noted where rows
-//! become dirty, so no command can forget them. They are no part of the replicated state.
+//! Change tracking and id iteration for the archive. Changes are recorded wherever rows are marked dirty, so
+//! no command can miss them. They are not part of the replicated state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Conversation, ConversationId, Sequence, State, UserId};
 
-/// What was added, changed or removed.
+/// The users and conversations that were added, changed or removed.
 #[derive(Debug)]
 pub(in crate::messenger) struct Changes {
     pub users: BTreeSet<UserId>,
-    /// Each with the members who have joined, left or read.
+    /// The changed conversations, each with the members who joined, left or advanced their read mark.
     pub conversations: BTreeMap<ConversationId, BTreeSet<UserId>>,
 }
 
 /// The users who have changed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct DirtyUsers {
-    /// Since rows were taken.
+    /// Changed since the last snapshot.
     pub(super) rows: BTreeSet<UserId>,
-    /// Since changes were taken, if they are watched.
+    /// Changed since the archive last took the changes. `None` while tracking is off.
     watched: Option<BTreeSet<UserId>>,
 }
 
@@ -32,12 +32,12 @@ impl DirtyUsers {
 }
 
 impl UserId {
-    /// The reader who sees all stored messages. No user has this id.
+    /// A pseudo-user who may read all stored messages. No real user has this id.
     pub(in crate::messenger) const ARCHIVE: Self = Self(u64::MAX);
 }
 
 impl State {
-    /// The changes since the last call. They are noted from the first call on.
+    /// Takes the changes since the last call. The first call turns tracking on.
     pub(in crate::messenger) fn take_changes(&mut self) -> Changes {
         Changes {
             users: self.dirty.users.watched.replace(BTreeSet::new()).unwrap_or_default(),
@@ -45,7 +45,7 @@ impl State {
         }
     }
 
-    /// Notes no more changes until they are taken again.
+    /// Turns tracking off until changes are taken again.
     pub(in crate::messenger) fn ignore_changes(&mut self) {
         (self.dirty.users.watched, self.dirty.watched) = (None, None);
     }
@@ -67,7 +67,8 @@ impl State {
 }
 
 impl Conversation {
-    /// The last message that a member has read. Unlike [`State::mark`] it does not move when messages become too old.
+    /// The last message that a member has read. Unlike [`State::mark`], it does not advance when messages
+    /// become too old.
     pub(in crate::messenger) fn read_upto(&self, user: UserId) -> Option<Sequence> {
         self.member(user).map(|member| member.mark)
     }

@@ -1,6 +1,7 @@
-//! Client instances: each one's messages are accepted once, and in the order of their numbers.
+//! Deduplication: each client instance's messages are accepted exactly once, in the order of their numbers.
 //!
-//! A message that is permanently refused uses up its number. So a late copy of it cannot take the place of another message.
+//! A permanently rejected message still consumes its number, so a delayed copy of it cannot displace another
+//! message.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -13,21 +14,21 @@ use super::{ClientInstance, MessageNumber, Refused, UserId};
 #[derive(Clone, Debug, Default)]
 pub(super) struct Clients {
     known: BTreeMap<(UserId, ClientInstance), Client>,
-    /// The same by the record in which each was last used: the first one is forgotten next.
+    /// The instances in least-recently-used order, keyed by the record that last used each.
     by_use: BTreeMap<u64, (UserId, ClientInstance)>,
-    /// Those that have changed since rows were taken.
+    /// The instances that have changed since the last snapshot.
     dirty: BTreeSet<(UserId, ClientInstance)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Client {
-    /// The number that its next message must have.
+    /// The next expected message number.
     next: u64,
-    /// The record in which it was last used, or an earlier one if no other instance was used since. In a shard it is
-    /// a Lamport time.
+    /// The record that last used this instance, or an earlier one if no other instance was used in between.
+    /// In a shard this is a Lamport timestamp.
     used: u64,
-    /// Its messages that were permanently refused, so that a repeated one is not reported as accepted. Ascending, and
-    /// only the latest.
+    /// The most recent permanently rejected messages, in ascending order, so that a retransmission is not
+    /// reported as accepted.
     refused: VecDeque<Run>,
     /// The results of messages up to this number are forgotten.
     forgotten: u64,
@@ -44,7 +45,7 @@ struct Run {
 
 encoded! { struct Run { first, last, why } }
 
-/// What the number of a message says about it.
+/// The status of a message, judging by its number alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NumberStatus {
     Next,
@@ -57,7 +58,7 @@ impl Clients {
         self.known.len()
     }
 
-    /// The number of its next message; `None` if the instance is not known.
+    /// An instance's next expected message number, or `None` if the instance is unknown.
     pub(super) fn expected(&self, user: UserId, instance: ClientInstance) -> Option<u64> {
         self.known.get(&(user, instance)).map(|client| client.next)
     }
@@ -85,8 +86,8 @@ impl Clients {
         Ok(refused.map_or(NumberStatus::Accepted, |run| NumberStatus::Refused(run.why)))
     }
 
-    /// Notes that the next message of an instance was accepted or refused. `record` is the number of the record that
-    /// is being applied.
+    /// Records that an instance's next message was accepted or rejected. `record` is the number of the record
+    /// being applied.
     pub(super) fn note_number(
         &mut self,
         user: UserId,
@@ -123,8 +124,8 @@ impl Clients {
         }
     }
 
-    /// In a shard: uses up a number, and those before it that went to other shards. Nothing changes if the number is
-    /// used up already, or if the message may be sent again.
+    /// Consumes a number in a shard, along with the earlier numbers that went to other shards. Does nothing
+    /// if the number is already consumed or the rejection is transient.
     pub(super) fn use_up(
         &mut self,
         user: UserId,
@@ -148,7 +149,7 @@ impl Clients {
         self.note_number(user, instance, stamp, refused, clients_max);
     }
 
-    /// When any instance was last used.
+    /// The most recent `used` value of any instance.
     pub(super) fn clock(&self) -> u64 {
         self.by_use.last_key_value().map_or(0, |(used, _)| *used)
     }
@@ -158,10 +159,10 @@ impl Clients {
         self.known.get(&(user, instance)).map(|client| client.used)
     }
 
-    /// Whether an instance of `user` that was used here after `since` may have made room for others.
+    /// Whether an instance of `user` that was used here after `since` may have been evicted.
     pub(super) fn may_have_forgotten(&self, user: UserId, since: u64, clients_max: usize) -> bool {
         (self.known.len() >= clients_max && self.by_use.range(..=since).next().is_none())
-            || self.of(user).take_while(|(used, _)| *used > since).count() >= OF_USER_MAX
+            || self.of(user).take_while(|(used, _)| *used > since).count() >= INSTANCES_PER_USER_MAX
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = (&(UserId, ClientInstance), &Client)> {
@@ -176,10 +177,10 @@ impl Clients {
         }
     }
 
-    /// Makes room for another client instance of a user. If the user has too many, its own least recently used one is
-    /// forgotten, and not that of another user.
+    /// Makes room for a new client instance. A user with too many instances loses their own least recently
+    /// used one, so they cannot evict other users' instances.
     fn make_room(&mut self, user: UserId) {
-        if self.of(user).count() >= OF_USER_MAX
+        if self.of(user).count() >= INSTANCES_PER_USER_MAX
             && let Some((used, key)) = self.of(user).min()
         {
             self.remove(used, key);
@@ -198,7 +199,7 @@ impl Clients {
         self.dirty.insert(key);
     }
 
-    /// Passes the instances that have changed since the last call to `take`; `None` stands for a forgotten one.
+    /// Passes each instance that changed since the last call to `take`, with `None` for a forgotten instance.
     pub(super) fn take_dirty(&mut self, mut take: impl FnMut((UserId, ClientInstance), Option<&Client>)) {
         for key in std::mem::take(&mut self.dirty) {
             let client = self.known.get_mut(&key);
@@ -223,7 +224,7 @@ impl Client {
         Self { next: 1, used: record, refused: VecDeque::new(), forgotten: 0, dirty: false }
     }
 
-    /// Notes that the next message is permanently refused.
+    /// Records that the next message was permanently rejected.
     fn refused(&mut self, why: Refused) {
         let number = self.next;
         match self.refused.back_mut().filter(|run| run.last + 1 == number && run.why == why) {
@@ -252,7 +253,7 @@ impl Encoded for Client {
     }
 }
 
-/// The most runs of refused messages that are remembered of one client instance.
+/// The maximum number of rejected runs remembered per client instance.
 const REFUSED_MAX: usize = 64;
-/// The most client instances of one user that are remembered.
-const OF_USER_MAX: usize = 256;
+/// The maximum number of client instances remembered per user.
+const INSTANCES_PER_USER_MAX: usize = 256;

@@ -1,4 +1,4 @@
-//! One conversation: its members, their read marks, and the places of its pages.
+//! One conversation: its members, their read marks, and the index of its pages.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,13 +13,13 @@ pub struct Conversation {
     pub(super) last: Sequence,
     /// The time of the last message.
     pub(super) time_ms: u64,
-    /// Ascending by their ids.
+    /// Sorted by user id.
     pub(super) members: Vec<Member>,
     /// The starts of all stored pages, ascending.
     pub(super) pages: VecDeque<PageStart>,
-    /// The last page, if messages can be added to it.
+    /// The last page, if messages can still be appended to it.
     pub(super) open: Option<OpenPage>,
-    /// Whether its row, or that of its open page, has changed since rows were taken.
+    /// Whether the conversation's row or its open page has changed since the last snapshot.
     pub(super) dirty: bool,
 }
 
@@ -27,11 +27,11 @@ pub struct Conversation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Member {
     pub(super) user: UserId,
-    /// The last message that it has read.
+    /// The last message that the member has read.
     pub(super) mark: Sequence,
-    /// The last message before the user joined. It sees only later ones.
+    /// The last message before the member joined. Only later messages are visible to the member.
     pub(super) since: Sequence,
-    /// Whether its row has changed since rows were taken.
+    /// Whether the member's row has changed since the last snapshot.
     pub(super) dirty: bool,
 }
 
@@ -57,7 +57,7 @@ impl Conversation {
         self.last
     }
 
-    /// The first message that is stored; the number of the next one if none is.
+    /// The first stored message, or the next sequence number if none is stored.
     pub fn first(&self) -> Sequence {
         self.pages.front().map_or(Sequence(self.last.0 + 1), |page| page.first)
     }
@@ -67,14 +67,14 @@ impl Conversation {
         self.time_ms
     }
 
-    /// Whether the last page has an earlier begin time than the one before it: the clock was wrong when one of them
-    /// was begun.
+    /// Whether the last page starts earlier than the page before it, which means that the clock was wrong for
+    /// one of them.
     pub(super) fn is_behind(&self) -> bool {
         let mut begin = self.pages.iter().rev().map(|page| page.time_ms);
         begin.next().zip(begin.next()).is_some_and(|(last, before)| last < before)
     }
 
-    /// The members, ascending.
+    /// The members, in id order.
     pub fn members(&self) -> impl ExactSizeIterator<Item = UserId> {
         self.members.iter().map(|member| member.user)
     }
@@ -83,13 +83,14 @@ impl Conversation {
         self.member(user).is_some()
     }
 
-    /// The last message before `user` became a member, who sees only later ones; `None` if it is none.
+    /// The last message before `user` joined, or `None` if the user is not a member. The user sees only later
+    /// messages.
     pub fn since(&self, user: UserId) -> Option<Sequence> {
         self.member(user).map(|member| member.since)
     }
 
-    /// The name of the conversation as `user` sees it: the group's, or the other user's; its own if it writes to
-    /// itself. `name` looks up the name of a user.
+    /// The conversation's name as `user` sees it: the name of the group or of the other user, which may be
+    /// `user` itself. `name` looks up a user's name.
     pub fn name(&self, user: UserId, name: impl FnOnce(UserId) -> Option<Arc<str>>) -> Option<Arc<str>> {
         match &self.kind {
             Kind::Direct(one, other) => name(if *one == user { *other } else { *one }),
@@ -109,7 +110,7 @@ impl Conversation {
         self.members.get_mut(place)
     }
 
-    /// Adds a member, who sees only later messages. False if `user` was one already.
+    /// Adds a member, who will see only later messages. Returns `false` if `user` was already a member.
     pub(super) fn add_member(&mut self, user: UserId) -> bool {
         match self.members.binary_search_by_key(&user, |member| member.user) {
             Ok(_) => false,

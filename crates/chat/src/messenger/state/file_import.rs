@@ -1,10 +1,11 @@
-//! Applies the parts of an import from a file.
+//! Applies the parts of a file import.
 //!
-//! What was imported stays noted for good. So a repeated import does not bring back users and groups that were deleted
-//! since, or members who have left.
+//! Import progress is kept forever, so repeating an import does not bring back deleted users and groups, or
+//! members who have left.
 //!
-//! In a chat with shards only the directory takes imports. If two people have their conversation in another shard, each
-//! gets a *closed copy* of the imported one, as if the other had left.
+//! In a sharded chat only the directory takes imports. If two users already have their conversation in
+//! another shard, each gets a *closed copy* of the imported conversation, as if the other user had
+//! unregistered.
 
 use std::collections::BTreeMap;
 
@@ -19,14 +20,14 @@ use crate::messenger::file_import::{
     Account, Finding, Form, Header, NUMBER_MAX, Part, SourceKey, Step, Text,
 };
 
-/// What a user or a conversation of a file has become.
+/// The local counterpart of an imported user or conversation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FromFile {
     User(UserId),
     Conversation(Cursor),
 }
 
-/// How far a conversation is imported.
+/// The import progress of a conversation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Cursor {
     id: ConversationId,
@@ -47,7 +48,7 @@ encoded! {
 }
 
 impl State {
-    /// What is known of the user or the conversation of each step.
+    /// The import status of each step's user or conversation.
     pub(crate) fn check_part(&self, part: &Part) -> Vec<Finding> {
         let of_name =
             |name: &str| if self.names.contains_key(name) { Finding::NameTaken } else { Finding::New };
@@ -100,7 +101,7 @@ impl State {
         effects
     }
 
-    /// The closed copy of a conversation for each member; none if it can be imported as it is.
+    /// A closed copy of the conversation for each member, or none if it can be imported directly.
     fn closed_copies(&self, header: &Header) -> Vec<Header> {
         let (Form::Direct, Some(first), Some(last)) =
             (&header.form, header.members.first(), header.members.last())
@@ -185,7 +186,8 @@ impl State {
         if joining.iter().any(is_crowded) { Err(Refused::Crowded) } else { Ok(()) }
     }
 
-    /// Begins a conversation, or finds the one that these people have. `None` if they were deleted meanwhile.
+    /// Creates the conversation, or finds the one that these users already have. Returns `None` if they have
+    /// been deleted.
     fn begin_from_file(
         &mut self,
         header: &Header,
@@ -220,7 +222,7 @@ impl State {
             }
         };
         // Messages keep their numbers.
-        let conversation = self.conversations.get_mut(&id).expect("it was just begun");
+        let conversation = self.conversations.get_mut(&id).expect("the conversation was just created");
         conversation.last = Sequence(header.start);
         for member in &mut conversation.members {
             (member.mark, member.since) = (conversation.last, conversation.last);
@@ -228,7 +230,7 @@ impl State {
         Ok(Some(id))
     }
 
-    /// Adds members to a group. Its first member stands in for the maker until that one joins.
+    /// Adds members to a group. The first member acts as the creator until the real creator joins.
     fn join_from_file(
         &mut self,
         group: ConversationId,
@@ -248,7 +250,7 @@ impl State {
         }
     }
 
-    /// Adds messages, and moves the marks of those members who have read all before them.
+    /// Appends messages, and advances the read marks of the members who had read everything before them.
     fn append_from_file(
         &mut self,
         id: ConversationId,
@@ -270,7 +272,8 @@ impl State {
         for Text { number, author, author_name, time_ms, timestamp, payload } in texts {
             let sender = author.and_then(|key| self.user_from_file(key));
             let name = sender.map_or_else(|| author_name.into(), |user| self.users[&user].name.clone());
-            // Clients drop a message whose place in another cluster they know, so each gets one that no other has.
+            // Clients deduplicate by a message's place in its source cluster, so give each message a unique
+            // one.
             let there =
                 (sender.is_none() && matches!(header.form, Form::Foreign { .. })).then_some(RemotePlace {
                     cluster: Some(ClusterIdentity(header.key.0)),
@@ -292,7 +295,7 @@ impl State {
         }
     }
 
-    /// Fails if the conversation was imported with other members.
+    /// The conversation's import progress. Fails if it was imported with different members.
     fn cursor(&self, header: &Header) -> Result<Option<Cursor>, Refused> {
         match self.from_files.get(&header.key) {
             None => Ok(None),
@@ -303,7 +306,7 @@ impl State {
         }
     }
 
-    /// The account of a user of a file, unless it was deleted.
+    /// The local account of a user in the file, unless it was deleted.
     fn user_from_file(&self, key: SourceKey) -> Option<UserId> {
         match self.from_files.get(&key)? {
             FromFile::User(user) => self.users.contains_key(user).then_some(*user),
@@ -317,7 +320,7 @@ impl State {
     }
 }
 
-/// The messages for a closed copy. There only the member's own ones belong to an account.
+/// The messages for a closed copy, in which only the member's own messages are linked to an account.
 fn texts_of_copy(copy: &Header, texts: &[Text]) -> Vec<Text> {
     let is_member = |author: &SourceKey| copy.members.iter().any(|(member, _)| member == author);
     texts.iter().map(|text| Text { author: text.author.filter(is_member), ..text.clone() }).collect()

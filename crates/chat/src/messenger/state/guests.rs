@@ -1,16 +1,16 @@
-//! Guests: users of another cluster, which vouches for them. Each has a user here, too, so that others can write to
-//! them and they can log in.
+//! Guests: users whose home cluster vouches for them. Each guest also has a local user, so that they can log
+//! in and receive messages.
 
 use ovid_agent::codec::encoded;
 
 use super::{Effect, Refused, State, UserId};
 use crate::messenger::Origin;
 
-/// The account of a guest in its home cluster.
+/// A guest's account in their home cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Home {
     pub cluster: Origin,
-    /// The id there. It tells the guest from a later user with the same name.
+    /// The user's id in the home cluster. It distinguishes the guest from a later user with the same name.
     pub user: UserId,
 }
 
@@ -22,13 +22,13 @@ impl State {
         self.homes.get(&user)
     }
 
-    /// Whether a user is a guest who has never logged in here, so that the hash of the password is not known.
+    /// Whether the user is a guest who has never logged in here, so their password hash is unknown.
     pub fn has_never_logged_in(&self, user: UserId) -> bool {
         self.users.get(&user).is_some_and(|user| user.hash == HASH_UNKNOWN)
     }
 
-    /// Registers a guest, or updates one, for whom its home cluster vouches. With a `hash`, the guest has shown the
-    /// password that it belongs to, and the home cluster has confirmed it. The first effect has the user's id here.
+    /// Registers or updates a guest for whom the home cluster vouches. `hash` is set if the guest supplied a
+    /// password that the home cluster confirmed. The first effect carries the guest's local id.
     pub(super) fn vouch(
         &mut self,
         name: &str,
@@ -45,7 +45,8 @@ impl State {
                 }
                 return Ok(vec![Effect::Registered(user)]);
             }
-            // The former guest with this name was removed at home. The new one must get nothing of it.
+            // The previous guest with this name was deleted in the home cluster. The new one must not inherit
+            // anything.
             gone = self.unregister(user)?;
         }
         let hash = hash.unwrap_or_else(|| HASH_UNKNOWN.to_owned());
@@ -59,5 +60,5 @@ impl State {
     }
 }
 
-/// Stands for the hash of a password that is not known here. No password matches it.
+/// A placeholder for an unknown password hash. No password matches it.
 const HASH_UNKNOWN: &str = "!";

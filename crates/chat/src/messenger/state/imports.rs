@@ -1,5 +1,5 @@
-//! Messages that were imported from other clusters. Each is imported once, and the places up to which they are read
-//! are known in terms of the other cluster.
+//! Imports messages from other clusters. Each message is imported once, and local read marks are mapped back
+//! to places in the source cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,30 +14,30 @@ use super::{
 };
 use crate::messenger::{ClusterIdentity, Imported, Origin};
 
-/// The user, the other cluster, and the conversation there.
+/// The local user, the source cluster, and the conversation in that cluster.
 pub(super) type ImportKey = (UserId, Source, ConversationId);
 
-/// Another cluster. Clusters that were set up one after the other under the same tag are different ones.
+/// A source cluster. A re-created cluster with the same tag is a different source.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Source {
     pub(super) tag: Arc<str>,
     pub(super) identity: Option<ClusterIdentity>,
 }
 
-/// How far a conversation of another cluster is imported and read.
+/// How far a conversation of another cluster has been imported and read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// The last message that is imported; 0 if none is.
+    /// The last imported message, or 0 if there is none.
     pub upto: Sequence,
-    /// The last message up to which the user has read everything, or need not read it; perhaps a little more. It
-    /// equals `upto` once all is read.
+    /// The user has read, or need not read, all messages up to this one, and possibly a few more. Equals
+    /// `upto` once everything is read.
     pub read: Sequence,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Imports {
     all: BTreeMap<ImportKey, Import>,
-    /// The conversations here with unread imported messages, each with the import that they belong to.
+    /// The local conversations with unread imported messages, each with its source cluster and conversation.
     waiting: BTreeSet<(ConversationId, Source, ConversationId)>,
 }
 
@@ -45,11 +45,11 @@ pub(super) struct Imports {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Import {
     progress: Progress,
-    /// The places of unread messages, ascending: the first ones, and always the last.
+    /// The places of the first few unread messages and of the last one, in ascending order.
     unread: Vec<ImportedPlace>,
 }
 
-/// The place of an imported message here, and its number in the other cluster.
+/// An imported message's local place, and its sequence number in the source cluster.
 #[derive(Clone, Copy, Debug)]
 struct ImportedPlace {
     here: Place,
@@ -101,7 +101,7 @@ impl Imports {
         keys
     }
 
-    /// Notes that the message `there` was imported as `here`; `None` if it was skipped.
+    /// Records that the source message `there` was imported at `here`, or skipped if `here` is `None`.
     fn note_import(&mut self, key: &ImportKey, there: Sequence, here: Option<Place>) {
         let import = self.all.entry(key.clone()).or_default();
         import.progress.upto = there;
@@ -121,8 +121,8 @@ impl Imports {
         self.waiting.insert((here.conversation, key.1.clone(), key.2));
     }
 
-    /// Notes that the user has read a conversation here up to `upto`. Returns the imports whose read place has moved,
-    /// with that place.
+    /// Records that the user has read a local conversation up to `upto`. Returns the imports whose read
+    /// progress advanced, with the new values.
     fn read(&mut self, user: UserId, upto: Place) -> Vec<(ImportKey, Sequence)> {
         let source = Source { tag: Arc::from(""), identity: None };
         let first = (upto.conversation, source, ConversationId(0));
@@ -160,7 +160,7 @@ impl Import {
 }
 
 impl State {
-    /// How far each conversation of another cluster is imported and read for `user`.
+    /// Returns a lookup of the user's import progress for each conversation of the cluster `from`.
     pub fn imported(&self, user: UserId, from: &Origin) -> impl Fn(ConversationId) -> Progress {
         let source = Source::of(from);
         move |there| {
@@ -198,7 +198,7 @@ impl State {
         let source = Source::of(from);
         self.check_import(&source, user, &messages)?;
         let mut effects = Vec::with_capacity(messages.len() + 1);
-        // The conversations of the other cluster, in the order of their first messages.
+        // The source conversations, in order of first appearance.
         let mut conversations: Vec<ConversationId> = Vec::new();
         for message in messages {
             let there = message.place.conversation;
@@ -215,7 +215,8 @@ impl State {
         Ok(effects)
     }
 
-    /// Notes that a user has read a conversation with imported messages, and returns the effects for their clusters.
+    /// Records that a user has read imported messages, and returns the effects that notify the source
+    /// clusters.
     pub(super) fn read_imports(&mut self, user: UserId, upto: Place) -> impl Iterator<Item = Effect> {
         let moved = self.imports.read(user, upto);
         self.dirty.imports.extend(moved.iter().map(|(key, _)| key.clone()));
@@ -225,8 +226,8 @@ impl State {
         })
     }
 
-    /// Whether a batch of messages can be imported: all of them, or none. An inbox with room for one message takes
-    /// the whole batch, unless that would push unread messages out of the history.
+    /// Checks whether a batch can be imported; batches are all or nothing. An inbox with room for one message
+    /// takes the whole batch, unless that would evict unread messages from the history.
     fn check_import(&self, source: &Source, user: UserId, messages: &[Imported]) -> Result<(), Refused> {
         let (mut begun, mut counted, mut coming) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
         for message in messages {
@@ -287,16 +288,16 @@ impl State {
         Some(Effect::Posted { conversation, message })
     }
 
-    /// Whether `user` has too many unread messages for `more` others. They are also refused if they would push unread
-    /// ones out of the history.
+    /// Whether `user` has too many unread messages to take `more` new ones, or the new ones would evict
+    /// unread messages from the history.
     pub(super) fn is_full(&self, conversation: &Conversation, user: UserId, more: u64) -> bool {
         let unread = conversation.member(user).map_or(0, |member| conversation.last.0 - member.mark.0);
         unread > 0 && (unread >= self.limits.unread_max || unread + more > self.limits.history_max)
     }
 }
 
-/// The other side of the conversation to which a message of another cluster belongs. `None` if a name or the
-/// timestamp is not valid; then the message is skipped.
+/// The key of the local conversation for an imported message. Returns `None` if a name or the timestamp is
+/// invalid, in which case the message is skipped.
 fn foreign_name(cluster: &Arc<str>, user: UserId, message: &Imported) -> Option<ForeignName> {
     let name = message.group.as_deref().unwrap_or(&message.sender);
     let fits = |name: &str| {
@@ -309,9 +310,9 @@ fn foreign_name(cluster: &Arc<str>, user: UserId, message: &Imported) -> Option<
     Some(ForeignName { user, cluster, name, is_group: message.group.is_some() })
 }
 
-/// The longest name of a user or group of another cluster, which may have other rules. Messages with a longer one are
-/// skipped.
+/// The longest remote user or group name. Other clusters may have different naming rules; messages with
+/// longer names are skipped.
 const FOREIGN_NAME_BYTES_MAX: usize = 256;
-/// For how many unread messages of an import the place in the other cluster is known. A message between two of them
-/// counts as read there only with the later one.
+/// How many unread messages per import have their source place tracked. An untracked message is reported as
+/// read only together with the next tracked one.
 pub(super) const IMPORTED_PLACES_MAX: usize = 16;

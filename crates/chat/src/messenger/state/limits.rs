@@ -2,26 +2,27 @@
 
 use ovid_agent::codec::encoded;
 
-/// The limits of the replicated state. They are part of it ([`Command::Limits`](super::Command::Limits)): all servers
-/// have to agree on whether a message is accepted.
+/// The limits of the replicated state. They are replicated themselves
+/// ([`Command::Limits`](super::Command::Limits)), because all servers must agree on whether a message is
+/// accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Bytes of one message's payload.
+    /// The maximum size of a message's payload, in bytes.
     pub payload_bytes_max: usize,
-    /// Messages between two users after the last one that the receiver has read, its own among them. In a group,
-    /// older messages than that just do not count as unread any more.
+    /// The maximum number of messages after the recipient's read mark in a direct conversation, including the
+    /// recipient's own. In a group, older messages simply stop counting as unread.
     pub unread_max: u64,
-    /// Messages of one conversation. Older ones are removed, a page at a time.
+    /// The number of messages kept per conversation. Older ones are removed a page at a time.
     pub history_max: u64,
     pub users_max: usize,
-    /// Conversations of one user.
+    /// The maximum number of conversations per user.
     pub conversations_max: usize,
-    /// Members of a group.
+    /// The maximum number of members per group.
     pub members_max: usize,
-    /// Client instances that are remembered. The least recently used ones are forgotten first.
+    /// The maximum number of client instances remembered. The least recently used are forgotten first.
     pub clients_max: usize,
-    /// Bytes of open pages (the ends of conversations) in memory. A conversation whose page had to be closed begins a
-    /// new row with its next message.
+    /// The memory limit for open pages (the tails of conversations), in bytes. If a conversation's page is
+    /// closed early, its next message starts a new row.
     pub open_bytes_max: usize,
 }
 
@@ -38,13 +39,14 @@ encoded! {
     }
 }
 
-/// The longest address for e-mail, in bytes (RFC 5321, section 4.5.3.1.3, less the angle brackets).
+/// The longest email address, in bytes (RFC 5321, section 4.5.3.1.3, minus the angle brackets).
 pub(in crate::messenger) const EMAIL_BYTES_MAX: usize = 254;
-/// The longest time that a client may give with a message, in bytes.
+/// The longest timestamp that a client may attach to a message, in bytes.
 pub(in crate::messenger) const TIMESTAMP_BYTES_MAX: usize = 128;
 
 impl Default for Limits {
-    /// The limits until the log sets others. All servers have to agree on them, so these numbers must not change.
+    /// The limits in effect until the log sets others. All servers must agree on them, so these numbers must
+    /// never change.
     fn default() -> Self {
         Self {
             payload_bytes_max: 64 * 1024,

@@ -14,11 +14,11 @@ use crate::messenger::Origin;
 pub enum Outcome {
     /// The command was applied, now or by an earlier record.
     Done(Vec<Effect>),
-    /// Nothing was changed, except that the number of a message may be used up.
+    /// Nothing changed, except that a message number may have been consumed.
     Refused(Refused),
 }
 
-/// A change of which connected clients or other clusters may have to be notified.
+/// A change that connected clients or other clusters may need to be told about.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// A user was registered.
@@ -38,20 +38,21 @@ pub enum Effect {
     Posted { conversation: ConversationId, message: Stored },
     /// The message was accepted by an earlier record.
     Repeated,
-    /// A user's read mark was moved to this place. Posting moves the sender's own mark without such an effect.
+    /// A user's read mark advanced to this place. Posting advances the sender's own mark without this effect.
     Read { user: UserId, upto: Place },
-    /// A step of an import from a file was refused. The steps before it were applied, and the later ones were not.
+    /// A step of a file import was rejected. The earlier steps were applied, and the later ones were not.
     StepRefused(Refused),
     /// A group was changed.
     Group { group: ConversationId, change: GroupChange },
-    /// Messages of another cluster were imported, now or earlier; that cluster can be notified.
+    /// Messages from another cluster were imported, by this record or an earlier one. That cluster can be
+    /// sent a receipt.
     Imported {
-        /// Their conversation in the other cluster.
+        /// The conversation in the source cluster.
         conversation: ConversationId,
         /// How far that conversation is imported and read.
         progress: Progress,
     },
-    /// A user has read imported messages; their cluster can be notified.
+    /// A user has read imported messages. The source cluster can be sent a receipt.
     ImportsRead { user: UserId, from: Origin, upto: Place },
 }
 
@@ -75,23 +76,24 @@ pub enum Refused {
     /// The name is not valid.
     #[error("a name has 1 to 64 letters (a to z, A to Z), digits, '.', '_' or '-'")]
     BadName,
-    /// The user does not exist, or not any more.
+    /// The user does not exist or was deleted.
     #[error("there is no such user")]
     NoUser,
-    /// The group does not exist, or not any more.
+    /// The group does not exist or was deleted.
     #[error("there is no such group")]
     NoGroup,
     /// The user has no permission.
     #[error("only members may do that, and some things only the maker of a group")]
     Forbidden,
-    /// The receiver has too many unread messages. The message's number is not used up: it may be sent again later.
+    /// The recipient has too many unread messages. The message number is not consumed, so the message can be
+    /// retried.
     #[error("the receiver has too many unread messages")]
     InboxFull,
-    /// Some other limit is reached. The message's number is not used up, either.
+    /// Another limit was reached. The message number is not consumed.
     #[error("a limit of the server is reached")]
     TooMany,
-    /// The message would begin a conversation, and one of the two users has too many already. The number is used up,
-    /// so that messages to others need not wait until that changes.
+    /// The message would start a conversation, but one of the two users already has too many. The message
+    /// number is consumed, so that messages to other users are not blocked.
     #[error("the sender or the receiver has too many conversations")]
     Crowded,
     #[error("the message is too long")]
@@ -108,7 +110,7 @@ pub enum Refused {
     /// The password was changed by another request in the meantime.
     #[error("the password was changed in the meantime")]
     OtherPassword,
-    /// In a chat with shards: the receiver's name has to be looked up again. The number is not used up.
+    /// In a sharded chat, the recipient's name must be looked up again. The message number is not consumed.
     #[error("the receiver has just changed: send the message again")]
     Changed,
 }
@@ -132,7 +134,7 @@ encoded! {
 }
 
 impl Refused {
-    /// Whether the refusal is permanent, so that it uses up the message's number.
+    /// Whether the rejection is permanent, and therefore consumes the message number.
     pub fn is_permanent(self) -> bool {
         !matches!(
             self,

@@ -1,5 +1,5 @@
-//! One page: a row that holds consecutive messages of a conversation. [`Pages`](super::pages::Pages) has the rules for
-//! all of them.
+//! A page: one row that holds consecutive messages of a conversation. [`Pages`](super::pages::Pages) manages
+//! their life cycle.
 
 use bytes::Bytes;
 use ovid_agent::WireError;
@@ -7,7 +7,7 @@ use ovid_agent::codec::{Encoded, Reader};
 
 use super::{Sequence, Stored, UserId};
 
-/// The first message of a page, and when that one was accepted.
+/// The sequence number and time of a page's first message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PageStart {
     pub(super) first: Sequence,
@@ -17,16 +17,16 @@ pub(super) struct PageStart {
 /// A page to which messages can be added.
 #[derive(Clone, Debug)]
 pub(super) struct OpenPage {
-    /// Its number, in the order in which pages were opened.
+    /// A counter value that orders pages by when they were opened.
     pub(super) stamp: u64,
     pub(super) messages: usize,
     pub(super) bytes: Vec<u8>,
-    /// Whether it has changed since rows were taken.
+    /// Whether the page has changed since the last snapshot.
     pub(super) dirty: bool,
 }
 
 impl OpenPage {
-    /// The bytes that it counts towards the limit.
+    /// The page's size for the purpose of `open_bytes_max`.
     pub(super) fn accounted_bytes(&self) -> usize {
         self.bytes.len() + OPEN_BYTES
     }
@@ -40,7 +40,7 @@ pub(super) fn put_message(bytes: &mut Vec<u8>, message: &Stored) {
     sender_name.put(bytes);
     timestamp.put(bytes);
     payload.put(bytes);
-    // It was imported from another cluster.
+    // Only imported messages have sender 0, and only they store a remote place.
     if *sender == UserId(0) {
         there.put(bytes);
     }
@@ -53,7 +53,7 @@ fn read_message(reader: &mut Reader<'_>, sequence: Sequence) -> Result<Stored, W
     Ok(Stored { sequence, sender, sender_name, time_ms, timestamp, payload, there })
 }
 
-/// The messages of a page.
+/// Decodes the messages of a page.
 pub(super) fn read_page(first: Sequence, bytes: &Bytes) -> Result<Vec<Stored>, WireError> {
     let (mut reader, mut messages) = (Reader::new(bytes), Vec::new());
     let mut sequence = first;
@@ -69,5 +69,5 @@ pub(super) fn page_time(bytes: &[u8]) -> Result<u64, WireError> {
     Reader::copying(bytes).number()
 }
 
-/// About the memory of an open page without its bytes.
+/// The approximate memory overhead of an open page.
 const OPEN_BYTES: usize = 96;

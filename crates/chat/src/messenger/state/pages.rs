@@ -1,13 +1,13 @@
-//! Pages: the rows that hold messages, and those of them that are in memory. A row for each message would cost more than
-//! replicating the message.
+//! Manages pages, the rows that hold messages. Messages are grouped into pages because one row per message
+//! would cost more than replicating the message.
 //!
-//! A page holds consecutive messages of one conversation, up to [`PAGE_MESSAGES_MAX`] messages or [`PAGE_BYTES_MAX`]
-//! bytes; a longer message has a page to itself. The last page of a conversation stays *open* in memory, so that
-//! messages can be added to it. When all open pages together are too large, the one that was opened first is closed,
-//! and its conversation begins another page with its next message.
+//! A page holds consecutive messages of one conversation, up to [`PAGE_MESSAGES_MAX`] messages or
+//! [`PAGE_BYTES_MAX`] bytes; a longer message gets its own page. A conversation's last page stays *open* in
+//! memory, so that messages can be appended. When the open pages together exceed their limit, the oldest is
+//! closed, and its conversation starts a new page with its next message.
 //!
-//! A closed page stays in memory until it is taken as a row. Which pages are closed is a function of the records and
-//! does not depend on when rows are taken, so all servers write the same rows.
+//! A closed page stays in memory until the next snapshot. Which pages are closed depends only on the records,
+//! not on when snapshots are taken, so all servers write the same rows.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -25,15 +25,15 @@ pub(super) struct Pages {
     open_bytes: usize,
     /// The number of pages ever opened.
     pub(super) opened: u64,
-    /// Closed pages that were not taken as rows yet.
+    /// Closed pages that are not in a snapshot yet.
     closed: BTreeMap<(ConversationId, Sequence), Bytes>,
     closed_bytes: usize,
     /// The number of stored pages, in memory or not.
     pub(super) kept: usize,
-    /// The pages of removed conversations. Those of the lowest conversation are removed first, so that a restored
+    /// The pages of deleted conversations. They are removed in order of conversation id, so that a restored
     /// server removes them in the same order.
     to_remove: BTreeMap<ConversationId, VecDeque<Sequence>>,
-    /// Pages that were removed since rows were taken.
+    /// Pages removed since the last snapshot.
     removed: Vec<(ConversationId, Sequence)>,
 }
 
@@ -84,8 +84,8 @@ impl Pages {
         self.trim(id, conversation, history_max);
     }
 
-    /// Closes the last page. Within a page time does not go back. A page that was begun with a clock far behind gets
-    /// no messages with the right time.
+    /// Closes a conversation's open page. This is needed at clock jumps: time must not decrease within a
+    /// page, and a page started with a clock far in the past must not get messages with the correct time.
     pub(super) fn close_open(&mut self, id: ConversationId, conversation: &mut Conversation) {
         if let Some(page) = conversation.open.take() {
             self.open_bytes -= page.accounted_bytes();
@@ -93,8 +93,8 @@ impl Pages {
         }
     }
 
-    /// Closes the pages that were opened first until the open ones fit into the limit. Calls `evicted` for each of
-    /// their conversations.
+    /// Closes the oldest open pages until the rest fit the limit. Calls `evicted` for each affected
+    /// conversation.
     pub(super) fn evict(
         &mut self,
         conversations: &mut BTreeMap<ConversationId, Conversation>,
@@ -105,15 +105,15 @@ impl Pages {
             && let Some((_, id)) = self.open.first_key_value()
         {
             let id = *id;
-            let conversation = conversations.get_mut(&id).expect("open pages are those of conversations");
-            let page = conversation.open.take().expect("it is open");
+            let conversation = conversations.get_mut(&id).expect("every open page belongs to a conversation");
+            let page = conversation.open.take().expect("the conversation has an open page");
             self.open_bytes -= page.accounted_bytes();
             self.close(id, conversation, page);
             evicted(id, conversation);
         }
     }
 
-    /// Schedules the pages of a removed conversation for removal, some with each record.
+    /// Schedules a deleted conversation's pages for removal, a few per record.
     pub(super) fn remove_later(&mut self, id: ConversationId, conversation: &mut Conversation) {
         if let Some(page) = conversation.open.take() {
             self.open_bytes -= page.accounted_bytes();
@@ -149,7 +149,7 @@ impl Pages {
         }
     }
 
-    /// The `place`-th page of a conversation, if it is in memory.
+    /// The conversation's page at index `place`, if it is in memory.
     pub(super) fn in_memory(
         &self,
         id: ConversationId,
@@ -165,25 +165,25 @@ impl Pages {
         self.closed.get(&(id, start.first)).cloned()
     }
 
-    /// Whether the `place`-th page of a conversation is in memory.
+    /// Whether the conversation's page at index `place` is in memory.
     pub(super) fn is_in_memory(&self, id: ConversationId, conversation: &Conversation, place: usize) -> bool {
         let Some(start) = conversation.pages.get(place) else { return false };
         (place + 1 == conversation.pages.len() && conversation.open.is_some())
             || self.closed.contains_key(&(id, start.first))
     }
 
-    /// The pages that were closed since rows were taken.
+    /// Takes the pages closed since the last snapshot.
     pub(super) fn take_closed(&mut self) -> BTreeMap<(ConversationId, Sequence), Bytes> {
         self.closed_bytes = 0;
         std::mem::take(&mut self.closed)
     }
 
-    /// The pages that were removed since rows were taken.
+    /// Takes the pages removed since the last snapshot.
     pub(super) fn take_removed(&mut self) -> Vec<(ConversationId, Sequence)> {
         std::mem::take(&mut self.removed)
     }
 
-    /// Notes an open page that was restored from its row.
+    /// Registers an open page that was restored from its row.
     pub(super) fn reopen(&mut self, id: ConversationId, page: &OpenPage) {
         self.open.insert(page.stamp, id);
         self.open_bytes += page.accounted_bytes();
@@ -214,8 +214,8 @@ impl Pages {
         }
     }
 
-    /// Removes pages with only messages that are too old; a few at a time, since there may be many when a limit has
-    /// changed.
+    /// Removes pages whose messages are all beyond the history limit. Removes only a few per call, because
+    /// lowering the limit can make many pages expire.
     fn trim(&mut self, id: ConversationId, conversation: &mut Conversation, history_max: u64) {
         let horizon = conversation.last.0.saturating_sub(history_max);
         for _ in 0..TRIMMED_MAX {
@@ -238,10 +238,10 @@ impl Pages {
 }
 
 const PAGE_MESSAGES_MAX: usize = 64;
-/// Just below 16 KiB: with its key and its checksum the row fills the space that the database allocates for it. A row
-/// of 4 KiB would fill half of its space.
+/// Just below 16 KiB, so that the row with its key and checksum fills the space that the database allocates
+/// for it. A 4 KiB row would fill only half of its allocation.
 const PAGE_BYTES_MAX: usize = 16_000;
-/// How many pages of removed conversations are removed with each record.
+/// How many pages of deleted conversations are removed per record.
 const SWEPT_MAX: usize = 16;
-/// How many pages that are too old are removed with each message of their conversation.
+/// How many expired pages of a conversation are removed per new message.
 const TRIMMED_MAX: usize = 4;

@@ -1,4 +1,4 @@
-//! Creating and removing users and groups.
+//! Creates and deletes users and groups, and changes group membership.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -150,7 +150,7 @@ impl State {
         Ok(vec![Effect::Group { group, change: GroupChange::Deleted }])
     }
 
-    /// Begins a conversation with these members.
+    /// Creates a conversation with these members.
     pub(super) fn begin_conversation(&mut self, kind: Kind, members: &[UserId]) -> ConversationId {
         self.numbers.conversations += 1;
         let id = ConversationId(self.numbers.conversations);
@@ -183,7 +183,7 @@ impl State {
         self.update_roster(id, Some(user));
     }
 
-    /// Removes a user from a conversation. For a group, returns what has changed.
+    /// Removes a user from a conversation. For a group, returns the resulting change.
     fn leave(&mut self, id: ConversationId, user: UserId) -> Option<GroupChange> {
         let name = Arc::clone(&self.users.get(&user)?.name);
         let conversation = self.conversations.get_mut(&id)?;
@@ -232,7 +232,7 @@ impl State {
         self.update_roster(id, None);
     }
 
-    /// A group and its maker.
+    /// A group and its creator.
     fn group(&self, group: ConversationId) -> Result<(&Conversation, UserId), Refused> {
         let conversation = self.conversations.get(&group).ok_or(Refused::NoGroup)?;
         match conversation.kind {

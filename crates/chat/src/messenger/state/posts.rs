@@ -1,4 +1,4 @@
-//! Posting messages, and moving read marks.
+//! Posts messages and advances read marks.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ pub(super) struct NewMessage {
     pub(super) at_ms: u64,
     pub(super) timestamp: String,
     pub(super) payload: Bytes,
-    /// Its place in the cluster that it was imported from, if it was.
+    /// For an imported message, its place in the source cluster.
     pub(super) there: Option<RemotePlace>,
 }
 
@@ -42,7 +42,7 @@ impl State {
         taken
     }
 
-    /// Counts a message of a client instance that its server has refused.
+    /// Consumes the number of a message that its server has rejected.
     pub(super) fn refuse(
         &mut self,
         from: UserId,
@@ -63,7 +63,7 @@ impl State {
         }
     }
 
-    /// Moves read marks forward. Places that are not ahead of the mark, and users who are no members, are ignored.
+    /// Advances read marks. Ignores places at or before the current mark, and users who are not members.
     pub(super) fn read_marks(&mut self, marks: &[(UserId, Place)]) -> Vec<Effect> {
         let mut effects = Vec::with_capacity(marks.len());
         for (user, place) in marks {
@@ -123,7 +123,7 @@ impl State {
         Ok(vec![Effect::Posted { conversation, message }])
     }
 
-    /// The conversation of two users, if it has room for another message. It is begun if there is none.
+    /// The direct conversation of two users, if it has room for another message. Creates it if necessary.
     pub(super) fn direct_to(&mut self, from: UserId, to: UserId) -> Result<ConversationId, Refused> {
         let pair = (from.min(to), from.max(to));
         if let Some(id) = self.direct.get(&pair) {
@@ -139,7 +139,7 @@ impl State {
         Ok(self.begin_conversation(Kind::Direct(pair.0, pair.1), &members[..if from == to { 1 } else { 2 }]))
     }
 
-    /// Whether two users can begin a conversation.
+    /// Checks whether two users can start a conversation.
     pub(in crate::messenger) fn may_begin(&self, from: UserId, to: UserId) -> Result<(), Refused> {
         for user in [from, to] {
             let user = self.users.get(&user).ok_or(Refused::NoUser)?;
@@ -150,8 +150,8 @@ impl State {
         Ok(())
     }
 
-    /// Adds a message to the end of a conversation. If the sender has read everything before it, its own message
-    /// counts as read, too.
+    /// Appends a message to a conversation. If the sender had read everything before it, the new message
+    /// counts as read too.
     pub(super) fn append(
         &mut self,
         id: ConversationId,
@@ -162,7 +162,8 @@ impl State {
         if self.is_view() {
             return self.append_to_view(id, sender, sender_name, written);
         }
-        let conversation = self.conversations.get_mut(&id).expect("the caller has found or begun it");
+        let conversation =
+            self.conversations.get_mut(&id).expect("the caller has found or created the conversation");
         let before = conversation.last;
         conversation.last = Sequence(before.0 + 1);
         let time_ms = time_behind(conversation.time_ms, written.at_ms);
@@ -193,16 +194,15 @@ impl State {
     }
 }
 
-/// The time of a message that a server proposed at `at_ms`, when the message before it has the time `last_ms`. The
-/// clocks of different servers differ a little, and times do not go back because of that. If the difference is large,
-/// the clock that gave `last_ms` was wrong, and the new message keeps its own time. A clock that was never set is
-/// ignored.
+/// The time to store for a message proposed at `at_ms`, given the previous message's time `last_ms`. Small
+/// clock skew between servers must not make times decrease. If `last_ms` is far ahead, however, that clock
+/// was wrong and the new message keeps its own time. A clock that was never set is ignored.
 pub(super) fn time_behind(last_ms: u64, at_ms: u64) -> u64 {
     let is_set = at_ms >= SET_FROM_MS;
     if is_set && last_ms > at_ms + DIFFER_MS_MAX { at_ms } else { last_ms.max(at_ms) }
 }
 
-/// The largest difference between the clocks of a cluster's servers that counts as normal.
+/// The largest clock skew between a cluster's servers that counts as normal.
 const DIFFER_MS_MAX: u64 = 60_000;
-/// The ninth of September 2001. A clock with an earlier time was never set: machines without a battery start in 1970.
+/// 9 September 2001. A clock with an earlier time was never set: machines without a battery start in 1970.
 const SET_FROM_MS: u64 = 1_000_000_000_000;

@@ -1,4 +1,4 @@
-//! Reads messages: from memory at once, or from the disk by a range scan.
+//! Reads messages, either directly from memory or from disk with a range scan.
 
 use bytes::Bytes;
 use ovid_agent::{RangeScan, Row};
@@ -20,11 +20,11 @@ pub struct ReadRequest {
     pub since_ms: u64,
     /// Only messages accepted before this time.
     pub until_ms: u64,
-    /// Whether to begin at the end of the range, if not all of it fits into one result.
+    /// Whether to start at the end of the range if it does not fit into one result.
     pub backwards: bool,
     /// The most messages in one result.
     pub messages_max: usize,
-    /// About the most bytes in one result. A single message may exceed it.
+    /// The approximate size limit of one result, in bytes. A single message may exceed it.
     pub bytes_max: usize,
 }
 
@@ -43,16 +43,16 @@ pub enum ReadResult {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Messages {
-    /// In the order of their numbers.
+    /// The messages, in sequence order.
     pub messages: Vec<Stored>,
-    /// Where to continue: the next [`ReadRequest::from`], or [`ReadRequest::upto`] when reading backwards. `None` at the end of
-    /// the range. More may follow even if `messages` is empty.
+    /// Where to continue: the next [`ReadRequest::from`], or [`ReadRequest::upto`] when reading backwards.
+    /// `None` at the end of the range. More may follow even if `messages` is empty.
     pub next: Option<Sequence>,
 }
 
 impl ReadRequest {
-    /// A request for all of a conversation that `reader` may see, from its beginning, up to a thousand messages or a
-    /// mebibyte at once.
+    /// A request for all messages that `reader` may see, oldest first, in results of up to 1,000 messages or
+    /// 1 MiB.
     pub fn all(reader: UserId, conversation: ConversationId) -> Self {
         Self {
             reader,
@@ -69,7 +69,7 @@ impl ReadRequest {
 }
 
 impl State {
-    /// Reads messages. If they are on the disk, the result is a range scan under `token`.
+    /// Reads messages. If they are on disk, returns a range scan with this `token`.
     pub fn read(&self, token: u64, wanted: &ReadRequest) -> ReadResult {
         let Some(mut range) = RangeReader::begin(self, wanted) else {
             return ReadResult::Messages(Messages::default());
@@ -82,8 +82,8 @@ impl State {
         ReadResult::Messages(range.end())
     }
 
-    /// Reads messages from the rows of a range scan, and those that follow them in memory. `wanted` is the request
-    /// that came with the scan. Messages that have been removed since are skipped.
+    /// Completes a read from the rows of a range scan, continuing into pages that are in memory. `wanted` is
+    /// the request that was returned with the scan. Messages removed since then are skipped.
     pub fn finish_read(&self, wanted: &ReadRequest, rows: &[Row]) -> Messages {
         let Some(mut range) = RangeReader::begin(self, wanted) else { return Messages::default() };
         let begun_at = if wanted.backwards { wanted.upto } else { wanted.from };
@@ -93,7 +93,8 @@ impl State {
             }
         }
         if range.position == begun_at && range.on_disk().is_some() {
-            // The scan did not find the page, so the disk is damaged. Skip the page, so that reading comes to an end.
+            // The scan did not find the page, so the disk is damaged. Skip the page, so that reading
+            // terminates.
             range.skip_page();
         }
         range.read_memory();
@@ -110,15 +111,15 @@ struct RangeReader<'a> {
     last: Sequence,
     /// The next message. At the end of the iteration it is just outside the range.
     position: Sequence,
-    /// In the order of the iteration.
+    /// The messages read so far, in iteration order.
     messages: Vec<Stored>,
     bytes: usize,
     full: bool,
 }
 
 impl<'a> RangeReader<'a> {
-    /// Starts an iteration over the requested messages that are stored and visible to the reader; `None` if there are
-    /// none.
+    /// Starts an iteration over the requested messages that are stored and visible to the reader; `None` if
+    /// there are none.
     fn begin(state: &'a State, wanted: &'a ReadRequest) -> Option<Self> {
         let conversation = state.conversations.get(&wanted.conversation)?;
         let since = if wanted.reader == UserId::ARCHIVE {
@@ -129,8 +130,8 @@ impl<'a> RangeReader<'a> {
         let pages = &conversation.pages;
         let mut first = wanted.from.max(Sequence(since.0 + 1)).max(conversation.first());
         let mut last = wanted.upto.min(conversation.last);
-        // The first message of the requested time may be in the page before the first one that begins in that time.
-        // Pages are compared one by one: if a clock was wrong, they are not ordered by time.
+        // The first message in the time range may be in the page before the first page that starts in it.
+        // Pages are scanned linearly, because a wrong clock can leave them out of time order.
         let later = pages.iter().position(|page| page.time_ms >= wanted.since_ms).unwrap_or(pages.len());
         let begin = pages.iter().take(later).max_by_key(|page| page.time_ms).or(pages.front())?;
         first = first.max(begin.first);
@@ -155,7 +156,7 @@ impl<'a> RangeReader<'a> {
         self.conversation.pages.partition_point(|page| page.first <= self.position).checked_sub(1)
     }
 
-    /// The pages that have to be read from the disk before the iteration can go on.
+    /// The pages that must be read from disk before the iteration can continue.
     fn on_disk(&self) -> Option<std::ops::RangeInclusive<usize>> {
         let in_memory =
             |place| self.state.pages.is_in_memory(self.wanted.conversation, self.conversation, place);
@@ -211,8 +212,8 @@ impl<'a> RangeReader<'a> {
         }
     }
 
-    /// Reads the messages of a page from the current position on. If the page with that position was lost, it
-    /// continues with this one.
+    /// Reads a page's messages from the current position on. If the page containing that position was lost,
+    /// skips ahead to this page.
     fn add_page(&mut self, first: Sequence, bytes: &Bytes) {
         // A page that cannot be decoded is skipped like a missing one.
         let Ok(messages) = read_page(first, bytes) else { return };
@@ -237,7 +238,7 @@ impl<'a> RangeReader<'a> {
             return;
         }
         if message.sequence != self.position && !self.messages.is_empty() {
-            // A gap: the next read deals with it.
+            // Stop at a gap, and let the next read handle it.
             self.full = true;
             return;
         }

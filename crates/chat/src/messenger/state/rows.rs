@@ -1,24 +1,25 @@
 //! Encodes the state as rows, and restores it from them.
 //!
-//! | key | value |
-//! |---|---|
-//! | `F` key in a file | the user or the conversation that an import has made of it, and how far that is imported |
-//! | `Sc` conversation | in a shard but the first: the version of its copy |
-//! | `Sn` | in the first of several shards: their number, and the version of the directory |
-//! | `Sr` conversation | there, for a conversation of another shard: its roster |
-//! | `c` conversation | its kind, its last message and the time of that one, the number of its open page |
-//! | `h` user | of a guest: the tag and the identity of its home cluster, its user id there |
-//! | `i` user, client instance | the number of its next message, when it was last used, its refused messages, up to which number results are forgotten |
-//! | `k` | the key of the cluster |
-//! | `l` | the limits |
-//! | `m` conversation, first message | a page |
-//! | `n` | the format of all rows, and how many records, users, conversations and open pages there have been |
-//! | `r` conversation, user | a member's read mark, and the last message before it joined |
-//! | `u` user | its name, e-mail, hash |
-//! | `x` user, conversation there, cluster's tag, its identity | the last imported message, how far the import is read, and the places of unread messages |
+//! Each key is a prefix followed by ids. The rows, as key: value, are:
+//! - `F`, source key: the user or conversation created by a file import, and its import progress.
+//! - `Sc`, conversation: in shards other than the first, the version of the conversation's copy.
+//! - `Sn`: in the first shard, the number of shards and the directory's version.
+//! - `Sr`, conversation: in the first shard, the roster of a conversation stored in another shard.
+//! - `c`, conversation: its kind, the number and time of its last message, and the stamp of its open page.
+//! - `h`, user: a guest's home cluster (tag and identity) and their user id there.
+//! - `i`, user, client instance: the next message number, the time of last use, the rejected messages, and
+//!   the number up to which results are forgotten.
+//! - `k`: the cluster key.
+//! - `l`: the limits.
+//! - `m`, conversation, first message: a page.
+//! - `n`: the row format, and the total counts of records, users, conversations and opened pages.
+//! - `r`, conversation, user: a member's read mark, and the last message before they joined.
+//! - `u`, user: the name, email address and password hash.
+//! - `x`, user, source conversation, cluster tag, cluster identity: the last imported message, the read
+//!   progress, and the places of unread messages.
 //!
-//! Numbers in keys are eight bytes, the most significant first. Restoring relies on the order of the keys: pages come after
-//! their conversations.
+//! Numbers in keys are eight bytes, big-endian. Restoring relies on the key order: pages come after their
+//! conversations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,12 +34,12 @@ use super::imports::{ImportKey, Source};
 use super::page::{OpenPage, PageStart, page_time};
 use super::{ConversationId, ForeignName, IdCounters, Kind, NameOwner, Sequence, State, User, UserId};
 
-/// What has changed since rows were taken. The values are looked up when the rows are taken.
+/// The keys that have changed since the last snapshot. Their values are looked up when the rows are taken.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Dirty {
     pub(super) key: bool,
     pub(super) limits: bool,
-    /// The number of records that had been applied when rows were last taken.
+    /// The number of applied records at the last snapshot.
     records: u64,
     pub(super) users: DirtyUsers,
     pub(super) homes: BTreeSet<UserId>,
@@ -46,19 +47,20 @@ pub(super) struct Dirty {
     pub(super) from_files: BTreeSet<super::SourceKey>,
     conversations: Vec<ConversationId>,
     marks: Vec<(ConversationId, UserId)>,
-    /// The conversations and members that have changed since changes were taken, if they are watched.
+    /// The conversations and members changed since the archive last took the changes. `None` while tracking
+    /// is off.
     pub(super) watched: Option<BTreeMap<ConversationId, BTreeSet<UserId>>>,
 }
 
 impl Dirty {
-    /// Notes a change of a conversation or of one of its members, if changes are watched.
+    /// Records a change to a conversation or one of its members, if change tracking is on.
     pub(super) fn notify_archive(&mut self, id: ConversationId, member: Option<UserId>) {
         if let Some(watched) = &mut self.watched {
             watched.entry(id).or_default().extend(member);
         }
     }
 
-    /// Notes that a conversation has changed, or was removed if it is `None`.
+    /// Marks a conversation dirty. `None` means that it was removed.
     pub(super) fn conversation(&mut self, id: ConversationId, conversation: Option<&mut Conversation>) {
         self.notify_archive(id, None);
         if !conversation.is_some_and(|conversation| std::mem::replace(&mut conversation.dirty, true)) {
@@ -66,7 +68,7 @@ impl Dirty {
         }
     }
 
-    /// Notes that a member's mark has changed, or that the member has left if it is `None`.
+    /// Marks a member's row dirty. `None` means that the member has left.
     pub(super) fn mark(&mut self, id: ConversationId, user: UserId, member: Option<&mut Member>) {
         self.notify_archive(id, Some(user));
         if !member.is_some_and(|member| std::mem::replace(&mut member.dirty, true)) {
@@ -76,7 +78,7 @@ impl Dirty {
 }
 
 impl State {
-    /// The rows that have changed since the last call, ascending by their keys, each once.
+    /// Takes the rows that have changed since the last call, sorted by key and without duplicates.
     pub fn take_rows(&mut self) -> Vec<Row> {
         let mut rows = Vec::new();
         let mut put = |key: Vec<u8>, value: Option<Vec<u8>>| {
@@ -122,9 +124,9 @@ impl State {
         rows
     }
 
-    /// Replaces the whole state by rows that were taken from a state, on this server or another. They come in several
-    /// parts, ascending by their keys. On an error the rows have an unknown format or are damaged, and the state must
-    /// not be used.
+    /// Replaces the whole state with a snapshot from this server or another. The rows arrive in parts, sorted
+    /// by key. An error means that the rows are damaged or have an unknown format, and the state must not be
+    /// used.
     pub fn restore(&mut self, rows: &[Row], first: bool, last: bool) -> Result<(), WireError> {
         if first {
             *self = Self::new();
@@ -138,7 +140,8 @@ impl State {
         if last { self.restored() } else { Ok(()) }
     }
 
-    /// The state without messages and without what other clusters have sent, for the view of a front: keys and values of rows, one after the other.
+    /// Serialises the state for a front's view, as a sequence of row keys and values. Omits the messages and
+    /// the progress of imports from other clusters.
     pub(in crate::messenger) fn summary(&self) -> Bytes {
         let mut bytes = Vec::new();
         let mut put = |key: Vec<u8>, value: Vec<u8>| (Bytes::from(key), Bytes::from(value)).put(&mut bytes);
@@ -296,13 +299,13 @@ impl State {
         Ok(())
     }
 
-    /// Builds the indexes, once all rows are there.
+    /// Builds the indexes once all rows have been restored.
     fn restored(&mut self) -> Result<(), WireError> {
         for (id, user) in &self.users {
             self.names.insert(Arc::clone(&user.name), NameOwner::User(*id));
         }
         for (id, conversation) in &mut self.conversations {
-            // A shard with copies has no users.
+            // A shard that holds copies has no users.
             for member in conversation.members.iter().filter(|_| self.sharding.copies.is_empty()) {
                 let user = self.users.get_mut(&member.user);
                 user.ok_or_else(|| WireError::new("a member who is not a user"))?.conversations.insert(*id);
@@ -380,7 +383,7 @@ pub(super) fn page_key(id: ConversationId, first: Sequence) -> Vec<u8> {
     key(b'm', &[id.0, first.0])
 }
 
-/// The first message of a page, by its key.
+/// The first sequence number of a page, parsed from its key.
 pub(super) fn page_first(key: &Bytes) -> Option<Sequence> {
     let first = key.strip_prefix(b"m")?.last_chunk()?;
     Some(Sequence(u64::from_be_bytes(*first)))

@@ -1,13 +1,15 @@
-//! The state of one shard of a chat, and the commands that only shards have. [`shards`](super::super::shards) has the
-//! design.
+//! The state and commands specific to a sharded chat. See [`shards`](super::super::shards) for the design.
 //!
-//! The first shard is the *directory*: it has all users and conversations, and a [`Roster`] for each conversation whose
-//! messages are in another shard. That shard has a *copy* of the conversation, and knows users only by their ids.
+//! The first shard is the *directory*. It has all users and conversations, and a [`Roster`] for each
+//! conversation whose messages are in another shard. That shard has a *copy* of the conversation, and knows
+//! users only by id.
 //!
 //! **Invariants.**
-//! - A conversation stays in the shard in which it began.
-//! - The version of a copy only grows, and is kept after its conversation has ended. So a late copy changes nothing.
-//! - A closed conversation uses up no numbers of clients: its name may stand for one in another shard by now.
+//! - A conversation stays in the shard in which it was created.
+//! - A copy's version only increases, and is kept after the conversation is deleted, so a late update changes
+//!   nothing.
+//! - A closed conversation consumes no message numbers, because its name may now refer to a conversation in
+//!   another shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,31 +27,31 @@ use crate::messenger::file_import::Part;
 /// A command in the log of a shard. Shards are counted from 0.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ShardCommand {
-    /// In the directory: new conversations are spread over so many shards. The number never falls.
+    /// In the directory: spreads new conversations over this many shards. The number never decreases.
     Divide {
         shards: usize,
     },
-    /// In the directory: begins the conversation of two users, unless they have one.
+    /// In the directory: creates the direct conversation of two users, unless it exists.
     Begin {
         from: UserId,
         to: UserId,
     },
-    /// In the directory: fronts apply so many records of `shard` before the next record of this log. So the last
-    /// messages of a group arrive before its end.
+    /// In the directory: makes fronts apply `shard` up to `position` before the directory's next record, so
+    /// that a group's last messages are delivered before its deletion.
     After {
         shard: usize,
         position: u64,
     },
-    /// In the directory: uses up the number of a message without a receiver. It fails if the sender has a conversation
-    /// behind `newest`, where another front may have posted the same message.
+    /// In the directory: consumes the number of a message that has no recipient. Fails if the sender has a
+    /// conversation newer than `newest`, because another front may have posted the same message there.
     Refuse {
         from: UserId,
         number: MessageNumber,
         why: Refused,
         newest: ConversationId,
     },
-    /// Updates the copy of a conversation. Without a `kind` it has ended. `joined` has the version in which each member
-    /// joined.
+    /// Updates the copy of a conversation, or deletes it if `kind` is `None`. `joined` holds the version in
+    /// which each member joined.
     Copy {
         conversation: ConversationId,
         version: u64,
@@ -57,7 +59,8 @@ pub enum ShardCommand {
         joined: BTreeMap<UserId, u64>,
     },
     Post(ShardPost),
-    /// In the directory: a part of an import from a file. Its conversations stay there, so one record adds members and messages.
+    /// In the directory: a part of a file import. Imported conversations stay in the directory, so that one
+    /// record can add both members and messages.
     Import(Part),
 }
 
@@ -73,14 +76,15 @@ pub struct ShardPost {
     pub payload: Bytes,
 }
 
-/// A client's number for a message. A shard gets only some of the numbers of a client instance.
+/// A client's number for a message. Each shard sees only some of a client instance's numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MessageNumber {
     pub instance: ClientInstance,
     pub number: u64,
-    /// Whether the front knows that all lower numbers are used up. Otherwise the one before was sent to this shard.
+    /// Whether the front knows that all lower numbers are consumed. If not, the previous message was sent to
+    /// this same shard.
     pub is_next: bool,
-    /// A Lamport time, by which the uses of client instances in different shards are compared.
+    /// A Lamport timestamp, which orders the uses of client instances across shards.
     pub stamp: u64,
 }
 
@@ -98,12 +102,12 @@ encoded! {
 encoded! { struct ShardPost { from, name, conversation, number, timestamp, payload } }
 encoded! { struct MessageNumber { instance, number, is_next, stamp } }
 
-/// The part of the state that is empty in a chat without shards.
+/// The sharding state. Empty in an unsharded chat.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Sharding {
     /// In the directory: the number of shards.
     pub(super) shards: usize,
-    /// In the directory: the number of changes of rosters.
+    /// In the directory: the version, which counts roster changes.
     pub(super) version: u64,
     pub(super) rosters: BTreeMap<ConversationId, Roster>,
     /// The version of each copy.
@@ -113,13 +117,13 @@ pub(super) struct Sharding {
     dirty: BTreeSet<ConversationId>,
 }
 
-/// What the directory knows about a conversation of another shard.
+/// The directory's entry for a conversation stored in another shard.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Roster {
     pub(super) shard: usize,
-    /// The version of the directory at its last change.
+    /// The directory version of the roster's last change.
     pub(super) version: u64,
-    /// The version from which on it takes no messages.
+    /// The version in which the conversation stopped accepting messages.
     pub(super) closed: Option<u64>,
     /// The version in which each member joined.
     pub(super) joined: BTreeMap<UserId, u64>,
@@ -133,17 +137,19 @@ impl State {
         Some(self.sharding.shards).filter(|shards| *shards > 0)
     }
 
-    /// The shard with the messages of a conversation, counted from 0.
+    /// The zero-based index of the shard that stores a conversation's messages.
     pub fn shard_of(&self, conversation: ConversationId) -> usize {
         self.sharding.rosters.get(&conversation).map_or(0, |roster| roster.shard)
     }
 
-    /// Whether this directory lacks a change that another shard has copied from it. No front could follow both.
+    /// Whether this directory lacks a change that `shard` has already copied from it. No front could follow
+    /// both logs then.
     pub(crate) fn is_behind(&self, shard: &Self) -> bool {
         self.lacks_directory(shard.newest_copy())
     }
 
-    /// Applies a record as far as [`Self::is_behind`] needs it, so that memory does not grow with the messages.
+    /// Applies only the records that [`Self::is_behind`] needs, so that memory does not grow with the
+    /// messages.
     pub(crate) fn apply_without_messages(&mut self, at_ms: u64, command: Command) {
         if !matches!(command, Command::Shard(ShardCommand::Post(_)) | Command::Read { .. }) {
             self.apply(at_ms, command);
@@ -158,7 +164,8 @@ impl State {
         self.numbers.records
     }
 
-    /// Whether a command is one for a chat without shards, and this one has some. Fronts could not follow it.
+    /// Whether this chat is sharded but the command is only valid in an unsharded chat. Fronts could not
+    /// follow it.
     pub(super) fn bypasses_shards(&self, command: &Command) -> bool {
         self.shards().is_some()
             && !matches!(
@@ -201,7 +208,7 @@ impl State {
                 self.update_copy(conversation, version, kind, &joined);
             }
             ShardCommand::Import(part) => {
-                // Without a number of shards, no conversation is placed in another one.
+                // Temporarily clear the shard count, so that new conversations stay in the directory.
                 let shards = std::mem::take(&mut self.sharding.shards);
                 let effects = self.import_part(part);
                 self.sharding.shards = shards;
@@ -229,7 +236,8 @@ impl State {
         }
     }
 
-    /// Notes in the roster of a conversation that `user` has joined or left it, or without one, that it has ended.
+    /// Records in a conversation's roster that `user` joined or left or, if `user` is `None`, that the
+    /// conversation was deleted.
     pub(super) fn update_roster(&mut self, id: ConversationId, user: Option<UserId>) {
         let is_open = self.is_open(id);
         let sharding = &mut self.sharding;
@@ -251,12 +259,12 @@ impl State {
         sharding.compare_copy(id);
     }
 
-    /// Whether a conversation takes messages.
+    /// Whether a conversation accepts messages.
     fn is_open(&self, id: ConversationId) -> bool {
         matches!(self.conversation(id).map(Conversation::kind), Some(Kind::Direct(..) | Kind::Group { .. }))
     }
 
-    /// Runs `decide` for a numbered message if it is its turn, and remembers the result.
+    /// Runs `decide` for a numbered message if its number is the next one, and remembers the result.
     fn once(
         &mut self,
         from: UserId,
@@ -306,7 +314,7 @@ impl State {
         let Some(kind) = kind else { return self.end_conversation(id) };
         let conversation = self.conversations.entry(id).or_insert_with(|| Conversation::new(kind.clone()));
         conversation.kind = kind;
-        // A member who has left and joined again in between must not see what was written meanwhile.
+        // A member who left and rejoined between two updates must not see the messages sent in between.
         let has_left = |user: &UserId| joined.get(user).is_none_or(|at| *at > before);
         for user in conversation.members().filter(has_left).collect::<Vec<_>>() {
             conversation.remove_member(user);
@@ -355,7 +363,7 @@ impl Sharding {
         }
     }
 
-    /// Restores a row. `key` is what follows [`ROW`].
+    /// Restores a row. `key` is the part after [`ROW`].
     pub(super) fn restore_row(
         &mut self,
         key: &mut Reader<'_>,
@@ -371,5 +379,5 @@ impl Sharding {
     }
 }
 
-/// The first byte of the keys of these rows.
+/// The key prefix of the sharding rows.
 pub(super) const ROW: u8 = b'S';

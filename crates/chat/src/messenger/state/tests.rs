@@ -1,5 +1,4 @@
-//! Tests the state against a simple model that keeps everything in lists, and against a copy that was restored from
-//! its rows.
+//! Tests the state against a simple in-memory model, and against a copy restored from its rows.
 
 mod calendar;
 mod hostile;
@@ -33,7 +32,7 @@ impl Disk {
     }
 }
 
-/// All requested messages, by as many reads as it takes.
+/// Reads all requested messages, using as many reads as necessary.
 fn read_all(state: &State, disk: &Disk, mut wanted: ReadRequest) -> Vec<Stored> {
     let mut all: Vec<Stored> = Vec::new();
     loop {
@@ -52,11 +51,11 @@ fn read_all(state: &State, disk: &Disk, mut wanted: ReadRequest) -> Vec<Stored> 
         }
         match found.next {
             Some(next) if wanted.backwards => {
-                assert!(next < wanted.upto, "it goes on");
+                assert!(next < wanted.upto, "the read makes progress");
                 wanted.upto = next;
             }
             Some(next) => {
-                assert!(next > wanted.from, "it goes on");
+                assert!(next > wanted.from, "the read makes progress");
                 wanted.from = next;
             }
             None => return all,
@@ -77,7 +76,7 @@ fn small_limits() -> Limits {
     }
 }
 
-/// Draws a command that is valid about half of the time.
+/// Generates a random command, which is valid about half of the time.
 fn command(rng: &mut Rng, at: u64) -> Command {
     let user = |rng: &mut Rng| UserId(rng.between(1..=7));
     let group = |rng: &mut Rng| ConversationId(rng.between(1..=12));
@@ -177,7 +176,7 @@ impl Server {
     }
 }
 
-/// Applies random commands to a model, a server and, from some time on, a server that was restored from its rows.
+/// Applies random commands to a model, a server and, from a random point on, a server restored from its rows.
 fn run(seed: u64, steps: u64) {
     let mut rng = Rng::new(seed);
     let mut model = Model::default();
@@ -215,7 +214,7 @@ fn run(seed: u64, steps: u64) {
             let expected = model.read(&server.state, &wanted);
             assert_eq!(read_all(&server.state, &server.disk, wanted), expected, "seed {seed}: {wanted:?}");
         }
-        // The result of a range scan that was requested some records ago.
+        // Complete a range scan that was requested some records earlier.
         if let Some((wanted, rows)) = looked.take_if(|_| rng.chance(Probability::percent(30))) {
             let found = server.state.finish_read(&wanted, &rows);
             model.agrees_with_part(&server.state, &wanted, &found);
@@ -229,7 +228,7 @@ fn run(seed: u64, steps: u64) {
     }
     model.agrees_with(&server.state);
     if let Some(mut restored) = restored {
-        // Scheduled removals are done after some more records.
+        // Apply more records, so that all scheduled removals finish.
         for server in [&mut server, &mut restored] {
             for _ in 0..100 {
                 server.state.apply(at, Command::Read { marks: Vec::new() });
@@ -237,7 +236,7 @@ fn run(seed: u64, steps: u64) {
             server.keep();
         }
         model.agrees_with(&restored.state);
-        assert_eq!(restored.disk, server.disk, "seed {seed}: the same rows, too");
+        assert_eq!(restored.disk, server.disk, "seed {seed}: the rows differ");
     }
 }
 
@@ -291,7 +290,7 @@ fn the_first_key_stays() {
 }
 
 #[test]
-fn a_new_user_gets_nothing_of_the_former_owner_of_its_name() {
+fn a_new_user_inherits_nothing_from_the_previous_owner_of_the_name() {
     let mut state = State::new();
     let (ann, bob) = (register(&mut state, "ann"), register(&mut state, "bob"));
     let place = post(&mut state, 5, ann, bob, b"for the old bob, from the old ann");
@@ -301,7 +300,7 @@ fn a_new_user_gets_nothing_of_the_former_owner_of_its_name() {
     assert_eq!(state.conversations_of(new).count(), 0);
     assert_eq!(state.direct(new, bob), None);
     assert_eq!(read_all(&state, &Disk::default(), ReadRequest::all(new, place.conversation)), []);
-    // An acknowledged message reaches its receiver even though the sender has unregistered.
+    // An acknowledged message reaches its recipient even though the sender has unregistered.
     assert_eq!(state.unread(bob).collect::<Vec<_>>(), [(place.conversation, Sequence(1))]);
     assert_eq!(read_all(&state, &Disk::default(), ReadRequest::all(bob, place.conversation)).len(), 1);
     assert_eq!(state.name_of(place.conversation, bob).as_deref(), Some("ann"));
@@ -313,7 +312,7 @@ fn a_new_member_of_a_group_does_not_see_earlier_messages() {
     let mut state = State::new();
     let (ann, bob) = (register(&mut state, "ann"), register(&mut state, "bob"));
     state.apply(1, Command::CreateGroup { by: ann, name: "g".into() });
-    let group = state.find_group("g").expect("it was made");
+    let group = state.find_group("g").expect("the group exists");
     let say = |payload: &'static [u8]| Command::Post {
         from: ann,
         to: Target::Group(group),
@@ -343,7 +342,9 @@ fn a_time_is_found_with_one_range_scan() {
     for (since_ms, backwards) in [(0, false), (5_000, false), (5_000, true), (9_000, true), (77, false)] {
         let all = ReadRequest::all(bob, place.conversation);
         let wanted = ReadRequest { since_ms, until_ms: since_ms + 100, backwards, messages_max: 100, ..all };
-        let ReadResult::Look { look, wanted } = state.read(1, &wanted) else { panic!("it is on the disk") };
+        let ReadResult::Look { look, wanted } = state.read(1, &wanted) else {
+            panic!("expected a range scan")
+        };
         let rows = disk.scan(&look).rows;
         assert!(rows.len() <= 4, "{} pages for 100 messages", rows.len());
         let found = state.finish_read(&wanted, &rows);
@@ -351,7 +352,7 @@ fn a_time_is_found_with_one_range_scan() {
         let missing = 100 - times.len() as u64;
         let begin = if backwards { since_ms + missing } else { since_ms };
         assert_eq!(times, (begin..begin + 100 - missing).collect::<Vec<_>>());
-        // Messages of a page that was only read in part are left for the next read.
+        // Messages of a partly read page are left for the next read.
         assert!(missing < 64 && (missing == 0 || found.next.is_some()), "{missing} are missing");
     }
 }
@@ -361,7 +362,7 @@ fn the_pages_of_a_deleted_group_are_removed_gradually() {
     let (mut state, mut disk) = (State::new(), Disk::default());
     let ann = register(&mut state, "ann");
     state.apply(1, Command::CreateGroup { by: ann, name: "g".into() });
-    let group = state.find_group("g").expect("it was made");
+    let group = state.find_group("g").expect("the group exists");
     for _ in 0..100 * 64 {
         let payload = Bytes::from_static(b"text");
         let (to, timestamp) = (Target::Group(group), String::new());
@@ -397,7 +398,7 @@ fn memory_stays_bounded_with_a_million_messages() {
     let (mut written_bytes, mut unwritten_max, mut open_max) = (0, 0, 0);
     for number in 0..1_000_000 {
         let from = UserId(rng.between(1..=USERS));
-        // Each writes with ten others: ten thousand conversations.
+        // Each user talks to ten others, which makes 10,000 conversations.
         let to = UserId((from.0 + rng.between(1..=5) * 7) % USERS + 1);
         post(&mut state, number, from, to, b"a message that is not very long");
         if number % 8_192 == 8_191 {
@@ -415,7 +416,7 @@ fn memory_stays_bounded_with_a_million_messages() {
     assert!(open_max <= 4 * 1024 * 1024, "{open_max}");
     assert!(unwritten_max <= 2 * 1024 * 1024, "{unwritten_max}");
     assert!(written_bytes > 50_000_000, "the rest is in rows: {written_bytes}");
-    assert!(counted["pages"] < 200_000, "memory knows of each page where it begins: {}", counted["pages"]);
+    assert!(counted["pages"] < 200_000, "too many pages in the in-memory index: {}", counted["pages"]);
 }
 
 proptest! {

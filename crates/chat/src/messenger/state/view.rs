@@ -1,11 +1,13 @@
-//! The *view* of a front: one [`State`] for the whole chat, put together from its shards, without the messages.
+//! A front's *view*: one [`State`] for the whole chat, merged from all shards, without the messages.
 //!
-//! It begins with a summary of each shard, and then follows their logs. Records of the directory are applied as they are
-//! there. Whether a message was accepted depends on what only its shard knows, so its record comes with a [`Receipt`].
+//! A view starts from a summary of each shard, and then follows their logs. Directory records are applied
+//! exactly as in the directory. Only a message's shard can decide whether it is accepted, so its record comes
+//! with a [`Receipt`].
 //!
 //! **Invariants.**
-//! - The view has each change of the directory before the copy that follows from it ([`State::lacks_directory`]).
-//! - A new member sees no message that was accepted before the copy had that member.
+//! - The view applies each directory change before the copy update that results from it
+//!   ([`State::lacks_directory`]).
+//! - A new member sees no message that was accepted before the copy included that member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,14 +23,14 @@ use super::{
     State, Stored, UserId,
 };
 
-/// What a view has beyond the state of the directory.
+/// The state that a view has in addition to the directory's.
 #[derive(Clone, Debug, Default)]
 pub(super) struct View {
     /// The client instances of the other shards.
     clients: BTreeMap<usize, Clients>,
-    /// The conversations whose copies are behind, by their shards.
+    /// The conversations whose copies lag behind the directory, by shard.
     stale: BTreeSet<(usize, ConversationId)>,
-    /// The versions in which conversations were closed whose copies are still open.
+    /// The closing versions of conversations that the directory has closed but whose copies are still open.
     closing: BTreeSet<u64>,
 }
 
@@ -37,7 +39,7 @@ pub(super) struct View {
 pub enum Receipt {
     Done,
     Refused(Refused),
-    /// A message was added. `first` is the oldest one that its conversation keeps.
+    /// A message was appended. `first` is the oldest message that its conversation still stores.
     Posted {
         sequence: Sequence,
         time_ms: u64,
@@ -54,7 +56,7 @@ encoded! {
 }
 
 impl State {
-    /// Makes a view of the state of the directory. The other shards are added by [`merge`](Self::merge).
+    /// Turns the directory's state into a view. [`merge`](Self::merge) adds the other shards.
     #[must_use]
     pub fn into_view(mut self) -> Self {
         self.sharding.view = Some(View::default());
@@ -88,17 +90,17 @@ impl State {
         self.sharding.view.is_some()
     }
 
-    /// The version of the directory, and the last conversation that was begun.
+    /// The directory's version and its newest conversation.
     pub(in crate::messenger) fn directory(&self) -> (u64, ConversationId) {
         (self.sharding.version, ConversationId(self.numbers.conversations))
     }
 
-    /// The latest version of the directory from which this shard has a copy.
+    /// The highest directory version among this shard's copies.
     pub(in crate::messenger) fn newest_copy(&self) -> u64 {
         self.sharding.copies.values().copied().max().unwrap_or_default()
     }
 
-    /// Whether a copy of this version has to wait for records of the directory.
+    /// Whether a copy of this version must wait for more directory records.
     pub(in crate::messenger) fn lacks_directory(&self, version: u64) -> bool {
         version > self.sharding.version
     }
@@ -157,7 +159,7 @@ impl State {
         }
     }
 
-    /// Forgets which rows have changed: a view is not stored.
+    /// Discards the dirty rows, because a view is never stored.
     pub(in crate::messenger) fn discard_rows(&mut self) {
         self.take_rows();
         for clients in self.sharding.view.iter_mut().flat_map(|view| view.clients.values_mut()) {
@@ -165,7 +167,7 @@ impl State {
         }
     }
 
-    /// The conversations of a shard whose copies are behind the directory.
+    /// The conversations of a shard whose copies lag behind the directory.
     pub(in crate::messenger) fn stale_copies(&self, shard: usize) -> impl Iterator<Item = ConversationId> {
         let range = (shard, ConversationId(0))..(shard + 1, ConversationId(0));
         self.sharding.view.iter().flat_map(move |view| view.stale.range(range.clone())).map(|(_, id)| *id)
@@ -183,18 +185,19 @@ impl State {
         })
     }
 
-    /// Whether the shard of a conversation has it, with its changes up to this version of the directory.
+    /// Whether the conversation's shard has a copy that includes all changes up to this directory version.
     pub(in crate::messenger) fn is_copied(&self, id: ConversationId, version: u64) -> bool {
         let roster = self.sharding.rosters.get(&id);
         roster.is_none_or(|roster| self.sharding.copied(id) >= roster.version.min(version).max(1))
     }
 
-    /// Whether a shard still takes messages for a conversation that was closed in this version or before.
+    /// Whether a shard still accepts messages for a conversation that was closed in or before this version.
     pub(in crate::messenger) fn is_closing(&self, version: u64) -> bool {
         self.sharding.view.as_ref().and_then(|view| view.closing.first()).is_some_and(|at| *at <= version)
     }
 
-    /// The part of a request that this view knows of and its reader may see; `None` if that is nothing.
+    /// Narrows a request to the messages that this view knows of and the reader may see. Returns `None` if
+    /// there are none.
     pub(in crate::messenger) fn narrow(&self, wanted: &ReadRequest) -> Option<ReadRequest> {
         let conversation = self.conversation(wanted.conversation)?;
         let from = wanted.from.max(Sequence(conversation.since(wanted.reader)?.0 + 1));
@@ -202,12 +205,12 @@ impl State {
         (from <= upto).then_some(ReadRequest { from, upto, ..*wanted })
     }
 
-    /// The Lamport time for the next numbered message.
+    /// The Lamport timestamp for the next numbered message.
     pub(in crate::messenger) fn stamp(&self) -> u64 {
         self.all_clients().map(Clients::clock).max().unwrap_or_default() + 1
     }
 
-    /// The outcome of a message that follows from its number alone; `None` if it has the next number.
+    /// The outcome of a message if its number alone decides it, or `None` if it has the next number.
     pub(in crate::messenger) fn outcome_by_number(
         &self,
         user: UserId,
@@ -229,7 +232,7 @@ impl State {
         Some(refused.map_or_else(|| Outcome::Done(vec![Effect::Repeated]), Outcome::Refused))
     }
 
-    /// The next number of a client instance over all shards. It is unknown if one of them may have forgotten a later
+    /// A client instance's next number across all shards. `None` if a shard may have forgotten a later
     /// message than the others remember.
     pub(super) fn expected_in_shards(&self, user: UserId, instance: ClientInstance) -> Option<u64> {
         let latest = self.all_clients().filter_map(|clients| clients.used(user, instance)).max()?;
@@ -251,7 +254,8 @@ impl State {
         }
     }
 
-    /// Uses up the number of a message if its shard has done so. Returns the outcome for a message that was not added.
+    /// Consumes a message's number if its shard did. Returns the outcome that applies if the message was not
+    /// appended.
     fn follow_number(
         &mut self,
         shard: usize,
@@ -289,7 +293,8 @@ impl State {
         Stored { sequence, sender: from, sender_name: name, time_ms, timestamp, payload, there: None }
     }
 
-    /// [`State::append`] for a view that follows an import. If the directory drops old messages meanwhile, the view counts them until the next post.
+    /// [`State::append`] for a view that is following an import. If the directory trims old messages
+    /// meanwhile, the view still counts them until the next post.
     pub(super) fn append_to_view(
         &mut self,
         id: ConversationId,
@@ -306,7 +311,7 @@ impl State {
         Stored { there, ..self.follow_post(post, sequence, time_ms) }
     }
 
-    /// Sets which messages a conversation has. In a view they count as one page.
+    /// Sets a conversation's range of messages. A view represents it as a single page.
     fn move_end(&mut self, id: ConversationId, last: Sequence, time_ms: u64, first: Sequence) {
         let Some(conversation) = self.conversations.get_mut(&id) else { return };
         (conversation.last, conversation.time_ms) = (last, time_ms);
@@ -322,7 +327,7 @@ impl State {
 }
 
 impl Sharding {
-    /// In a view: notes whether the copy of a conversation is behind its roster.
+    /// In a view, records whether a conversation's copy lags behind its roster.
     pub(super) fn compare_copy(&mut self, id: ConversationId) {
         let copied = self.copied(id);
         let (Some(view), Some(roster)) = (&mut self.view, self.rosters.get(&id)) else { return };

@@ -1,15 +1,15 @@
-//! Acknowledged messages arrive, and in the end every message has an answer.
+//! Checks that acknowledged messages are delivered, and that every message eventually gets a response.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::journal::{ClientId, Observation, Place, Received, Room};
 use super::Rule;
 
-/// Acknowledged messages reach all their recipients, in any cluster, if their clients send acknowledgements.
-/// A client that has one message of a conversation receives all later ones, there or in another cluster.
+/// Acknowledged messages reach every recipient with a native client, in either cluster. A client that has one
+/// message of a conversation receives all later ones, in that cluster or another.
 pub(in crate::sim) struct Delivered {
     members: BTreeMap<String, BTreeSet<String>>,
-    /// The users with clients of ours, which send acknowledgements.
+    /// The users with native clients, which send acknowledgements.
     acknowledging: BTreeSet<String>,
     written: BTreeMap<String, Written>,
     /// The cluster in which each message was acknowledged.
@@ -23,7 +23,7 @@ pub(in crate::sim) struct Delivered {
     shown: BTreeMap<ClientId, BTreeSet<String>>,
     /// The groups that users have left, or may have left.
     left: BTreeSet<(String, usize, String)>,
-    /// The names that may have belonged to more than one user. A message for one of them does not reach the
+    /// The names that may have belonged to more than one user. A message for one owner does not reach the
     /// next.
     deleted: BTreeSet<String>,
     closing: bool,
@@ -34,7 +34,7 @@ pub(in crate::sim) struct Delivered {
 struct Written {
     by: String,
     to: String,
-    /// The clusters in which the recipient group was complete already, if it is for a group.
+    /// For a group message, the clusters in which the group already had all its members.
     complete: BTreeSet<usize>,
     is_last: bool,
 }
@@ -69,8 +69,8 @@ impl Delivered {
             Some(_) => Vec::new(),
             None => vec![&written.to],
         };
-        // The cluster is unreachable. Messages that another cluster fetched and no user read are still stored
-        // only there.
+        // The source cluster is unreachable, so its messages need not be delivered unless they were sent
+        // after the faults ended.
         if self.lost == Some(cluster) && !written.is_last {
             return Vec::new();
         }
@@ -83,8 +83,8 @@ impl Delivered {
         receivers.into_iter().filter(awaits).collect()
     }
 
-    /// A user moves to another cluster long after the last messages were written, so all of them must have
-    /// arrived.
+    /// Checks a user's final move to another cluster. It happens long after the last messages were sent, so
+    /// all of them must have arrived.
     fn leaves(&self, user: &String) -> Result<(), String> {
         for (text, cluster) in &self.acknowledged {
             let has = self.by_user.contains(&(user.clone(), text.clone()));
@@ -164,7 +164,7 @@ impl Rule for Delivered {
             }
         }
         for ((client, room), (user, got)) in &self.by_client {
-            let first = *got.first().expect("one at least");
+            let first = *got.first().expect("the set is not empty");
             if !current_clients(*client) || self.deleted.contains(user) {
                 continue;
             }
@@ -182,7 +182,8 @@ impl Rule for Delivered {
     }
 }
 
-/// Every message of an existing client gets an answer, and after all faults have ended it is accepted.
+/// Every message from a surviving client gets a response. Messages sent after all faults have ended are
+/// accepted.
 #[derive(Default)]
 pub(in crate::sim) struct Answered {
     open: BTreeMap<String, ClientId>,
@@ -203,7 +204,7 @@ impl Rule for Answered {
             Observation::Deleting { user, .. } => drop(self.deleted.insert(user.clone())),
             Observation::Closing { .. } => self.closing = true,
             Observation::Moved { from, to, .. } => {
-                // The pending messages in the old cluster are abandoned.
+                // Messages still pending in the old cluster may be abandoned.
                 self.last.retain(|text| self.open.get(text) != Some(from));
                 self.open.values_mut().filter(|client| *client == from).for_each(|client| *client = *to);
             }

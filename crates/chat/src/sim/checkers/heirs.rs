@@ -1,22 +1,21 @@
-//! Users who take the name of a deleted user.
+//! Checks users who register the name of a deleted user.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::journal::{ClientId, HistoryRead, Observation, Received};
 use super::Rule;
 
-/// A new user with the name of a deleted one receives nothing that the old user wrote or that was written to
-/// the old user.
+/// A new user with a deleted user's name receives nothing that was sent by or to the old user.
 #[derive(Default)]
 pub(in crate::sim) struct Heirs {
     /// The author and the recipient of each message.
     written: BTreeMap<String, (String, String)>,
     /// The cluster in which each message was accepted.
     accepted: BTreeMap<String, usize>,
-    /// The messages that existed when a deletion was requested. Later ones may be for the new user of that
-    /// name, before the answer arrives.
+    /// The messages that existed when a deletion was requested. Later messages may already be for the name's
+    /// new owner, even before the deletion is confirmed.
     pending: BTreeMap<(String, usize), BTreeSet<String>>,
-    /// The messages that users of that name must not receive there any more.
+    /// The messages that later owners of a name must not receive, by name and cluster.
     forbidden: BTreeMap<(String, usize), BTreeSet<String>>,
     /// The clients that are logged in, by user and cluster. Clients of a deleted user may still receive
     /// messages in flight.

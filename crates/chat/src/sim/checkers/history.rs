@@ -1,4 +1,4 @@
-//! The history of conversations.
+//! Checks the results of history requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,8 +11,8 @@ use super::Rule;
 pub(in crate::sim) struct History {
     placed: BTreeMap<Place, String>,
     written: BTreeMap<String, String>,
-    /// By client and conversation: the messages that were shown, and the number of observations before each.
-    /// Another client of the same user may use a server that does not know them yet.
+    /// The messages shown, by client and conversation, each with its index in the journal. They are tracked
+    /// per client because another client of the same user may use a server that lags.
     shown: BTreeMap<(ClientId, String), BTreeMap<Place, usize>>,
     seen: usize,
     /// The groups that users have left, or may have left.

@@ -1,4 +1,5 @@
-//! Each message has one position, after the earlier ones of its client, and reaches only its recipients.
+//! Checks that each message has one position, follows its client's earlier messages, and reaches only its
+//! recipients.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,13 +13,14 @@ use super::Rule;
 pub(in crate::sim) struct Once {
     /// The cluster in which each message was accepted.
     clusters: BTreeMap<String, usize>,
-    /// The positions of messages, by cluster and by the user for whom each was fetched, if it was.
+    /// The position of each message, by text, cluster and, for a fetched message, the user it was fetched
+    /// for.
     places: BTreeMap<(String, usize, Option<String>), Place>,
     texts: BTreeMap<Place, String>,
     writers: BTreeMap<String, String>,
-    /// The names that may have belonged to more than one user, even if the deletion was carried out late. A
-    /// message that was fetched for one may be fetched for the next, too. A client that now belongs to
-    /// another user without knowing it repeats its pending messages.
+    /// The names that may have belonged to more than one user, even if the deletion took effect late. A
+    /// message fetched for one owner may be fetched again for the next, and a client that is unaware of the
+    /// change retransmits its pending messages.
     deleted: BTreeSet<String>,
 }
 
@@ -85,8 +87,8 @@ impl Rule for Once {
     }
 }
 
-/// Each connection delivers the messages of a conversation in order and without repetition. The messages of
-/// one client have their positions in the order in which it wrote them.
+/// Each connection delivers a conversation's messages in order and without duplicates. A client's messages
+/// are positioned in the order in which it sent them.
 #[derive(Default)]
 pub(in crate::sim) struct Order {
     /// By connection and conversation: the last message that arrived.
@@ -97,8 +99,8 @@ pub(in crate::sim) struct Order {
 }
 
 impl Order {
-    /// An abandoned message may still be accepted at any time: its client sends the next one elsewhere
-    /// without waiting.
+    /// Stops checking the order of an abandoned message. It may still be accepted at any time, because its
+    /// client sends the next one without waiting.
     fn gave_up(&mut self, text: &str) {
         let Some(writer) = self.writers.remove(text) else { return };
         for ((client, _), positions) in &mut self.positions {
@@ -147,12 +149,12 @@ impl Rule for Order {
     }
 }
 
-/// Users receive only messages that are for them, and under the name of the real author.
+/// Users receive only messages that are addressed to them, under the real author's name.
 pub(in crate::sim) struct Strangers {
     members: BTreeMap<String, BTreeSet<String>>,
-    /// The author and the recipient of each message, and the number of observations before it.
+    /// The author, recipient and journal index of each message.
     written: BTreeMap<String, (String, String, usize)>,
-    /// When users have left a group in a cluster, as the number of observations before that.
+    /// The journal index at which each user left a group in a cluster.
     left: BTreeMap<(String, usize, String), usize>,
     seen: usize,
 }
@@ -201,12 +203,12 @@ impl Rule for Strangers {
     }
 }
 
-/// A client of ours shows each message that has arrived once, even if it arrives in several clusters, and
-/// those of a conversation in order.
+/// A native client shows each received message once, even if several clusters deliver it, and shows a
+/// conversation's messages in order.
 #[derive(Default)]
 pub(in crate::sim) struct Shown {
     came: BTreeSet<(ClientId, Place, String)>,
-    /// The last that was shown.
+    /// The last message shown, by client and conversation.
     last: BTreeMap<(ClientId, Room), u64>,
     /// The messages that each client has shown, in any cluster.
     all: BTreeMap<ClientId, BTreeSet<String>>,
@@ -243,8 +245,8 @@ impl Rule for Shown {
     }
 }
 
-/// Servers can remember more clients than there are in a run, so they forget none. Users with the right
-/// password can log in.
+/// Servers never forget a client instance, because their limit exceeds the number of clients in a run. Users
+/// with the correct password can always log in.
 pub(in crate::sim) struct Remembered;
 
 impl Rule for Remembered {

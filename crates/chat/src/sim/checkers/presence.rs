@@ -1,22 +1,22 @@
-//! Presence: which users are online.
+//! Checks presence notifications.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::journal::{ClientId, Observation};
 use super::Rule;
 
-/// After all faults have ended, users know which of their contacts are online. Users who considered a deleted
-/// user online have been notified.
+/// After all faults have ended, users know which of their contacts are online. A user who considered a
+/// deleted user online has been told otherwise.
 #[derive(Default)]
 pub(in crate::sim) struct Presence {
     /// The clients that are logged in, with their cluster and user.
     online: BTreeMap<ClientId, (usize, String)>,
     presence: BTreeMap<ClientId, BTreeMap<String, bool>>,
-    /// The deleted users of whom a client must still be notified, without a request.
+    /// The deleted users whose offline notification each client is still owed.
     missing: BTreeMap<ClientId, BTreeSet<String>>,
     /// The clients that have requested presence after all faults have ended.
     asked: BTreeSet<ClientId>,
-    /// The users with clients of ours. The other clients cannot request presence.
+    /// The users with native clients. Class clients cannot request presence.
     ours: BTreeSet<String>,
     closing: bool,
 }
@@ -28,7 +28,7 @@ impl Presence {
 }
 
 impl Presence {
-    /// Clients that consider a deleted user online must be notified, since later lists no longer contain that
+    /// Clients that consider a deleted user online must be notified, because later presence lists omit that
     /// user.
     fn user_deleted(&mut self, gone: &str, cluster: usize) {
         for (client, (at, user)) in &self.online {

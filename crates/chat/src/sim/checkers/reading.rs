@@ -1,4 +1,4 @@
-//! Read marks.
+//! Checks read marks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,10 +7,10 @@ use super::super::journal::{ClientId, Observation, Place, Received, Room};
 use super::super::user::is_group;
 use super::Rule;
 
-/// A read mark never goes back on one connection. It never exceeds what the reader's clients have
-/// acknowledged, in that cluster or in one that fetched the messages.
+/// A read mark never decreases on a connection. It never exceeds what the reader's clients have acknowledged,
+/// in that cluster or in one that fetched the messages.
 pub(in crate::sim) struct Marks {
-    /// The users with clients of ours, which send acknowledgements.
+    /// The users with native clients, which send acknowledgements.
     acknowledging: BTreeSet<String>,
     marks: BTreeMap<(ClientId, u64, String, Room), u64>,
     acknowledged: BTreeMap<(String, Room), u64>,
@@ -26,7 +26,7 @@ pub(in crate::sim) struct Marks {
 
 struct Written {
     by: String,
-    /// The clusters in which it is for all members of its conversation.
+    /// The clusters in which the message is addressed to all members of its conversation.
     is_for_all: Vec<usize>,
 }
 
@@ -48,7 +48,8 @@ impl Marks {
         self.acknowledged.get(&(user.to_owned(), room)).copied().unwrap_or_default()
     }
 
-    /// A message by another user up to a position that none of the user's clients has acknowledged anywhere.
+    /// Finds a message from another user, at or before `upto`, that none of this user's clients has
+    /// acknowledged in any cluster.
     fn unread(&self, user: &str, upto: Place) -> Option<&String> {
         let behind = (upto.0, self.acknowledged(user, upto.0) + 1)..=upto;
         if behind.start() > behind.end() {
@@ -120,11 +121,11 @@ impl Rule for Marks {
     }
 }
 
-/// Messages that a client of the class received before a request count as read and do not arrive again.
+/// Messages that a class client received before a request count as read, and are not delivered again.
 #[derive(Default)]
 pub(in crate::sim) struct ClassReads {
     visits: BTreeMap<ClientId, Visit>,
-    /// The clients that were asked to check.
+    /// The clients that were told to run the redelivery check.
     asked: BTreeSet<ClientId>,
 }
 

@@ -1,15 +1,15 @@
-//! The times at which messages were accepted.
+//! Checks the timestamps of accepted messages.
 
 use std::collections::BTreeSet;
 
 use super::super::journal::{Observation, Received};
 use super::Rule;
 
-/// Once the calendars of all servers are right, so are the times of new messages, whatever the times of
-/// earlier ones are.
+/// Once all servers' wall clocks are correct, new messages get correct times, whatever the times of earlier
+/// messages.
 #[derive(Default)]
 pub(in crate::sim) struct Times {
-    /// The calendar time since which calendars are right.
+    /// The wall-clock time at which all clocks became correct.
     right_from_ms: Option<i64>,
     /// The messages written since then.
     written: BTreeSet<String>,
@@ -36,5 +36,5 @@ impl Rule for Times {
     }
 }
 
-/// This is more than the rest of a run, and less than the errors of wrong calendars.
+/// The tolerance: longer than the rest of a run, and shorter than any injected clock error.
 const OFF_MS_MAX: i64 = 600_000;

@@ -1,4 +1,4 @@
-//! Messengers with one bug each.
+//! Chat servers with one injected bug each.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,58 +11,58 @@ use prost::Message as _;
 use crate::messenger::{Command, Messenger, MessengerMessage, Record, UserId};
 use crate::proto::{Message, MessagesResponse, Position, Route, route};
 
-/// The duty that a messenger fails to do.
+/// An injected bug, named after the duty that the server neglects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FailsTo {
-    /// It acknowledges and pushes messages before their proposals are committed.
+    /// Acknowledges and pushes messages before they are committed.
     WaitForCommit,
-    /// It considers messages read as soon as they are sent.
+    /// Considers messages read as soon as they are sent.
     WaitForAcknowledgements,
-    /// It does not store read marks.
+    /// Does not store read marks.
     StoreReadMarks,
-    /// It sends messages to all users.
+    /// Sends messages to all users.
     SeparateUsers,
-    /// It accepts repeated messages as new ones.
+    /// Accepts retransmitted messages as new ones.
     Deduplicate,
-    /// The same, and it reverses the order of messages that arrive together.
+    /// Ignores message numbers, and reverses messages that arrive together.
     KeepTheOrder,
-    /// It does not store the message numbers of clients in its rows.
+    /// Omits clients' message numbers from its snapshots.
     KeepNumbers,
-    /// It does not store messages in its rows.
+    /// Omits messages from its snapshots.
     KeepMessages,
-    /// It sends some messages after later ones.
+    /// Pushes some messages after later ones.
     PushInOrder,
-    /// It sends read marks that are lower than earlier ones.
+    /// Sends read marks that are lower than earlier ones.
     KeepMarksMonotonic,
-    /// It drops some messages, even if they are repeated.
+    /// Drops some messages, even if they are retransmitted.
     Answer,
-    /// It does not connect to other clusters.
+    /// Does not connect to other clusters.
     Fetch,
-    /// It acknowledges messages of another cluster before their import is committed.
+    /// Acknowledges another cluster's messages before their import is committed.
     ImportFirst,
-    /// It reports fetched messages as read by their recipient.
+    /// Reports fetched messages as read before their recipient has read them.
     WaitForReaders,
-    /// It does not report the original positions of fetched messages.
+    /// Omits the origin of fetched messages.
     SendOrigin,
-    /// It imports messages again that it has fetched twice.
+    /// Imports a message twice if it was fetched twice.
     DeduplicateFetched,
-    /// It swaps fetched messages.
+    /// Swaps fetched messages.
     FetchInOrder,
-    /// It imports messages for the wrong user.
+    /// Imports messages for the wrong user.
     FetchForTheRightUser,
-    /// It omits the last message on each page of the history.
+    /// Omits the last message of each history page.
     SendWholeHistory,
-    /// It ignores which users log in to other servers.
+    /// Ignores presence changes on other servers.
     SharePresence,
-    /// It keeps users in groups that they have left.
+    /// Keeps users in groups that they have left.
     RemoveMembers,
-    /// It does not delete users.
+    /// Does not delete users.
     DeleteUsers,
-    /// It does not answer its clients while it cannot reach another cluster.
-    ServeWhileParted,
+    /// Does not respond to its clients while another cluster is unreachable.
+    ServeWhilePartitioned,
 }
 
-/// A messenger with one bug.
+/// A chat server with one injected bug.
 pub(super) struct Broken {
     messenger: Messenger,
     fails: FailsTo,
@@ -82,7 +82,7 @@ impl Broken {
         Self { messenger, fails, conns, dialled, dials: 0, early, held, frames: 0 }
     }
 
-    /// Gives the messenger frames as if a client had sent them.
+    /// Passes frames to the wrapped server as if a client had sent them.
     fn apply_frames(&mut self, now: Time, conn: Conn, routes: &[Route], out: &mut Outbox<MessengerMessage>) {
         let bytes = encoded(routes);
         let (frames, _) = LengthFrames::split(&bytes, usize::MAX).expect("short");
@@ -136,12 +136,12 @@ impl Broken {
             (FailsTo::RemoveMembers, Ok(Command::RemoveMember { .. }))
             | (FailsTo::DeleteUsers, Ok(Command::Unregister { .. })) => {
                 // The request is answered as if it had been carried out.
-                let record = Record::decode(&record).expect("it was read");
+                let record = Record::decode(&record).expect("the record was decoded above");
                 out.propose(Record { command: Command::Read { marks: Vec::new() }, ..record }.encode());
             }
             (FailsTo::FetchForTheRightUser, Ok(Command::Import { from, messages, .. })) => {
                 let command = Command::Import { from, user: UserId(1), messages };
-                let record = Record::decode(&record).expect("it was read");
+                let record = Record::decode(&record).expect("the record was decoded above");
                 out.propose(Record { command, ..record }.encode());
             }
             _ => out.propose(record),
@@ -166,7 +166,7 @@ impl Broken {
                 routes.iter_mut().flat_map(messages_mut).for_each(|message| message.origin = None);
                 send(out, conn, encoded(&routes).into());
             }
-            FailsTo::ServeWhileParted if self.dialled.is_empty() => {}
+            FailsTo::ServeWhilePartitioned if self.dialled.is_empty() => {}
             FailsTo::WaitForAcknowledgements if !places.is_empty() => {
                 send(out, conn, bytes);
                 let read = Route { path: 7, acknowledged: places, ..Route::default() };
@@ -192,7 +192,7 @@ impl Broken {
         }
     }
 
-    /// Changes what has arrived from another cluster, according to the bug.
+    /// Applies the bug to Routes received from another cluster.
     fn fetched(&self, conn: Conn, mut routes: Vec<Route>, out: &mut Outbox<MessengerMessage>) -> Vec<Route> {
         for route in &mut routes {
             let acknowledged = places(route);
@@ -215,7 +215,7 @@ impl Broken {
         routes
     }
 
-    /// Changes what a client has sent, according to the bug.
+    /// Applies the bug to Routes received from a client.
     fn taken(&self, mut routes: Vec<Route>) -> Vec<Route> {
         if matches!(self.fails, FailsTo::Deduplicate | FailsTo::KeepTheOrder) {
             for route in &mut routes {
@@ -291,7 +291,7 @@ fn encoded(routes: &[Route]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for route in routes {
         bytes.extend(u32::try_from(route.encoded_len()).expect("short").to_be_bytes());
-        route.encode(&mut bytes).expect("a vector grows");
+        route.encode(&mut bytes).expect("writing to a vector cannot fail");
     }
     bytes
 }
@@ -338,7 +338,7 @@ fn one_back(route: &Route) -> Route {
     Route { path: 7, read_by, ..Route::default() }
 }
 
-/// Gives two messages of one conversation and one sender each other's text.
+/// Swaps the texts of two consecutive messages from the same sender and conversation.
 fn mix(messages: &mut [Message]) {
     let of = |message: &Message| {
         (message.sender_id.clone(), message.position.as_ref().map(|position| position.conversation))

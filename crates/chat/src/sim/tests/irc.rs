@@ -1,4 +1,4 @@
-//! Clients of IRC, whose servers crash: each reconnects to another server and goes on.
+//! Tests IRC clients whose servers crash. Each client reconnects to another server and continues.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -13,7 +13,8 @@ use super::super::{Chat, IRC_PORT, MessengerScenario, SERVERS, Setting, address}
 
 const STEP: Duration = Duration::from_millis(20);
 
-/// A client of IRC. It writes numbered messages to the other one, the next as soon as one has come back.
+/// An IRC client that sends numbered messages to the other client, each as soon as the previous one is
+/// echoed.
 struct Client {
     name: &'static str,
     other: &'static str,
@@ -27,7 +28,7 @@ struct Client {
     accepted: BTreeSet<u64>,
     /// The messages that have arrived, by their ids.
     received: BTreeMap<String, u64>,
-    /// The last one on this connection.
+    /// The last message received on this connection.
     last: u64,
 }
 
@@ -59,18 +60,19 @@ impl Client {
             (self.is_in, self.is_new, self.last) = (true, false, 0);
             return Some(self.write());
         }
-        // The other one is not registered yet, or the servers do not agree at the moment.
+        // The other user is not registered yet, or the servers have no quorum at the moment.
         if line.contains(" 401 ") || line.contains(" 404 ") {
             return Some(self.write());
         }
         let (head, text) = line.rsplit_once(" :")?;
         let number: u64 = text.parse().ok().filter(|_| head.contains(" PRIVMSG "))?;
         if head.contains(&format!(":{}!", self.name)) {
-            // What was written on an earlier connection may come now. Then the next one is under way already.
+            // This may be the echo of a message from an earlier connection, in which case the next one is
+            // already in flight.
             self.accepted.insert(number);
             return (number == self.written).then(|| self.write());
         }
-        assert!(number > self.last, "{} got {number} behind {}", self.name, self.last);
+        assert!(number > self.last, "{} got {number} after {}", self.name, self.last);
         self.last = number;
         let id = head.split([';', ' ', '@']).find_map(|tag| tag.strip_prefix("msgid=")).expect("an id");
         self.received.insert(id.to_owned(), number);
@@ -167,7 +169,7 @@ impl Run {
     }
 }
 
-/// How often clients came back, and how many messages were accepted.
+/// Returns the number of server crashes and of accepted messages.
 fn run(seed: u64) -> (u64, usize) {
     let mut run = Run::new(seed);
     let mut down: Option<(Peer, Time)> = None;
@@ -191,7 +193,7 @@ fn run(seed: u64) -> (u64, usize) {
             _ => {}
         }
     }
-    // What was accepted by now has arrived after a while.
+    // Everything accepted by now must arrive eventually.
     let accepted = [0, 1].map(|number: usize| run.clients[number].accepted.clone());
     for _ in 0..500 {
         run.step();
@@ -207,7 +209,7 @@ fn run(seed: u64) -> (u64, usize) {
 }
 
 #[test]
-fn what_clients_of_irc_write_arrives_in_order_while_servers_crash() {
+fn irc_messages_arrive_in_order_while_servers_crash() {
     let (mut crashes, mut messages) = (0, 0);
     for seed in 1..=12 {
         let (more_crashes, more_messages) = run(seed);

@@ -1,4 +1,4 @@
-//! A client of the class of 2017. It neither numbers its messages nor acknowledges or repeats any.
+//! A simulated 2017 class client. It does not number, acknowledge or retransmit messages.
 
 mod visits;
 
@@ -18,14 +18,14 @@ pub(in crate::sim) struct Class {
     pub(super) observer: Observer,
     rng: Rng,
     stage: Stage,
-    /// The servers that it knows, and the one that it tries next.
+    /// The known servers. `server` is the index of the current one.
     servers: Vec<SocketAddr>,
     server: usize,
     dials: u64,
     requests: i64,
     /// Whether the name is registered in this cluster, presumably by this user.
     registered: bool,
-    /// The messages without an answer, by their requests.
+    /// The unanswered messages, with their request ids.
     unanswered: Vec<(i64, String)>,
     ping: Option<i64>,
     timers: Timers<Timer>,
@@ -50,7 +50,7 @@ enum Stage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Timer {
     Dial,
-    /// The server has not answered, so the client leaves it.
+    /// The server has not responded, so the client fails over.
     Silence,
     Ping,
     Tour,
@@ -98,7 +98,7 @@ impl Class {
         self.requests
     }
 
-    /// Writes a message if it is logged in.
+    /// Sends a message if the client is logged in.
     pub(super) fn write(&mut self, to: &str, bytes: usize, out: &mut Outbox<NoMessage>) {
         let Stage::Online { conn } = self.stage else { return };
         let (text, payload) = self.observer.new_message(to, bytes);
@@ -160,7 +160,7 @@ impl Class {
         }
     }
 
-    /// The connection is closed. Another server is dialled after a time in this range of milliseconds.
+    /// Handles a closed connection. Dials another server after a random delay in `range_ms`.
     fn disconnected(&mut self, now: Time, range_ms: (u64, u64)) {
         if matches!(self.stage, Stage::Online { .. }) {
             self.observer.record(Observation::LoggedOut { client: self.observer.client });
@@ -206,7 +206,7 @@ impl Class {
     }
 }
 
-/// Handling of answers and timers.
+/// Responses and timers.
 impl Class {
     fn answered(
         &mut self,

@@ -1,5 +1,5 @@
-//! A user with the project's own client. It carries out the client's outputs, and records what travels on its
-//! connections and what the client reports.
+//! A simulated user with ovid's native client. It carries out the client's outputs, and records both its
+//! network traffic and the events that it reports.
 
 mod group_setup;
 mod pending;
@@ -28,21 +28,23 @@ pub(in crate::sim) struct Ours {
     pub(super) observer: Observer,
     rng: Rng,
     client: Client,
-    /// The dial of each connection, and the connection of each dial.
+    /// The dial number of each connection. `conns` is the inverse.
     dials: BTreeMap<Conn, u64>,
     conns: BTreeMap<u64, Conn>,
     /// The texts of pending messages, by the client's tickets.
     texts: BTreeMap<u64, String>,
-    /// Whether the client itself acknowledges the messages that it has shown. If not, this user does it
+    /// Whether the client acknowledges shown messages automatically. If not, this user acknowledges them
     /// later.
     acknowledges: bool,
     shown: BTreeMap<(Bytes, ConversationId), MessageLocation>,
     group_setup: Option<GroupSetup>,
     pending_requests: BTreeMap<u64, PendingRequest>,
     timers: Timers<Timer>,
-    /// Whether it is being replaced by a new client, so that pending messages are reported as refused.
+    /// Whether the client instance is being replaced, so its pending messages are expected to be reported as
+    /// refused.
     is_moving: bool,
-    /// Whether its user may have been deleted. Then it may be refused, or unknown.
+    /// Whether the user may have been deleted, in which case failed log-ins and forgotten instances are
+    /// expected.
     deletes: bool,
 }
 
@@ -117,7 +119,7 @@ impl Ours {
     }
 }
 
-/// Commands of its user.
+/// Commands.
 impl Ours {
     pub(super) fn write(&mut self, now: Time, to: &str, bytes: usize, out: &mut Outbox<NoMessage>) {
         let (text, payload) = self.observer.new_message(to, bytes);
@@ -128,7 +130,7 @@ impl Ours {
         self.carry_out(now, out);
     }
 
-    /// Drops the connection and continues with another server, or disconnects regularly and comes back.
+    /// Either breaks the connection so that the client fails over, or disconnects gracefully and reconnects.
     pub(super) fn leave(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
         if self.rng.index(2) == 0 {
             self.client.disconnect(now);
@@ -141,14 +143,14 @@ impl Ours {
         self.carry_out(now, out);
     }
 
-    /// Moves to the other cluster and back, after all messages that can arrive here have arrived. Messages
-    /// that the other cluster fetched earlier are waiting there.
+    /// Schedules a move to the other cluster and back, once all messages that can arrive here have arrived.
+    /// Messages that the other cluster fetched earlier are waiting there.
     pub(super) fn visit_clusters(&mut self, now: Time) {
         self.set(now, Timer::Away, (AWAY_MS, AWAY_MS));
         self.set(now, Timer::Back, (BACK_MS, BACK_MS));
     }
 
-    /// Moves to another cluster, with or without acknowledging what was read last.
+    /// Moves to another cluster, with or without acknowledging the last messages read.
     pub(super) fn switch_cluster(&mut self, now: Time, cluster: usize, out: &mut Outbox<NoMessage>) {
         if cluster != self.observer.cluster && self.observer.is_known() {
             if self.rng.index(2) == 0 {
@@ -158,7 +160,7 @@ impl Ours {
         }
     }
 
-    /// Starts again as a new client.
+    /// Restarts as a new client instance in `cluster`.
     fn restart_in(&mut self, now: Time, cluster: usize, out: &mut Outbox<NoMessage>) {
         self.is_moving = true;
         self.client.start_new_instance(now);
@@ -202,7 +204,7 @@ impl Ours {
     }
 }
 
-/// Between the client and the world.
+/// The adapter between the client and the simulated world.
 impl Ours {
     pub(super) fn outside(&mut self, now: Time, event: &NetworkEvent<'_>, out: &mut Outbox<NoMessage>) {
         match event {
@@ -335,8 +337,8 @@ impl Ours {
     }
 }
 
-/// The user's name for the conversation of a message: the other user or the group, with the cluster if that
-/// is another one.
+/// The user's name for a message's conversation: the other user or the group, followed by `@tag` if it is in
+/// another cluster.
 fn conversation_of(user: &str, message: &Message) -> String {
     let other = if message.r#type() == message::Type::Group || message.sender_id == user {
         &message.receiver_id
@@ -347,6 +349,7 @@ fn conversation_of(user: &str, message: &Message) -> String {
     format!("{other}{at}")
 }
 
-/// When a user visits the other cluster. This is later than the time after which disconnected clusters retry.
+/// When a user visits the other cluster and returns. Both are later than the longest reconnect backoff
+/// between clusters.
 const AWAY_MS: u64 = 30_000;
 const BACK_MS: u64 = 55_000;

@@ -1,4 +1,4 @@
-//! The requests of clients, as messages of their protocol.
+//! Builds the protocol messages for the simulated users' requests.
 
 use crate::proto::{
     Group, History, Message, MessagesRequest, Route, User, WhoRequest, group, message, messages_request,
@@ -32,12 +32,12 @@ pub(super) fn delete(name: &str) -> Route {
     Route { path: 2, payload: Some(route::Payload::User(user)), ..Route::default() }
 }
 
-/// Whether a name is that of a group.
+/// Whether `name` is a group name.
 pub(in crate::sim) fn is_group(name: &str) -> bool {
     name.starts_with('g')
 }
 
-/// A message without a number, as the client of the class sends it.
+/// An unnumbered message, as a class client sends it.
 pub(super) fn message(from: &str, to: &str, payload: String) -> Message {
     let kind = if is_group(to) { message::Type::Group } else { message::Type::Single };
     Message {
@@ -51,7 +51,7 @@ pub(super) fn message(from: &str, to: &str, payload: String) -> Message {
     }
 }
 
-/// The requests that create a group and add users to it. Each can be repeated.
+/// The requests that create a group and add its members. All are idempotent.
 pub(super) fn group(name: &str, members: &[String]) -> Vec<Route> {
     let adds = members.iter().map(|member| of_group(name, group::Action::Adduser, Some(member)));
     [of_group(name, group::Action::Create, None)].into_iter().chain(adds).collect()
@@ -72,7 +72,7 @@ pub(super) fn who() -> Route {
     Route { who: Some(WhoRequest::default()), ..Route::default() }
 }
 
-/// A request for up to `limit` messages of a conversation before a message.
+/// A request for up to `limit` messages of a conversation, before the sequence number `before`.
 pub(super) fn history(of: &str, before: Option<u64>, limit: u32) -> Route {
     let kind = if is_group(of) { messages_request::Type::Group } else { messages_request::Type::User };
     let request = MessagesRequest { r#type: kind.into(), id: of.to_owned() };

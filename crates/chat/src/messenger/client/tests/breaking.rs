@@ -1,5 +1,5 @@
-//! The client with a simulated cluster that checks message numbers as a real one does, over connections that
-//! fail in every way.
+//! A property test of the client under random connection faults, against a simulated cluster that checks
+//! message numbers like a real one.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -39,7 +39,7 @@ impl Cluster {
         let expected = self.expected.get_mut(self.client.as_ref().expect("logged in")).expect("known");
         let number = message.number.expect("a number");
         let code = match trouble {
-            // The message is accepted, although the answer says "unknown".
+            // Accept the message, but respond with "unknown".
             Some(ErrorCode::Unknown) if number == *expected => {
                 *expected += 1;
                 self.accepted.push(message.payload.clone());
@@ -58,7 +58,7 @@ impl Cluster {
     }
 
     fn push_some(&mut self, rng: &mut Rng) {
-        // Sometimes messages that the client has already.
+        // Sometimes resend messages that the client already has.
         let from =
             if rng.chance(Probability::percent(10)) { self.pushed.saturating_sub(2) } else { self.pushed };
         for sequence in from + 1..=self.inbox {
@@ -81,7 +81,7 @@ proptest! {
         let mut steps = 0;
         loop {
             steps += 1;
-            prop_assert!(steps < 20_000, "it comes to an end: {:?}", harness.client);
+            prop_assert!(steps < 20_000, "the run does not terminate: {:?}", harness.client);
             harness.collect_outputs();
             cluster.to_server.extend(harness.sent.drain(..));
             for event in harness.events.drain(..) {
@@ -131,7 +131,8 @@ proptest! {
             }
         }
         prop_assert_eq!(&cluster.accepted, &sent, "each once, in order");
-        // Answers may come out of order, if an earlier message was accepted without a clear answer.
+        // Acceptances may be reported out of order if an earlier message was accepted with an "unknown"
+        // response.
         accepted.sort_unstable();
         prop_assert_eq!(accepted, (1..=sent.len() as u64).collect::<Vec<_>>());
         prop_assert_eq!(delivered, (1..=cluster.inbox).collect::<Vec<_>>());

@@ -20,15 +20,15 @@ pub(super) struct ClusterConnection {
     pub(super) at: SocketAddr,
     pub(super) from: Origin,
     pub(super) last_heard: Time,
-    /// Whether a ping was sent and nothing has come since.
+    /// Whether a ping is outstanding.
     pub(super) is_pinged: bool,
-    /// Since when no user needs it.
+    /// When the last user stopped needing the connection.
     pub(super) idle_since: Option<Time>,
     pub(super) next_id: i64,
     pub(super) pulls: BTreeMap<UserId, Pull>,
     /// Users whose next batch may be proposed.
     pub(super) ready: BTreeSet<UserId>,
-    /// When a batch is to be proposed again, or a subscription made again, with its user.
+    /// The times at which a user's batch must be retried or their subscription renewed.
     pub(super) timers: BTreeSet<(Time, UserId)>,
 }
 
@@ -49,8 +49,8 @@ impl ClusterConnection {
         }
     }
 
-    /// Subscribes to a user's messages, except those that are here and unread. The request also reports how far these
-    /// are read, since that may not have been reported yet.
+    /// Subscribes to a user's messages, except unread ones that are already imported. The request also
+    /// carries their read marks, in case those have not been reported yet.
     pub(super) fn subscribe<M>(&mut self, user: UserId, name: &str, state: &State, out: &mut Outbox<M>) {
         self.next_id += 1;
         self.pulls.insert(user, Pull::new(self.next_id));
@@ -64,12 +64,13 @@ impl ClusterConnection {
         if let Some(due) = pull.due() {
             self.timers.remove(&(due, user));
         }
-        let bytes = frame(&ending(pull.id, name));
+        let bytes = frame(&unsubscription(pull.id, name));
         out.outside(NetworkRequest::Frames { conn: self.conn, bytes });
     }
 
-    /// Handles the answer to a subscription. Either it was refused, because the user does not exist there or the
-    /// server is busy; or a user who did not exist has registered. The subscription is made again at `at`.
+    /// Schedules a subscription to be renewed at `at`. Either the peer rejected it, because the user does not
+    /// exist there or the server is busy, or the peer reports that the missing user has now registered
+    /// (`is_registered`).
     pub(super) fn subscription_answered(&mut self, id: i64, is_registered: bool, at: Time) {
         let mut pulls = self.pulls.iter().filter(|(_, pull)| pull.id == id);
         let user = pulls.find(|(_, pull)| !is_registered || pull.is_paused()).map(|(user, _)| *user);
@@ -78,7 +79,7 @@ impl ClusterConnection {
         }
     }
 
-    /// Ends a user's subscription until this time.
+    /// Suspends a user's subscription until the given time.
     pub(super) fn pause(&mut self, user: UserId, until: Time) {
         if let Some(pull) = self.pulls.get_mut(&user) {
             pull.pause(until);
@@ -88,13 +89,13 @@ impl ClusterConnection {
 }
 
 /// A request that ends the subscription to a user.
-pub(super) fn ending(id: i64, name: &str) -> Route {
+pub(super) fn unsubscription(id: i64, name: &str) -> Route {
     let history = Some(History { limit: Some(0), ..History::default() });
     Route { history, ..subscription(id, name) }
 }
 
-/// Reports the places up to which a user's messages have arrived in the log here, and those up to which the user has
-/// read them.
+/// Builds a receipt, which reports how far a user's messages are committed here (`arrived`) and how far the
+/// user has read them (`acknowledged`).
 pub(super) fn receipt(id: i64, name: &str, arrived: Vec<Position>, acknowledged: Vec<Position>) -> Bytes {
     let kind = messages_request::Type::User.into();
     let response = MessagesResponse { r#type: kind, id: Some(name.to_owned()), messages: Vec::new() };
@@ -102,7 +103,7 @@ pub(super) fn receipt(id: i64, name: &str, arrived: Vec<Position>, acknowledged:
     frame(&Route { arrived, acknowledged, ..route })
 }
 
-/// Such a report for the progress of whole conversations.
+/// Builds a receipt from the import progress of conversations.
 pub(super) fn receipt_of(
     id: i64,
     name: &str,
@@ -112,7 +113,7 @@ pub(super) fn receipt_of(
     receipt(id, name, arrived, acknowledged)
 }
 
-/// The places up to which conversations are imported, and those up to which they are read.
+/// Returns the last imported and the last read position of each conversation.
 fn positions(
     conversations: impl Iterator<Item = (ConversationId, Progress)>,
 ) -> (Vec<Position>, Vec<Position>) {

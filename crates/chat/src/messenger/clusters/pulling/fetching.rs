@@ -1,4 +1,4 @@
-//! Handles the Routes that come on a connection to another cluster, and proposes the messages in them.
+//! Handles the Routes received on an outgoing connection to another cluster, and proposes their messages.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use ovid_agent::{NetworkRequest, Outbox};
 use super::super::known::Known;
 use super::super::wire::frame;
 use super::super::{ClusterSettings, ProposalResult};
-use super::connection::{ClusterConnection, ending, receipt, receipt_of};
+use super::connection::{ClusterConnection, receipt, receipt_of, unsubscription};
 use super::{BACKOFF_MIN, Cluster, Link, PendingProposal, Pulling};
 use crate::messenger::{ClusterIdentity, Command, Effect, Origin, Outcome, Place, Refused, State, UserId};
 use crate::proto::network_discovery_packet::Mode;
@@ -17,7 +17,7 @@ use crate::proto::route::Payload;
 use crate::proto::{MessagesResponse, NetworkDiscoveryPacket, Response, Route};
 
 impl Pulling {
-    /// Handles one Route; `None` if it is malformed or unexpected.
+    /// Handles one Route. Returns `None` if it is malformed or unexpected.
     pub(super) fn route<M>(
         &mut self,
         now: Time,
@@ -34,9 +34,9 @@ impl Pulling {
                 if !is_from(&self.settings, tag, &packet) {
                     return None;
                 }
-                let told = route.welcome.as_ref().and_then(|welcome| welcome.cluster.as_ref());
-                let identity = match told {
-                    Some(told) => Some(ClusterIdentity::of(told)?),
+                let announced = route.welcome.as_ref().and_then(|welcome| welcome.cluster.as_ref());
+                let identity = match announced {
+                    Some(announced) => Some(ClusterIdentity::of(announced)?),
                     None => None,
                 };
                 self.counts.connected += 1;
@@ -67,8 +67,8 @@ impl Pulling {
                     Some(Payload::MessagesResponse(MessagesResponse { id, messages, .. })) => {
                         let id = id?;
                         let Some(user) = self.names.get(id.as_str()) else { return Some(()) };
-                        // Late messages of an ended subscription are dropped. All of its messages come again, and the
-                        // late ones must not get ahead of earlier ones.
+                        // Drop late messages of an ended subscription. They will be resent, and must not
+                        // overtake earlier messages.
                         if let Some(pull) = up.pulls.get_mut(user)
                             && pull.id == route.id
                             && !pull.is_paused()
@@ -86,7 +86,7 @@ impl Pulling {
                         up.subscription_answered(route.id, true, now);
                     }
                     Some(Payload::Response(Response { success: Some(false), .. })) => {
-                        let pause = self.rng.duration(ABSENT_PAUSE, ABSENT_PAUSE * 2);
+                        let pause = self.rng.duration(RESUBSCRIBE_DELAY, RESUBSCRIBE_DELAY * 2);
                         up.subscription_answered(route.id, false, now + pause);
                     }
                     _ => {}
@@ -152,7 +152,7 @@ impl Pulling {
                 self.pause(now, &tag, user, out);
             }
             ProposalResult::Busy | ProposalResult::Unknown => {
-                let pause = self.rng.duration(AGAIN_PAUSE, AGAIN_PAUSE * 4);
+                let pause = self.rng.duration(RETRY_DELAY, RETRY_DELAY * 4);
                 pull.retry_at(now + pause);
                 up.timers.insert((now + pause, user));
             }
@@ -177,18 +177,21 @@ impl Pulling {
         }
     }
 
-    /// Ends a user's subscription for a while, because the inbox is full.
+    /// Suspends a user's subscription for a while, because their inbox is full.
     fn pause<M>(&mut self, now: Time, tag: &str, user: UserId, out: &mut Outbox<M>) {
         let Some(Cluster { link: Link::Up(up), .. }) = self.clusters.get_mut(tag) else { return };
         if let (Some(name), Some(pull)) = (self.users.get(&user), up.pulls.get(&user)) {
-            out.outside(NetworkRequest::Frames { conn: up.conn, bytes: frame(&ending(pull.id, name)) });
+            out.outside(NetworkRequest::Frames {
+                conn: up.conn,
+                bytes: frame(&unsubscription(pull.id, name)),
+            });
         }
-        let pause = self.rng.duration(ABSENT_PAUSE, ABSENT_PAUSE * 2);
+        let pause = self.rng.duration(RESUBSCRIBE_DELAY, RESUBSCRIBE_DELAY * 2);
         up.pause(user, now + pause);
     }
 }
 
-/// Whether a packet is the answer of the cluster `tag`.
+/// Whether a packet is a valid handshake response from the cluster `tag`.
 fn is_from(settings: &ClusterSettings, tag: &str, packet: &NetworkDiscoveryPacket) -> bool {
     let knows = settings.between.as_ref().is_some_and(|secret| secret.is(&packet.secret));
     if knows && packet.group_tag.as_deref() != Some(tag) {
@@ -198,8 +201,8 @@ fn is_from(settings: &ClusterSettings, tag: &str, packet: &NetworkDiscoveryPacke
     knows && packet.mode() == Mode::Response && packet.group_tag.as_deref() == Some(tag)
 }
 
-/// After how long a subscription is made again if the user is not known there, or the inbox here is full: this long,
-/// or up to twice that.
-const ABSENT_PAUSE: Duration = Duration::from_secs(5);
-/// After how long a batch that was not committed is proposed again: this long, or up to four times that.
-const AGAIN_PAUSE: Duration = Duration::from_millis(250);
+/// The delay before resubscribing if the user is unknown there or the inbox is full here. Jitter makes it up
+/// to twice as long.
+const RESUBSCRIBE_DELAY: Duration = Duration::from_secs(5);
+/// The delay before an uncommitted batch is proposed again. Jitter makes it up to four times as long.
+const RETRY_DELAY: Duration = Duration::from_millis(250);

@@ -1,4 +1,4 @@
-//! Queries about accounts on the connections to other clusters.
+//! Sends account queries to other clusters and combines their responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use super::{Link, Pulling};
 use crate::messenger::{Home, Origin, UserId};
 use crate::proto::Account;
 
-/// Unanswered queries by their tokens, and answers that were not taken yet.
+/// Pending queries by token, and responses that have not been taken yet.
 #[derive(Debug, Default)]
 pub(super) struct AccountQueries {
     pending: BTreeMap<u64, PendingQuery>,
@@ -27,7 +27,7 @@ struct PendingQuery {
     /// The tags of clusters that have not answered.
     unanswered: BTreeSet<String>,
     answered: Vec<Origin>,
-    /// Whether a cluster that should be asked was left out.
+    /// Whether a relevant cluster was skipped.
     is_incomplete: bool,
 }
 
@@ -36,12 +36,12 @@ impl AccountQueries {
         self.pending.is_empty()
     }
 
-    /// Whether a query waits for this cluster's answer.
+    /// Whether any query is waiting for this cluster's response.
     pub(super) fn is_waiting_for(&self, tag: &str) -> bool {
         self.pending.values().any(|query| query.unanswered.contains(tag))
     }
 
-    /// The queries that wait for this cluster's answer.
+    /// The queries that are waiting for this cluster's response.
     pub(super) fn waiting_for<'a>(&'a self, tag: &'a str) -> impl Iterator<Item = &'a AccountQuery> {
         self.pending.values().filter(move |query| query.unanswered.contains(tag)).map(|query| &query.inquiry)
     }
@@ -50,7 +50,7 @@ impl AccountQueries {
         *self = Self::default();
     }
 
-    /// Handles an answer. `account` is `None` if the cluster does not support such queries.
+    /// Handles a response. `account` is `None` if the cluster does not support account queries.
     pub(super) fn answered(&mut self, from: &Origin, id: i64, account: Option<Account>) {
         let Some(token) = id.checked_neg().and_then(|token| u64::try_from(token).ok()) else { return };
         let Some(query) = self.pending.get_mut(&token) else { return };
@@ -73,9 +73,9 @@ impl AccountQueries {
         }
     }
 
-    /// Ends a query without a positive answer, if all clusters have answered or it is too late.
-    fn end(&mut self, token: u64, too_late: bool) {
-        if self.pending.get(&token).is_some_and(|query| too_late || query.unanswered.is_empty())
+    /// Completes a query as "not found" if all clusters have responded or the query has timed out.
+    fn end(&mut self, token: u64, timed_out: bool) {
+        if self.pending.get(&token).is_some_and(|query| timed_out || query.unanswered.is_empty())
             && let Some(PendingQuery { answered, unanswered, is_incomplete, .. }) =
                 self.pending.remove(&token)
         {
@@ -84,10 +84,10 @@ impl AccountQueries {
         }
     }
 
-    /// Ends the queries that are too old.
+    /// Completes the queries that have timed out.
     pub(super) fn expire(&mut self, now: Time) {
         while let Some((token, query)) = self.pending.first_key_value()
-            && now.since(query.since) >= ANSWER_MAX
+            && now.since(query.since) >= QUERY_TIMEOUT
         {
             let token = *token;
             self.end(token, true);
@@ -103,10 +103,10 @@ impl Pulling {
         known: &Known,
         out: &mut Outbox<M>,
     ) {
-        let is_meant = |tag: &&String| inquiry.only.as_ref().is_none_or(|only| only == *tag);
+        let is_target = |tag: &&String| inquiry.only.as_ref().is_none_or(|only| only == *tag);
         let can_ask = self.settings.between.is_some() && self.queries.pending.len() < QUERIES_MAX;
         let mut unanswered: BTreeSet<String> =
-            known.tags().filter(|_| can_ask).filter(is_meant).cloned().collect();
+            known.tags().filter(|_| can_ask).filter(is_target).cloned().collect();
         let mut is_incomplete = !can_ask || (unanswered.is_empty() && inquiry.only.is_some());
         if !inquiry.waits {
             let is_lost = |tag: &String| {
@@ -128,14 +128,14 @@ impl Pulling {
         self.reach_all(now, known, out);
     }
 
-    /// The answers of other clusters, each with the token of its query.
+    /// Takes the responses from other clusters, each with the token of its query.
     pub(in crate::messenger::clusters) fn take_answers(&mut self) -> Vec<(u64, AccountAnswer)> {
         std::mem::take(&mut self.queries.answers)
     }
 }
 
-/// How long other clusters may take to answer. One that is down delays the log-in of users who are not at home here
-/// by this time, and no other log-in.
-const ANSWER_MAX: Duration = Duration::from_millis(1_500);
-/// The most unanswered queries.
+/// The timeout for other clusters to respond. A cluster that is down delays log-ins by this long, but only
+/// for users whose home is not here.
+const QUERY_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// The maximum number of pending queries.
 const QUERIES_MAX: usize = 1024;

@@ -1,5 +1,5 @@
-//! Simulated servers of several clusters. Connections lose messages in flight, and logs refuse proposals, do not
-//! answer, or answer late.
+//! Simulated servers of several clusters. Connections lose messages in flight, and logs reject proposals,
+//! respond late, or never respond.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -59,7 +59,7 @@ struct Server {
 struct End {
     server: usize,
     other: Conn,
-    /// Frames in flight to this end; `None` stands for the end of the connection.
+    /// Frames in flight to this end. `None` marks the end of the stream.
     queue: VecDeque<Option<Bytes>>,
     adopted: bool,
 }
@@ -127,7 +127,7 @@ impl Net {
         assert!(matches!(outcome, Outcome::Done(_)), "{outcome:?}");
     }
 
-    /// A cluster loses its state, and begins anew under its tag.
+    /// Wipes a cluster's state and re-creates it with the same tag.
     pub(super) fn begin_anew(&mut self, group: usize, key: [u8; 32]) {
         for server in 0..self.groups[group].servers.len() {
             self.cut(group, server, false);
@@ -152,7 +152,7 @@ impl Net {
             }
             group.state.apply(group.at_ms, command)
         };
-        // Rows are taken now and then, so that some messages have to be read by a range scan.
+        // Take a snapshot occasionally, so that some messages must be read by a range scan.
         if self.rng.chance(Probability::percent(30)) {
             let group = &mut self.groups[group];
             group.rows.keep(group.state.take_rows());
@@ -325,11 +325,11 @@ impl Net {
         self.with(server, |clusters, _, state, out| clusters.on_rows(&looked, state, out));
     }
 
-    /// A cluster's log commits the next proposal, or fails to.
+    /// Commits a cluster's next proposal, or injects a failure.
     fn settle(&mut self, group: usize) {
         let Some((server, token, command)) = self.groups[group].proposed.pop_front() else { return };
         if self.rng.chance(self.trouble) {
-            // The proposal is refused; or its result is unknown, and it is committed later or never.
+            // Either reject the proposal, or report an unknown outcome and commit it later or never.
             let result = if self.rng.chance(Probability::percent(50)) {
                 if self.rng.chance(Probability::percent(50)) {
                     self.groups[group].proposed.push_back((server, None, command));
@@ -366,7 +366,7 @@ impl Net {
         if self.notify(server, &NetworkEvent::Frames { conn, frames: frames.clone() }) {
             return;
         }
-        // Does what a server does with a Route on a connection on which nobody has logged in.
+        // Do what a server does with a Route on a connection that has not logged in.
         assert!(!adopted);
         let route = Route::decode(frames.last().expect("one frame")).expect("a Route");
         let Some(Payload::NetworkDiscoveryPacket(packet)) = route.payload else { panic!("{route:?}") };
@@ -381,7 +381,7 @@ impl Net {
         self.ends.get_mut(&conn).expect("there").adopted = true;
     }
 
-    /// The messages that a user has from other clusters: the cluster, the sender there, and the text.
+    /// A user's imported messages, as (source cluster, sender, text).
     pub(super) fn fetched(&self, group: usize, user: UserId) -> Vec<(String, String, String)> {
         let group = &self.groups[group];
         let mut fetched = Vec::new();
@@ -408,7 +408,7 @@ impl Net {
         fetched
     }
 
-    /// A user reads its imported messages, up to a random one of each conversation, or all.
+    /// Marks a user's imported messages as read: all of them, or a random prefix of each conversation.
     pub(super) fn read(&mut self, group: usize, user: UserId, all: bool) {
         let state = &self.groups[group].state;
         let unread = state.unread(user).map(|(conversation, first)| {
@@ -424,7 +424,7 @@ impl Net {
         self.apply(group, Command::Read { marks });
     }
 
-    /// A user reads all conversations with other clusters up to this message.
+    /// Advances the user's read mark in each unread conversation to `sequence`.
     pub(super) fn read_upto(&mut self, group: usize, user: UserId, sequence: u64) {
         let unread = self.groups[group].state.unread(user);
         let place = |(conversation, _)| Place { conversation, sequence: Sequence(sequence) };

@@ -1,4 +1,4 @@
-//! Requests of test clients, and the decoding of answers.
+//! Builds test clients' requests and decodes the responses.
 
 use bytes::Bytes;
 
@@ -32,7 +32,7 @@ pub(in crate::messenger::front) fn user_route(
     Route { path: route::Path::User.into(), payload: Some(route::Payload::User(user)), ..Route::default() }
 }
 
-/// The log-in of a client instance that is named like its user.
+/// A `Login` whose client instance is derived from `name`.
 pub(in crate::messenger::front) fn login(name: &str) -> Login {
     let mut client = [b'.'; 16];
     client[..name.len()].copy_from_slice(name.as_bytes());
@@ -68,7 +68,7 @@ pub(in crate::messenger::front) fn messages_request(kind: messages_request::Type
     Route { path: route::Path::MessagesRequest.into(), payload, ..Route::default() }
 }
 
-/// The error code of an answer, and `None` for anything but a `Response`.
+/// A response's error code, or `ErrorCode::None` if the payload is not a `Response`.
 pub(in crate::messenger::front) fn code(route: &Route) -> ErrorCode {
     match &route.payload {
         Some(route::Payload::Response(response)) => {

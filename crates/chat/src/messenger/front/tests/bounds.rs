@@ -1,11 +1,11 @@
-//! Limits on what clients can make a server keep and do, logged in or not.
+//! Tests the limits on the memory and work that clients can consume, before and after log-in.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use super::super::test_cluster::*;
 use crate::proto::{ErrorCode, History, Route, messages_request};
 
-/// How many of these routes are answers with this code.
+/// Counts the responses with this error code.
 fn count(routes: &[Route], expected: ErrorCode) -> usize {
     routes.iter().filter(|route| code(route) == expected).count()
 }
@@ -42,7 +42,7 @@ fn requests_held_back_behind_a_users_request_are_bounded_in_bytes() {
 }
 
 #[test]
-fn invalid_names_and_passwords_are_refused_at_once() {
+fn invalid_names_and_passwords_are_refused_immediately() {
     let mut cluster = TestCluster::new(1);
     cluster.user(0, "ann");
     cluster.is_up = false;
@@ -60,7 +60,7 @@ fn a_throttled_address_does_not_delay_log_ins_from_others() {
     let mut cluster = TestCluster::new(1);
     cluster.user(0, "ann");
     let bad = Ipv4Addr::new(10, 6, 6, 6);
-    // So many that this address is delayed for long.
+    // Enough wrong passwords to throttle this address for a long time.
     for number in 0..32 {
         let client = cluster.connect_from(0, bad);
         cluster.send(client, &access(&format!("nobody-{number}"), "guess", None));
@@ -79,7 +79,11 @@ fn a_throttled_address_does_not_delay_log_ins_from_others() {
     cluster.send(client, &access("ann", PASSWORD, None));
     cluster.advance(2_000);
     let answers = cluster.routes(client);
-    assert_eq!(answers.iter().map(code).collect::<Vec<_>>(), [ErrorCode::None], "few wrong ones cost little");
+    assert_eq!(
+        answers.iter().map(code).collect::<Vec<_>>(),
+        [ErrorCode::None],
+        "a few wrong passwords cause only a short delay"
+    );
 }
 
 #[test]
@@ -92,7 +96,7 @@ fn an_ipv6_network_is_throttled_as_one_address() {
         cluster.send(client, &access(&format!("nobody-{number}"), "guess", None));
         answered += cluster.routes(client).len();
     }
-    assert!((20..40).contains(&answered), "{answered} at once");
+    assert!((20..40).contains(&answered), "{answered} were answered without delay");
 }
 
 #[test]
@@ -107,7 +111,10 @@ fn idle_connections_without_a_log_in_make_room_for_new_ones() {
     let more: Vec<TestClient> = (0..4).map(|_| cluster.connect(0)).collect();
     cluster.settle();
     assert!(closed(&cluster, &idle[1]) && closed(&cluster, &idle[2]) && closed(&cluster, &more[0]));
-    assert!(!closed(&cluster, &ann) && !closed(&cluster, &bob) && !closed(&cluster, &more[3]), "users stay");
+    assert!(
+        !closed(&cluster, &ann) && !closed(&cluster, &bob) && !closed(&cluster, &more[3]),
+        "logged-in users are not evicted"
+    );
 }
 
 #[test]
@@ -123,20 +130,20 @@ fn a_client_that_sends_requests_without_reading_answers_gets_busy() {
     cluster.routes(bob);
     cluster.servers[0].is_slow = true;
     let history = Some(History { limit: Some(16), ..History::default() });
-    let question = Route { history, ..messages_request(messages_request::Type::User, "ann") };
+    let request = Route { history, ..messages_request(messages_request::Type::User, "ann") };
     for _ in 0..40 {
-        cluster.send(bob, &question);
+        cluster.send(bob, &request);
     }
     let bytes = cluster.bytes(bob);
     assert!((2_000_000..7_000_000).contains(&bytes.len()), "{} bytes", bytes.len());
     cluster.acknowledge(bob, &messages);
-    assert_eq!(cluster.routes(bob), [], "nor does it get its read mark again");
+    assert_eq!(cluster.routes(bob), [], "an overloaded client is not sent its read mark");
     cluster.servers[0].drain(bob);
     cluster.settle();
     cluster.acknowledge(bob, &messages);
     let notified = cluster.routes(bob).into_iter().flat_map(|route| route.read_by);
     assert_eq!(notified.map(|read| read.position.sequence).collect::<Vec<_>>(), [16]);
-    assert_eq!(code(&cluster.ask(bob, question)), ErrorCode::None, "a later request succeeds");
+    assert_eq!(code(&cluster.ask(bob, request)), ErrorCode::None, "a later request succeeds");
 }
 
 #[test]

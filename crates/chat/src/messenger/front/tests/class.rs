@@ -1,4 +1,4 @@
-//! Clients of the class of 2017, which do not acknowledge, and parse lengths as fields.
+//! Tests with the 2017 class's clients, which never acknowledge and parse length prefixes as fields.
 
 use proptest::prelude::*;
 use prost::Message as _;
@@ -9,12 +9,13 @@ use crate::proto::{ErrorCode, Message, Route, message, messages_request};
 
 const QUIRKS: &str = r#"{"quirks": true}"#;
 
-/// Parses the result of one `recv` as that client does: with the lengths, and skipping invalid fields.
+/// Parses the result of one `recv` as those clients do: including the length prefixes, and skipping invalid
+/// fields.
 pub(super) fn lenient(mut bytes: &[u8]) -> Route {
     let mut clean = Vec::new();
     while !bytes.is_empty() {
         let before = bytes;
-        // This project's parser rejects field 0, that client's accepts it.
+        // Our parser rejects field 0, but the class's parser accepts it.
         if let [kind @ (0 | 2), rest @ ..] = bytes {
             bytes = rest;
             let value = decode_varint(&mut bytes).expect("a number");
@@ -33,7 +34,7 @@ pub(super) fn lenient(mut bytes: &[u8]) -> Route {
             }
             other => panic!("no field of these messages is a {other:?}"),
         }
-        // A number in a field of another type is skipped.
+        // Skip a varint in a field that has another type.
         if kind == WireType::LengthDelimited || field <= 2 {
             clean.extend_from_slice(&before[..before.len() - bytes.len()]);
         }
@@ -51,7 +52,7 @@ fn messages_sent_before_the_next_request_count_as_read() {
     cluster.close(bob);
     let bob = cluster.connect(0);
     cluster.ask(bob, access("bob", PASSWORD, None));
-    assert_eq!(cluster.texts(bob), ["1"], "nothing was asked after the first push");
+    assert_eq!(cluster.texts(bob), ["1"], "bob sent no request after the first push");
     cluster.close(bob);
     let bob = cluster.connect(0);
     cluster.ask(bob, access("bob", PASSWORD, None));
@@ -75,7 +76,7 @@ fn messages_not_yet_sent_at_a_request_do_not_count_as_read() {
     cluster.ask(bob, registration("bob", None));
     cluster.send(ann, &post("bob", "1", None));
     cluster.commit();
-    // The message and his next request cross on the way.
+    // The push and bob's next request cross in flight.
     cluster.send(bob, &messages_request(messages_request::Type::User, "bob"));
     cluster.close(bob);
     cluster.advance(200);
@@ -130,7 +131,7 @@ proptest! {
             for text in batch {
                 cluster.send(ann, &post("bob", text, None));
             }
-            // Frames of several turns that one `recv` returns together.
+            // Simulate one `recv` that returns the frames of several turns.
             bytes.extend(cluster.bytes(bob));
         }
         let texts: Vec<String> = messages_of(lenient(&bytes)).into_iter().map(|Message { payload, .. }| payload).collect();

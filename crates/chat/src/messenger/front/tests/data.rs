@@ -1,10 +1,10 @@
-//! What a user can read and take along: all conversations, and what they have given about themselves.
+//! Tests that users can retrieve all their data: every conversation, and their profile.
 
 use super::super::test_cluster::*;
 use crate::proto::{ConversationsRequest, ErrorCode, History, Route, User, messages_request, route, user};
 
 #[test]
-fn conversations_with_deleted_users_of_one_name_are_read_by_their_numbers() {
+fn conversations_with_deleted_users_of_the_same_name_are_read_by_id() {
     let mut cluster = TestCluster::new(1);
     let (ann, eve) = (cluster.user(0, "ann"), cluster.user(0, "eve"));
     for text in ["from one bob", "from another bob"] {
@@ -20,7 +20,7 @@ fn conversations_with_deleted_users_of_one_name_are_read_by_their_numbers() {
         let id = format!("#{}", entry.conversation);
         let history = History::default();
         let request = Route { history: Some(history), ..messages_request(messages_request::Type::User, &id) };
-        assert_eq!(code(&cluster.ask(eve, request.clone())), ErrorCode::NotFound, "only members");
+        assert_eq!(code(&cluster.ask(eve, request.clone())), ErrorCode::NotFound, "only members may read it");
         texts.extend(messages_of(cluster.ask(ann, request)).into_iter().map(|message| message.payload));
     }
     assert_eq!(texts, ["from one bob", "from another bob"]);

@@ -1,4 +1,4 @@
-//! Groups.
+//! Tests of groups.
 
 use super::super::test_cluster::*;
 use crate::proto::{
@@ -79,7 +79,7 @@ fn read_marks_in_large_groups_go_only_to_their_own_user() {
     assert_eq!((notified(ann), notified(bob)), (0, 1), "large groups share no read marks");
 }
 
-/// Takes a client's notifications: the presence of users, and joins and leaves.
+/// Takes a client's notifications: presence changes, and group joins and leaves.
 fn notified(cluster: &mut TestCluster, client: TestClient) -> (Vec<(String, bool)>, Vec<String>) {
     let (mut presence, mut members) = (Vec::new(), Vec::new());
     for route in cluster.routes(client) {
@@ -109,7 +109,7 @@ fn a_new_group_member_and_the_other_members_are_notified() {
     cluster.ask(ann, group(group::Action::Removeuser, "tea", Some("bob")));
     assert_eq!(notified(&mut cluster, bob), (vec![], leaves.clone()));
     assert_eq!(notified(&mut cluster, ann), (vec![], leaves));
-    assert_eq!(notified(&mut cluster, eve), (vec![], vec![]), "strangers learn nothing");
+    assert_eq!(notified(&mut cluster, eve), (vec![], vec![]), "non-members are not notified");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Clients of IRC in the chat.
+//! Tests with IRC clients.
 
 use super::super::test_cluster::*;
 use crate::proto::{Group, Position, Route, group, message, route};
@@ -11,7 +11,7 @@ fn group_request(action: group::Action, name: &str, user: Option<&str>) -> Route
     Route { path: route::Path::Group.into(), payload: Some(route::Payload::Group(group)), ..Route::default() }
 }
 
-/// Logs in by a password, and returns the connection and the lines behind the greeting.
+/// Logs in with a password, and returns the connection and the lines after the greeting.
 fn log_in(cluster: &mut TestCluster, server: usize, nick: &str, password: &str) -> (TestClient, Vec<String>) {
     let client = cluster.connect_irc(server);
     let caps = "CAP REQ :server-time message-tags\n";
@@ -22,16 +22,15 @@ fn log_in(cluster: &mut TestCluster, server: usize, nick: &str, password: &str) 
     (client, rest)
 }
 
-/// Answers the question whether everything has arrived.
+/// Confirms delivery by answering the server's last `PING`.
 fn confirm(cluster: &mut TestCluster, client: TestClient, lines: &[String]) {
-    let token =
-        lines.iter().rev().find_map(|line| line.split_once("PING :")).expect("a question").1.to_owned();
+    let token = lines.iter().rev().find_map(|line| line.split_once("PING :")).expect("a PING").1.to_owned();
     cluster.irc(client, &format!("PONG :{token}"));
     cluster.advance(100);
 }
 
 #[test]
-fn a_client_of_irc_and_one_of_the_chat_are_in_one_conversation() {
+fn an_irc_client_and_a_native_client_share_a_conversation() {
     let mut cluster = TestCluster::with(2, IRC);
     let ann = cluster.user(0, "ann");
     let (bob, _) = log_in(&mut cluster, 1, "bob", "register:sesame");
@@ -41,7 +40,7 @@ fn a_client_of_irc_and_one_of_the_chat_are_in_one_conversation() {
     let lines = cluster.irc(bob, "");
     let texts: Vec<&str> =
         lines.iter().filter_map(|line| line.split_once(" PRIVMSG bob :")).map(|it| it.1).collect();
-    assert_eq!(texts, ["hello", "QUIT :me", "/me waves"], "each line of a text stays text");
+    assert_eq!(texts, ["hello", "QUIT :me", "/me waves"], "message lines are not interpreted as commands");
     assert!(lines[0].contains("time=2001-") && lines[0].contains("msgid=1-1"), "{lines:?}");
     let lines = cluster.irc(bob, "PRIVMSG ann :hi\nPRIVMSG ann :\u{1}ACTION waves\u{1}");
     assert_eq!(lines, [""; 0]);
@@ -58,7 +57,7 @@ fn messages_wait_until_the_client_has_confirmed_them_and_come_only_once() {
     confirm(&mut cluster, bob, &lines);
     cluster.ask(ann, post("bob", "two", None));
     assert!(cluster.irc(bob, "").iter().any(|line| line.ends_with(":two")));
-    // The server dies before the client has answered.
+    // The connection is lost before the client has confirmed.
     cluster.close(bob);
     cluster.ask(ann, post("bob", "three", None));
     let (bob, lines) = log_in(&mut cluster, 1, "bob", "sesame");
@@ -171,7 +170,7 @@ fn history_is_read_by_ids_and_times() {
 }
 
 #[test]
-fn the_marks_of_a_client_of_irc_are_those_of_the_chat() {
+fn an_irc_confirmation_advances_the_read_mark() {
     let mut cluster = TestCluster::with(1, IRC);
     let ann = cluster.user(0, "ann");
     let (bob, _) = log_in(&mut cluster, 0, "bob", "register:sesame");

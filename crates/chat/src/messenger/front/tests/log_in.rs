@@ -17,7 +17,11 @@ fn registration_logs_in_and_returns_a_welcome() {
     assert_eq!(code(&cluster.ask(other, registration("an n", None))), ErrorCode::Invalid);
     let empty = user_route("bob", Some(""), user::Action::Register);
     assert_eq!(code(&cluster.ask(other, empty)), ErrorCode::Invalid);
-    assert_eq!(code(&cluster.ask(other, access("ann", PASSWORD, None))), ErrorCode::None, "it can go on");
+    assert_eq!(
+        code(&cluster.ask(other, access("ann", PASSWORD, None))),
+        ErrorCode::None,
+        "the connection stays usable"
+    );
 }
 
 #[test]
@@ -71,7 +75,7 @@ fn wrong_passwords_delay_further_log_ins_with_the_same_name() {
     assert_eq!(cluster.routes(client), []);
     let ping = Route { path: route::Path::Ping.into(), ..Route::default() };
     assert_eq!(code(&cluster.ask(client, ping)), ErrorCode::None, "pings do not wait");
-    // The password is checked one simulated step after its time.
+    // The password is checked one simulated step after the delay expires.
     cluster.advance(1_100);
     let answers = cluster.routes(client);
     assert_eq!(answers.iter().map(code).collect::<Vec<_>>(), [ErrorCode::None; 2], "{answers:?}");

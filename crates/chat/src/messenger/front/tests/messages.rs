@@ -42,10 +42,10 @@ fn every_session_gets_a_message_and_the_senders_other_sessions_on_request() {
     let (ann_again, ann_third) = (cluster.log_in(1, "ann", echo), cluster.log_in(0, "ann", login("ann 3")));
     cluster.ask(ann, post("bob", "hello", None));
     assert_eq!((cluster.texts(bob), cluster.texts(bob_again)), (vec!["hello".into()], vec!["hello".into()]));
-    let message = cluster.messages(ann_again).pop().expect("its own");
+    let message = cluster.messages(ann_again).pop().expect("the echo of her own message");
     assert_eq!((message.sender_id.as_str(), message.receiver_id.as_str()), ("ann", "bob"));
     assert_eq!((cluster.texts(ann), cluster.texts(ann_third)), (vec![], vec![]));
-    // To itself.
+    // A message from ann to herself.
     cluster.ask(ann, post("ann", "do not forget", None));
     assert_eq!(cluster.texts(ann_third), ["do not forget"]);
 }
@@ -57,7 +57,7 @@ fn numbered_messages_are_accepted_in_order_and_once_each() {
     assert_eq!(code(&cluster.ask(ann, post("bob", "one", Some(1)))), ErrorCode::None);
     let answer = cluster.ask(ann, post("bob", "three", Some(3)));
     assert_eq!(code(&answer), ErrorCode::OutOfOrder);
-    assert_eq!(answer.posted.expect("it says what is expected").expected, Some(2));
+    assert_eq!(answer.posted.expect("the response has the expected number").expected, Some(2));
     // The same client logs in on another server, which states the next expected number.
     let elsewhere = cluster.connect(1);
     let answer = cluster.ask(elsewhere, access("ann", PASSWORD, Some(login("ann"))));
@@ -119,7 +119,7 @@ fn only_unacknowledged_messages_are_delivered_again() {
     cluster.close(bob);
     let bob = cluster.log_in(0, "bob", login("bob"));
     assert_eq!(cluster.texts(bob), ["3"]);
-    // A client gets what it has not received yet, whatever its user has read.
+    // A client gets the messages that it lacks, even if its user has read them.
     let have = |sequence| {
         let conversation = messages[0].position.expect("a place").conversation;
         Login { have: vec![Position { conversation, sequence }], ..login("bob 2") }
@@ -153,18 +153,18 @@ fn acknowledging_read_messages_again_notifies_only_that_session() {
     cluster.acknowledge(bob, &messages);
     cluster.advance(100);
     assert_eq!(all.map(|client| notified(&mut cluster, client)), [read(3), read(3), read(3), vec![]]);
-    // The session gets the current mark at once, and nothing is proposed.
+    // The session gets the current mark immediately, and nothing is proposed.
     cluster.is_up = false;
     cluster.acknowledge(again, &messages[..2]);
     cluster.acknowledge(class, &messages);
     assert_eq!(all.map(|client| notified(&mut cluster, client)), [vec![], vec![], read(3), vec![]]);
     cluster.is_up = true;
-    // Nothing is sent about conversations of others.
+    // Acknowledging another user's conversation yields no notification.
     let eve = cluster.user(1, "eve");
     cluster.acknowledge(eve, &messages);
     cluster.advance(100);
     assert_eq!(notified(&mut cluster, eve), []);
-    // An acknowledgement beyond the last message counts for the last message.
+    // An acknowledgement beyond the last message is clamped to it.
     let beyond = vec![Position { conversation, sequence: 99 }];
     cluster.send(again, &Route { acknowledged: beyond, ..Route::default() });
     assert_eq!(notified(&mut cluster, again), read(3));
@@ -213,7 +213,7 @@ fn history_is_read_by_page_and_by_time_from_memory_and_disk() {
     loop {
         let wanted = History { before, limit: Some(110), ..History::default() };
         let answer = cluster.ask(ann, history(messages_request::Type::User, "bob", wanted));
-        let end = answer.history_end.expect("it says whether there is more");
+        let end = answer.history_end.expect("the response has a history end");
         let texts: Vec<_> = messages_of(answer).into_iter().map(|message| message.payload).collect();
         assert!(!texts.is_empty() && texts.len() <= 110);
         pages.push(numbers(&texts));
@@ -260,7 +260,7 @@ fn a_request_for_unread_messages_does_not_skip_the_backlog() {
     cluster.acknowledge(bob, &read);
     cluster.advance(100);
     cluster.ask(ann, post("bob", "60", None));
-    // Another client of his has only the first message, and reads slowly.
+    // Bob's second client has only the first message, and reads slowly.
     cluster.servers[0].is_slow = true;
     let place = read[0].position;
     let other = cluster.log_in(0, "bob", Login { have: place.into_iter().collect(), ..login("other") });
@@ -285,7 +285,7 @@ fn a_slow_client_gets_messages_at_its_own_pace_without_loss() {
         cluster.servers[0].drain(ann);
     }
     let first = cluster.texts(bob);
-    assert!((20..40).contains(&first.len()), "{} at once", first.len());
+    assert!((20..40).contains(&first.len()), "{} in the first batch", first.len());
     let mut texts = first;
     for _ in 0..10 {
         cluster.write_rows(0);
@@ -319,7 +319,7 @@ fn a_long_backlog_is_delivered_in_order_from_disk() {
 fn acquaintances_are_notified_of_each_others_presence() {
     let mut cluster = TestCluster::new(2);
     let (ann, bob, eve) = (cluster.user(0, "ann"), cluster.user(1, "bob"), cluster.user(0, "eve"));
-    // Both were online before they knew each other.
+    // Both were online before they became acquaintances.
     cluster.advance(100);
     cluster.ask(ann, post("bob", "hello", None));
     cluster.advance(100);
@@ -334,7 +334,7 @@ fn acquaintances_are_notified_of_each_others_presence() {
     let notified: Vec<_> = cluster.routes(bob).into_iter().flat_map(seen).collect();
     assert_eq!(notified, [("ann".to_owned(), true)]);
     assert_eq!(seen(cluster.ask(ann, who(&[]))), [("bob".to_owned(), true)]);
-    assert_eq!(seen(cluster.ask(eve, who(&["ann", "bob"]))), [], "a stranger does not");
+    assert_eq!(seen(cluster.ask(eve, who(&["ann", "bob"]))), [], "a stranger sees no presence");
     cluster.routes(ann);
     cluster.close(bob);
     cluster.advance(100);
@@ -368,11 +368,11 @@ fn acquaintances_see_a_user_who_is_deleted_while_online_go_offline() {
     }
     cluster.send(ann, &user_route("ann", Some(PASSWORD), user::Action::Delete));
     cluster.advance(100);
-    assert!(cluster.servers[0].closed.contains(&ann.conn), "it is deleted");
+    assert!(cluster.servers[0].closed.contains(&ann.conn), "ann is deleted");
     for client in [bob, cid] {
         assert_eq!(notified(&mut cluster, client), [("ann".to_owned(), false)]);
     }
-    assert_eq!(notified(&mut cluster, eve), [], "a stranger does not");
+    assert_eq!(notified(&mut cluster, eve), [], "a stranger sees no presence");
     // A user who was offline already is not reported as offline again.
     let dan = cluster.log_in(0, "dan", login("dan"));
     cluster.advance(100);
@@ -390,7 +390,7 @@ fn acquaintances_see_a_user_who_is_deleted_while_online_go_offline() {
 }
 
 #[test]
-fn messages_of_one_turn_leave_in_one_frame() {
+fn messages_of_one_turn_are_batched_into_frames() {
     let mut cluster = TestCluster::new(1);
     let (ann, bob) = (cluster.user(0, "ann"), cluster.user(0, "bob"));
     let mut bytes = Vec::new();

@@ -1,4 +1,4 @@
-//! The class's own client, which has no passwords and ignores answers.
+//! Tests with the 2017 class's own client, which has no passwords and ignores responses.
 
 use std::net::Ipv4Addr;
 
@@ -11,7 +11,7 @@ use crate::proto::{
 
 const QUIRKS: &str = r#"{"quirks": true}"#;
 
-/// What that client sends as soon as it is connected.
+/// The registration that this client sends as soon as it connects.
 fn registers(name: &str) -> Route {
     let user = User {
         uname: name.to_owned(),
@@ -27,7 +27,7 @@ fn registers(name: &str) -> Route {
     }
 }
 
-/// What it shows after one `recv`: senders and texts.
+/// The senders and texts that this client displays after one `recv`.
 fn shown(bytes: &[u8]) -> Vec<(String, String)> {
     let messages = messages_of(lenient(bytes)).into_iter();
     messages.map(|Message { sender_id, payload, .. }| (sender_id, payload)).collect()
@@ -52,7 +52,7 @@ fn the_class_client_registers_without_a_password_at_each_connection() {
         cluster.settle();
         cluster.send(ann, &post("bob", &format!("hello {round}"), None));
         cluster.settle();
-        // Its next message shows that it has read the earlier ones.
+        // Bob's next message implies that he has read the earlier ones.
         cluster.send(bob, &post("ann", &format!("thanks {round}"), None));
         assert_eq!(texts(&cluster.bytes(bob)), [format!("hello {round}")]);
         cluster.advance(100);
@@ -62,7 +62,7 @@ fn the_class_client_registers_without_a_password_at_each_connection() {
 }
 
 #[test]
-fn two_class_clients_that_register_one_name_at_once_share_the_user() {
+fn two_class_clients_that_register_one_name_concurrently_share_the_user() {
     let mut cluster = TestCluster::with(2, QUIRKS);
     let clients = [cluster.connect(0), cluster.connect(1)];
     for client in clients {
@@ -147,7 +147,7 @@ fn the_class_client_gets_no_answers_to_accepted_messages() {
     let mut cluster = TestCluster::with(1, QUIRKS);
     let ann = cluster.connect(0);
     cluster.send(ann, &registers("ann"));
-    assert_eq!(cluster.routes(ann).len(), 1, "that it has registered");
+    assert_eq!(cluster.routes(ann).len(), 1, "the response to the registration");
     for _ in 0..10 {
         cluster.send(ann, &post("ann", "to myself", None));
     }
@@ -165,7 +165,7 @@ fn a_message_with_an_unknown_outcome_is_not_reported_as_refused() {
     cluster.send(ann, &Route { id: 7, ..post("bob", "from ann", None) });
     cluster.send(bob, &Route { id: 8, ..post("ann", "from bob", None) });
     cluster.advance(20_000);
-    // One client understands "unknown", the other one only "yes" and "no".
+    // Ann's client understands "unknown", but bob's understands only success and failure.
     let answers = cluster.routes(ann);
     let Some(route::Payload::Response(response)) = &answers[0].payload else { panic!("{answers:?}") };
     assert_eq!((response.success, response.error_code()), (None, ErrorCode::Unknown.into()));

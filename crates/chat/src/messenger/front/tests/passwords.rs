@@ -1,4 +1,4 @@
-//! Passwords: their Unicode forms, and how they are changed.
+//! Tests of password normalisation and password changes.
 
 use ovid_agent::Refusal;
 
@@ -19,7 +19,7 @@ fn by_token(name: &str, welcome: &Welcome) -> Route {
 }
 
 #[test]
-fn a_password_is_the_same_in_each_form_of_unicode() {
+fn a_password_is_the_same_in_each_unicode_form() {
     let mut cluster = TestCluster::new(1);
     let (composed, decomposed) = ("caf\u{e9} \u{1e9b}\u{323}", "cafe\u{301}\u{a0}\u{17f}\u{323}\u{307}");
     for (name, registered) in [("ann", composed), ("bob", decomposed)] {
@@ -75,7 +75,7 @@ fn a_changed_password_replaces_the_old_one_on_every_server() {
 }
 
 #[test]
-fn a_password_is_not_changed_without_a_session_the_old_one_and_a_good_new_one() {
+fn a_password_change_needs_a_session_the_old_password_and_a_valid_new_one() {
     let mut cluster = TestCluster::new(1);
     let client = cluster.connect(0);
     assert_eq!(code(&cluster.ask(client, change(PASSWORD, NEW))), ErrorCode::NotLoggedIn);

@@ -1,4 +1,4 @@
-//! Searches, without an archive and with one that is down.
+//! Tests of searches, both without an archive and with an archive that is down.
 
 use ovid_agent::Agent as _;
 
@@ -11,10 +11,10 @@ fn request(words: &str, conversation: Option<u64>) -> Route {
     Route { search, ..Route::default() }
 }
 
-/// The texts that were found, and `...` if there may be more.
+/// The matching texts, followed by `...` if there may be more.
 fn search(cluster: &mut TestCluster, client: TestClient, words: &str) -> Vec<String> {
     let answer = cluster.ask(client, request(words, None));
-    let more = answer.history_end.expect("it has searched").more.then(|| "...".to_owned());
+    let more = answer.history_end.expect("a search result").more.then(|| "...".to_owned());
     messages_of(answer).into_iter().map(|message| message.payload).chain(more).collect()
 }
 
@@ -43,7 +43,7 @@ fn a_chat_that_runs_without_its_shards_leaves_the_archive_alone() {
     let attempts_after_a_minute = |cluster: &mut TestCluster| {
         (0..60).for_each(|_| cluster.advance(1000));
         let counters = cluster.servers[0].messenger.counters();
-        counters.into_iter().find(|(name, _)| *name == "archive_failures").expect("it has an archive").1
+        counters.into_iter().find(|(name, _)| *name == "archive_failures").expect("the archive's counter").1
     };
     let before = attempts_after_a_minute(&mut cluster);
     cluster.record(Command::Shard(ShardCommand::Divide { shards: 2 }));

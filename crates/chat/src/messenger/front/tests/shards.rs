@@ -1,4 +1,4 @@
-//! Races between the logs of a chat with shards, which random simulation seldom meets.
+//! Tests of races between the logs of a sharded chat, which random simulation rarely hits.
 
 mod host;
 mod imports;
@@ -28,7 +28,7 @@ fn chat(limits: &str) -> (Host, [Client; 3]) {
     (host, users)
 }
 
-/// Ann and bob are in the group tea, which is in the shard `ONE`.
+/// A chat in which ann and bob are in the group tea, stored in shard `ONE`.
 fn group() -> (Host, [Client; 3]) {
     let (mut host, users) = chat("{}");
     host.done(users[0], change(Action::Create, ""));
@@ -67,7 +67,7 @@ fn a_message_is_in_the_log_of_its_shard_only_and_is_accepted_once() {
 }
 
 #[test]
-fn no_message_is_accepted_behind_one_that_another_shard_has_put_off() {
+fn no_message_is_accepted_after_one_that_another_shard_has_deferred() {
     let (mut host, [ann, _, cyd]) = chat(r#"{"unread_max": 1}"#);
     host.done(ann, post("bob", "fills", Some(1)));
     host.stall(ONE);
@@ -87,18 +87,18 @@ fn a_repeated_message_does_not_reach_the_next_owner_of_a_name_as_well() {
     host.stall(ONE);
     host.send(ann, post("bob", "second", Some(2)));
     host.done(bob, user_route("bob", None, user::Action::Delete));
-    let heir = host.register(FAR, "bob");
+    let next_owner = host.register(FAR, "bob");
     host.send(again, post("bob", "second", Some(2)));
     host.release();
     assert_eq!([host.codes(ann), host.codes(again)], [[ErrorCode::None]; 2]);
-    assert_eq!(host.texts(heir), NOTHING);
+    assert_eq!(host.texts(next_owner), NOTHING);
 }
 
 #[test]
 fn a_late_refusal_does_not_contradict_the_shard_that_has_accepted_the_message() {
     let (mut host, [ann, ..]) = chat("{}");
     let (again, _) = host.log_in(FAR, "ann");
-    // The name is looked up for good when the last shard has answered.
+    // The name lookup becomes final only once the last shard has responded.
     host.held.insert((TWO, NEAR));
     host.send(ann, post("dan", "hello", Some(1)));
     host.held = [(NEAR, DIRECTORY)].into();
@@ -112,7 +112,7 @@ fn a_late_refusal_does_not_contradict_the_shard_that_has_accepted_the_message() 
 }
 
 #[test]
-fn a_client_that_one_shard_has_forgotten_is_forgotten() {
+fn a_client_forgotten_by_one_shard_is_reported_as_forgotten() {
     let (mut host, [ann, _, cyd]) = chat(r#"{"clients_max": 1}"#);
     host.done(ann, post("bob", "one", Some(1)));
     host.done(ann, post("cyd", "two", Some(2)));
@@ -154,7 +154,7 @@ fn a_member_who_leaves_and_joins_between_two_copies_is_a_new_member() {
 }
 
 #[test]
-fn the_last_message_of_a_group_arrives_before_its_end() {
+fn the_last_message_of_a_group_arrives_before_its_deletion() {
     let (mut host, [ann, bob, _]) = group();
     host.held.insert((ONE, FAR));
     host.done(ann, post_group("tea", "bye"));
@@ -164,7 +164,7 @@ fn the_last_message_of_a_group_arrives_before_its_end() {
 }
 
 #[test]
-fn requests_for_a_silent_shard_are_answered_and_the_other_shards_go_on() {
+fn requests_for_a_silent_shard_are_answered_and_the_other_shards_keep_working() {
     let (mut host, [ann, bob, cyd]) = group();
     host.done(ann, post_group("tea", "earlier"));
     host.stall(ONE);

@@ -1,4 +1,4 @@
-//! Servers that are disconnected, behind, or overloaded.
+//! Tests with servers that are disconnected, lagging or overloaded.
 
 use ovid_agent::{Agent as _, Refusal};
 
@@ -24,7 +24,7 @@ fn requests_that_the_log_does_not_settle_in_time_are_answered_with_unknown() {
     assert_eq!(answers, [1, 2, 3, 4].map(|id| (id, ErrorCode::Unknown)));
     let answers: Vec<_> = cluster.routes(newcomer).iter().map(code).collect();
     assert_eq!(answers, [ErrorCode::Unknown, ErrorCode::NotLoggedIn]);
-    // A message that is committed late is delivered once, however often it was sent again.
+    // A message that commits late is delivered once, however often it was retransmitted.
     cluster.is_up = true;
     for number in 1..=3 {
         assert_eq!(code(&cluster.ask(ann, post("bob", "hello", Some(number)))), ErrorCode::None);
@@ -78,7 +78,7 @@ fn read_marks_survive_a_busy_log() {
 }
 
 #[test]
-fn a_client_with_too_many_requests_under_way_gets_busy() {
+fn a_client_with_too_many_requests_in_flight_gets_busy() {
     let mut cluster = TestCluster::with(1, r#"{"limits": {"in_flight_max": 4}}"#);
     let ann = cluster.user(0, "ann");
     cluster.is_up = false;
@@ -171,7 +171,7 @@ fn registration_waits_for_the_clusters_key() {
     let client = cluster.connect(1);
     cluster.send(client, &registration("ann", Some(login("ann"))));
     cluster.advance(500);
-    assert_eq!(cluster.routes(client), [], "it waits");
+    assert_eq!(cluster.routes(client), [], "the registration waits");
     cluster.advance(1_500);
     let answers = cluster.routes(client);
     let welcome = answers[0].welcome.as_ref().expect("a welcome");
@@ -203,6 +203,6 @@ fn a_server_with_damaged_rows_reports_them_and_refuses_clients() {
     let client = cluster.connect(0);
     cluster.settle();
     assert!(cluster.servers[0].closed.contains(&client.conn));
-    let about = cluster.servers[0].messenger.about().expect("something");
-    assert!(about.contains("not understood"), "{about}");
+    let about = cluster.servers[0].messenger.about().expect("a status line");
+    assert!(about.contains("cannot be decoded"), "{about}");
 }

@@ -1,4 +1,4 @@
-//! Pages, and programs that use HTTP, in the chat.
+//! Tests of the web page and the HTTP API.
 
 use ovid_agent::HttpRequest;
 use serde_json::{Value, json};
@@ -7,7 +7,7 @@ use super::super::test_cluster::*;
 
 const WEB: &str = r#"{"irc": "127.0.0.1:6667", "http": "127.0.0.1:8080"}"#;
 
-/// Somebody who uses HTTP at one server.
+/// An HTTP user of one server.
 struct User {
     server: usize,
     token: String,
@@ -49,11 +49,12 @@ fn log_in(cluster: &mut TestCluster, server: usize, body: &Value) -> Result<User
 }
 
 fn register(cluster: &mut TestCluster, server: usize, name: &str) -> User {
-    log_in(cluster, server, &json!({ "nick": name, "password": "sesame", "register": true })).expect("new")
+    log_in(cluster, server, &json!({ "nick": name, "password": "sesame", "register": true }))
+        .expect("a successful registration")
 }
 
 #[test]
-fn pages_and_clients_of_the_chat_and_of_irc_talk() {
+fn web_native_and_irc_clients_exchange_messages() {
     let mut cluster = TestCluster::with(2, WEB);
     let ann = register(&mut cluster, 0, "Ann.Lee");
     let bob = cluster.user(1, "bob");
@@ -75,7 +76,10 @@ fn pages_and_clients_of_the_chat_and_of_irc_talk() {
     cluster.irc(irc, "PASS register:sesame\nNICK zoe\nUSER zoe 0 * :x");
     assert_eq!(ann.ask(&mut cluster, "PUT", "/v1/channels/Tea", &Value::Null).0, 200);
     assert_eq!(ann.ask(&mut cluster, "PUT", "/v1/channels/Tea/members/zoe", &Value::Null).0, 204);
-    assert!(cluster.irc(irc, "").iter().any(|line| line.ends_with("JOIN #^tea")), "IRC has no capitals");
+    assert!(
+        cluster.irc(irc, "").iter().any(|line| line.ends_with("JOIN #^tea")),
+        "capitals are escaped in IRC names"
+    );
     cluster.irc(irc, "PRIVMSG #^tea :hello");
     assert_eq!(ann.texts(&mut cluster, "/v1/channels/Tea/messages"), ["hello"]);
     let channel = ann.get(&mut cluster, "/v1/channels/Tea");
@@ -86,12 +90,12 @@ fn pages_and_clients_of_the_chat_and_of_irc_talk() {
     assert_eq!(
         ann.ask(&mut cluster, "GET", "/v1/channels/Tea", &Value::Null).0,
         404,
-        "she has left for good"
+        "she is no longer a member"
     );
 }
 
 #[test]
-fn what_is_unread_waits_until_the_page_has_shown_it() {
+fn messages_stay_unread_until_the_page_marks_them() {
     let mut cluster = TestCluster::with(1, WEB);
     let ann = cluster.user(0, "ann");
     let bob = register(&mut cluster, 0, "bob");
@@ -99,7 +103,8 @@ fn what_is_unread_waits_until_the_page_has_shown_it() {
     for text in ["one", "two", "three"] {
         cluster.ask(ann, post("bob", text, None));
     }
-    let bob = log_in(&mut cluster, 0, &json!({ "nick": "bob", "password": "sesame" })).expect("right");
+    let bob = log_in(&mut cluster, 0, &json!({ "nick": "bob", "password": "sesame" }))
+        .expect("a successful log-in");
     assert_eq!(bob.get(&mut cluster, "/v1/conversations")[0]["unread"], 3);
     let last = bob.get(&mut cluster, "/v1/people/ann/messages")["messages"][1].take();
     let mark = json!({ "id": last["id"], "time_ms": last["time_ms"] });
@@ -111,12 +116,12 @@ fn what_is_unread_waits_until_the_page_has_shown_it() {
 }
 
 #[test]
-fn a_message_is_posted_once_although_its_fate_was_unknown() {
+fn a_message_is_posted_once_although_its_outcome_was_unknown() {
     let mut cluster = TestCluster::with(1, WEB);
     let ann = register(&mut cluster, 0, "ann");
     let bob = cluster.user(0, "bob");
     let say = |text: &str| ann.request("POST", "/v1/people/bob/messages").with_json(&json!({ "text": text }));
-    // The log accepts the message, and its leader fails before it says so.
+    // The log commits the message, but the leader fails before reporting that.
     let exchange = cluster.send_http(0, &say("one"));
     cluster.lose_answers();
     assert!([200, 201].contains(&cluster.response(0, exchange).status));
@@ -126,7 +131,7 @@ fn a_message_is_posted_once_although_its_fate_was_unknown() {
 }
 
 #[test]
-fn only_some_requests_of_a_session_wait() {
+fn pending_requests_of_a_session_are_limited() {
     let mut cluster = TestCluster::with(1, WEB);
     let ann = register(&mut cluster, 0, "ann");
     cluster.user(0, "bob");

@@ -1,4 +1,4 @@
-//! Hostile users and damaged rows.
+//! Tests with hostile users and damaged rows.
 
 use super::*;
 
@@ -38,8 +38,10 @@ fn a_refused_message_is_never_reported_as_accepted_however_late_it_is_repeated()
                     assert_ne!(number % 3, 0, "{number}");
                     exact += 1;
                 }
-                // The result is forgotten, and the answer says so.
-                Outcome::Refused(Refused::Forgotten) => assert_eq!(exact, 0, "the last ones are known"),
+                // The result has been forgotten, and the outcome says so.
+                Outcome::Refused(Refused::Forgotten) => {
+                    assert_eq!(exact, 0, "only the oldest results are forgotten")
+                }
                 Outcome::Refused(other) => panic!("{other}"),
             }
         }
@@ -70,7 +72,7 @@ fn many_client_instances_of_one_user_do_not_evict_those_of_others() {
     }
     assert!(matches!(state.apply(1, numbered(ann, Target::User(ann), 1, 2)), Outcome::Done(_)));
     let last = state.apply(1, numbered(bob, Target::User(bob), 1999, 2));
-    assert!(matches!(last, Outcome::Done(_)), "the last ones of his own stay");
+    assert!(matches!(last, Outcome::Done(_)), "bob's most recent instances are kept");
 }
 
 #[test]

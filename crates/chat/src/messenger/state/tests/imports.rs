@@ -1,4 +1,4 @@
-//! How far imported messages are read, in terms of the other cluster.
+//! Tests how local read marks map to read progress in the source cluster.
 
 use super::*;
 
@@ -8,7 +8,7 @@ fn west() -> Origin {
     Origin { tag: "west".into(), identity: None }
 }
 
-/// Imports messages from a user of the west, with these numbers there.
+/// Imports messages from a user in the west, with these source sequence numbers.
 fn import(state: &mut State, ann: UserId, sequences: impl Iterator<Item = u64>, sender: &str) -> Outcome {
     let imported = |sequence| Imported {
         place: Place { conversation: THERE, sequence: Sequence(sequence) },
@@ -22,23 +22,26 @@ fn import(state: &mut State, ann: UserId, sequences: impl Iterator<Item = u64>, 
     state.apply(1, Command::Import { from: west(), user: ann, messages })
 }
 
-/// Reads the conversation here up to a message. Returns the read place in the other cluster, if it has moved.
+/// Marks the local conversation as read up to a message. Returns the read progress in the source cluster, if
+/// it advanced.
 fn read(state: &mut State, ann: UserId, sequence: u64) -> Option<u64> {
     let conversation = state.foreign(ann, "west", "bob", false).expect("there");
     let marks = vec![(ann, Place { conversation, sequence: Sequence(sequence) })];
-    let Outcome::Done(effects) = state.apply(1, Command::Read { marks }) else { panic!("marks are taken") };
-    let mut told = effects.into_iter().filter_map(|effect| match effect {
+    let Outcome::Done(effects) = state.apply(1, Command::Read { marks }) else {
+        panic!("read marks are never refused")
+    };
+    let mut reported = effects.into_iter().filter_map(|effect| match effect {
         Effect::ImportsRead { user, from, upto } => {
             assert_eq!((user, from, upto.conversation), (ann, west(), THERE));
             Some(upto.sequence.0)
         }
         _ => None,
     });
-    told.next()
+    reported.next()
 }
 
 /// The state after a restart, restored from its rows.
-fn again(state: &mut State) -> State {
+fn restarted(state: &mut State) -> State {
     let mut disk = Disk::default();
     disk.keep(state.take_rows());
     disk.restore(1)
@@ -48,10 +51,10 @@ fn again(state: &mut State) -> State {
 fn reading_here_marks_exactly_that_as_read_there() {
     let mut state = State::new();
     let ann = register(&mut state, "ann");
-    // Every third is hers, and was not fetched.
+    // Every third message is ann's own, and is not fetched.
     import(&mut state, ann, (1..=9).filter(|sequence| sequence % 3 > 0), "bob");
     assert_eq!(read(&mut state, ann, 1), Some(1));
-    let mut state = again(&mut state);
+    let mut state = restarted(&mut state);
     assert_eq!(read(&mut state, ann, 4), Some(5));
     assert_eq!(read(&mut state, ann, 4), None);
     let progress = Progress { upto: Sequence(8), read: Sequence(5) };
@@ -66,10 +69,10 @@ fn with_many_unread_messages_the_read_place_is_coarse_but_complete_in_the_end() 
     let mut state = State::new();
     let ann = register(&mut state, "ann");
     import(&mut state, ann, 1..=40, "bob");
-    let mut state = again(&mut state);
+    let mut state = restarted(&mut state);
     assert_eq!(read(&mut state, ann, 5), Some(5));
-    assert_eq!(read(&mut state, ann, 30), Some(15), "the places of some in the middle are not known");
-    // New imports do not hold back the read place.
+    assert_eq!(read(&mut state, ann, 30), Some(15), "the places in the middle are not tracked");
+    // New imports do not hold back the read progress.
     import(&mut state, ann, 41..=50, "bob");
     assert_eq!(read(&mut state, ann, 40), Some(40));
     assert_eq!(read(&mut state, ann, 43), Some(43));
@@ -102,8 +105,9 @@ fn imports_that_would_push_unread_messages_out_of_the_history_are_refused() {
     read(&mut state, ann, 100);
     assert!(!is_full(import(&mut state, ann, 201..=400, "bob")));
     let conversation = state.foreign(ann, "west", "bob", false).expect("there");
-    assert_eq!(state.mark(ann, conversation), Some(Sequence(100)), "all that is unread is there");
-    // Once all is read, even a batch longer than the history is imported: otherwise it never would be.
+    assert_eq!(state.mark(ann, conversation), Some(Sequence(100)), "no unread message was evicted");
+    // Once everything is read, even a batch longer than the history is imported, because it never could be
+    // otherwise.
     read(&mut state, ann, 400);
     assert!(!is_full(import(&mut state, ann, 401..=800, "bob")));
 }
@@ -114,7 +118,7 @@ fn imports_of_a_removed_user_do_not_count_for_the_new_owner_of_its_name() {
     let ann = register(&mut state, "ann");
     import(&mut state, ann, 1..=3, "bob");
     state.apply(1, Command::Unregister { user: ann });
-    let mut state = again(&mut state);
+    let mut state = restarted(&mut state);
     let other = register(&mut state, "ann");
     for user in [ann, other] {
         assert_eq!(state.imported(user, &west())(THERE), Progress::default());

@@ -13,8 +13,8 @@ pub(super) struct Model {
     conversations_ever: u64,
     users: BTreeMap<UserId, String>,
     homes: BTreeMap<UserId, Home>,
-    conversations: BTreeMap<ConversationId, Talk>,
-    /// In the order of their last use.
+    conversations: BTreeMap<ConversationId, ModelConversation>,
+    /// In least-recently-used order.
     clients: Vec<Numbering>,
     imports: BTreeMap<(UserId, Origin, ConversationId), Import>,
 }
@@ -23,23 +23,23 @@ pub(super) struct Model {
 struct Import {
     upto: Sequence,
     read: Sequence,
-    /// The places of unread messages, here and in the other cluster: the first ones, and the last.
+    /// The local and source places of the first few unread messages and of the last one.
     unread: Vec<(Place, Sequence)>,
 }
 
 #[derive(Debug)]
-struct Talk {
+struct ModelConversation {
     kind: Kind,
     messages: Vec<Stored>,
-    /// Each member's read mark, and the last message before it joined.
+    /// Each member's read mark, and the last message before they joined.
     members: BTreeMap<UserId, (u64, u64)>,
 }
 
 #[derive(Debug)]
 struct Numbering {
     of: (UserId, ClientInstance),
-    /// The result of each number, from 1 on.
-    told: Vec<Option<Refused>>,
+    /// The result for each message number, starting at 1.
+    results: Vec<Option<Refused>>,
 }
 
 type Done = Result<Vec<Effect>, Refused>;
@@ -47,7 +47,7 @@ type Done = Result<Vec<Effect>, Refused>;
 impl Model {
     pub(super) fn apply(&mut self, at_ms: u64, command: Command) -> Outcome {
         let done = match command {
-            Command::Shard(_) => unreachable!("the model is that of a chat without shards"),
+            Command::Shard(_) => unreachable!("the model covers only unsharded chats"),
             Command::Key { .. } => Ok(Vec::new()),
             Command::Limits { limits } => {
                 self.limits = limits;
@@ -76,14 +76,17 @@ impl Model {
         done.map_or_else(Outcome::Refused, Outcome::Done)
     }
 
-    /// All messages that a complete read has to return. The first stored message is taken from `state`.
+    /// All messages that a complete read must return. `state` determines the first stored message.
     pub(super) fn read(&self, state: &State, wanted: &ReadRequest) -> Vec<Stored> {
         let Some(talk) = self.conversations.get(&wanted.conversation) else { return Vec::new() };
         let Some((_, since)) = talk.members.get(&wanted.reader) else { return Vec::new() };
-        let first = state.conversation(wanted.conversation).expect("the model has it").first();
+        let first = state.conversation(wanted.conversation).expect("the conversation exists").first();
         let kept = talk.messages.len() as u64 + 1 - first.0;
-        assert!(kept >= (talk.messages.len() as u64).min(self.limits.history_max), "enough is kept");
-        assert!(kept <= self.limits.history_max + 64, "and not too much");
+        assert!(
+            kept >= (talk.messages.len() as u64).min(self.limits.history_max),
+            "too few messages are kept"
+        );
+        assert!(kept <= self.limits.history_max + 64, "too many messages are kept");
         let times = wanted.since_ms..wanted.until_ms;
         let range = first.max(wanted.from)..=wanted.upto;
         let fits = |message: &&Stored| {
@@ -94,8 +97,8 @@ impl Model {
         talk.messages.iter().filter(fits).cloned().collect()
     }
 
-    /// Checks the result of a range scan that was requested some records ago. It may be only a part, but nothing may
-    /// be missing in it that is still stored.
+    /// Checks the result of a range scan requested some records earlier. It may be partial, but must not skip
+    /// a message that is still stored.
     pub(super) fn agrees_with_part(&self, state: &State, wanted: &ReadRequest, found: &Messages) {
         let all = self.read(state, wanted);
         let part = if wanted.backwards {
@@ -122,7 +125,7 @@ impl Model {
             assert_eq!(state.unread(*user).collect::<Vec<_>>(), unread.collect::<Vec<_>>());
         }
         for (id, talk) in &self.conversations {
-            let conversation = state.conversation(*id).expect("it is there");
+            let conversation = state.conversation(*id).expect("the conversation exists");
             assert_eq!(conversation.kind(), &talk.kind);
             assert_eq!(conversation.last().0, talk.messages.len() as u64);
             assert_eq!(conversation.time_ms(), talk.messages.last().map_or(0, |message| message.time_ms));
@@ -134,7 +137,7 @@ impl Model {
             }
         }
         for client in &self.clients {
-            assert_eq!(state.expected(client.of.0, client.of.1), Some(client.told.len() as u64 + 1));
+            assert_eq!(state.expected(client.of.0, client.of.1), Some(client.results.len() as u64 + 1));
         }
         for ((user, from, there), import) in &self.imports {
             let progress = Progress { upto: import.upto, read: import.read };
@@ -153,7 +156,8 @@ impl Model {
 
     fn mark(&self, state: &State, user: UserId, id: ConversationId) -> Sequence {
         let talk = &self.conversations[&id];
-        let mut mark = talk.members[&user].0.max(state.conversation(id).expect("it is there").first().0 - 1);
+        let mut mark =
+            talk.members[&user].0.max(state.conversation(id).expect("the conversation exists").first().0 - 1);
         if matches!(talk.kind, Kind::Group { .. }) {
             mark = mark.max((talk.messages.len() as u64).saturating_sub(self.limits.unread_max));
         }
@@ -161,8 +165,8 @@ impl Model {
     }
 
     fn conversations_of(&self, user: UserId) -> Vec<ConversationId> {
-        let talks = self.conversations.iter().filter(|(_, talk)| talk.members.contains_key(&user));
-        talks.map(|(id, _)| *id).collect()
+        let conversations = self.conversations.iter().filter(|(_, talk)| talk.members.contains_key(&user));
+        conversations.map(|(id, _)| *id).collect()
     }
 
     fn find(&self, is: impl Fn(&Kind) -> bool) -> Option<ConversationId> {
@@ -190,7 +194,7 @@ impl Model {
         self.conversations_ever += 1;
         let id = ConversationId(self.conversations_ever);
         let members = members.iter().map(|user| (*user, (0, 0))).collect();
-        self.conversations.insert(id, Talk { kind, messages: Vec::new(), members });
+        self.conversations.insert(id, ModelConversation { kind, messages: Vec::new(), members });
         id
     }
 
@@ -267,28 +271,28 @@ impl Model {
         self.needs(from)?;
         let Some((client, number)) = client else { return take(self) };
         let of = (from, client);
-        let told = match self.clients.iter().find(|known| known.of == of) {
+        let results = match self.clients.iter().find(|known| known.of == of) {
             None if number == 1 => Vec::new(),
             None => return Err(Refused::Forgotten),
-            Some(known) => known.told.clone(),
+            Some(known) => known.results.clone(),
         };
-        let expected = told.len() as u64 + 1;
+        let expected = results.len() as u64 + 1;
         if number > expected {
             return Err(Refused::OutOfOrder { expected });
         }
         if number < expected {
-            let told = told[usize::try_from(number).expect("small") - 1];
-            return told.map_or(Ok(vec![Effect::Repeated]), Err);
+            let results = results[usize::try_from(number).expect("small") - 1];
+            return results.map_or(Ok(vec![Effect::Repeated]), Err);
         }
         let taken = take(self);
         self.clients.retain(|known| known.of != of);
-        let mut told = told;
+        let mut results = results;
         match taken {
-            Ok(_) => told.push(None),
+            Ok(_) => results.push(None),
             Err(Refused::InboxFull | Refused::TooMany) => {}
-            Err(refused) => told.push(Some(refused)),
+            Err(refused) => results.push(Some(refused)),
         }
-        self.clients.push(Numbering { of, told });
+        self.clients.push(Numbering { of, results });
         let too_many = self.clients.len().saturating_sub(self.limits.clients_max);
         self.clients.drain(..too_many);
         taken
@@ -344,7 +348,7 @@ impl Model {
         timestamp: String,
         payload: Bytes,
     ) -> Effect {
-        let talk = self.conversations.get_mut(&id).expect("it is there");
+        let talk = self.conversations.get_mut(&id).expect("the conversation exists");
         let before = talk.messages.len() as u64;
         if let Some((mark, _)) = talk.members.get_mut(&sender).filter(|(mark, _)| *mark == before) {
             *mark += 1;
@@ -432,7 +436,7 @@ impl Model {
             return Err(Refused::TooMany);
         }
         self.has_room(user)?;
-        let talk = self.conversations.get_mut(&group).expect("it is there");
+        let talk = self.conversations.get_mut(&group).expect("the conversation exists");
         let last = talk.messages.len() as u64;
         talk.members.insert(user, (last, last));
         Ok(vec![Effect::Group { group, change: GroupChange::Joined(user) }])

@@ -1,4 +1,4 @@
-//! The rows stay the same: a new version restores what an old one has stored.
+//! Pins the row encoding, so that a new version can restore what an old one stored.
 
 use super::*;
 

@@ -1,5 +1,5 @@
-//! After all faults have ended, clients of the class check twice which messages they receive. Messages that
-//! arrived before a request count as read and must not arrive again.
+//! The redelivery check. After all faults have ended, a class client logs in twice. Messages that it received
+//! before a request in the first visit count as read, and must not be delivered again in the second.
 
 use ovid_agent::time::Time;
 use ovid_agent::{NoMessage, Outbox};
@@ -7,14 +7,14 @@ use ovid_agent::{NoMessage, Outbox};
 use super::{Class, Observation, Stage, Timer, send};
 use crate::proto::Route;
 
-/// The progress of a client with these checks.
+/// A client's progress through the redelivery check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Visit {
     None,
     First,
     Requested,
-    /// It writes a message, and repeats that until one is accepted. By then everything that was proposed long
-    /// before is in the log.
+    /// The client sends messages until one is accepted. By then, everything proposed long before is in the
+    /// log.
     Writing,
     Written,
     Second,
@@ -22,7 +22,7 @@ pub(super) enum Visit {
 }
 
 impl Class {
-    /// Begins the first check.
+    /// Starts the first visit.
     pub(in crate::sim::user) fn visit(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
         self.visit = Visit::First;
         self.observer.record(Observation::VisitRequested { client: self.observer.client });
@@ -69,5 +69,6 @@ impl Class {
     }
 }
 
-/// The time after which a read mark is certainly proposed. Proposals without a result are repeated after 5 s.
+/// The time after which a read mark has certainly been proposed. Proposals without a result are retried after
+/// 5 s.
 const COUNTED_AFTER_MS: u64 = 8_000;

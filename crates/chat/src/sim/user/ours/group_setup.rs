@@ -1,4 +1,4 @@
-//! Creating a group with its members in each cluster.
+//! Creates a group with its members in each cluster.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,12 +17,12 @@ pub(super) struct GroupSetup {
 #[derive(Debug, Default)]
 struct Progress {
     left: VecDeque<Route>,
-    /// Whether the result of a request is unknown, so that it may still be carried out.
-    is_spoilt: bool,
+    /// Whether a request had an unknown outcome, and so may still take effect.
+    has_unknown_outcome: bool,
 }
 
 impl GroupSetup {
-    /// Begins with what earlier clients of the device have not done.
+    /// Creates a setup that skips the clusters in which an earlier client of the device completed the group.
     pub(super) fn new(group: &str, members: &[String], journal: &Journal) -> Self {
         let journal = journal.borrow();
         let complete = journal.iter().filter_map(|seen| match seen {
@@ -38,13 +38,13 @@ impl GroupSetup {
         &self.group
     }
 
-    /// Begins in a cluster; returns `false` if it had begun already.
+    /// Starts the setup in a cluster. Returns `false` if it had already started.
     pub(super) fn begins(&mut self, cluster: usize) -> bool {
         if self.clusters.contains_key(&cluster) {
             return false;
         }
         let left = requests::group(&self.group, &self.members).into();
-        self.clusters.insert(cluster, Progress { left, is_spoilt: false });
+        self.clusters.insert(cluster, Progress { left, has_unknown_outcome: false });
         true
     }
 
@@ -53,15 +53,16 @@ impl GroupSetup {
         self.clusters.get(&cluster)?.left.front().cloned()
     }
 
-    /// Records that the result of a request is unknown.
-    pub(super) fn spoil(&mut self, cluster: usize) {
+    /// Records that a request's outcome is unknown.
+    pub(super) fn record_unknown_outcome(&mut self, cluster: usize) {
         if let Some(progress) = self.clusters.get_mut(&cluster) {
-            progress.is_spoilt = true;
+            progress.has_unknown_outcome = true;
         }
     }
 
-    /// Records that a request succeeded. If the group is complete, returns its name, and whether no request
-    /// can still be carried out a second time: the setup was begun once, and every request was answered.
+    /// Records that a request succeeded. If the group is now complete, returns its name and whether the setup
+    /// was clean: it was started only once and every request was answered, so no duplicate can still take
+    /// effect.
     pub(super) fn done(&mut self, cluster: usize, journal: &Journal) -> Option<(String, bool)> {
         let progress = self.clusters.get_mut(&cluster)?;
         progress.left.pop_front()?;
@@ -70,6 +71,6 @@ impl GroupSetup {
         }
         let begun = Observation::GroupBegun { cluster, group: self.group.clone() };
         let times = journal.borrow().iter().filter(|seen| **seen == begun).count();
-        Some((self.group.clone(), times == 1 && !progress.is_spoilt))
+        Some((self.group.clone(), times == 1 && !progress.has_unknown_outcome))
     }
 }

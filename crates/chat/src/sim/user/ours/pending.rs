@@ -1,4 +1,4 @@
-//! Requests other than sending messages: the group, presence, and history.
+//! A simulated user's requests other than messages: group changes, account deletion, presence and history.
 
 use ovid_agent::time::Time;
 use ovid_agent::{NoMessage, Outbox};
@@ -10,23 +10,23 @@ use crate::messenger::Sequence;
 use crate::messenger::client::Answer;
 use crate::proto::{ErrorCode, Route};
 
-/// A request without an answer.
+/// A request that has no response yet.
 #[derive(Debug)]
 pub(super) enum PendingRequest {
-    /// The next step in the creation of its group.
+    /// The next step in creating the group.
     GroupSetup,
     /// Leaving a group.
     Leaving(String),
-    /// Deleting its user.
+    /// Deleting the user's account.
     Deleting,
     /// The list of contacts that are online.
     Who,
-    /// A page of the history: the later pages that it has already, and the number of messages on a page.
-    Back(HistoryRead, u32),
+    /// A history page, with the newer pages read so far and the page size.
+    History(HistoryRead, u32),
 }
 
 impl Ours {
-    /// Stays in its cluster from now on, and requests presence periodically.
+    /// Stays in the current cluster from now on, and requests presence periodically.
     pub(in crate::sim::user) fn settle(&mut self, now: Time) {
         self.observer.tour.clear();
         self.set(now, Timer::Who, (0, 1_000));
@@ -44,7 +44,7 @@ impl Ours {
         }
     }
 
-    /// Deletes its user, then registers a new one of the same name.
+    /// Deletes the user, then registers a new one with the same name.
     pub(in crate::sim::user) fn delete(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
         let (user, cluster) = (self.observer.who.name.clone(), self.observer.cluster);
         if self.client.is_logged_in() {
@@ -65,7 +65,7 @@ impl Ours {
         let looked =
             HistoryRead { client: self.observer.client, user, cluster, of: of.to_owned(), begun, messages };
         let limit = [1, 7, 50][self.rng.index(3)];
-        self.ask(now, requests::history(of, None, limit), PendingRequest::Back(looked, limit));
+        self.ask(now, requests::history(of, None, limit), PendingRequest::History(looked, limit));
         self.carry_out(now, out);
     }
 
@@ -78,10 +78,10 @@ impl Ours {
 
     pub(super) fn make(&mut self, now: Time) {
         let cluster = self.observer.cluster;
-        let under_way =
+        let is_in_flight =
             self.pending_requests.values().any(|pending| matches!(pending, PendingRequest::GroupSetup));
         let Some(group_setup) = &mut self.group_setup else { return };
-        if under_way || !self.client.is_logged_in() {
+        if is_in_flight || !self.client.is_logged_in() {
             return;
         }
         let begins = group_setup.begins(cluster);
@@ -115,7 +115,7 @@ impl Ours {
             (PendingRequest::Who, Answer::Presence(presence)) => {
                 self.observer.record(Observation::PresenceList { client: self.observer.client, presence });
             }
-            (PendingRequest::Back(mut looked, limit), Answer::History { messages, before }) => {
+            (PendingRequest::History(mut looked, limit), Answer::History { messages, before }) => {
                 let page = messages.iter().filter_map(|message| {
                     let place = self.observer.place(message.position.as_ref()?);
                     Some((place, message.sender_id.clone(), text_of(message)))
@@ -124,13 +124,13 @@ impl Ours {
                 match before {
                     Some(Sequence(before)) => {
                         let route = requests::history(&looked.of, Some(before), limit);
-                        self.ask(now, route, PendingRequest::Back(looked, limit));
+                        self.ask(now, route, PendingRequest::History(looked, limit));
                     }
                     None => self.observer.record(Observation::HistoryRead(looked)),
                 }
             }
             // The servers report that there is no such conversation.
-            (PendingRequest::Back(looked, _), Answer::Failed { code: ErrorCode::NotFound, .. }) => {
+            (PendingRequest::History(looked, _), Answer::Failed { code: ErrorCode::NotFound, .. }) => {
                 self.observer.record(Observation::HistoryRead(looked));
             }
             _ => {}
@@ -150,7 +150,7 @@ impl Ours {
                     self.observer.record(Observation::GroupComplete { cluster, group, is_clean });
                 }
             }
-            Answer::Failed { code: ErrorCode::Unknown, .. } => group_setup.spoil(cluster),
+            Answer::Failed { code: ErrorCode::Unknown, .. } => group_setup.record_unknown_outcome(cluster),
             _ => {}
         }
         self.set(now, Timer::Make, (0, 200));

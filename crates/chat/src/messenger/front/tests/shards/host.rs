@@ -1,4 +1,5 @@
-//! A host for two fronts and three shards of one member each, in which tests hold back the messages of single links.
+//! A test host for two fronts and three single-member shards, which can hold back the messages on individual
+//! links.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -17,7 +18,7 @@ use crate::messenger::MessengerMessage;
 use crate::messenger::shards::{Member, ShardFront};
 use crate::proto::{ErrorCode, Route};
 
-/// The agents. Conversations go to `ONE`, `TWO` and `DIRECTORY` in turn.
+/// The agents' ids. New conversations are assigned round-robin to `ONE`, `TWO` and `DIRECTORY`.
 pub(super) const DIRECTORY: u32 = 0;
 pub(super) const ONE: u32 = 1;
 pub(super) const TWO: u32 = 2;
@@ -32,11 +33,11 @@ pub(super) struct Host {
     attrs: Attrs,
     agents: BTreeMap<u32, Box<dyn Agent<Msg = MessengerMessage>>>,
     outputs: VecDeque<(u32, Output<MessengerMessage>)>,
-    /// Senders and receivers whose messages wait.
+    /// The (sender, receiver) pairs whose messages are held back.
     pub(super) held: BTreeSet<(u32, u32)>,
     pub(super) logs: BTreeMap<u32, Vec<u8>>,
     received: BTreeMap<Conn, Vec<Route>>,
-    /// The answer to the last command.
+    /// The response to the last command.
     reply: Option<String>,
     numbers: u32,
 }
@@ -57,7 +58,7 @@ impl Host {
         };
         for shard in [DIRECTORY, ONE, TWO] {
             let mut setup = Setup::new("m", &host.attrs, &[], 1).with_log(LogKeeper::Disk).with_shard(shard);
-            host.agents.insert(shard, Box::new(Member::configure(&mut setup).expect("right")));
+            host.agents.insert(shard, Box::new(Member::configure(&mut setup).expect("valid settings")));
         }
         host.start_front(NEAR, 3);
         host.start_front(FAR, 3);
@@ -68,7 +69,7 @@ impl Host {
         self.numbers += 1;
         let routes: Vec<String> = (1..=shards).map(|shard| format!("1/{shard}.1")).collect();
         let mut setup = Setup::new("f", &self.attrs, &routes, self.numbers.into());
-        self.agents.insert(front, Box::new(ShardFront::configure(&mut setup).expect("right")));
+        self.agents.insert(front, Box::new(ShardFront::configure(&mut setup).expect("valid settings")));
         self.input(front, Input::Start);
         self.advance(500);
     }
@@ -106,7 +107,7 @@ impl Host {
         client
     }
 
-    /// Logs in as the same client instance. Returns the number that is expected of it, too.
+    /// Logs in again as the same client instance. Also returns the next message number that the chat expects.
     pub(super) fn log_in(&mut self, front: u32, name: &str) -> (Client, u64) {
         let client = self.connect(front);
         let answer = self.done(client, access(name, PASSWORD, Some(login(name))));
@@ -116,12 +117,12 @@ impl Host {
     pub(super) fn send(&mut self, (front, conn): Client, route: Route) {
         let mut bytes = Vec::new();
         wire::put_route(&Route { id: 1, ..route }, false, &mut bytes);
-        let (frames, _) = LengthFrames::split(&bytes, usize::MAX).expect("short");
+        let (frames, _) = LengthFrames::split(&bytes, usize::MAX).expect("the frames are within the limit");
         self.input(front, Input::Outside(NetworkEvent::Frames { conn, frames }));
         self.settle();
     }
 
-    /// Sends a request that succeeds.
+    /// Sends a request and asserts that it succeeds.
     #[track_caller]
     pub(super) fn done(&mut self, client: Client, route: Route) -> Route {
         self.send(client, route);
@@ -130,7 +131,7 @@ impl Host {
         answers.remove(0)
     }
 
-    /// Takes the answers (1) or what else a client was sent (0).
+    /// Takes a client's responses (`id` 1) or pushes (`id` 0).
     pub(super) fn take(&mut self, (_, conn): Client, id: i64) -> Vec<Route> {
         self.settle();
         self.received.entry(conn).or_default().extract_if(.., |route| route.id == id).collect()
@@ -144,7 +145,7 @@ impl Host {
         self.take(client, 0).into_iter().flat_map(messages_of).map(|message| message.payload).collect()
     }
 
-    /// Gives a command to a front, and returns its answer if there is one by now.
+    /// Sends a command to a front, and returns the response if it is available.
     pub(super) fn command(&mut self, front: u32, line: &str) -> Option<String> {
         self.numbers += 1;
         let (line, taken) = (format!("{line}\n"), Taken::default());
@@ -196,7 +197,8 @@ impl Host {
                 self.input(agent, Input::Computed { token, done: compute(work) });
             }
             Output::Outside(NetworkRequest::Frames { conn, bytes }) => {
-                let (frames, _) = LengthFrames::split(&bytes, usize::MAX).expect("short");
+                let (frames, _) =
+                    LengthFrames::split(&bytes, usize::MAX).expect("the frames are within the limit");
                 self.received
                     .entry(conn)
                     .or_default()

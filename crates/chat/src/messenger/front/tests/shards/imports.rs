@@ -1,4 +1,4 @@
-//! Imports into a chat with shards: the directory and all views have to decide alike.
+//! Tests of imports into a sharded chat, where the directory and all views must reach the same decisions.
 
 use super::*;
 use crate::messenger::file_import::{Account, Form, Header, Part, SourceKey, Step, Text};
@@ -11,7 +11,7 @@ fn merged(name: &str) -> Step {
     Step::User(Account { key: key(name), name: name.to_owned(), email: None, hash: None })
 }
 
-/// A conversation of ann and bob, with messages of ann that bob has read up to number 5.
+/// A conversation between ann and bob, with messages from ann that bob has read up to number 5.
 fn conversation(form: Form, numbers: &[u64]) -> Step {
     let members = vec![(key("ann"), 9), (key("bob"), 5)];
     let header = Header { key: key(&format!("{form:?}")), form, membership: [0; 16], start: 4, members };
@@ -35,7 +35,7 @@ fn import(host: &mut Host, front: u32, verb: &str, steps: Vec<Step>) -> String {
 }
 
 #[test]
-fn an_import_goes_on_at_a_front_that_has_started_in_the_middle_of_it() {
+fn an_import_continues_at_a_front_that_started_midway() {
     let (mut host, [ann, ..]) = chat("{}");
     assert_eq!(
         import(&mut host, NEAR, "apply", vec![merged("ann"), merged("bob"), tea(&[5, 6])]),
@@ -50,13 +50,13 @@ fn an_import_goes_on_at_a_front_that_has_started_in_the_middle_of_it() {
         let all = messages_of(host.done(bob, history()));
         assert_eq!(all.len(), 4, "{all:?}");
     }
-    // Later conversations are spread again.
+    // Later conversations are again distributed across the shards.
     host.done(ann, post("cyd", "spread", None));
     assert!(String::from_utf8_lossy(&host.logs[&TWO]).contains("spread"));
 }
 
 #[test]
-fn people_with_a_conversation_in_another_shard_get_closed_copies() {
+fn users_with_a_conversation_in_another_shard_get_closed_copies() {
     let (mut host, [ann, bob, _]) = chat("{}");
     host.done(ann, post("bob", "here", None));
     let direct = |numbers| conversation(Form::Direct, numbers);
@@ -65,7 +65,7 @@ fn people_with_a_conversation_in_another_shard_get_closed_copies() {
     assert!(import(&mut host, FAR, "check", vec![direct(&[])]).contains(r#""upto":6"#));
     host.done(ann, post("bob", "still here", None));
     assert!(String::from_utf8_lossy(&host.logs[&ONE]).contains("still here"));
-    // Bob's copy goes on, although the reason for it has gone.
+    // The import continues into bob's copy, although the conflict that caused the copy is gone.
     host.done(ann, user_route("ann", None, user::Action::Delete));
     assert_eq!(import(&mut host, FAR, "apply", vec![direct(&[6, 7])]), "ok applied");
     let mut texts = host.texts(bob);

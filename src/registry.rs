@@ -44,7 +44,7 @@ impl Registry {
             .with::<ovid_kvs::Client>("client")
             .with::<ovid_kvs::Kvs>("kvs")
             .with::<ovid_log::ledger::Ledger>("ledger")
-            .with::<ovid_chat::messenger::Messenger>("messenger")
+            .with::<ovid_chat::service::Messenger>("messenger")
             .with::<ovid_labs::paxos::Paxos>("paxos")
             .with::<ovid_grid::tty::Tty>("tty")
     }

@@ -270,7 +270,7 @@ pub(crate) mod agents {
     }
     #[cfg(feature = "full")]
     pub mod messenger {
-        pub use ovid_chat::messenger::{
+        pub use ovid_chat::service::{
             ARCHIVE_STATUS, AccountAnswer, AccountQuery, CLASS_CLIENT_SERVED, CLASS_PORT,
             CLUSTER_TOKENS_FROM, ClientInstance, ClusterIdentity, ClusterKey, ClusterSettings, Clusters,
             Command, Conversation, ConversationId, DISCOVERY_PORT, Discovery, DiscoveryEvent, Effect,
@@ -288,16 +288,16 @@ pub(crate) mod agents {
             Wanted = ReadRequest;
         }
         pub mod client {
-            pub use ovid_chat::messenger::client::{
+            pub use ovid_chat::service::client::{
                 Answer, Client, ClientEvent, ClientOptions, ClientOutput, MessageLocation, Recipient,
             };
             renamed! { Spot = MessageLocation; }
         }
         pub mod file_import {
-            pub use ovid_chat::messenger::file_import::{Account, Form, Header, Part, SourceKey, Step, Text};
+            pub use ovid_chat::service::file_import::{Account, Form, Header, Part, SourceKey, Step, Text};
         }
         pub mod shards {
-            pub use ovid_chat::messenger::shards::{Member, ShardFront, ShardMessage};
+            pub use ovid_chat::service::shards::{Member, ShardFront, ShardMessage};
         }
     }
     pub mod overlay {
@@ -684,7 +684,7 @@ pub mod store {
 
 #[cfg(feature = "full")]
 pub mod talk {
-    pub use ovid_chat::talk::{
+    pub use ovid_chat::blocking::{
         Answer, BlockingClient, Client, ClientEvent, ClientOptions, ClientOutput, Line, MessageLocation,
         Recipient, user_route,
     };

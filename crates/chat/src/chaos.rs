@@ -29,8 +29,8 @@ use self::clusters::Clusters;
 use self::history::Findings;
 use self::plan::{Plan, Room, TAGS};
 use self::user::{Phase, SharedState, User};
+use crate::blocking::{Answer, BlockingClient, ClientEvent};
 use crate::proto::{Group, Route, group, route};
-use crate::talk::{Answer, BlockingClient, ClientEvent};
 
 /// The result of a run.
 #[derive(Clone, Debug)]
@@ -52,16 +52,16 @@ pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report>
 
 /// Like [`run`], but both clusters keep their logs on `engine`.
 pub fn run_on(engine: &mut Engine, options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
-    attack(engine, None, options, progress)
+    run_with_faults(engine, None, options, progress)
 }
 
 /// Like [`run`], but with a single cluster of `shards` shards.
 pub fn run_sharded(options: &Options, shards: u32, progress: &Progress<'_>) -> anyhow::Result<Report> {
     ensure!(options.servers > 1, "--shards: a chat with shards needs --servers 2 or more");
-    attack(&mut Engine::default(), Some(shards), options, progress)
+    run_with_faults(&mut Engine::default(), Some(shards), options, progress)
 }
 
-fn attack(
+fn run_with_faults(
     engine: &mut Engine,
     shards: Option<u32>,
     options: &Options,
@@ -109,43 +109,43 @@ fn register_all(shared: &SharedState, clusters: &Clusters, rng: &mut Rng) -> any
     let plan = &shared.plan;
     for (user, person) in plan.users.iter().enumerate() {
         for &cluster in &person.clusters {
-            let talk = enter(shared, clusters, (user, cluster), rng);
-            talk.with_context(|| format!("{} cannot log in to {}", person.name, TAGS[cluster]))?;
+            let client = log_in(shared, clusters, (user, cluster), rng);
+            client.with_context(|| format!("{} cannot log in to {}", person.name, TAGS[cluster]))?;
         }
     }
     for Room { name, cluster, members } in &plan.groups {
-        let mut talk = enter(shared, clusters, (members[0], *cluster), rng)?;
-        change_group(&mut talk, name, group::Action::Create, None)?;
+        let mut client = log_in(shared, clusters, (members[0], *cluster), rng)?;
+        change_group(&mut client, name, group::Action::Create, None)?;
         for &member in &members[1..] {
-            change_group(&mut talk, name, group::Action::Adduser, Some(&plan.users[member].name))?;
+            change_group(&mut client, name, group::Action::Adduser, Some(&plan.users[member].name))?;
         }
     }
     Ok(())
 }
 
 /// Logs a user in, and registers the user if needed.
-fn enter(
+fn log_in(
     shared: &SharedState,
     clusters: &Clusters,
     (user, cluster): (usize, usize),
     rng: &mut Rng,
 ) -> anyhow::Result<BlockingClient> {
-    let mut talk = shared.client(user, cluster, true, rng);
-    let limit = Instant::now() + SETTLE_LIMIT;
+    let mut client = shared.client(user, cluster, true, rng);
+    let limit = Instant::now() + SETUP_TIMEOUT;
     while Instant::now() < limit {
         clusters.check()?;
-        match talk.next(STEP) {
-            Some(ClientEvent::LoggedIn { .. }) => return Ok(talk),
+        match client.next(STEP) {
+            Some(ClientEvent::LoggedIn { .. }) => return Ok(client),
             Some(ClientEvent::LogInFailed { why }) => bail!("{why}"),
             _ => {}
         }
     }
-    bail!("no server accepts the log-in within {} s", SETTLE_LIMIT.as_secs())
+    bail!("no server accepts the log-in within {} s", SETUP_TIMEOUT.as_secs())
 }
 
 /// Creates a group or adds a member, before any fault is injected.
 fn change_group(
-    talk: &mut BlockingClient,
+    client: &mut BlockingClient,
     gname: &str,
     action: group::Action,
     username: Option<&str>,
@@ -161,10 +161,10 @@ fn change_group(
         payload: Some(route::Payload::Group(group)),
         ..Route::default()
     };
-    let own_request = talk.ask(route);
-    let limit = Instant::now() + SETTLE_LIMIT;
+    let own_request = client.ask(route);
+    let limit = Instant::now() + SETUP_TIMEOUT;
     while Instant::now() < limit {
-        match talk.next(STEP) {
+        match client.next(STEP) {
             Some(ClientEvent::Answer { request, answer: Answer::Done }) if request == own_request => {
                 return Ok(());
             }
@@ -174,7 +174,7 @@ fn change_group(
             _ => {}
         }
     }
-    bail!("no answer to a change of the group {gname} within {} s", SETTLE_LIMIT.as_secs())
+    bail!("no answer to a change of the group {gname} within {} s", SETUP_TIMEOUT.as_secs())
 }
 
 /// Starts the threads of all users.
@@ -222,7 +222,7 @@ fn inject_faults(
 /// already.
 fn wait_for_messages(shared: &SharedState) {
     let begun = Instant::now();
-    let limit = || if shared.history().is_clean() { FETCH_LIMIT } else { FETCH_LIMIT / 20 };
+    let limit = || if shared.history().is_clean() { FETCH_TIMEOUT } else { FETCH_TIMEOUT / 20 };
     while begun.elapsed() < limit() && !shared.is_complete() {
         thread::sleep(STEP);
     }
@@ -231,9 +231,9 @@ fn wait_for_messages(shared: &SharedState) {
 /// The file that lists all injected faults, in the run's folder.
 const FAULT_LOG: &str = "strikes.log";
 /// The timeout for registering a user while the servers are still starting.
-const SETTLE_LIMIT: Duration = Duration::from_secs(60);
+const SETUP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long users may take to fetch all messages once all servers are running.
-const FETCH_LIMIT: Duration = Duration::from_secs(120);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(120);
 const STEP: Duration = Duration::from_millis(200);
 /// Mixed into the seed, so that users and faults draw from different random streams.
 const USERS_SEED: u64 = 0x00c1_1e18;

@@ -7,15 +7,15 @@ use std::time::Duration;
 use ovid_agent::time::Time;
 use ovid_agent::{Conn, NetworkEvent, Outbox, RangeRows, Row, renamed_methods};
 
+use crate::blocking::BlockingClient;
 use crate::chaos::history::{Findings, History, InstanceId, MessageId};
 use crate::chaos::plan::To;
 use crate::chaos::user::{Phase, SharedState};
-use crate::messenger::client::{Client, ClientEvent};
-use crate::messenger::{
+use crate::proto::{Message, Route};
+use crate::service::client::{Client, ClientEvent};
+use crate::service::{
     Clusters, Discovery, Messages, Place, ProposalResult, ReadRequest, Refused, ServerLoad, State,
 };
-use crate::proto::{Message, Route};
-use crate::talk::BlockingClient;
 
 impl Client {
     renamed_methods! {

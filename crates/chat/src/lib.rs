@@ -2,10 +2,10 @@
 //! blocking client.
 
 pub mod bench;
+pub mod blocking;
 pub mod chaos;
 pub mod cli;
 mod deprecated;
-pub mod messenger;
 pub mod proto;
+pub mod service;
 pub mod sim;
-pub mod talk;

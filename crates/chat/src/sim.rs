@@ -39,7 +39,7 @@ use self::checkers::{
 use self::journal::{CurrentClients, Journal, Observation};
 use self::node::{Node, Server};
 use self::user::{Identity as UserIdentity, Kind, User};
-use crate::messenger::Messenger;
+use crate::service::Messenger;
 
 /// The scenario `messenger`.
 #[derive(Clone, Copy, Debug, Default)]
@@ -231,7 +231,7 @@ fn users(plan: &Plan, setting: &Setting) -> Vec<UserIdentity> {
     let identity = |device: u32| UserIdentity {
         device: Peer(first + device),
         name: name(device),
-        kind: if device % 3 == 2 { Kind::Class } else { Kind::Ours },
+        kind: if device % 3 == 2 { Kind::Class } else { Kind::Native },
         servers: servers.clone(),
         home: setting.guests.contains(&device).then_some(Peer(device).index() % clusters),
         makes: (device == 0).then(|| (GROUP.to_owned(), members.clone())),
@@ -247,7 +247,7 @@ impl Chat {
     /// Creates the service. `make` wraps each server's agent, for example to inject a bug.
     fn new<M>(plan: &Plan, setting: Setting, make: fn(Messenger) -> M) -> Self
     where
-        M: Agent<Msg = crate::messenger::MessengerMessage> + 'static,
+        M: Agent<Msg = crate::service::MessengerMessage> + 'static,
     {
         let make_server: MakeServer = Box::new(move |raft, messenger, identity| {
             Box::new(Replicated::new(raft, make(messenger), identity))
@@ -500,21 +500,21 @@ impl Service for Chat {
 
     fn checkers(&mut self) -> Vec<Box<dyn Checker<Node>>> {
         let (journal, current_clients, members) = (&self.journal, &self.current_clients, self.members());
-        let ours = self.users.iter().filter(|user| user.kind == Kind::Ours);
-        let ours: BTreeSet<String> = ours.map(|user| user.name.clone()).collect();
+        let native = self.users.iter().filter(|user| user.kind == Kind::Native);
+        let native: BTreeSet<String> = native.map(|user| user.name.clone()).collect();
         vec![
             Box::new(RuleChecker::new(Strangers::new(members.clone()), journal, current_clients)),
             Box::new(RuleChecker::new(Once::default(), journal, current_clients)),
             Box::new(RuleChecker::new(Order::default(), journal, current_clients)),
             Box::new(RuleChecker::new(Shown::default(), journal, current_clients)),
             Box::new(RuleChecker::new(Remembered, journal, current_clients)),
-            Box::new(RuleChecker::new(Marks::new(ours.clone()), journal, current_clients)),
+            Box::new(RuleChecker::new(Marks::new(native.clone()), journal, current_clients)),
             Box::new(RuleChecker::new(Heirs::default(), journal, current_clients)),
             Box::new(RuleChecker::new(History::default(), journal, current_clients)),
             Box::new(RuleChecker::new(ClassReads::default(), journal, current_clients)),
             Box::new(RuleChecker::new(Answered::default(), journal, current_clients)),
-            Box::new(RuleChecker::new(Delivered::new(members, ours.clone()), journal, current_clients)),
-            Box::new(RuleChecker::new(Presence::new(ours), journal, current_clients)),
+            Box::new(RuleChecker::new(Delivered::new(members, native.clone()), journal, current_clients)),
+            Box::new(RuleChecker::new(Presence::new(native), journal, current_clients)),
             Box::new(RuleChecker::new(Times::default(), journal, current_clients)),
         ]
     }

@@ -274,7 +274,7 @@ fn clusters_find_each_other_even_after_a_move() {
     }
     assert_eq!(received.texts(), texts([1, 2]));
     let log = east.log_of(0);
-    assert!(log.contains("without knowing the secret"), "{log}");
+    assert!(log.contains("with the wrong secret"), "{log}");
 }
 
 /// Messages across clusters: a user who logs in to one cluster gets the messages that wait in the other one, each once. Clusters that are down delay nothing.

@@ -17,8 +17,8 @@ use ovid_testbed::bench::log::{Engine, Service, ours};
 use prost::Message as _;
 use serde_json::json;
 
+use crate::blocking::{Line, user_route};
 use crate::proto::{self, Login, Route, put_frame, route};
-use crate::talk::{Line, user_route};
 
 /// One cluster of the chat, and the other clusters that it knows.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -144,7 +144,7 @@ impl Wire for MessengerWire {
 
 /// Registers a user, unless it exists.
 pub(crate) fn register(line: &mut Line, user: &str) -> anyhow::Result<()> {
-    let answer = line.ask(&user_route(user, PASSWORD, proto::user::Action::Register), ANSWER_LIMIT)?;
+    let answer = line.ask(&user_route(user, PASSWORD, proto::user::Action::Register), RESPONSE_TIMEOUT)?;
     match answer.payload {
         Some(route::Payload::Response(response))
             if response.success == Some(true)
@@ -162,7 +162,7 @@ pub(crate) fn log_in(line: &mut Line, user: &str) -> anyhow::Result<Route> {
     std::fs::File::open("/dev/urandom").and_then(|mut random| random.read_exact(&mut client))?;
     let login = Login { client: Some(client.to_vec().into()), ..Login::default() };
     let route = Route { login: Some(login), ..user_route(user, PASSWORD, proto::user::Action::Access) };
-    let answer = line.ask(&route, ANSWER_LIMIT)?;
+    let answer = line.ask(&route, RESPONSE_TIMEOUT)?;
     let is_in =
         matches!(&answer.payload, Some(route::Payload::Response(response)) if response.success == Some(true));
     anyhow::ensure!(is_in, "{user} cannot log in: {:?}", answer.payload);
@@ -192,7 +192,7 @@ pub(crate) fn put(out: &mut Vec<u8>, route: &Route) {
 const SINK: &str = "sink";
 const SECRET: &str = "the secret of a bench";
 const PASSWORD: &str = "the password of a bench";
-const ANSWER_LIMIT: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const FRAME_BYTES_MAX: usize = 4 * 1024 * 1024;
 const CONTROL_OFFSET: u16 = 100;
 /// More messages than any benchmark sends.

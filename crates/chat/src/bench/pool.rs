@@ -10,8 +10,8 @@ use ovid_testbed::bench::log::cluster::Cluster;
 use prost::Message as _;
 
 use super::log::{log_in, put, register};
+use crate::blocking;
 use crate::proto::{self, Position, Route, route};
-use crate::talk;
 
 /// A logged-in client.
 pub(super) struct PooledClient {
@@ -51,7 +51,7 @@ impl ClientPool {
     pub(super) fn add_client(&mut self, cluster: &Cluster, id: usize, user: &str) -> anyhow::Result<usize> {
         let stream =
             cluster.places()[id].connect().with_context(|| format!("server {id} cannot be reached"))?;
-        let mut line = talk::Line::over(stream.try_clone()?);
+        let mut line = blocking::Line::over(stream.try_clone()?);
         register(&mut line, user)?;
         log_in(&mut line, user)?;
         stream.set_nonblocking(true)?;
@@ -82,9 +82,9 @@ impl ClientPool {
             return Ok(());
         }
         anyhow::ensure!(
-            self.last_progress.elapsed() < ANSWER_LIMIT,
+            self.last_progress.elapsed() < RESPONSE_TIMEOUT,
             "no server has responded for {} s",
-            ANSWER_LIMIT.as_secs()
+            RESPONSE_TIMEOUT.as_secs()
         );
         let mut events = Events::with_capacity(1024);
         match self.poll.poll(&mut events, Some(timeout)) {
@@ -107,11 +107,11 @@ impl ClientPool {
         let begin = Instant::now();
         let mut is_done = false;
         while !is_done {
-            anyhow::ensure!(begin.elapsed() < ANSWER_LIMIT, "no server gave the expected answer");
+            anyhow::ensure!(begin.elapsed() < RESPONSE_TIMEOUT, "no server gave the expected answer");
             put(&mut self.clients[place].out, route);
             let asked = Instant::now();
             let mut is_answered = false;
-            while !is_answered && asked.elapsed() < ANSWER_LIMIT {
+            while !is_answered && asked.elapsed() < RESPONSE_TIMEOUT {
                 self.turn(Duration::from_millis(5), &mut |received| {
                     if received.place == place && received.route.id == route.id {
                         is_answered = true;
@@ -220,4 +220,4 @@ pub(super) fn all_is_read(route: &Route) -> bool {
 const READ_BYTES: usize = 256 * 1024;
 const FRAME_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The servers are considered hung after this long without a frame.
-const ANSWER_LIMIT: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -26,8 +26,8 @@ use std::time::Duration;
 
 pub use self::findings::{Counts, Findings, Silence};
 use super::plan::{Plan, TAGS, To, bit};
-use crate::messenger::{ConversationId, Place, Sequence};
 use crate::proto::{ErrorCode, Message, message};
+use crate::service::{ConversationId, Place, Sequence};
 
 /// Identifies a message by its sender's index and its index among that sender's messages.
 pub type MessageId = (usize, usize);

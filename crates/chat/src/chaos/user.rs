@@ -11,9 +11,9 @@ use ovid_agent::rng::Rng;
 
 use super::history::{History, InstanceId, MessageId};
 use super::plan::{MESSAGE_BYTES_MAX, Person, Plan, TAGS, To};
-use crate::messenger::{ConversationId, Place, Sequence};
+use crate::blocking::{Answer, BlockingClient, ClientEvent, ClientOptions, MessageLocation, Recipient};
 use crate::proto::{ConversationsRequest, ErrorCode, Route};
-use crate::talk::{Answer, BlockingClient, ClientEvent, ClientOptions, MessageLocation, Recipient};
+use crate::service::{ConversationId, Place, Sequence};
 
 /// The state that all users share.
 #[derive(Debug)]
@@ -98,7 +98,7 @@ impl SharedState {
         rng: &mut Rng,
     ) -> BlockingClient {
         let defaults = ClientOptions::new(name, PASSWORD, self.servers(cluster, rng));
-        let log_in = if register { REGISTER_LIMIT } else { defaults.log_in };
+        let log_in = if register { REGISTER_TIMEOUT } else { defaults.log_in };
         BlockingClient::new(ClientOptions { register, acknowledges, log_in, ..defaults }, rng.fork())
     }
 
@@ -132,7 +132,7 @@ pub struct User {
 struct UserClient {
     cluster: usize,
     instance: InstanceId,
-    talk: BlockingClient,
+    chat: BlockingClient,
     /// In-flight messages, by the client's ticket.
     tickets: BTreeMap<u64, MessageId>,
     /// The last unacknowledged message of each conversation.
@@ -148,7 +148,7 @@ impl User {
         let clients = clusters.iter().map(|&cluster| {
             let mut connection = UserClient::begin(number, cluster, shared, &mut rng);
             if cluster != clusters[0] {
-                connection.talk.disconnect();
+                connection.chat.disconnect();
             }
             connection
         });
@@ -174,9 +174,9 @@ impl User {
             self.write();
         }
         for connection in &mut self.clients {
-            if !connection.talk.client().is_logged_in() {
+            if !connection.chat.client().is_logged_in() {
                 let servers = shared.servers(connection.cluster, &mut self.rng);
-                connection.talk.connect(&servers);
+                connection.chat.connect(&servers);
             }
         }
         let mut guests = Guests::new(std::mem::take(&mut self.guests));
@@ -199,8 +199,8 @@ impl User {
         let connection = &mut self.clients[self.at];
         loop {
             let left = until.saturating_duration_since(Instant::now());
-            match connection.talk.next(left) {
-                Some(event) => connection.note(event, &self.shared),
+            match connection.chat.next(left) {
+                Some(event) => connection.record_event(event, &self.shared),
                 None if left.is_zero() => return,
                 None => {}
             }
@@ -215,8 +215,8 @@ impl User {
             return self.register_guest();
         }
         let connection = &mut self.clients[self.at];
-        while let Some(event) = connection.talk.next_queued() {
-            connection.note(event, &shared);
+        while let Some(event) = connection.chat.next_queued() {
+            connection.record_event(event, &shared);
         }
         if what < 2 {
             // Simulate a crash: the client neither logs out nor keeps its state.
@@ -226,9 +226,9 @@ impl User {
         }
         let moves = what < 6 && self.clients.len() > 1;
         let connection = &mut self.clients[self.at];
-        connection.talk.disconnect();
-        while let Some(event) = connection.talk.next_queued() {
-            connection.note(event, &shared);
+        connection.chat.disconnect();
+        while let Some(event) = connection.chat.next_queued() {
+            connection.record_event(event, &shared);
         }
         shared.history().left(shared.at(), connection.instance, moves);
         let away = if self.rng.below(20) == 0 { AWAY_LONG_MAX } else { AWAY_MAX };
@@ -246,16 +246,16 @@ impl User {
         } else {
             Vec::new()
         };
-        connection.talk.connect(&servers);
+        connection.chat.connect(&servers);
     }
 
     /// Registers a new user during the run.
     fn register_guest(&mut self) {
         let cluster = self.clients[self.at].cluster;
         let name = format!("guest-{}-{}", self.number + 1, self.guests.len() + 1);
-        let mut talk = self.shared.new_client(&name, cluster, true, true, &mut self.rng);
+        let mut chat = self.shared.new_client(&name, cluster, true, true, &mut self.rng);
         while self.shared.is(Phase::Work) {
-            match talk.next(STEP) {
+            match chat.next(STEP) {
                 Some(ClientEvent::LoggedIn { .. }) => return self.guests.push((name, cluster)),
                 Some(ClientEvent::LogInFailed { why }) => {
                     return self
@@ -272,13 +272,13 @@ impl User {
     fn write(&mut self) {
         let (to, bytes) = self.draw();
         let connection = &mut self.clients[self.at];
-        if connection.talk.client().waiting() >= WAITING_MAX {
+        if connection.chat.client().waiting() >= WAITING_MAX {
             return;
         }
         let (id, text) = self.shared.history().send(self.shared.at(), connection.instance, to, bytes);
         let name = self.shared.plan.name(to).to_owned();
         let to = if matches!(to, To::Group(_)) { Recipient::Group(name) } else { Recipient::User(name) };
-        connection.tickets.insert(connection.talk.send(to, text), id);
+        connection.tickets.insert(connection.chat.send(to, text), id);
     }
 
     /// Picks a random recipient and length. Most of these messages are valid, and a few must be rejected.
@@ -322,8 +322,8 @@ impl Guests {
     /// Waits briefly for the current log-in, and returns whether all guests have logged in.
     fn have_returned(&mut self, shared: &SharedState, rng: &mut Rng) -> bool {
         let Some((name, cluster)) = self.waiting.last() else { return true };
-        let talk = self.client.get_or_insert_with(|| shared.new_client(name, *cluster, false, true, rng));
-        match talk.next(STEP) {
+        let chat = self.client.get_or_insert_with(|| shared.new_client(name, *cluster, false, true, rng));
+        match chat.next(STEP) {
             Some(ClientEvent::LoggedIn { .. }) => shared.history().guest_returned(),
             Some(ClientEvent::LogInFailed { why }) => {
                 shared.history().add_violation(log_in_failure(name, *cluster, &why));
@@ -351,35 +351,35 @@ impl UserClient {
     /// A new client instance.
     fn begin(user: usize, cluster: usize, shared: &SharedState, rng: &mut Rng) -> Self {
         let instance = shared.history().start_client(user, cluster);
-        let talk = shared.client(user, cluster, false, rng);
-        Self { cluster, instance, talk, tickets: BTreeMap::new(), unread: BTreeMap::new(), asked_at: None }
+        let chat = shared.client(user, cluster, false, rng);
+        Self { cluster, instance, chat, tickets: BTreeMap::new(), unread: BTreeMap::new(), asked_at: None }
     }
 
     /// Handles events until the connection is briefly idle, acknowledges messages, and periodically requests
     /// the user's read marks.
     fn fetch(&mut self, shared: &SharedState) {
-        while let Some(event) = self.talk.next(STEP) {
-            self.note(event, shared);
+        while let Some(event) = self.chat.next(STEP) {
+            self.record_event(event, shared);
         }
         self.read();
-        if self.talk.client().is_logged_in()
+        if self.chat.client().is_logged_in()
             && self.asked_at.is_none_or(|at| at.elapsed() > READ_MARK_POLL_INTERVAL)
         {
             self.asked_at = Some(Instant::now());
             let conversations_request = Some(ConversationsRequest {});
-            self.talk.ask(Route { conversations_request, ..Route::default() });
+            self.chat.ask(Route { conversations_request, ..Route::default() });
         }
     }
 
     /// Acknowledges all received messages.
     fn read(&mut self) {
         for location in std::mem::take(&mut self.unread).into_values() {
-            self.talk.acknowledge(&location);
+            self.chat.acknowledge(&location);
         }
     }
 
     /// Records an event.
-    fn note(&mut self, event: ClientEvent, shared: &SharedState) {
+    fn record_event(&mut self, event: ClientEvent, shared: &SharedState) {
         let (at, instance) = (shared.at(), self.instance);
         let mut history = shared.history();
         match event {
@@ -389,7 +389,7 @@ impl UserClient {
                 history.add_violation(format!("a user of {} cannot log in: {why}", TAGS[self.cluster]));
                 drop(history);
                 thread::sleep(LOG_IN_RETRY_DELAY);
-                self.talk.connect(&[]);
+                self.chat.connect(&[]);
             }
             ClientEvent::Accepted { ticket, place } => {
                 if let Some(id) = self.tickets.remove(&ticket) {
@@ -422,7 +422,7 @@ impl UserClient {
 /// The password of all users.
 const PASSWORD: &str = "open sesame";
 /// The timeout for registering a user while the servers are still starting.
-const REGISTER_LIMIT: Duration = Duration::from_secs(15);
+const REGISTER_TIMEOUT: Duration = Duration::from_secs(15);
 const LOG_IN_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Bounds on how long users stay logged in and how long they stay away.
 const VISIT_MIN: Duration = Duration::from_secs(1);

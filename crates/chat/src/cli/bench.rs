@@ -40,7 +40,8 @@ pub struct ChatArgs {
     /// The number of messages that are stored before memory is measured; 0 skips this phase.
     #[arg(long, default_value_t = 1_000_000, value_name = "COUNT")]
     stored: u64,
-    /// The duration of the comparison with the bare log, in seconds, after a warm-up of 0.5 s; 0 skips this phase.
+    /// The duration of the comparison with the bare log, in seconds, after a warm-up of 0.5 s; 0 skips this
+    /// phase.
     #[arg(long, default_value_t = 3.0)]
     seconds: f64,
     /// How often each measurement is repeated.

@@ -19,9 +19,9 @@ use ovid_server::reactor::Trust;
 use ovid_testbed::bench::groups::{self, Folder, Group};
 use serde_json::{Value, json};
 
+use crate::blocking::{BlockingClient, ClientEvent, ClientOptions, Recipient};
 use crate::proto::Message;
 use crate::proto::message::Type;
-use crate::talk::{BlockingClient, ClientEvent, ClientOptions, Recipient};
 
 #[derive(Debug, Args)]
 pub struct DemoArgs {
@@ -101,21 +101,21 @@ fn demonstrate(args: &DemoArgs) -> anyhow::Result<ExitCode> {
     let trust = args.tls.then(|| Trust::load(&authority)).transpose()?;
     let servers = start(args, folder)?;
     say(&format!("five servers run in two clusters, east and west; their logs are in {}", folder.display()))?;
-    let mut talks = Vec::new();
+    let mut clients = Vec::new();
     for (name, cluster) in USERS.into_iter().zip(&CLUSTERS) {
         // A user can only message users registered in the same cluster, so register both users in both
         // clusters.
         for other in CLUSTERS.iter().filter(|other| other.tag != cluster.tag) {
-            enter(args.base_port, other, name, trust.as_ref(), &servers)?;
+            log_in(args.base_port, other, name, trust.as_ref(), &servers)?;
         }
-        let (talk, at) = enter(args.base_port, cluster, name, trust.as_ref(), &servers)?;
+        let (client, at) = log_in(args.base_port, cluster, name, trust.as_ref(), &servers)?;
         say(&format!(
             "{name} is registered in both clusters, and logged in to the server {at} of {}",
             cluster.tag
         ))?;
-        talks.push(talk);
+        clients.push(client);
     }
-    let [alice, bob] = &mut talks[..] else { bail!("expected two users") };
+    let [alice, bob] = &mut clients[..] else { bail!("expected two users") };
     write(alice, "alice@east", "bob", "hello bob, are you there in the west?", &servers)?;
     expect(bob, "bob@west", "alice", &servers)?;
     write(bob, "bob@west", "alice", "I am; it has found me across clusters", &servers)?;
@@ -134,7 +134,7 @@ fn demonstrate(args: &DemoArgs) -> anyhow::Result<ExitCode> {
     for (name, group) in &servers {
         say(&format!("kill -9 {} ends {name}", group.pgid()))?;
     }
-    run_until_signal(talks, &servers)
+    run_until_signal(clients, &servers)
 }
 
 /// Starts the servers, each with its log in `folder`.
@@ -194,7 +194,7 @@ fn discovery_port(base_port: u16, cluster: &Cluster) -> u16 {
 }
 
 /// Waits until the cluster is ready, and logs a user in. Registers the user if needed.
-fn enter(
+fn log_in(
     base_port: u16,
     cluster: &Cluster,
     name: &str,
@@ -203,15 +203,15 @@ fn enter(
 ) -> anyhow::Result<(BlockingClient, SocketAddr)> {
     let at = cluster.servers.clone().map(|number| client_at(base_port, number)).collect();
     let options =
-        ClientOptions { register: true, log_in: LOG_IN_LIMIT, ..ClientOptions::new(name, PASSWORD, at) };
-    let mut talk = BlockingClient::new(options, Rng::new(by_chance()));
+        ClientOptions { register: true, log_in: LOG_IN_TIMEOUT, ..ClientOptions::new(name, PASSWORD, at) };
+    let mut client = BlockingClient::new(options, Rng::new(by_chance()));
     if let Some(trust) = trust {
-        talk = talk.trusting(trust.clone());
+        client = client.trusting(trust.clone());
     }
     for _ in 0..ATTEMPTS_MAX {
         check(servers)?;
-        match talk.next(PAUSE) {
-            Some(ClientEvent::LoggedIn { server }) => return Ok((talk, server)),
+        match client.next(POLL_INTERVAL) {
+            Some(ClientEvent::LoggedIn { server }) => return Ok((client, server)),
             Some(ClientEvent::LogInFailed { why }) => bail!("{name} cannot log in to {}: {why}", cluster.tag),
             _ => {}
         }
@@ -222,16 +222,16 @@ fn enter(
 /// Sends a message and waits until it is accepted. Ignores other events: this user has received no messages
 /// yet.
 fn write(
-    talk: &mut BlockingClient,
+    client: &mut BlockingClient,
     who: &str,
     to: &str,
     text: &str,
     servers: &[(String, Group)],
 ) -> anyhow::Result<()> {
-    talk.send(Recipient::User(to.to_owned()), text);
+    client.send(Recipient::User(to.to_owned()), text);
     for _ in 0..ATTEMPTS_MAX {
         check(servers)?;
-        match talk.next(PAUSE) {
+        match client.next(POLL_INTERVAL) {
             Some(ClientEvent::Accepted { .. }) => return say(&format!("{who} writes to {to}: {text}")),
             Some(ClientEvent::Refused { why, .. }) => bail!("{who} cannot write to {to}: {why}"),
             _ => {}
@@ -242,14 +242,14 @@ fn write(
 
 /// Waits for a message from `from`.
 fn expect(
-    talk: &mut BlockingClient,
+    client: &mut BlockingClient,
     who: &str,
     from: &str,
     servers: &[(String, Group)],
 ) -> anyhow::Result<()> {
     for _ in 0..ATTEMPTS_MAX {
         check(servers)?;
-        if let Some(ClientEvent::Message { message, .. }) = talk.next(PAUSE) {
+        if let Some(ClientEvent::Message { message, .. }) = client.next(POLL_INTERVAL) {
             say(&describe(who, &message))?;
             if message.sender_id == from {
                 return Ok(());
@@ -269,13 +269,13 @@ fn describe(who: &str, message: &Message) -> String {
 
 /// Lets both users reply to messages until a signal stops the demonstration. They reconnect if their server
 /// dies.
-fn run_until_signal(talks: Vec<BlockingClient>, servers: &[(String, Group)]) -> anyhow::Result<ExitCode> {
+fn run_until_signal(clients: Vec<BlockingClient>, servers: &[(String, Group)]) -> anyhow::Result<ExitCode> {
     let (sender, lines) = bounded(LINES_MAX);
-    for ((talk, name), cluster) in talks.into_iter().zip(USERS).zip(&CLUSTERS) {
+    for ((client, name), cluster) in clients.into_iter().zip(USERS).zip(&CLUSTERS) {
         let sender = sender.clone();
         thread::Builder::new()
             .name(name.to_owned())
-            .spawn(move || auto_reply(&format!("{name}@{}", cluster.tag), talk, &sender))
+            .spawn(move || auto_reply(&format!("{name}@{}", cluster.tag), client, &sender))
             .context("cannot start a thread")?;
     }
     drop(sender);
@@ -295,7 +295,7 @@ fn show(lines: &Receiver<String>, servers: &[(String, Group)]) -> anyhow::Result
             end.is_none()
         });
         ended.iter().try_for_each(|line| say(line))?;
-        match lines.recv_timeout(PAUSE) {
+        match lines.recv_timeout(POLL_INTERVAL) {
             Ok(line) => say(&line)?,
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => bail!("the clients of alice and bob have ended"),
@@ -305,11 +305,11 @@ fn show(lines: &Receiver<String>, servers: &[(String, Group)]) -> anyhow::Result
 
 /// Replies to every message that a user receives, through any available server. Messages from the other
 /// demonstration user get no reply, or the two would loop forever.
-fn auto_reply(who: &str, mut talk: BlockingClient, lines: &Sender<String>) {
+fn auto_reply(who: &str, mut client: BlockingClient, lines: &Sender<String>) {
     // Replies that have not been accepted yet.
     let mut answers: BTreeMap<u64, (String, String)> = BTreeMap::new();
     loop {
-        let Some(event) = talk.next(PAUSE) else { continue };
+        let Some(event) = client.next(POLL_INTERVAL) else { continue };
         let line = match event {
             ClientEvent::Disconnected => format!("{who} has lost its server"),
             ClientEvent::LoggedIn { server } => format!("{who} is logged in to {server}"),
@@ -329,7 +329,7 @@ fn auto_reply(who: &str, mut talk: BlockingClient, lines: &Sender<String>) {
                             Recipient::Group(message.receiver_id.clone()),
                         ),
                     };
-                    let ticket = talk.send(recipient, text.clone());
+                    let ticket = client.send(recipient, text.clone());
                     answers.insert(ticket, (to, text));
                 }
                 describe(who, &message)
@@ -375,7 +375,7 @@ fn say(line: &str) -> anyhow::Result<()> {
 
 /// The number of attempts and the wait per attempt: about 40 s in total, to allow for a busy machine.
 const ATTEMPTS_MAX: usize = 200;
-const PAUSE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Generous, because checking a password is slow on a busy machine.
-const LOG_IN_LIMIT: Duration = Duration::from_secs(30);
+const LOG_IN_TIMEOUT: Duration = Duration::from_secs(30);
 const LINES_MAX: usize = 1024;

@@ -1,13 +1,13 @@
 //! `ovid chat export`: writes the contents of a chat as JSON Lines, for use by other programs.
 
-mod everything;
 mod folder;
 pub(super) mod lines;
 mod output;
-mod own;
 mod password;
+mod running_server;
 mod session;
 mod shards;
+mod stopped_server;
 
 use std::io;
 use std::path::PathBuf;
@@ -59,8 +59,8 @@ pub(super) enum Format {
 pub(super) fn run(args: &ExportArgs) -> anyhow::Result<ExitCode> {
     let Format::Jsonl = args.format;
     let exported = match (&args.folder[..], &args.server, &args.user) {
-        (folders @ [_, ..], ..) => everything::export(folders, args),
-        ([], Some(server), Some(user)) => own::export(server, user, args),
+        (folders @ [_, ..], ..) => stopped_server::export(folders, args),
+        ([], Some(server), Some(user)) => running_server::export(server, user, args),
         _ => bail!("name the data folder of a stopped server with --folder, or a server and a user"),
     };
     match exported {

@@ -3,11 +3,11 @@
 //! The file is read twice. The first pass validates it and checks its names against the chat. The second pass
 //! sends the messages.
 
-mod missing;
+mod diff;
 mod passwords;
 mod plan;
-mod reading;
-mod sending;
+mod reader;
+mod sender;
 mod server;
 #[cfg(test)]
 mod tests;
@@ -24,9 +24,9 @@ use indicatif::{HumanCount, ProgressBar, ProgressFinish, ProgressStyle};
 use ovid_agent::Registry;
 use ovid_grid::grid::show;
 
-use self::missing::Missing;
+use self::diff::Missing;
 use self::plan::{Choices, Plan};
-use self::sending::Sender;
+use self::sender::Sender;
 use self::server::Server;
 use super::export::{Format, remark};
 
@@ -81,7 +81,7 @@ pub(super) fn run(args: &ImportArgs, registry: &Registry) -> anyhow::Result<Exit
     if users > 0 && !args.dry_run {
         let path = args.passwords.as_deref();
         let path = path.context("new users need passwords: name a file to write them to with --passwords")?;
-        passwords::give(path, &mut missing.accounts, &destination)?;
+        passwords::assign(path, &mut missing.accounts, &destination)?;
     }
     file.rewind().with_context(cannot_read)?;
     let sender = Sender::new(|part| if args.dry_run { Ok(()) } else { server.apply(&part) });

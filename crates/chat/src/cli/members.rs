@@ -23,7 +23,7 @@ use ovid_grid::nodes::{ServeOptions, configuration_of, control_on_loopback};
 use ovid_server::config::{AgentId, Configuration, Nodes, NodesFile, read_nodes_file};
 
 use super::serve::serve_also;
-use crate::messenger::{ARCHIVE_STATUS, CLASS_CLIENT_SERVED, IRC_SERVED, PAGE_SERVED};
+use crate::service::{ARCHIVE_STATUS, CLASS_CLIENT_SERVED, IRC_SERVED, PAGE_SERVED};
 
 #[derive(Debug, Args)]
 pub struct StatusArgs {
@@ -264,7 +264,7 @@ impl Cluster {
     /// Makes exactly these members voters, and waits until the change is complete.
     fn change(&self, voters: &[String]) -> anyhow::Result<()> {
         let line = format!("log voters {}", voters.join(" "));
-        let limit = Instant::now() + CHANGE_LIMIT;
+        let limit = Instant::now() + CHANGE_TIMEOUT;
         loop {
             let (agent, on) = self.running().next().context("no server can be reached")?;
             let answer = self.request_without_timeout(&agent, on, &line)?;
@@ -410,7 +410,7 @@ fn value<'t>(about: Option<&'t str>, name: &str) -> &'t str {
 }
 
 /// How long a change is retried while the leader does not know a new server, or there is no leader.
-const CHANGE_LIMIT: Duration = Duration::from_secs(120);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ mod heirs;
 mod history;
 mod order;
 mod presence;
-mod reading;
+mod read_marks;
 mod times;
 
 use std::rc::Rc;
@@ -17,7 +17,7 @@ pub(super) use self::heirs::Heirs;
 pub(super) use self::history::History;
 pub(super) use self::order::{Once, Order, Remembered, Shown, Strangers};
 pub(super) use self::presence::Presence;
-pub(super) use self::reading::{ClassReads, Marks};
+pub(super) use self::read_marks::{ClassReads, Marks};
 pub(super) use self::times::Times;
 use super::journal::{ClientId, CurrentClients, Journal, Observation};
 use super::node::Node;

@@ -125,7 +125,7 @@ pub(super) struct Writer {
     pub(super) number: u64,
     /// Whether the client numbers its messages, so that servers accept them exactly once and in order despite
     /// faults.
-    pub(super) is_ours: bool,
+    pub(super) is_native: bool,
 }
 
 /// A message that arrived.

@@ -6,7 +6,7 @@ use ovid_log::raft::Message;
 use ovid_log::replicated::ReplicatedMessage;
 
 use super::user::User;
-use crate::messenger::MessengerMessage;
+use crate::service::MessengerMessage;
 
 /// The messages between servers. Users communicate only with servers, over connections.
 pub(super) type ServerMessage = ReplicatedMessage<Message, MessengerMessage>;

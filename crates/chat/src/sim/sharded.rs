@@ -21,8 +21,8 @@ use serde_json::json;
 
 use super::node::{Node, Server};
 use super::{Chat, MessengerScenario, SERVERS, Setting, TAGS, address, servers_of};
-use crate::messenger::Messenger;
-use crate::messenger::shards::{Member, ShardFront};
+use crate::service::Messenger;
+use crate::service::shards::{Member, ShardFront};
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ShardedScenario;

@@ -1,6 +1,6 @@
 //! Runs the correct chat, and servers with one injected bug each to prove that the checkers can fail.
 
-mod broken;
+mod bugs;
 mod irc;
 
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ use ovid_agent::Peer;
 use ovid_agent::rng::Probability;
 use ovid_sim::{FailureModel, Fault, Plan, Scenario, Severity, Violation};
 
-use self::broken::{Broken, FailsTo};
+use self::bugs::{Broken, FailsTo};
 use super::checkers::{Presence, Rule, Shown};
 use super::journal::{Observation, Received, Room};
 use super::{CalendarSetting, Chat, MessengerScenario, Setting, run_service};

@@ -2,12 +2,12 @@
 //! between clusters on command.
 //!
 //! There are two kinds of clients. A *native* client is ovid's
-//! [`client::Client`](crate::messenger::client::Client). A *class* client imitates the 2017 class's client,
+//! [`client::Client`](crate::service::client::Client). A *class* client imitates the 2017 class's client,
 //! which neither numbers nor acknowledges messages. It abandons messages that get no response, and the
 //! messages that it has received count as read with its next request.
 
 mod class;
-mod ours;
+mod native;
 mod requests;
 
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ use ovid_agent::time::Time;
 use ovid_agent::{Agent, Commands, Input, NoMessage, Outbox, Peer};
 
 use self::class::Class;
-use self::ours::Ours;
+use self::native::Native;
 pub(super) use self::requests::is_group;
 use super::journal::{ClientId, CurrentClients, Journal, Observation, Place, Received, Room, Writer};
 use crate::proto::{Message, Position, Route, route};
@@ -28,7 +28,7 @@ use crate::proto::{Message, Position, Route, route};
 /// The kind of client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    Ours,
+    Native,
     Class,
 }
 
@@ -48,7 +48,7 @@ pub(super) struct Identity {
 
 #[derive(Debug)]
 pub(super) enum User {
-    Ours(Box<Ours>),
+    Native(Box<Native>),
     Class(Box<Class>),
 }
 
@@ -59,7 +59,7 @@ impl User {
         let kind = who.kind;
         let observer = Observer::new(who, &mut rng, journal, current_clients);
         match kind {
-            Kind::Ours => Self::Ours(Box::new(Ours::new(observer, rng))),
+            Kind::Native => Self::Native(Box::new(Native::new(observer, rng))),
             Kind::Class => Self::Class(Box::new(Class::new(observer, rng))),
         }
     }
@@ -80,18 +80,18 @@ impl User {
         let words: Vec<&str> = line.split(' ').collect();
         let number = |word: &str| word.parse().expect("a number");
         match (words.as_slice(), self) {
-            (["write", to, bytes], Self::Ours(ours)) => ours.write(now, to, number(bytes), out),
+            (["write", to, bytes], Self::Native(native)) => native.write(now, to, number(bytes), out),
             (["write", to, bytes], Self::Class(class)) => class.write(to, number(bytes), out),
-            (["leave"], Self::Ours(ours)) => ours.leave(now, out),
+            (["leave"], Self::Native(native)) => native.leave(now, out),
             (["leave"], Self::Class(class)) => class.leave(now, out),
-            (["move", cluster], Self::Ours(ours)) => ours.switch_cluster(now, number(cluster), out),
+            (["move", cluster], Self::Native(native)) => native.switch_cluster(now, number(cluster), out),
             (["move", cluster], Self::Class(class)) => class.switch_cluster(now, number(cluster), out),
-            (["round"], Self::Ours(ours)) => ours.visit_clusters(now),
-            (["part", group], Self::Ours(ours)) => ours.part(now, group, out),
-            (["back", name], Self::Ours(ours)) => ours.read_history(now, name, out),
-            (["delete"], Self::Ours(ours)) => ours.delete(now, out),
+            (["round"], Self::Native(native)) => native.visit_clusters(now),
+            (["part", group], Self::Native(native)) => native.part(now, group, out),
+            (["back", name], Self::Native(native)) => native.read_history(now, name, out),
+            (["delete"], Self::Native(native)) => native.delete(now, out),
             (["part" | "back", _] | ["delete" | "round"], Self::Class(_)) => {}
-            (["settle"], Self::Ours(ours)) => ours.settle(now),
+            (["settle"], Self::Native(native)) => native.settle(now),
             (["settle"], Self::Class(class)) => class.observer.tour.clear(),
             (["visit"], Self::Class(class)) => class.visit(now, out),
             (other, _) => unreachable!("unknown command: {other:?}"),
@@ -105,11 +105,11 @@ impl Agent for User {
     fn handle(&mut self, now: Time, input: Input<'_, NoMessage>, out: &mut Outbox<NoMessage>) {
         match (input, self) {
             (Input::Commands { commands }, user) => user.obey(now, commands, out),
-            (Input::Start, Self::Ours(ours)) => ours.start(now, out),
+            (Input::Start, Self::Native(native)) => native.start(now, out),
             (Input::Start, Self::Class(class)) => class.start(out),
-            (Input::Timeout, Self::Ours(ours)) => ours.timeout(now, out),
+            (Input::Timeout, Self::Native(native)) => native.timeout(now, out),
             (Input::Timeout, Self::Class(class)) => class.timeout(now, out),
-            (Input::Outside(event), Self::Ours(ours)) => ours.outside(now, &event, out),
+            (Input::Outside(event), Self::Native(native)) => native.outside(now, &event, out),
             (Input::Outside(event), Self::Class(class)) => class.outside(now, event, out),
             _ => {}
         }
@@ -117,14 +117,14 @@ impl Agent for User {
 
     fn deadline(&self) -> Option<Time> {
         match self {
-            Self::Ours(ours) => ours.deadline(),
+            Self::Native(native) => native.deadline(),
             Self::Class(class) => class.deadline(),
         }
     }
 
     fn about(&self) -> Option<String> {
         Some(match self {
-            Self::Ours(ours) => ours.about(),
+            Self::Native(native) => native.about(),
             Self::Class(class) => class.about(),
         })
     }
@@ -199,8 +199,8 @@ impl Observer {
         self.written += 1;
         let (number, client, user) = (self.written, self.client, self.who.name.clone());
         let text = format!("{user}/{}/{}/{number}", client.0, client.1);
-        let is_ours = self.who.kind == Kind::Ours;
-        let by = Writer { user, client, cluster: self.cluster, number, is_ours };
+        let is_native = self.who.kind == Kind::Native;
+        let by = Writer { user, client, cluster: self.cluster, number, is_native };
         self.record(Observation::Wrote { text: text.clone(), by, to: to.to_owned() });
         let payload = format!("{text} {}", "x".repeat(bytes));
         (text, payload)

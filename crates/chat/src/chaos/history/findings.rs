@@ -6,7 +6,7 @@ use ovid_testbed::chaos::members::spread;
 
 use super::{ClientInstance, History, Outcome, at, conversation, name};
 use crate::chaos::plan::bit;
-use crate::messenger::{Place, Sequence};
+use crate::service::{Place, Sequence};
 
 /// The number of events of each kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::super::plan::{MESSAGE_BYTES_MAX, Plan, TAGS, To};
 use super::{History, InstanceId, MessageId};
-use crate::messenger::{ConversationId, Place, Sequence};
 use crate::proto::{ErrorCode, Message, message};
+use crate::service::{ConversationId, Place, Sequence};
 
 const AT: Duration = Duration::from_secs(1);
 const EAST: usize = 0;

@@ -10,7 +10,7 @@ use ovid_agent::{Entry, Found, Index, Read};
 use ovid_log::raft::later_records;
 use ovid_store::{StoppedStore, StoreError};
 
-use crate::messenger::{Messages, ReadRequest, ReadResult, Record, State};
+use crate::service::{Messages, ReadRequest, ReadResult, Record, State};
 
 /// The chat as a stopped server has stored it.
 pub(super) struct StoppedChat {

@@ -11,13 +11,13 @@ use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use ovid_server::reactor::Trust;
 
-use crate::messenger::client::error;
+use crate::blocking::{Line, user_route};
 use crate::proto::route::{Path, Payload};
 use crate::proto::{
     ConversationsRequest, ErrorCode, History, Login, Message, MessagesRequest, Position, Route,
     conversations, message, messages_request, user,
 };
-use crate::talk::{Line, user_route};
+use crate::service::client::error;
 
 /// A user's session, which fails over to another server if the connection is lost.
 pub(super) struct Session {
@@ -169,7 +169,7 @@ impl Session {
                 self.connect(FAILOVER_TIMEOUT)?;
                 continue;
             };
-            let why = match line.ask(request, ANSWER_LIMIT) {
+            let why = match line.ask(request, RESPONSE_TIMEOUT) {
                 Ok(answer) => match refusal(&answer) {
                     Some((ErrorCode::Busy | ErrorCode::Unknown, why)) => anyhow::Error::msg(why),
                     _ => return Ok(answer),
@@ -218,7 +218,7 @@ impl Session {
 
     /// Logs in at `server`. Returns the error code and reason if the server rejects the log-in.
     fn try_server(&mut self, server: SocketAddr) -> anyhow::Result<Option<(ErrorCode, String)>> {
-        let mut line = Line::connect(server, DIAL_LIMIT, self.trust.as_ref())?;
+        let mut line = Line::connect(server, DIAL_TIMEOUT, self.trust.as_ref())?;
         let mut request = user_route(&self.name, &self.password, user::Action::Access);
         if let (Some(_), Some(Payload::User(user))) = (&self.token, &mut request.payload) {
             user.password = None;
@@ -229,7 +229,7 @@ impl Session {
             cluster: self.cluster.clone(),
             ..Login::default()
         });
-        let answer = line.ask(&request, ANSWER_LIMIT)?;
+        let answer = line.ask(&request, RESPONSE_TIMEOUT)?;
         if let Some(refusal) = refusal(&answer) {
             return Ok(Some(refusal));
         }
@@ -258,8 +258,8 @@ fn refusal(answer: &Route) -> Option<(ErrorCode, String)> {
 
 /// The most messages in one request. Servers have the same limit.
 const COUNT_MAX: u64 = 1000;
-const DIAL_LIMIT: Duration = Duration::from_secs(2);
-const ANSWER_LIMIT: Duration = Duration::from_secs(10);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the first log-in is retried.
 const FIRST_LOG_IN_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long other servers are tried after a connection is lost.

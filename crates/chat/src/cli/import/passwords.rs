@@ -13,12 +13,12 @@ use ovid_agent::{Done, PasswordCost, Secret, Work, text};
 use ovid_grid::grid::random_bytes;
 
 use super::progress;
-use crate::messenger::file_import::{Account, Destination};
-use crate::messenger::is_name;
+use crate::service::file_import::{Account, Destination};
+use crate::service::is_name;
 
 /// Sets the password hash of each new account. The passwords are synced to disk before any account is
 /// created.
-pub(super) fn give(path: &Path, accounts: &mut [Account], to: &Destination) -> anyhow::Result<()> {
+pub(super) fn assign(path: &Path, accounts: &mut [Account], to: &Destination) -> anyhow::Result<()> {
     let new: Vec<&mut Account> = accounts.iter_mut().filter(|account| account.hash.is_some()).collect();
     let passwords = complete(path, new.iter().map(|account| account.name.as_str())).with_context(|| {
         format!("nothing was imported, because the passwords cannot be written to {}", path.display())

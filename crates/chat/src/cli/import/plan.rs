@@ -12,14 +12,14 @@ use ovid_irc::wire::parse_time;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::reading::{Lines, Mistakes};
+use super::reader::{Errors, Lines};
 use crate::cli::export::lines::{
     ConversationLine, End, FORMAT, Kind, Line, MemberLine, MessageLine, UserLine, VERSION,
 };
-use crate::messenger::file_import::{
+use crate::service::file_import::{
     Account, Destination, EMAIL_BYTES_MAX, Form, Header, NUMBER_MAX, SourceKey, TIMESTAMP_BYTES_MAX, Text,
 };
-use crate::messenger::{Refused, is_name};
+use crate::service::{Refused, is_name};
 
 #[derive(Clone, Debug, Default, Args)]
 pub(super) struct Choices {
@@ -92,7 +92,7 @@ impl Plan {
         choices: &Choices,
         to: &Destination,
     ) -> anyhow::Result<Self> {
-        let (mut lines, mut mistakes) = (Lines::new(from), Mistakes::new(file));
+        let (mut lines, mut errors) = (Lines::new(from), Errors::new(file));
         let mut next = || lines.read().with_context(|| format!("cannot read {file}"));
         let (mut last, head) = next()?.with_context(|| format!("{file} is empty"))?;
         let head = head.map_err(anyhow::Error::msg).and_then(|head| Self::begin(head, choices));
@@ -101,7 +101,7 @@ impl Plan {
         while let Some((number, line)) = next()? {
             last = number;
             if end.is_some() {
-                mistakes.add(number, "a line follows the `end` line: import each export separately");
+                errors.add(number, "a line follows the `end` line: import each export separately");
                 break;
             }
             let checked = match line {
@@ -113,18 +113,18 @@ impl Plan {
                 Ok(line) => plan.add(number, line, to),
             };
             if let Err(what) = checked {
-                mistakes.add(number, &what.to_string());
+                errors.add(number, &what.to_string());
             }
         }
         match end {
-            None => mistakes.add(last, "the line `end` is missing, so the export is not complete"),
-            Some(counts) if counts != plan.counts && mistakes.is_empty() => {
-                mistakes
+            None => errors.add(last, "the line `end` is missing, so the export is not complete"),
+            Some(counts) if counts != plan.counts && errors.is_empty() => {
+                errors
                     .add(last, &format!("the file has {}, and this line says otherwise", json!(plan.counts)));
             }
             Some(_) => {}
         }
-        mistakes.into_result()?;
+        errors.into_result()?;
         plan.check_choices(file).map(|()| plan)
     }
 

@@ -15,9 +15,9 @@ use ovid_grid::grid::read_running;
 use ovid_grid::nodes::control_on_loopback;
 use ovid_server::config::{AgentId, Configuration};
 
-use super::sending::Sender;
+use super::sender::Sender;
 use crate::cli::export::remark;
-use crate::messenger::file_import::{Destination, Finding, Part, Step};
+use crate::service::file_import::{Destination, Finding, Part, Step};
 
 pub(super) struct Server {
     configuration: Configuration,
@@ -72,7 +72,7 @@ impl Server {
 
     /// Waits until all members of the log have confirmed that they support imports.
     fn await_capable(&mut self) -> anyhow::Result<()> {
-        let limit = Instant::now() + CONFIRM_LIMIT;
+        let limit = Instant::now() + CONFIRM_TIMEOUT;
         loop {
             let Destination { is_alone, capable, .. } = self.status()?;
             let members = if is_alone { String::new() } else { self.ask("log members")? };
@@ -117,7 +117,7 @@ impl Server {
 
     /// Retries a command until a server responds. All import commands are idempotent.
     fn ask(&mut self, line: &str) -> anyhow::Result<String> {
-        let (limit, mut is_reported) = (Instant::now() + ANSWER_LIMIT, false);
+        let (limit, mut is_reported) = (Instant::now() + RESPONSE_TIMEOUT, false);
         loop {
             let agent = self.agents.front().context("no server is left")?;
             let control = self.control.take().map_or_else(|| attach(&self.configuration, agent), Ok);
@@ -151,8 +151,8 @@ fn attach(configuration: &Configuration, agent: &AgentId) -> Result<Control, Con
     Ok(control)
 }
 
-const CONFIRM_LIMIT: Duration = Duration::from_secs(10);
-const ANSWER_LIMIT: Duration = Duration::from_secs(60);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const INVALID_RESPONSE: &str = "cannot parse the server's response";
 

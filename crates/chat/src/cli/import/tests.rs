@@ -10,8 +10,8 @@ use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
 use super::*;
-use crate::messenger::file_import::{Destination, Part};
-use crate::messenger::{Command, Effect, Outcome, Record, Refused, State, Target, UserId};
+use crate::service::file_import::{Destination, Part};
+use crate::service::{Command, Effect, Outcome, Record, Refused, State, Target, UserId};
 
 const EXPORT: &str = include_str!("../../../../../tests/server/chat/export.jsonl");
 

@@ -85,7 +85,7 @@ impl Delivered {
 
     /// Checks a user's final move to another cluster. It happens long after the last messages were sent, so
     /// all of them must have arrived.
-    fn leaves(&self, user: &String) -> Result<(), String> {
+    fn check_final_move(&self, user: &String) -> Result<(), String> {
         for (text, cluster) in &self.acknowledged {
             let has = self.by_user.contains(&(user.clone(), text.clone()));
             if !has && self.receivers(text, *cluster).contains(&user) {
@@ -131,7 +131,7 @@ impl Rule for Delivered {
             }
             Observation::Moved { user, from, to } => {
                 if self.closing && self.lost.is_none() {
-                    self.leaves(user)?;
+                    self.check_final_move(user)?;
                 }
                 let shown = self.shown.remove(from).unwrap_or_default();
                 self.shown.insert(*to, shown);
@@ -212,7 +212,7 @@ impl Rule for Answered {
                 self.open.insert(text.clone(), by.client);
                 let stays = |user: &String| !self.deleted.contains(user);
                 let stay = stays(&by.user) && stays(to);
-                if self.closing && by.is_ours && stay && self.known.contains(&(by.cluster, to.clone())) {
+                if self.closing && by.is_native && stay && self.known.contains(&(by.cluster, to.clone())) {
                     self.last.insert(text.clone());
                 }
             }

@@ -111,7 +111,7 @@ impl Order {
     }
 
     fn check_place(&mut self, text: &str, place: Place) -> Result<(), String> {
-        let Some(writer) = self.writers.get(text).filter(|writer| writer.is_ours) else { return Ok(()) };
+        let Some(writer) = self.writers.get(text).filter(|writer| writer.is_native) else { return Ok(()) };
         let positions = self.positions.entry((writer.client, place.0)).or_default();
         positions.insert(writer.number, place.1);
         let before = positions.range(..writer.number).next_back();

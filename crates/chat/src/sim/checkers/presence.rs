@@ -17,13 +17,13 @@ pub(in crate::sim) struct Presence {
     /// The clients that have requested presence after all faults have ended.
     asked: BTreeSet<ClientId>,
     /// The users with native clients. Class clients cannot request presence.
-    ours: BTreeSet<String>,
+    native: BTreeSet<String>,
     closing: bool,
 }
 
 impl Presence {
-    pub(in crate::sim) fn new(ours: BTreeSet<String>) -> Self {
-        Self { ours, ..Self::default() }
+    pub(in crate::sim) fn new(native: BTreeSet<String>) -> Self {
+        Self { native, ..Self::default() }
     }
 }
 
@@ -79,7 +79,7 @@ impl Rule for Presence {
         let online = || self.online.iter().filter(|(client, _)| current_clients(**client));
         let there: BTreeSet<(usize, &str)> =
             online().map(|(_, (cluster, user))| (*cluster, user.as_str())).collect();
-        for (client, (cluster, user)) in online().filter(|(_, (_, user))| self.ours.contains(user)) {
+        for (client, (cluster, user)) in online().filter(|(_, (_, user))| self.native.contains(user)) {
             if !self.asked.contains(client) {
                 return Err(format!("{user} has not received the presence of the contacts"));
             }

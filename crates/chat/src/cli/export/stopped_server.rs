@@ -1,0 +1,143 @@
+//! Exports a chat from the data folder of a stopped server.
+
+use std::path::PathBuf;
+
+use anyhow::Context;
+use ovid_irc::wire::time_of;
+
+use super::folder::StoppedChat;
+use super::lines::{ConversationLine, Kind, Line, MemberLine, MessageLine, UserLine};
+use super::output::Output;
+use super::{ExportArgs, finish, head};
+use crate::service::{self, ConversationId, ReadRequest, Sequence, State, Stored, UserId};
+
+/// Exports the whole chat, or one user's data, from the folders of stopped servers.
+pub(super) fn export(folders: &[PathBuf], args: &ExportArgs) -> anyhow::Result<()> {
+    let mut out = Output::open(args.output.as_deref(), args.force)?;
+    let mut chat = StoppedChat::open(folders)?;
+    let only = match &args.user {
+        None => None,
+        Some(name) => Some(chat.state.find_user(name).with_context(|| format!("there is no user {name:?}"))?),
+    };
+    let cluster = chat.state.key().map(|key| key.identity().0);
+    out.line(&head(cluster.as_ref().map(|cluster| &cluster[..]), args.user.as_deref()))?;
+    for (id, user) in chat.state.all_users().filter(|(id, _)| only.is_none_or(|only| only == *id)) {
+        let home = chat.state.home(id).map(|home| home.cluster.tag.clone());
+        let (name, email) = (user.name.to_string(), user.email.clone());
+        out.line(&Line::User(UserLine { id: Some(id.0), name, email, home }))?;
+    }
+    let conversations: Vec<ConversationId> = match only {
+        None => chat.state.all_conversations().collect(),
+        Some(user) => chat.state.conversations_of(user).collect(),
+    };
+    let mut lost = 0;
+    for id in conversations {
+        lost += export_conversation(&mut chat, id, only, &mut out)?;
+    }
+    if lost > 0 {
+        let log = "`ovid log verify` says what is damaged, and other servers may have them";
+        chat.notes.push(format!("{lost} messages cannot be read: {log}"));
+    }
+    finish(out, args, &chat.notes)
+}
+
+/// Writes a conversation and the messages visible to the user `only`, or to any member if `only` is `None`.
+/// Returns the number of unreadable messages.
+fn export_conversation(
+    chat: &mut StoppedChat,
+    id: ConversationId,
+    only: Option<UserId>,
+    out: &mut Output,
+) -> anyhow::Result<u64> {
+    let Some(conversation) = chat.state.conversation(id) else { return Ok(0) };
+    // Messages sent before the earliest current member joined are visible to nobody.
+    let since = |user: &UserId| conversation.since(*user).unwrap_or_default();
+    let Some(reader) = only.or(conversation.members().min_by_key(since)) else { return Ok(0) };
+    let first = conversation.first().max(Sequence(since(&reader).0 + 1));
+    let last = conversation.last();
+    let line = conversation_line(&chat.state, id, first)?;
+    let line = match only.and_then(|user| chat.state.user(user)) {
+        Some(user) => line.seen_by(&user.name),
+        None => line,
+    };
+    out.line(&Line::Conversation(line))?;
+    let mut request = ReadRequest { from: first, ..ReadRequest::all(reader, id) };
+    let mut written = 0;
+    loop {
+        let read = chat.read(&request)?;
+        for message in &read.messages {
+            out.line(&Line::Message(message_line(&chat.state, id, message)))?;
+            written += 1;
+        }
+        let Some(next) = read.next else { break };
+        request.from = next;
+    }
+    Ok((last.0 + 1).saturating_sub(first.0).saturating_sub(written))
+}
+
+/// The line of a conversation whose first exported message is `first`.
+fn conversation_line(state: &State, id: ConversationId, first: Sequence) -> anyhow::Result<ConversationLine> {
+    let conversation = state.conversation(id).context("there is no such conversation")?;
+    let name = |user: UserId| state.user(user).map(|user| user.name.to_string()).unwrap_or_default();
+    let member = |user: UserId| {
+        let sees_from = conversation.since(user).map_or(1, |since| since.0 + 1);
+        MemberLine {
+            name: name(user),
+            read: state.mark(user, id).map(|mark| mark.0),
+            first: (sees_from > first.0).then_some(sees_from),
+        }
+    };
+    let members = conversation.members().map(member).collect();
+    let line = ConversationLine {
+        id: id.0,
+        kind: Kind::Direct,
+        name: None,
+        maker: None,
+        people: Vec::new(),
+        cluster: None,
+        members,
+    };
+    Ok(match conversation.kind() {
+        service::Kind::Direct(one, other) if one == other => {
+            ConversationLine { people: vec![name(*one)], ..line }
+        }
+        service::Kind::Direct(one, other) => {
+            ConversationLine { people: vec![name(*one), name(*other)], ..line }
+        }
+        service::Kind::Former { user, name: gone } => {
+            ConversationLine { people: vec![name(*user), gone.to_string()], ..line }
+        }
+        service::Kind::Group { name: group, maker } => ConversationLine {
+            kind: Kind::Group,
+            name: Some(group.to_string()),
+            maker: Some(name(*maker)),
+            ..line
+        },
+        service::Kind::Foreign { cluster, name: group, is_group: true, .. } => ConversationLine {
+            kind: Kind::Group,
+            name: Some(group.to_string()),
+            cluster: Some(cluster.to_string()),
+            ..line
+        },
+        service::Kind::Foreign { user, cluster, name: other, is_group: false } => ConversationLine {
+            people: vec![name(*user), other.to_string()],
+            cluster: Some(cluster.to_string()),
+            ..line
+        },
+    })
+}
+
+fn message_line(state: &State, id: ConversationId, message: &Stored) -> MessageLine {
+    // An author in another cluster has no local id, but may still exist.
+    let deleted = message.there.is_none() && state.user(message.sender).is_none();
+    MessageLine {
+        conversation: id.0,
+        number: message.sequence.0,
+        time: time_of(message.time_ms),
+        from: message.sender_name.to_string(),
+        deleted,
+        client_time: Some(message.timestamp.clone()).filter(|time| !time.is_empty()),
+        // The chat accepts only UTF-8 text, so nothing is lost.
+        text: String::from_utf8_lossy(&message.payload).into_owned(),
+    }
+}

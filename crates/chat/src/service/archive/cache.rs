@@ -1,0 +1,39 @@
+//! A cache of the messages that a front has seen since their conversation was last copied. A front's view
+//! holds no messages, and reading them from the shards would cost one round trip per conversation and
+//! transaction.
+
+use std::collections::BTreeMap;
+
+use super::super::{ConversationId, Stored};
+use super::copier::TURN_BYTES_MAX;
+
+#[derive(Debug, Default)]
+pub(super) struct MessageCache {
+    /// The cached messages of each conversation, and their total size in bytes.
+    conversations: BTreeMap<ConversationId, (Vec<Stored>, usize)>,
+    bytes: usize,
+}
+
+impl MessageCache {
+    /// Caches a message if there is room. Otherwise the copier reads the conversation from its shard.
+    pub(super) fn add(&mut self, id: ConversationId, message: &Stored) {
+        let bytes = size_of::<Stored>() + message.timestamp.len() + message.payload.len();
+        if self.bytes + bytes > BYTES_MAX {
+            return;
+        }
+        let (messages, own_bytes) = self.conversations.entry(id).or_default();
+        if *own_bytes < TURN_BYTES_MAX {
+            messages.push(message.clone());
+            *own_bytes += bytes;
+            self.bytes += bytes;
+        }
+    }
+
+    pub(super) fn take(&mut self, id: ConversationId) -> Vec<Stored> {
+        let (messages, bytes) = self.conversations.remove(&id).unwrap_or_default();
+        self.bytes -= bytes;
+        messages
+    }
+}
+
+const BYTES_MAX: usize = 16 * 1024 * 1024;

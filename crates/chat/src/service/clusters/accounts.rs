@@ -1,0 +1,45 @@
+//! Account queries: asks other clusters whether they are the home of a user who is not registered here, and
+//! whether a password is correct.
+
+use crate::proto::{Account, Route, route};
+use crate::service::{Home, Origin};
+
+/// A query to other clusters.
+#[derive(Clone, Debug)]
+pub struct AccountQuery {
+    /// Matches the response to the query.
+    pub token: u64,
+    /// The name of the user.
+    pub user: String,
+    /// The tag of the only cluster to ask; `None` for all.
+    pub only: Option<String>,
+    /// The hash of the password that the user supplied.
+    pub proof: Option<String>,
+    /// Whether to wait even for clusters that were recently unreachable.
+    pub waits: bool,
+}
+
+/// The combined response of other clusters to an [`AccountQuery`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AccountAnswer {
+    /// The user's home account, and the algorithm, parameters and salt with which its password is hashed
+    /// there.
+    Home(Home, String),
+    PasswordChecked(bool),
+    /// None of the clusters that responded knows the user.
+    NotFound {
+        /// The clusters that responded.
+        answered: Vec<Origin>,
+        /// Whether every relevant cluster responded.
+        all: bool,
+    },
+}
+
+impl AccountQuery {
+    /// The query's wire form. Its id is negative, so it cannot collide with a subscription's id.
+    pub(super) fn route(&self) -> Route {
+        let id = i64::try_from(self.token).map_or(i64::MIN, |token| -token);
+        let account = Account { user: self.user.clone(), proof: self.proof.clone(), ..Account::default() };
+        Route { account: Some(account), ..super::wire::route(id, route::Path::Ping, None) }
+    }
+}

@@ -1,0 +1,152 @@
+//! The commands `import status`, `import check PART` and `import apply PART` of the control port.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use ovid_agent::{Commands, LogKeeper, Outbox, Peer, Refusal, Request, Setup};
+use serde_json::json;
+
+use super::{Destination, Part};
+use crate::service::front::Turn;
+use crate::service::settings::Settings;
+use crate::service::{Command, Effect, MessengerMessage, Outcome, Record, ShardCommand};
+
+#[derive(Debug)]
+pub(in crate::service) struct Operator {
+    id: String,
+    settings: Arc<Settings>,
+    is_alone: bool,
+    /// An incarnation number that distinguishes this process's records from all others.
+    life: u64,
+    proposed: u64,
+    /// The commands waiting for their records to commit, by record number.
+    waiting: BTreeMap<u64, Request>,
+    /// The ids of the linked servers that can apply parts.
+    capable: BTreeMap<Peer, String>,
+}
+
+impl Operator {
+    pub(in crate::service) fn new(setup: &Setup<'_>, settings: Arc<Settings>) -> Self {
+        Self {
+            id: setup.id().to_owned(),
+            settings,
+            is_alone: setup.log() == LogKeeper::Disk,
+            // Inverted, because the front draws its incarnation number from the same seed.
+            life: !setup.rng().number(),
+            proposed: 0,
+            waiting: BTreeMap::new(),
+            capable: BTreeMap::new(),
+        }
+    }
+
+    /// Whether the next command is an import command.
+    pub(in crate::service) fn is_import_command(commands: &Commands<'_>) -> bool {
+        commands.peek().is_some_and(|line| line.starts_with(b"import "))
+    }
+
+    pub(in crate::service) fn handle_command(
+        &mut self,
+        turn: &mut Turn<'_>,
+        links: &BTreeSet<Peer>,
+        mut commands: Commands<'_>,
+    ) {
+        let line = String::from_utf8_lossy(commands.take().unwrap_or_default());
+        let request = commands.will_answer();
+        let mut words = line.split_ascii_whitespace().skip(1);
+        let answer = match (words.next(), words.next().and_then(Part::of_word)) {
+            (Some("status"), _) => self.status(turn, links),
+            (Some("check"), Some(part)) => format!("ok {}", json!(turn.state.check_part(&part))),
+            (Some("apply"), Some(part)) => return self.propose(turn, part, request),
+            _ => "error usage imports are made with `ovid chat import`".to_owned(),
+        };
+        turn.out.reply(request, answer);
+    }
+
+    /// Handles another server's confirmation that it supports imports.
+    pub(in crate::service) fn confirmed(
+        &mut self,
+        peer: Peer,
+        id: String,
+        answer: bool,
+        out: &mut Outbox<MessengerMessage>,
+    ) {
+        self.capable.insert(peer, id);
+        if !answer {
+            out.send(peer, MessengerMessage::CanImport { id: self.id.clone(), answer: true });
+        }
+    }
+
+    /// Forgets a server's confirmation, because it may restart with a different version.
+    pub(in crate::service) fn link_down(&mut self, peer: Peer) {
+        self.capable.remove(&peer);
+    }
+
+    /// Responds to the command that is waiting for this record, if there is one.
+    pub(in crate::service) fn settle(
+        &mut self,
+        (life, number): (u64, u64),
+        result: Result<&Outcome, &Refusal>,
+        out: &mut Outbox<MessengerMessage>,
+    ) {
+        if life != self.life {
+            return;
+        }
+        let Some(request) = self.waiting.remove(&number) else { return };
+        let answer = match result {
+            Ok(Outcome::Done(effects)) => match effects.last() {
+                Some(Effect::StepRefused(why)) => format!("error refused {why}"),
+                _ => "ok applied".to_owned(),
+            },
+            Ok(Outcome::Refused(why)) => format!("error refused {why}"),
+            Err(why @ (Refusal::NoLog | Refusal::TooLong { .. })) => format!("error refused {why}"),
+            Err(why) => format!("error unknown {why}"),
+        };
+        out.reply(request, answer);
+    }
+
+    /// Handles `import status`. Also asks the other servers whether they support imports; a later response
+    /// will list those that do.
+    fn status(&self, turn: &mut Turn<'_>, links: &BTreeSet<Peer>) -> String {
+        for peer in links.iter().filter(|peer| !self.capable.contains_key(peer)) {
+            turn.out.send(*peer, MessengerMessage::CanImport { id: self.id.clone(), answer: false });
+        }
+        let Some(key) = turn.state.key() else {
+            return "error busy the chat is not initialised yet".to_owned();
+        };
+        let limits = turn.state.limits();
+        let destination = Destination {
+            cluster: key.identity().0,
+            is_alone: self.is_alone,
+            capable: self.capable.values().chain([&self.id]).cloned().collect(),
+            users_left: limits.users_max.saturating_sub(turn.state.users()),
+            conversations_max: limits.conversations_max,
+            members_max: limits.members_max,
+            history_max: limits.history_max,
+            payload_bytes_max: limits.payload_bytes_max,
+            password_memory_kib: self.settings.password.memory_kib,
+            password_passes: self.settings.password.passes,
+        };
+        format!("ok {}", json!(destination))
+    }
+
+    fn propose(&mut self, turn: &mut Turn<'_>, part: Part, request: Request) {
+        if self.waiting.len() >= WAITING_MAX
+            && let Some((_, oldest)) = self.waiting.pop_first()
+        {
+            turn.out.reply(oldest, "error unknown the servers do not agree at the moment");
+        }
+        self.proposed += 1;
+        self.waiting.insert(self.proposed, request);
+        let command = if turn.state.is_view() {
+            Command::Shard(ShardCommand::Import(part))
+        } else {
+            Command::ImportPart { part }
+        };
+        turn.out.propose(
+            Record { life: self.life, number: self.proposed, at_ms: turn.unix_ms, command }.encode(),
+        );
+    }
+}
+
+/// A small limit suffices: an import sends one part at a time, and resends it only if it gets no response.
+const WAITING_MAX: usize = 16;

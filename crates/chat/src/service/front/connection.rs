@@ -1,0 +1,342 @@
+//! One client's connection, and the session of the user who is logged in on it.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use ovid_agent::time::Time;
+
+use super::super::{ClientInstance, ConversationId, Kind, Place, Sequence, Stored, UserId};
+use super::wire;
+use crate::proto::{
+    GroupNews, Numbering, Position, Presence, ReadBy, Route, messages_request, presence, route,
+    swap_numbering,
+};
+
+#[derive(Debug)]
+pub(super) struct Client {
+    pub(super) peer: SocketAddr,
+    pub(super) identity: Identity,
+    /// Whether a step is in progress, during which the client's further requests are queued in `held`.
+    pub(super) is_on_hold: bool,
+    pub(super) held: HeldRequests,
+    /// The current step, if it is waiting for a timer, the log or a computation.
+    pub(super) step: Option<StepKey>,
+    /// When the current request was first retried.
+    pub(super) retrying_since: Option<Time>,
+    /// The number of requests that have no response yet.
+    pub(super) unanswered: usize,
+    /// Frames to send at the end of this turn.
+    pub(super) outgoing: Vec<u8>,
+    /// Bytes sent since the send buffer was last reported empty.
+    pub(super) sent_bytes: usize,
+    /// Whether the client is in `Front::touched`.
+    pub(super) is_touched: bool,
+    /// How the client's program numbers the fields of a `Route`.
+    pub(super) numbering: Numbering,
+    /// The user's name if this is the class's client, which has no passwords and displays only messages.
+    pub(super) shows_messages_only: Option<String>,
+    /// Whether this is an internal client, acting for an IRC or HTTP user.
+    pub(super) is_internal: bool,
+}
+
+/// Where a client's current step is stored.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum StepKey {
+    /// In `Front::steps`.
+    Active(u64),
+    /// In `Front::delayed_steps`.
+    Delayed(Time, u64),
+    /// In `Front::proposals`.
+    Proposal,
+}
+
+/// Requests waiting for an earlier request to finish, in order, with their sizes in bytes.
+#[derive(Debug, Default)]
+pub(super) struct HeldRequests {
+    routes: VecDeque<(Route, usize)>,
+    bytes: usize,
+}
+
+/// The peer's identity.
+#[derive(Debug)]
+pub(super) enum Identity {
+    /// Not logged in.
+    Unknown,
+    User(Box<Session>),
+    /// A server of another cluster. `Clusters` handles the connection.
+    OtherCluster,
+}
+
+#[derive(Debug)]
+pub(super) struct Session {
+    pub(super) user: UserId,
+    pub(super) name: Arc<str>,
+    /// The client instance, if the client numbers its messages.
+    pub(super) instance: Option<ClientInstance>,
+    /// Whether the client supports the protocol's extensions, such as acknowledgements. The 2017 class's
+    /// clients do not.
+    pub(super) has_extensions: bool,
+    /// Whether it receives messages that its own user sends from other clients.
+    pub(super) echo: bool,
+    /// The conversations with a backlog, each with the last message sent. In all other conversations,
+    /// messages are pushed as they are applied.
+    pub(super) behind: BTreeMap<ConversationId, Sequence>,
+    /// Whether a range scan for the backlog is outstanding.
+    pub(super) is_scanning: bool,
+    /// The conversation at which backlog delivery resumes.
+    pub(super) backlog_from: ConversationId,
+    /// For clients that do not acknowledge: the last message sent in each conversation since the client's
+    /// latest request. `outgoing_upto` tracks the messages that are not flushed yet.
+    pub(super) pushed_upto: BTreeMap<ConversationId, Sequence>,
+    outgoing_upto: BTreeMap<ConversationId, Sequence>,
+    /// Encoded messages to send at the end of this turn.
+    outgoing_messages: Vec<u8>,
+    read_by: BTreeMap<(Arc<str>, ConversationId), Sequence>,
+    presence: BTreeMap<Arc<str>, bool>,
+    /// Membership changes by group: `true` for members who joined.
+    members: BTreeMap<Arc<str>, BTreeMap<Arc<str>, bool>>,
+}
+
+impl Client {
+    pub(super) fn new(peer: SocketAddr) -> Self {
+        Self {
+            peer,
+            identity: Identity::Unknown,
+            is_on_hold: false,
+            held: HeldRequests::default(),
+            step: None,
+            retrying_since: None,
+            unanswered: 0,
+            outgoing: Vec::new(),
+            sent_bytes: 0,
+            is_touched: false,
+            numbering: Numbering::default(),
+            shows_messages_only: None,
+            is_internal: false,
+        }
+    }
+
+    pub(super) fn session(&self) -> Option<&Session> {
+        match &self.identity {
+            Identity::User(session) => Some(session),
+            Identity::Unknown | Identity::OtherCluster => None,
+        }
+    }
+
+    pub(super) fn session_mut(&mut self) -> Option<&mut Session> {
+        match &mut self.identity {
+            Identity::User(session) => Some(session),
+            Identity::Unknown | Identity::OtherCluster => None,
+        }
+    }
+
+    /// Whether another request of this size can be held. The limit is lower before log-in, where it only has
+    /// to cover the log-in and the requests pipelined after it.
+    pub(super) fn may_hold(&self, bytes: usize) -> bool {
+        let bytes_max = if self.session().is_some() { HELD_BYTES_MAX } else { HELD_BYTES_ANONYMOUS_MAX };
+        self.held.bytes + bytes <= bytes_max
+    }
+
+    /// Whether a user is logged in with a 2017 class client. Such a client neither waits nor retries, so its
+    /// excess requests are held instead of rejected, and a message gets a response only once its outcome is
+    /// known.
+    pub(super) fn is_class_client(&self) -> bool {
+        self.session().is_some_and(|session| !session.has_extensions)
+    }
+
+    /// Whether a class client's further requests must be held until responses are sent or the send buffer
+    /// drains.
+    pub(super) fn is_full(&self, in_flight_max: usize) -> bool {
+        let in_flight = self.unanswered.saturating_sub(self.held.len());
+        self.is_class_client() && (in_flight >= in_flight_max || self.is_overloaded())
+    }
+
+    /// Queues a response for the end of this turn.
+    pub(super) fn put_answer(&mut self, put: impl FnOnce(&mut Vec<u8>)) {
+        let start = self.outgoing.len();
+        put(&mut self.outgoing);
+        if self.numbering == Numbering::HeaderFirst {
+            swap_numbering(&mut self.outgoing[start + LENGTH_BYTES..]);
+        }
+    }
+
+    /// Whether so much output is pending that the client's requests are rejected.
+    pub(super) fn is_overloaded(&self) -> bool {
+        self.sent_bytes + self.outgoing.len() >= OVERLOADED_BYTES
+    }
+
+    /// Whether so much output is pending that pushing messages must pause.
+    pub(super) fn is_congested(&self) -> bool {
+        let outgoing_messages = self.session().map_or(0, |session| session.outgoing_messages.len());
+        self.sent_bytes + self.outgoing.len() + outgoing_messages >= CONGESTED_BYTES
+    }
+
+    /// Queues a message for the end of this turn.
+    pub(super) fn push(
+        &mut self,
+        kind: &Kind,
+        to: &str,
+        conversation: ConversationId,
+        message: &Stored,
+        quirks: bool,
+    ) {
+        let Self { identity: Identity::User(session), outgoing, .. } = self else { return };
+        wire::put_message(kind, to, conversation, message, &mut session.outgoing_messages);
+        if !session.has_extensions {
+            let pushed_upto = session.outgoing_upto.entry(conversation).or_default();
+            *pushed_upto = message.sequence.max(*pushed_upto);
+        }
+        let batch_bytes = if quirks { BATCH_BYTES_QUIRKS } else { BATCH_BYTES };
+        if session.outgoing_messages.len() >= batch_bytes {
+            session.encode_messages(quirks, outgoing);
+        }
+    }
+
+    /// Takes all queued output.
+    pub(super) fn take_outgoing(&mut self, quirks: bool) -> Vec<u8> {
+        self.encode_outgoing(quirks);
+        if let Identity::User(session) = &mut self.identity {
+            for (conversation, sequence) in std::mem::take(&mut session.outgoing_upto) {
+                let pushed_upto = session.pushed_upto.entry(conversation).or_default();
+                *pushed_upto = sequence.max(*pushed_upto);
+            }
+        }
+        self.sent_bytes += self.outgoing.len();
+        std::mem::take(&mut self.outgoing)
+    }
+
+    /// Encodes pending messages and notifications into `outgoing`.
+    pub(super) fn encode_outgoing(&mut self, quirks: bool) {
+        let Self { identity: Identity::User(session), outgoing, .. } = self else { return };
+        if !session.outgoing_messages.is_empty() {
+            session.encode_messages(quirks, outgoing);
+        }
+        if session.has_notifications() {
+            session.encode_notifications(quirks, outgoing);
+        }
+    }
+}
+
+impl HeldRequests {
+    pub(super) fn len(&self) -> usize {
+        self.routes.len()
+    }
+
+    pub(super) fn push(&mut self, route: Route, bytes: usize) {
+        self.bytes += bytes;
+        self.routes.push_back((route, bytes));
+    }
+
+    pub(super) fn pop(&mut self) -> Option<Route> {
+        let (route, bytes) = self.routes.pop_front()?;
+        self.bytes -= bytes;
+        Some(route)
+    }
+
+    pub(super) fn take(&mut self) -> Vec<Route> {
+        std::mem::take(self).routes.into_iter().map(|(route, _)| route).collect()
+    }
+}
+
+impl Session {
+    pub(super) fn new(
+        user: UserId,
+        name: Arc<str>,
+        instance: Option<ClientInstance>,
+        has_extensions: bool,
+        echo: bool,
+    ) -> Self {
+        Self {
+            user,
+            name,
+            instance,
+            has_extensions,
+            echo,
+            behind: BTreeMap::new(),
+            is_scanning: false,
+            backlog_from: ConversationId(0),
+            pushed_upto: BTreeMap::new(),
+            outgoing_upto: BTreeMap::new(),
+            outgoing_messages: Vec::new(),
+            read_by: BTreeMap::new(),
+            presence: BTreeMap::new(),
+            members: BTreeMap::new(),
+        }
+    }
+
+    fn has_notifications(&self) -> bool {
+        !self.read_by.is_empty() || !self.presence.is_empty() || !self.members.is_empty()
+    }
+
+    /// Queues a notification that a user has read up to a message.
+    pub(super) fn notify_read(&mut self, name: &Arc<str>, upto: Place) {
+        if self.has_extensions {
+            let mark = self.read_by.entry((Arc::clone(name), upto.conversation)).or_default();
+            *mark = upto.sequence.max(*mark);
+        }
+    }
+
+    /// Queues a notification that a user came online or went offline.
+    pub(super) fn notify_presence(&mut self, name: &Arc<str>, online: bool) {
+        if self.has_extensions {
+            self.presence.insert(Arc::clone(name), online);
+        }
+    }
+
+    /// Queues a notification that a user, possibly this session's own, joined or left a group.
+    pub(super) fn notify_member(&mut self, group: &Arc<str>, name: &Arc<str>, belongs: bool) {
+        if self.has_extensions {
+            self.members.entry(Arc::clone(group)).or_default().insert(Arc::clone(name), belongs);
+        }
+    }
+
+    fn encode_messages(&mut self, quirks: bool, bytes: &mut Vec<u8>) {
+        let of = (messages_request::Type::User, &*self.name);
+        wire::put_messages(0, of, &self.outgoing_messages, None, quirks, bytes);
+        self.outgoing_messages.clear();
+        self.outgoing_messages.shrink_to(BATCH_BYTES_KEPT);
+    }
+
+    fn encode_notifications(&mut self, quirks: bool, bytes: &mut Vec<u8>) {
+        let read_by =
+            std::mem::take(&mut self.read_by).into_iter().map(|((user, conversation), sequence)| {
+                let position = Position { conversation: conversation.0, sequence: sequence.0 };
+                ReadBy { user: user.to_string(), position }
+            });
+        let entries = std::mem::take(&mut self.presence)
+            .into_iter()
+            .map(|(user, online)| presence::Entry { user: user.to_string(), online });
+        let entries: Vec<_> = entries.collect();
+        let group_news = std::mem::take(&mut self.members).into_iter().map(|(group, members)| {
+            let (joined, left): (Vec<_>, Vec<_>) = members.into_iter().partition(|(_, belongs)| *belongs);
+            let names =
+                |of: Vec<(Arc<str>, bool)>| of.into_iter().map(|(name, _)| name.to_string()).collect();
+            GroupNews { group: group.to_string(), joined: names(joined), left: names(left) }
+        });
+        let news = Route {
+            group_news: group_news.collect(),
+            path: route::Path::Header.into(),
+            read_by: read_by.collect(),
+            presence: (!entries.is_empty()).then_some(Presence { entries }),
+            ..Route::default()
+        };
+        wire::put_route(&news, quirks, bytes);
+    }
+}
+
+/// The size of a frame's length prefix.
+const LENGTH_BYTES: usize = 4;
+/// Pushing pauses while this many bytes are pending. Must be at least [`ovid_agent::DRAINED_BYTES`], because
+/// the host reports a drained buffer only from that size on.
+const CONGESTED_BYTES: usize = 256 * 1024;
+/// The limits on the bytes of held requests, after and before log-in.
+const HELD_BYTES_MAX: usize = 4 * 1024 * 1024;
+const HELD_BYTES_ANONYMOUS_MAX: usize = 64 * 1024;
+/// Requests are rejected while this many bytes are pending.
+const OVERLOADED_BYTES: usize = 4 * 1024 * 1024;
+/// A frame of messages is closed once it reaches this size, so it may be slightly larger.
+const BATCH_BYTES: usize = 32 * 1024;
+/// The frame size for clients that assume that one `recv` returns a whole frame.
+const BATCH_BYTES_QUIRKS: usize = 1024;
+const BATCH_BYTES_KEPT: usize = 4096;

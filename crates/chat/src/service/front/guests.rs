@@ -1,0 +1,266 @@
+//! Guests: users whose account is in another cluster.
+//!
+//! **Log-in.** A name that is unknown here may belong to a user of another cluster, so the known clusters are
+//! queried for it. The user's home cluster responds with its password hashing parameters. This server hashes
+//! the password with them and sends the hash to the home cluster, which confirms or rejects it. Once
+//! confirmed, the user is a *guest*: a local user whose home cluster verifies every password log-in. Between
+//! those, a token from this cluster is accepted for [`TOKEN_GUEST_MS`]. While the home cluster is
+//! unreachable, the last password that it confirmed is accepted.
+//!
+//! **Messages.** A user of another cluster also becomes a guest when a local user sends them a message. They
+//! receive that message in their home cluster.
+
+use std::time::Duration;
+
+use ovid_agent::time::Time;
+use ovid_agent::{Conn, PasswordCost, Work};
+
+use super::proposals::{OnCommit, PendingRequest, Waiter};
+use super::steps::{Credentials, GuestLogIn, GuestStage, HashParameters, Purpose, Step, StepKind};
+use super::{Front, Turn, wire};
+use crate::proto::{ErrorCode, Route};
+use crate::service::{AccountAnswer, AccountQuery, Command, Home, State, UserId, is_name};
+
+/// Log-ins.
+impl Front {
+    /// Whether the password may have to be checked by another cluster, because the user is a guest or is
+    /// unknown here.
+    pub(super) fn may_be_guest(&self, state: &State, user: Option<UserId>) -> bool {
+        self.settings.clusters.between.is_some() && user.is_none_or(|user| state.home(user).is_some())
+    }
+
+    /// Looks up the home cluster of a user who is logging in.
+    pub(super) fn find_home(
+        &mut self,
+        turn: &Turn<'_>,
+        conn: Conn,
+        credentials: Credentials,
+        user: Option<UserId>,
+    ) {
+        let name = credentials.name.clone();
+        let only = user.and_then(|user| turn.state.home(user)).map(|home| home.cluster.tag.clone());
+        let guest = GuestLogIn { credentials, user, stage: GuestStage::FindingHome };
+        self.ask_clusters(turn.now, conn, StepKind::GuestLogIn(Box::new(guest)), (name, only, None));
+    }
+
+    /// Starts a step that sends an account query to other clusters.
+    fn ask_clusters(
+        &mut self,
+        now: Time,
+        conn: Conn,
+        kind: StepKind,
+        (user, only, proof): (String, Option<String>, Option<String>),
+    ) {
+        let waits = matches!(kind, StepKind::GuestLogIn(_));
+        let token = self.begin_step(now, conn, kind);
+        self.account_queries.push(AccountQuery { token, user, only, proof, waits });
+        // Queries are forwarded after the next input, so trigger one immediately.
+        self.flush_at.get_or_insert(now);
+    }
+
+    /// Takes the queued account queries for other clusters.
+    pub(in crate::service) fn take_account_queries(&mut self) -> Vec<AccountQuery> {
+        std::mem::take(&mut self.account_queries)
+    }
+
+    /// Handles the response to an account query, or its timeout.
+    pub(in crate::service) fn on_account_answer(
+        &mut self,
+        turn: &mut Turn<'_>,
+        token: u64,
+        answer: AccountAnswer,
+    ) {
+        let Some(Step { conn, kind, .. }) = self.take_step(token) else { return };
+        match kind {
+            _ if !self.clients.contains_key(&conn) => {}
+            StepKind::GuestLogIn(guest) => self.on_guest_answer(turn, conn, *guest, answer),
+            StepKind::FindRecipient(route, name) => {
+                self.on_recipient_answer(turn, conn, (*route, name), answer);
+            }
+            _ => {}
+        }
+    }
+
+    fn on_guest_answer(&mut self, turn: &mut Turn<'_>, conn: Conn, guest: GuestLogIn, answer: AccountAnswer) {
+        let GuestLogIn { credentials, user, stage } = guest;
+        let known = user.and_then(|user| turn.state.home(user));
+        let has_never_logged_in = user.is_some_and(|user| turn.state.has_never_logged_in(user));
+        match (stage, answer) {
+            (GuestStage::FindingHome, AccountAnswer::Home(home, hashing))
+                if known.is_none_or(|known| known.cluster == home.cluster) =>
+            {
+                match salt_and_cost(&hashing) {
+                    Some(hashing) => self.hash_for_home(turn, conn, (credentials, user), home, hashing),
+                    None => self.reject_credentials(turn, conn, &credentials),
+                }
+            }
+            (GuestStage::Proving(home, _, hash), AccountAnswer::PasswordChecked(true)) => {
+                let Credentials { id, name, purpose, .. } = credentials;
+                self.failures_by_name.succeeded(&name);
+                let Purpose::LogIn(login) = purpose else { return };
+                let on_commit = login.map_or(OnCommit::LogInClassClient, OnCommit::LogIn);
+                let waiter = Waiter::Client(conn, PendingRequest { id, on_commit });
+                self.propose(turn, Command::Vouch { name, home, hash: Some(hash) }, waiter);
+            }
+            // The home cluster may have hashed a different Unicode form of the password.
+            (GuestStage::Proving(home, hashing, _), AccountAnswer::PasswordChecked(false)) => {
+                self.hash_for_home(turn, conn, (credentials, user), home, hashing);
+            }
+            (_, AccountAnswer::PasswordChecked(_)) => self.reject_credentials(turn, conn, &credentials),
+            // The user's home cluster does not know the name any more.
+            (_, AccountAnswer::NotFound { answered, .. })
+                if known.is_some_and(|known| answered.contains(&known.cluster)) =>
+            {
+                self.reject_credentials(turn, conn, &credentials);
+            }
+            // Either the home cluster was re-created with the same tag and does not know this user, or no
+            // cluster knows them.
+            (_, AccountAnswer::Home(..) | AccountAnswer::NotFound { all: true, .. }) => {
+                if has_never_logged_in {
+                    self.reject_credentials(turn, conn, &credentials);
+                } else {
+                    self.check_here(turn, conn, credentials, user);
+                }
+            }
+            (GuestStage::FindingHome, AccountAnswer::NotFound { all: false, .. })
+                if user.is_some() && !has_never_logged_in =>
+            {
+                self.check_here(turn, conn, credentials, user);
+            }
+            (_, AccountAnswer::NotFound { all: false, .. }) => {
+                self.answer(
+                    turn.now,
+                    conn,
+                    &wire::failed(credentials.id, ErrorCode::Unknown, CLUSTER_UNREACHABLE),
+                );
+                self.release(turn, conn);
+            }
+        }
+    }
+
+    /// Hashes the next Unicode form of a guest's password with the home cluster's parameters. Rejects the
+    /// log-in if no form is left.
+    fn hash_for_home(
+        &mut self,
+        turn: &mut Turn<'_>,
+        conn: Conn,
+        (mut credentials, user): (Credentials, Option<UserId>),
+        home: Home,
+        hashing: HashParameters,
+    ) {
+        let Some(password) = credentials.forms.pop() else {
+            return self.reject_credentials(turn, conn, &credentials);
+        };
+        let HashParameters { salt, cost } = hashing;
+        let guest = GuestLogIn { credentials, user, stage: GuestStage::Hashing(home, hashing) };
+        let work = Work::HashPassword { password, salt, cost };
+        self.compute(turn, conn, StepKind::GuestLogIn(Box::new(guest)), work);
+    }
+
+    /// Sends the hash of a guest's password to the home cluster for verification.
+    pub(super) fn hashed_for_home(&mut self, turn: &Turn<'_>, conn: Conn, guest: GuestLogIn, hash: String) {
+        let GuestLogIn { credentials, user, stage } = guest;
+        let GuestStage::Hashing(home, hashing) = stage else { return };
+        let asked = (credentials.name.clone(), Some(home.cluster.tag.clone()), Some(hash.clone()));
+        let guest = GuestLogIn { credentials, user, stage: GuestStage::Proving(home, hashing, hash) };
+        self.ask_clusters(turn.now, conn, StepKind::GuestLogIn(Box::new(guest)), asked);
+    }
+}
+
+/// Requests that name a user of another cluster.
+impl Front {
+    /// Whether a name that is unknown here may be a user of another cluster.
+    pub(super) fn may_be_in_other_cluster(&self, now: Time, name: &str) -> bool {
+        self.settings.clusters.between.is_some()
+            && is_name(name)
+            && self.unknown_names.get(name).is_none_or(|until| *until <= now)
+    }
+
+    /// Suspends a request while the user that it names is looked up in other clusters.
+    pub(super) fn find_recipient(&mut self, now: Time, conn: Conn, route: Route, name: &str) {
+        let kind = StepKind::FindRecipient(Box::new(route), name.to_owned());
+        self.ask_clusters(now, conn, kind, (name.to_owned(), None, None));
+    }
+
+    fn on_recipient_answer(
+        &mut self,
+        turn: &mut Turn<'_>,
+        conn: Conn,
+        (route, name): (Route, String),
+        answer: AccountAnswer,
+    ) {
+        if self.unknown_names.len() >= UNKNOWN_NAMES_MAX {
+            self.unknown_names.clear();
+        }
+        // Whatever the result, suppress further lookups of this name for a while.
+        self.unknown_names.insert(name.clone(), turn.now + UNKNOWN_NAME_TTL);
+        if let AccountAnswer::Home(home, hashing) = answer {
+            let asked = PendingRequest { id: route.id, on_commit: OnCommit::Retry(Box::new(route)) };
+            // A user who has no password in their home cluster needs none here.
+            let hash = hashing.is_empty().then(String::new);
+            let command = Command::Vouch { name, home, hash };
+            return self.propose(turn, command, Waiter::Client(conn, asked));
+        }
+        self.retry_request(turn, conn, route);
+    }
+
+    /// Handles a request again after its user was looked up.
+    pub(super) fn retry_request(&mut self, turn: &mut Turn<'_>, conn: Conn, route: Route) {
+        self.unhold(conn);
+        self.request(turn, conn, route, true);
+        self.release(turn, conn);
+    }
+}
+
+/// Parses the salt and cost from the prefix of a PHC hash string. The salt must be 16 bytes long.
+fn salt_and_cost(hashing: &str) -> Option<HashParameters> {
+    let (cost, salt) = hashing.strip_prefix("$argon2id$v=19$m=")?.split_once(",p=1$")?;
+    let (memory_kib, passes) = cost.split_once(",t=")?;
+    let cost = PasswordCost { memory_kib: memory_kib.parse().ok()?, passes: passes.parse().ok()? };
+    let (mut bits, mut count, mut bytes) = (0_u32, 0, Vec::with_capacity(16));
+    for character in salt.bytes() {
+        let value = BASE64.iter().position(|known| *known == character)?;
+        (bits, count) = (bits << 6 | u32::try_from(value).ok()?, count + 6);
+        if count >= 8 {
+            count -= 8;
+            bytes.push((bits >> count & 0xff) as u8);
+        }
+        bits &= (1 << count) - 1;
+    }
+    Some(HashParameters { salt: bytes.try_into().ok()?, cost })
+}
+
+const BASE64: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+const CLUSTER_UNREACHABLE: &str = "a cluster that may know the user does not answer at the moment";
+/// How long a guest's token is valid: a day.
+pub(super) const TOKEN_GUEST_MS: u64 = 24 * 3600 * 1000;
+/// The lifetime and capacity of the cache that suppresses repeated name lookups.
+const UNKNOWN_NAME_TTL: Duration = Duration::from_secs(5);
+const UNKNOWN_NAMES_MAX: usize = 1000;
+
+#[cfg(test)]
+mod tests {
+    use ovid_agent::compute::compute;
+    use ovid_agent::{Done, Secret};
+
+    use super::*;
+
+    #[test]
+    fn salt_and_cost_are_parsed_from_a_phc_prefix() {
+        let password = Secret("correct horse".into());
+        let (salt, cost) = (*b"sixteen bytes!?\xff", PasswordCost { memory_kib: 8, passes: 2 });
+        let Done::Hash(hash) = compute(&Work::HashPassword { password, salt, cost }) else {
+            panic!("a hash")
+        };
+        let (hashing, _) = hash.rsplit_once('$').expect("a PHC string");
+        assert_eq!(salt_and_cost(hashing), Some(HashParameters { salt, cost }));
+        for other in [
+            "",
+            "$argon2id$v=19$m=8,t=2,p=1$",
+            "$argon2id$v=19$m=8,t=2,p=4$BwcHBwcHBwcHBwcHBwcHBw",
+            hash.as_str(),
+        ] {
+            assert_eq!(salt_and_cost(other), None, "{other}");
+        }
+    }
+}

@@ -1,0 +1,384 @@
+//! Registration and log-in.
+//!
+//! A log-in first waits for a barrier, so that a user who has just registered on another server is known. A
+//! host thread then checks the password. An unknown name takes as long as a known one. Wrong passwords
+//! throttle further attempts, both by name and by address.
+
+use std::net::{IpAddr, Ipv6Addr};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ovid_agent::time::Time;
+use ovid_agent::{Conn, Done, Secret, Work};
+
+use super::connection::{Identity, Session};
+use super::passwords::{self, PASSWORD_BYTES_MAX};
+use super::proposals::{OnCommit, PendingRequest, Waiter};
+use super::steps::{Credentials, PasswordUpdate, Purpose, Registration, Step, StepKind, StoredPassword};
+use super::{Front, Turn, token, wire};
+use crate::proto::{ErrorCode, Login, Position, Route, User, Welcome};
+use crate::service::{
+    ClientInstance, ClusterKey, Command, Conversation, ConversationId, EMAIL_BYTES_MAX, Sequence, State,
+    UserId, is_name,
+};
+
+impl Front {
+    pub(super) fn log_in(
+        &mut self,
+        turn: &mut Turn<'_>,
+        conn: Conn,
+        id: i64,
+        user: User,
+        login: Option<Login>,
+    ) {
+        let Some(peer) = self.end_session(turn, conn) else { return };
+        let password = user.password.unwrap_or_default();
+        // No user can have this name or password, so reject it without spending memory on throttling.
+        if !is_name(&user.uname) || password.len() > PASSWORD_BYTES_MAX {
+            return self.answer_wrong_credentials(turn.now, conn, id);
+        }
+        let purpose = Purpose::LogIn(login.map(Box::new));
+        let credentials = Credentials { id, name: user.uname, forms: passwords::forms(&password), purpose };
+        if credentials.token().is_some() {
+            return self.ask_barrier(turn, conn, StepKind::CheckCredentials(credentials));
+        }
+        if credentials.forms.is_empty() {
+            let why = "a log-in needs a password, or a token";
+            return self.answer(turn.now, conn, &wire::failed(id, ErrorCode::WrongPassword, why));
+        }
+        self.admit(turn, conn, peer.ip(), credentials);
+    }
+
+    /// Checks a password as soon as the throttle allows it.
+    pub(super) fn admit(
+        &mut self,
+        turn: &mut Turn<'_>,
+        conn: Conn,
+        address: IpAddr,
+        credentials: Credentials,
+    ) {
+        // Check the address first: a blocked address must not delay others who log in with the same name.
+        let by_address = self.failures_by_address.reserve(&network(address), turn.now);
+        let at = by_address
+            .and_then(|at| Some(at.max(self.failures_by_name.reserve(&credentials.name, turn.now)?)));
+        if let Some(at) = at {
+            return self.check_at(turn, at, conn, credentials);
+        }
+        let why = "too many wrong passwords: try again in a while";
+        self.answer(turn.now, conn, &wire::failed(credentials.id, ErrorCode::Busy, why));
+    }
+
+    /// Registers a user.
+    pub(super) fn register(
+        &mut self,
+        turn: &mut Turn<'_>,
+        conn: Conn,
+        id: i64,
+        user: User,
+        login: Option<Login>,
+    ) {
+        if turn.state.find_user(&user.uname).is_some_and(|user| turn.state.home(user).is_some()) {
+            // A guest logs in with the password of their home cluster.
+            return self.log_in(turn, conn, id, user, login);
+        }
+        let User { uname: name, email, password, .. } = user;
+        let password = password.unwrap_or_default();
+        let refused = if !is_name(&name) {
+            Some((ErrorCode::Invalid, crate::service::Refused::BadName.to_string()))
+        } else if turn.state.find_user(&name).is_some() || turn.state.find_group(&name).is_some() {
+            Some((ErrorCode::NameTaken, "the name is taken".to_owned()))
+        } else if let Err(why) = passwords::check_new(&password) {
+            Some((ErrorCode::Invalid, why))
+        } else if email.as_ref().is_some_and(|email| email.len() > EMAIL_BYTES_MAX) {
+            Some((ErrorCode::Invalid, format!("an email address has at most {EMAIL_BYTES_MAX} bytes")))
+        } else if self.computing >= COMPUTING_MAX {
+            Some((ErrorCode::Busy, "too many password checks are in progress".to_owned()))
+        } else {
+            None
+        };
+        if let Some((code, why)) = refused {
+            return self.answer(turn.now, conn, &wire::failed(id, code, why));
+        }
+        if self.end_session(turn, conn).is_none() {
+            return;
+        }
+        let registration = Registration { id, name, email, login: login.map(Box::new) };
+        let work = self.hashing(passwords::prepared(&password));
+        self.compute(turn, conn, StepKind::Register(registration), work);
+    }
+
+    /// Continues a step after a password was hashed or compared.
+    pub(in crate::service) fn computed(&mut self, turn: &mut Turn<'_>, token: u64, done: Done) {
+        self.computing = self.computing.saturating_sub(1);
+        let Some(Step { conn, kind, .. }) = self.take_step(token) else { return };
+        match (kind, done) {
+            (StepKind::ComparePassword(credentials, Some(stored)), Done::Matches(true)) => {
+                self.password_accepted(turn, conn, credentials, stored);
+            }
+            (StepKind::ComparePassword(credentials, stored), Done::Matches(_) | Done::Hash(_)) => {
+                self.compare(turn, conn, credentials, stored);
+            }
+            (StepKind::GuestLogIn(guest), Done::Hash(hash)) => self.hashed_for_home(turn, conn, *guest, hash),
+            (StepKind::ChangePassword(update), Done::Hash(hash)) if self.clients.contains_key(&conn) => {
+                self.propose_password(turn, conn, hash, update);
+            }
+            (StepKind::ChangePassword(_), Done::Hash(_)) => {}
+            (StepKind::Register(registration), Done::Hash(hash)) => {
+                let Registration { id, name, email, login } = registration;
+                if self.clients.contains_key(&conn) {
+                    let on_commit = login.map_or(OnCommit::LogInClassClient, OnCommit::LogIn);
+                    let waiter = Waiter::Client(conn, PendingRequest { id, on_commit });
+                    self.propose(turn, Command::Register { name, email, hash }, waiter);
+                }
+            }
+            (kind, _) => {
+                self.answer_step(turn, conn, &kind, ErrorCode::Busy, "the server is overloaded");
+                self.release(turn, conn);
+            }
+        }
+    }
+
+    /// Begins a session on a connection, and answers the log-in.
+    pub(super) fn begin_session(
+        &mut self,
+        turn: &mut Turn<'_>,
+        conn: Conn,
+        id: i64,
+        user: UserId,
+        login: Option<&Login>,
+    ) {
+        let Some(known) = turn.state.user(user) else { return self.release(turn, conn) };
+        if self.sessions.get(&user).is_some_and(|all| all.len() >= self.settings.sessions_max) {
+            let why = "the user has too many sessions on this server";
+            self.answer(turn.now, conn, &wire::failed(id, ErrorCode::Busy, why));
+            return self.release(turn, conn);
+        }
+        let welcome = login.map(|login| self.welcome(turn, user, login));
+        let instance = login.and_then(instance);
+        let echo = login.is_some_and(Login::echo);
+        let Some(client) = self.clients.get_mut(&conn) else { return };
+        let mut session = Session::new(user, Arc::clone(&known.name), instance, login.is_some(), echo);
+        session.behind = behind(turn.state, user, login.map_or(&[], |login| have(turn.state, login)));
+        client.identity = Identity::User(Box::new(session));
+        let name = Arc::clone(&known.name);
+        let all = self.sessions.entry(user).or_default();
+        all.push(conn);
+        self.session_count += 1;
+        self.other_servers.session_count_changed(turn.now);
+        let is_first = all.len() == 1;
+        self.answer(turn.now, conn, &Route { welcome, ..wire::done(id) });
+        if is_first {
+            self.presence_changed(turn.now, turn.state, user, name, true);
+        }
+        self.pump(turn, conn);
+        self.release(turn, conn);
+    }
+
+    /// Ends the session of a connection, if there is one. Returns the peer's address, or `None` if the
+    /// connection is closed.
+    pub(super) fn end_session(&mut self, turn: &mut Turn<'_>, conn: Conn) -> Option<std::net::SocketAddr> {
+        let client = self.clients.get_mut(&conn)?;
+        client.encode_outgoing(self.settings.quirks);
+        let peer = client.peer;
+        if let Identity::User(session) = std::mem::replace(&mut client.identity, Identity::Unknown) {
+            self.session_ends(turn.now, turn.state, conn, &session);
+        }
+        Some(peer)
+    }
+
+    pub(super) fn session_ends(&mut self, now: Time, state: &State, conn: Conn, session: &Session) {
+        let Some(all) = self.sessions.get_mut(&session.user) else { return };
+        all.retain(|other| *other != conn);
+        self.session_count -= 1;
+        self.other_servers.session_count_changed(now);
+        if all.is_empty() {
+            self.sessions.remove(&session.user);
+            self.presence_changed(now, state, session.user, Arc::clone(&session.name), false);
+        }
+    }
+
+    fn presence_changed(&mut self, now: Time, state: &State, user: UserId, name: Arc<str>, online: bool) {
+        self.other_servers.presence_changed(now, user, online);
+        self.presence_changes.push((user, name, online));
+        self.notify_presence_of(now, state, [user].into());
+    }
+
+    /// Checks credentials after the barrier has completed.
+    pub(super) fn check(&mut self, turn: &mut Turn<'_>, conn: Conn, credentials: Credentials) {
+        let found = turn.state.find_user(&credentials.name);
+        let hash = found.and_then(|user| turn.state.user(user)).map(|user| user.hash.clone());
+        if let Some(shown) = credentials.token() {
+            let right = found
+                .zip(hash.as_ref())
+                .zip(turn.state.key())
+                .is_some_and(|((user, hash), key)| token::is_valid(key, shown, user, hash, turn.unix_ms));
+            return match found {
+                Some(user) if right => {
+                    let Purpose::LogIn(login) = &credentials.purpose else { return };
+                    self.begin_session(turn, conn, credentials.id, user, login.as_deref());
+                }
+                _ => {
+                    self.answer_wrong_credentials(turn.now, conn, credentials.id);
+                    self.release(turn, conn);
+                }
+            };
+        }
+        if self.may_be_guest(turn.state, found) {
+            return self.find_home(turn, conn, credentials, found);
+        }
+        self.check_here(turn, conn, credentials, found);
+    }
+
+    /// Compares a password with the one that this cluster has stored.
+    pub(super) fn check_here(
+        &mut self,
+        turn: &mut Turn<'_>,
+        conn: Conn,
+        credentials: Credentials,
+        found: Option<UserId>,
+    ) {
+        let hash = found.and_then(|user| turn.state.user(user)).map(|user| user.hash.clone());
+        // A user without a password cannot log in with one.
+        let hash = hash.filter(|hash| !hash.is_empty());
+        let stored = found.zip(hash).map(|(user, hash)| StoredPassword { user, hash });
+        self.compare(turn, conn, credentials, stored);
+    }
+
+    /// Compares the next Unicode form of a password. Rejects the credentials if no form is left.
+    fn compare(
+        &mut self,
+        turn: &mut Turn<'_>,
+        conn: Conn,
+        mut credentials: Credentials,
+        stored: Option<StoredPassword>,
+    ) {
+        let Some(password) = credentials.forms.pop() else {
+            return self.reject_credentials(turn, conn, &credentials);
+        };
+        if self.computing >= COMPUTING_MAX {
+            let why = "too many password checks are in progress";
+            self.answer(turn.now, conn, &wire::failed(credentials.id, ErrorCode::Busy, why));
+            return self.release(turn, conn);
+        }
+        let work = match &stored {
+            Some(stored) => Work::CheckPassword { password, hash: stored.hash.clone() },
+            // Hash the password anyway, so that timing does not reveal whether the name exists.
+            None => self.hashing(password),
+        };
+        self.compute(turn, conn, StepKind::ComparePassword(credentials, stored), work);
+    }
+
+    /// Continues after a password has matched, unless it was changed during the comparison.
+    fn password_accepted(
+        &mut self,
+        turn: &mut Turn<'_>,
+        conn: Conn,
+        credentials: Credentials,
+        stored: StoredPassword,
+    ) {
+        let StoredPassword { user, hash } = stored;
+        if turn.state.user(user).is_none_or(|user| user.hash != hash) {
+            return self.reject_credentials(turn, conn, &credentials);
+        }
+        self.failures_by_name.succeeded(&credentials.name);
+        match credentials.purpose {
+            Purpose::LogIn(login) => self.begin_session(turn, conn, credentials.id, user, login.as_deref()),
+            Purpose::ChangePassword(new) => {
+                let work = self.hashing(new);
+                let update = PasswordUpdate { id: credentials.id, user, old_hash: hash };
+                self.compute(turn, conn, StepKind::ChangePassword(update), work);
+            }
+        }
+    }
+
+    pub(super) fn reject_credentials(&mut self, turn: &mut Turn<'_>, conn: Conn, credentials: &Credentials) {
+        self.counts.wrong_passwords += 1;
+        self.failures_by_name.failed(&credentials.name, turn.now);
+        if let Some(client) = self.clients.get(&conn) {
+            self.failures_by_address.failed(&network(client.peer.ip()), turn.now);
+        }
+        self.answer_wrong_credentials(turn.now, conn, credentials.id);
+        self.release(turn, conn);
+    }
+
+    pub(super) fn answer_wrong_credentials(&mut self, now: Time, conn: Conn, id: i64) {
+        let why = "the name, the password or the token is wrong";
+        self.answer(now, conn, &wire::failed(id, ErrorCode::WrongPassword, why));
+    }
+
+    /// The `Welcome` for a client that supports the protocol's extensions.
+    fn welcome(&mut self, turn: &Turn<'_>, user: UserId, login: &Login) -> Welcome {
+        let expected = instance(login).map(|instance| turn.state.expected(user, instance).unwrap_or(1));
+        Welcome {
+            token: token::new(turn, user),
+            servers: self.servers().map(|(address, _)| address.to_owned()).collect(),
+            expected,
+            payload_bytes_max: Some(turn.state.limits().payload_bytes_max as u64),
+            in_flight_max: Some(self.settings.in_flight_max as u64),
+            group_tag: Some(self.settings.clusters.group_tag.clone()),
+            cluster: turn.state.key().map(|key| key.identity().0.to_vec().into()),
+        }
+    }
+
+    fn hashing(&mut self, password: Secret) -> Work {
+        let mut salt = [0; 16];
+        for chunk in salt.chunks_exact_mut(8) {
+            chunk.copy_from_slice(&self.rng.number().to_le_bytes());
+        }
+        Work::HashPassword { password, salt, cost: self.settings.password }
+    }
+}
+
+/// Whether the fields of a registration are within their limits.
+pub(super) fn is_short(user: &User) -> bool {
+    let bytes = |text: &Option<String>| text.as_ref().map_or(0, String::len);
+    is_name(&user.uname)
+        && bytes(&user.password) <= PASSWORD_BYTES_MAX
+        && bytes(&user.email) <= EMAIL_BYTES_MAX
+        && bytes(&user.recent_active_time) <= EMAIL_BYTES_MAX
+}
+
+fn instance(login: &Login) -> Option<ClientInstance> {
+    login.client.as_ref()?[..].try_into().ok().map(ClientInstance)
+}
+
+/// The key by which an address is throttled. For IPv6 this is the /64 prefix, since one user may own all of
+/// it.
+fn network(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+        address @ IpAddr::V4(_) => address,
+    }
+}
+
+/// The client's progress in this cluster's conversations. Progress from another cluster, or from an earlier
+/// one with the same tag, is ignored, because its ids refer to different conversations.
+fn have<'l>(state: &State, login: &'l Login) -> &'l [Position] {
+    let own = state.key().map(ClusterKey::identity);
+    let is_own = |cluster: &Bytes| own.is_some_and(|own| own.0[..] == cluster[..]);
+    if login.cluster.as_ref().is_none_or(is_own) { &login.have } else { &[] }
+}
+
+/// A new session's backlog. Each conversation resumes after the last message that the client has or, if that
+/// is unknown, after the user's read mark.
+fn behind(
+    state: &State,
+    user: UserId,
+    have: &[Position],
+) -> std::collections::BTreeMap<ConversationId, Sequence> {
+    let mut behind: std::collections::BTreeMap<_, _> =
+        state.unread(user).map(|(conversation, first)| (conversation, Sequence(first.0 - 1))).collect();
+    for position in have {
+        let (conversation, has) = (ConversationId(position.conversation), Sequence(position.sequence));
+        let last = state.conversation(conversation).filter(|it| it.is_member(user)).map(Conversation::last);
+        match last {
+            Some(last) if has < last => behind.insert(conversation, has),
+            Some(_) => behind.remove(&conversation),
+            None => None,
+        };
+    }
+    behind
+}
+
+/// The maximum number of password computations, running or queued.
+const COMPUTING_MAX: usize = 64;

@@ -1,0 +1,369 @@
+//! Client requests: flow control, ordering and dispatch.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ovid_agent::Conn;
+
+use super::connection::{Client, Identity};
+use super::log_in::is_short;
+use super::proposals::{OnCommit, PendingRequest, Waiter};
+use super::{Front, Turn, refusal, touch, wire};
+use crate::proto::{
+    ErrorCode, Group, Message, NetworkDiscoveryPacket, Position, Route, User, group, message,
+    network_discovery_packet, route, user,
+};
+use crate::service::{
+    ClientInstance, Command, Conversation, ConversationId, Place, Refused, Sequence, TIMESTAMP_BYTES_MAX,
+    Target, UserId,
+};
+
+impl Front {
+    /// Handles a request now, or holds it until an earlier request has finished.
+    pub(super) fn on_request(&mut self, turn: &mut Turn<'_>, conn: Conn, route: Route, bytes: usize) {
+        let Some(client) = self.clients.get_mut(&conn) else { return };
+        let (in_flight_max, is_class_client) = (self.settings.in_flight_max, client.is_class_client());
+        let must_wait =
+            client.is_on_hold || client.is_full(in_flight_max) || (is_class_client && client.held.len() > 0);
+        // A ping does not wait for a password check.
+        let waits = must_wait && !is_ping(&route);
+        let held_max = in_flight_max * if is_class_client { 16 } else { 2 };
+        if needs_response(&route) {
+            client.unanswered += 1;
+            let busy = if is_class_client {
+                let is_busy = waits && (client.held.len() >= held_max || !client.may_hold(bytes));
+                is_busy.then(|| "too many requests are queued behind an earlier one".to_owned())
+            } else if client.unanswered > in_flight_max {
+                Some(format!("at most {} requests may be in flight", self.settings.in_flight_max))
+            } else if client.is_overloaded() {
+                Some("too many responses are unread: read them before sending more requests".to_owned())
+            } else if waits && !client.may_hold(bytes) {
+                Some("too many requests are queued behind an earlier one".to_owned())
+            } else {
+                None
+            };
+            if let Some(why) = busy {
+                return self.answer(turn.now, conn, &wire::failed(route.id, ErrorCode::Busy, why));
+            }
+        }
+        if !waits {
+            return self.request(turn, conn, route, false);
+        }
+        if client.held.len() >= held_max || !client.may_hold(bytes) {
+            // Only a flood of requests that need no response gets here.
+            return self.hang_up(turn, conn);
+        }
+        client.held.push(route, bytes);
+    }
+
+    /// Handles a request. An unknown user or group is an error only if `is_up_to_date`; otherwise the request
+    /// is retried after a barrier.
+    pub(super) fn request(&mut self, turn: &mut Turn<'_>, conn: Conn, mut route: Route, is_up_to_date: bool) {
+        // The chat may have been sharded after this client connected.
+        if turn.state.shards().is_some() && !turn.state.is_view() {
+            return self.hang_up(turn, conn);
+        }
+        self.record_read_marks(turn, conn, &route.acknowledged);
+        let id = route.id;
+        let logged_in = matches!(self.clients.get(&conn), Some(Client { identity: Identity::User(_), .. }));
+        if is_ping(&route) {
+            return self.answer(turn.now, conn, &wire::done(id));
+        }
+        match route.payload.take() {
+            Some(route::Payload::User(user)) => {
+                self.user(turn, conn, (id, user), route.login.take(), is_up_to_date);
+            }
+            Some(route::Payload::NetworkDiscoveryPacket(packet)) => {
+                self.cluster_handshake(turn, conn, id, packet);
+            }
+            Some(route::Payload::MessagesResponse(_) | route::Payload::Response(_)) => {}
+            None if !needs_response(&route) => {}
+            Some(payload @ route::Payload::MessagesRequest(_)) if !logged_in && self.settings.quirks => {
+                if let Some(client) = self.clients.get_mut(&conn) {
+                    client.is_on_hold = true;
+                    self.pulls.push((conn, Route { payload: Some(payload), ..route }));
+                }
+            }
+            _ if !logged_in => self.answer_not_logged_in(turn, conn, id),
+            Some(route::Payload::Message(message)) => {
+                self.message(turn, conn, (route, message), is_up_to_date);
+            }
+            Some(route::Payload::Group(group)) => self.group(turn, conn, (route, group), is_up_to_date),
+            Some(route::Payload::MessagesRequest(request)) => {
+                self.messages_request(turn, conn, id, &request, route.history.as_ref());
+            }
+            None => match (route.password_change.take(), &route.search) {
+                (Some(change), _) => self.change_password(turn, conn, id, &change),
+                (None, Some(search)) => self.search(turn, conn, id, search),
+                (None, None) => self.directory_request(turn, conn, &route),
+            },
+        }
+    }
+
+    fn user(
+        &mut self,
+        turn: &mut Turn<'_>,
+        conn: Conn,
+        (id, user): (i64, User),
+        login: Option<crate::proto::Login>,
+        is_up_to_date: bool,
+    ) {
+        let is_without_password = self.is_without_password(&user, login.as_ref());
+        if let Some(client) = self.clients.get_mut(&conn) {
+            client.shows_messages_only = is_without_password.then(|| user.uname.clone());
+        }
+        if is_without_password {
+            return self.log_in_without_password(turn, conn, id, user, is_up_to_date);
+        }
+        match user.action() {
+            // Registration waits for the cluster key, because every user must learn the cluster's identity
+            // from it.
+            user::Action::Register if turn.state.key().is_none() && is_short(&user) => {
+                let payload = Some(route::Payload::User(user));
+                let path = route::Path::User.into();
+                let route = Route { id, path, payload, login, ..Route::default() };
+                if is_up_to_date {
+                    self.retry_later(turn.now, conn, route);
+                } else {
+                    self.retry_when_up_to_date(turn, conn, route);
+                }
+            }
+            user::Action::Register => self.register(turn, conn, id, user, login),
+            user::Action::Access => self.log_in(turn, conn, id, user, login),
+            user::Action::Delete => match self.session(conn).map(|session| (session.user, &session.name)) {
+                None => {
+                    let why = "a user is deleted on a connection on which it has logged in";
+                    self.answer(turn.now, conn, &wire::failed(id, ErrorCode::NotLoggedIn, why));
+                }
+                Some((_, name)) if **name != *user.uname => {
+                    let why = "users can only delete their own account";
+                    self.answer(turn.now, conn, &wire::failed(id, ErrorCode::Forbidden, why));
+                }
+                Some((user, _)) => {
+                    let waiter = Waiter::Client(conn, PendingRequest { id, on_commit: OnCommit::Answer });
+                    self.propose(turn, Command::Unregister { user }, waiter);
+                }
+            },
+        }
+    }
+
+    /// Queues the handshake of another cluster's server for `Clusters` to accept or reject.
+    fn cluster_handshake(
+        &mut self,
+        turn: &mut Turn<'_>,
+        conn: Conn,
+        id: i64,
+        packet: NetworkDiscoveryPacket,
+    ) {
+        let is_server = packet.sender() == network_discovery_packet::Sender::ExternalServerNode
+            && packet.mode() == network_discovery_packet::Mode::Request;
+        match self.clients.get_mut(&conn) {
+            Some(client) if is_server && matches!(client.identity, Identity::Unknown) => {
+                client.is_on_hold = true;
+                self.cluster_handshakes.push((conn, id, packet));
+            }
+            _ => {
+                let why = "discovery requests must be sent by UDP";
+                self.answer(turn.now, conn, &wire::failed(id, ErrorCode::Invalid, why));
+            }
+        }
+    }
+
+    fn message(
+        &mut self,
+        turn: &mut Turn<'_>,
+        conn: Conn,
+        (route, message): (Route, Message),
+        is_up_to_date: bool,
+    ) {
+        let Some(session) = self.session(conn) else { return };
+        let (from, instance, id) = (session.user, session.instance, route.id);
+        let invalid = match (message.action(), message.number, instance) {
+            // This is a class client's read receipt. The request itself has already advanced the read mark.
+            (message::Action::Update, ..) => return self.answer(turn.now, conn, &wire::done(id)),
+            (message::Action::Delete, ..) => Some("single messages cannot be deleted"),
+            (_, Some(0), _) => Some("messages are numbered from 1"),
+            (_, Some(_), None) => Some("numbered messages require a client instance in the log-in"),
+            _ => None,
+        };
+        if let Some(why) = invalid {
+            return self.answer(turn.now, conn, &wire::failed(id, ErrorCode::Invalid, why));
+        }
+        let client = instance.zip(message.number);
+        if message.payload.len() > turn.state.limits().payload_bytes_max
+            || message.timestamp.len() > TIMESTAMP_BYTES_MAX
+        {
+            return self.refuse_message(turn, conn, id, (from, client), Refused::TooLong);
+        }
+        let (to, missing) = match message.r#type() {
+            message::Type::Single => {
+                (turn.state.find_user(&message.receiver_id).map(Target::User), Refused::NoUser)
+            }
+            message::Type::Group => {
+                (turn.state.find_group(&message.receiver_id).map(Target::Group), Refused::NoGroup)
+            }
+        };
+        match to {
+            Some(to) => {
+                let Message { timestamp, payload, .. } = message;
+                let command = Command::Post { from, to, client, timestamp, payload: payload.into() };
+                self.propose(
+                    turn,
+                    command,
+                    Waiter::Client(conn, PendingRequest { id, on_commit: OnCommit::Posted }),
+                );
+            }
+            None if is_up_to_date
+                && missing == Refused::NoUser
+                && self.may_be_in_other_cluster(turn.now, &message.receiver_id) =>
+            {
+                let name = message.receiver_id.clone();
+                let payload = Some(route::Payload::Message(message));
+                self.find_recipient(turn.now, conn, Route { payload, ..route }, &name);
+            }
+            None if is_up_to_date => self.refuse_message(turn, conn, id, (from, client), missing),
+            None => {
+                let payload = Some(route::Payload::Message(message));
+                self.retry_when_up_to_date(turn, conn, Route { payload, ..route });
+            }
+        }
+    }
+
+    /// Rejects a message. A numbered message must still consume its number through the log, so that later
+    /// messages can be accepted.
+    fn refuse_message(
+        &mut self,
+        turn: &mut Turn<'_>,
+        conn: Conn,
+        id: i64,
+        (from, client): (UserId, Option<(ClientInstance, u64)>),
+        why: Refused,
+    ) {
+        match client {
+            None => self.answer(turn.now, conn, &refusal(id, why)),
+            Some((client, number)) => {
+                let waiter = Waiter::Client(conn, PendingRequest { id, on_commit: OnCommit::MessageRefused });
+                self.propose(turn, Command::Refuse { from, client, number, why }, waiter);
+            }
+        }
+    }
+
+    fn group(
+        &mut self,
+        turn: &mut Turn<'_>,
+        conn: Conn,
+        (route, group): (Route, Group),
+        is_up_to_date: bool,
+    ) {
+        let Some(session) = self.session(conn) else { return };
+        let (by, id) = (session.user, route.id);
+        let found = turn.state.find_group(&group.gname);
+        let name = group.username.as_deref().filter(|name| !name.is_empty());
+        let user = name.map_or(Some(by), |name| turn.state.find_user(name));
+        let command = match (group.action(), found, user) {
+            (group::Action::Create, ..) => Ok(Command::CreateGroup { by, name: group.gname.clone() }),
+            (_, None, _) => Err(Refused::NoGroup),
+            (group::Action::Delete, Some(group), _) => Ok(Command::DeleteGroup { group, by }),
+            (_, Some(_), None) => Err(Refused::NoUser),
+            (group::Action::Adduser, Some(group), Some(user)) => Ok(Command::AddMember { group, by, user }),
+            (group::Action::Removeuser, Some(group), Some(user)) => {
+                Ok(Command::RemoveMember { group, by, user })
+            }
+        };
+        match command {
+            Ok(command) => {
+                self.propose(
+                    turn,
+                    command,
+                    Waiter::Client(conn, PendingRequest { id, on_commit: OnCommit::Answer }),
+                );
+            }
+            Err(why) if is_up_to_date => {
+                let is_added = group.action() == group::Action::Adduser && why == Refused::NoUser;
+                let name = group.username.clone().filter(|_| is_added);
+                match name.filter(|name| self.may_be_in_other_cluster(turn.now, name)) {
+                    Some(name) => {
+                        let payload = Some(route::Payload::Group(group));
+                        self.find_recipient(turn.now, conn, Route { payload, ..route }, &name);
+                    }
+                    None => self.answer(turn.now, conn, &refusal(id, why)),
+                }
+            }
+            Err(_) => {
+                let payload = Some(route::Payload::Group(group));
+                self.retry_when_up_to_date(turn, conn, Route { payload, ..route });
+            }
+        }
+    }
+
+    /// Records how far a client has read: the positions it acknowledges or, if it never acknowledges, the
+    /// messages sent before this request. If an acknowledgement does not advance the mark, only this session
+    /// is sent the current mark.
+    fn record_read_marks(&mut self, turn: &mut Turn<'_>, conn: Conn, acknowledged: &[Position]) {
+        let Some(client) = self.clients.get_mut(&conn) else { return };
+        let (is_overloaded, mut is_notified) = (client.is_overloaded(), false);
+        let Some(session) = client.session_mut() else { return };
+        let acknowledged =
+            acknowledged.iter().map(|at| (ConversationId(at.conversation), Sequence(at.sequence)));
+        let mut upto: BTreeMap<ConversationId, Sequence> = std::mem::take(&mut session.pushed_upto);
+        for (conversation, sequence) in acknowledged {
+            let mark = upto.entry(conversation).or_default();
+            *mark = sequence.max(*mark);
+        }
+        for (conversation, sequence) in upto {
+            let last = turn.state.conversation(conversation).map(Conversation::last);
+            let (Some(mark), Some(last)) = (turn.state.mark(session.user, conversation), last) else {
+                continue;
+            };
+            let sequence = sequence.min(last);
+            if sequence > mark {
+                self.marks.read(turn.now, session.user, Place { conversation, sequence });
+            } else if session.has_extensions && !is_overloaded {
+                let name = Arc::clone(&session.name);
+                session.notify_read(&name, Place { conversation, sequence: mark });
+                is_notified = true;
+            }
+        }
+        if is_notified {
+            touch(&mut self.touched, conn, client);
+            self.flush_soon(turn.now);
+        }
+        self.propose_marks(turn);
+    }
+
+    /// Proposes the read marks that are due.
+    pub(super) fn propose_marks(&mut self, turn: &mut Turn<'_>) {
+        let state = turn.state;
+        let shard = |(_, place): &(UserId, Place)| state.shard_of(place.conversation);
+        while let Some(mut marks) = self.marks.take(turn.now) {
+            marks.sort_by_key(shard);
+            for marks in marks.chunk_by(|one, other| shard(one) == shard(other)) {
+                self.propose(turn, Command::Read { marks: marks.to_vec() }, Waiter::Marks(marks.to_vec()));
+            }
+        }
+    }
+}
+
+/// Whether a Route needs a response. Bare acknowledgements and responses do not.
+fn needs_response(route: &Route) -> bool {
+    match &route.payload {
+        Some(route::Payload::MessagesResponse(_) | route::Payload::Response(_)) => false,
+        Some(_) => true,
+        None => route.acknowledged.is_empty() || has_extension_request(route),
+    }
+}
+
+fn is_ping(route: &Route) -> bool {
+    route.path() == route::Path::Ping
+        && route.payload.is_none()
+        && route.acknowledged.is_empty()
+        && !has_extension_request(route)
+}
+
+/// Whether a Route carries a request in an extension field outside its payload.
+fn has_extension_request(route: &Route) -> bool {
+    route.who.is_some()
+        || route.conversations_request.is_some()
+        || route.password_change.is_some()
+        || route.search.is_some()
+}

@@ -1,0 +1,15 @@
+//! Tests from the point of view of clients.
+
+mod bounds;
+mod class;
+mod class_client;
+mod data;
+mod failures;
+mod groups;
+mod irc;
+mod log_in;
+mod messages;
+mod passwords;
+mod search;
+mod shards;
+mod web;

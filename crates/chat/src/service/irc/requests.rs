@@ -1,0 +1,465 @@
+//! Translates the requests of IRC and web clients into the chat's protocol.
+
+use std::sync::Arc;
+
+use ovid_agent::{Conn, Secret};
+use ovid_irc::{
+    Entry, Event, Events, HistoryRequest, Kind, Part, Place, Progress, Request, Stamp, WEB_CLIENTS_FROM,
+};
+
+use super::super::{
+    Conversation, ConversationId, Kind as ChatKind, Place as Position, ReadRequest, Sequence,
+};
+use super::Chat;
+use super::names::Names;
+use super::session::{Numbers, Pending};
+use crate::proto::{
+    Group, Login, Message, MessagesRequest, Position as ProtoPosition, Route, User, group, message,
+    messages_request, route, user,
+};
+
+/// The password prefix that registers a new user.
+const REGISTER: &str = "register:";
+const NO_ACCOUNT: &str =
+    "Log in by SASL or with a server password. For a new user, put register: before the password";
+/// The error for a remote nickname whose bare name belongs to a different local user.
+const OTHER_USER: &str = "This name belongs to another user here";
+
+impl Chat<'_, '_> {
+    pub(super) fn carry_out(&mut self, client: Conn, request: Request, events: &mut Events) -> Progress {
+        match request {
+            Request::LogIn { account, password } => {
+                let name = self.account(client, &account);
+                self.log_in(client, name, &password, user::Action::Access, Pending::LogIn);
+                return Progress::Later;
+            }
+            Request::Register { .. } if self.user(client).is_some() => {
+                let (about, text) = (vec!["*".to_owned()], "You are logged in already".to_owned());
+                events.reply(Event::Fail { command: "REGISTER", code: "ALREADY_AUTHENTICATED", about, text });
+            }
+            Request::Register { account, nick, email: _, password } => {
+                let name = Names::of(client).new_name(&account.or(nick).unwrap_or_default());
+                self.log_in(client, name, &password, user::Action::Register, Pending::Register);
+                return Progress::Later;
+            }
+            Request::Enter(entry) => return self.enter(client, &entry, events),
+            Request::Nick(_) => events.numeric(484, &[], "Your nickname is your name in the chat"),
+            Request::Join { channel, .. } => return self.join(client, channel, events),
+            // Only IRC clients can hide a group. A web client leaves it.
+            Request::Part { channel, .. } if client >= WEB_CLIENTS_FROM => {
+                let own = self.user(client).and_then(|user| self.person(client, user));
+                let nick = own.map(|own| own.nick.to_string()).unwrap_or_default();
+                return self.change(client, group::Action::Removeuser, &channel, &nick, None, events);
+            }
+            Request::Part { channel, .. } => self.part(client, &channel, events),
+            Request::Say { to, kind, text, .. } => return self.say(client, &to, kind, text, events),
+            Request::Topic { channel, .. } => {
+                events.numeric(482, &[&channel], "Groups of this chat have no topic");
+            }
+            Request::Modes { channel, changes } => {
+                if changes.iter().all(|change| change.letter == 'b' && change.value.is_none()) {
+                    events.numeric(368, &[&channel], "End of the list");
+                    return Progress::Done;
+                }
+                events.numeric(482, &[&channel], "Here only /invite and /kick change a group");
+            }
+            Request::Kick { channel, nick, .. } => {
+                let answer = None;
+                return self.change(client, group::Action::Removeuser, &channel, &nick, answer, events);
+            }
+            Request::Invite { nick, channel } => {
+                let about = vec![nick.clone(), channel.clone()];
+                let answer = Some(Event::Numeric { code: 341, about, text: String::new() });
+                return self.change(client, group::Action::Adduser, &channel, &nick, answer, events);
+            }
+            Request::Away(why) => {
+                let text = "Others see only whether you are connected";
+                events.numeric(if why.is_some() { 306 } else { 305 }, &[], text);
+            }
+            Request::History(wanted) => return self.history(client, wanted, events),
+            Request::Search { words, only, limit } => {
+                return self.search(client, words, only.as_deref(), limit);
+            }
+            Request::Targets { after_ms, before_ms, limit } => {
+                events.reply(Event::Targets(self.targets(client, (after_ms, before_ms), limit)));
+            }
+            Request::Arrived { ids } => {
+                if let Some(session) = self.sessions.get_mut(&client) {
+                    let places =
+                        ids.iter().filter_map(|id| position(id)).map(|place| session.confirmed(place));
+                    let places: Vec<_> = places.collect();
+                    self.acknowledge(client, places);
+                }
+            }
+            Request::Channels { .. }
+            | Request::UserModes { .. }
+            | Request::Realname(_)
+            | Request::Read { .. }
+            | Request::Redact { .. } => {}
+        }
+        Progress::Done
+    }
+
+    /// Sends a request to the chat, and returns its id.
+    fn send(&mut self, client: Conn, route: Route) -> i64 {
+        let Some(session) = self.sessions.get_mut(&client) else { return 0 };
+        let id = session.next_id();
+        self.front.request_internal(self.turn, client, Route { id, ..route });
+        id
+    }
+
+    /// Marks the messages up to these places as read.
+    pub(super) fn acknowledge(&mut self, client: Conn, places: Vec<Position>) {
+        let acknowledged = places.into_iter().map(Into::into).collect();
+        self.send(client, Route { path: route::Path::Header.into(), acknowledged, ..Route::default() });
+    }
+
+    pub(super) fn ask(&mut self, client: Conn, route: Route, pending: Pending) -> Progress {
+        // Setting `pending` afterwards is safe: even an immediate response is handled only after this call.
+        let id = self.send(client, route);
+        if let Some(session) = self.sessions.get_mut(&client) {
+            session.pending = Some((id, pending));
+        }
+        Progress::Later
+    }
+
+    /// Resolves a typed account name, which may be in nickname form, to the user's name.
+    fn account(&self, client: Conn, typed: &str) -> String {
+        if self.turn.state.find_user(typed).is_some() {
+            return typed.to_owned();
+        }
+        let found =
+            Names::of(client).find_user(self.turn.state, typed).and_then(|user| self.turn.state.user(user));
+        found.map_or_else(|| typed.to_owned(), |user| user.name.to_string())
+    }
+
+    pub(super) fn log_in(
+        &mut self,
+        client: Conn,
+        name: String,
+        password: &Secret,
+        action: user::Action,
+        then: Pending,
+    ) {
+        let password = String::from_utf8_lossy(&password.0).into_owned();
+        let is_page = client >= WEB_CLIENTS_FROM;
+        let have = if is_page { self.newest(&name) } else { Vec::new() };
+        let instance = is_page.then(|| self.front.client_instance());
+        if let Some(session) = self.sessions.get_mut(&client) {
+            session.numbers = is_page.then(Numbers::new);
+        }
+        let user = User { uname: name, password: Some(password), action: action.into(), ..User::default() };
+        let login = Some(Login { echo: Some(true), have, client: instance, ..Login::default() });
+        let payload = Some(route::Payload::User(user));
+        self.ask(client, Route { path: route::Path::User.into(), payload, login, ..Route::default() }, then);
+    }
+
+    /// The last position in each of a user's conversations. Web clients fetch what they display, so their
+    /// log-in claims these positions to suppress the backlog.
+    fn newest(&self, name: &str) -> Vec<ProtoPosition> {
+        let state = self.turn.state;
+        let conversations = state.find_user(name).into_iter().flat_map(|user| state.conversations_of(user));
+        let last = conversations.filter_map(|conversation| {
+            let sequence = state.conversation(conversation)?.last();
+            Some(Position { conversation, sequence }.into())
+        });
+        last.collect()
+    }
+
+    /// Completes IRC registration. If the client did not use SASL, logs in with the server password that it
+    /// sent.
+    fn enter(&mut self, client: Conn, entry: &Entry, events: &mut Events) -> Progress {
+        if self.user(client).is_some() {
+            self.greet(client, events);
+            return Progress::Done;
+        }
+        let Some(password) = entry.password.clone() else {
+            events.reply(Event::Rejected(NO_ACCOUNT.to_owned()));
+            return Progress::Done;
+        };
+        if let Some(new) = password.0.strip_prefix(REGISTER.as_bytes()) {
+            let name = Names::of(client).new_name(&entry.nick);
+            let password = Secret(password.0.slice_ref(new));
+            let then = Pending::EnterNew { name: name.clone(), password: password.clone() };
+            self.log_in(client, name, &password, user::Action::Register, then);
+        } else {
+            let name = self.account(client, &entry.nick);
+            self.log_in(client, name, &password, user::Action::Access, Pending::Enter);
+        }
+        Progress::Later
+    }
+
+    fn join(&mut self, client: Conn, channel: String, events: &mut Events) -> Progress {
+        if let Some((id, _)) = self.own_group(client, &channel) {
+            if self.sessions.get_mut(&client).is_some_and(|session| session.hidden.remove(&id)) {
+                self.show_group(client, id, events);
+                // Request the messages that arrived while the group was hidden. They are still unread.
+                if let Some(name) = self.conversation_name(id) {
+                    let request = MessagesRequest { r#type: messages_request::Type::Group.into(), id: name };
+                    let payload = Some(route::Payload::MessagesRequest(request));
+                    self.send(
+                        client,
+                        Route { path: route::Path::MessagesRequest.into(), payload, ..Route::default() },
+                    );
+                }
+            }
+            return Progress::Done;
+        }
+        let names = Names::of(client);
+        if names.find_group(self.turn.state, &channel).is_some() {
+            events.numeric(473, &[&channel], "Ask a member of the group to /invite you");
+            return Progress::Done;
+        }
+        let Some(name) = names.new_group(&channel) else {
+            events.numeric(403, &[&channel], "No such channel");
+            return Progress::Done;
+        };
+        let route = group_route(group::Action::Create, name, None);
+        self.ask(client, route, Pending::Create { channel })
+    }
+
+    /// The name of a group in the chat's protocol.
+    fn conversation_name(&self, id: ConversationId) -> Option<String> {
+        match self.turn.state.conversation(id)?.kind() {
+            ChatKind::Group { name, .. } => Some(name.to_string()),
+            ChatKind::Foreign { cluster, name, .. } => Some(format!("{name}@{cluster}")),
+            _ => None,
+        }
+    }
+
+    fn part(&mut self, client: Conn, channel: &str, events: &mut Events) {
+        let found = self.own_group(client, channel).map(|(id, _)| id);
+        let own = self.user(client).and_then(|user| self.person(client, user));
+        let (Some(id), Some(who), Some(session)) = (found, own, self.sessions.get_mut(&client)) else {
+            return events.numeric(442, &[channel], "You're not on that channel");
+        };
+        if !session.hidden.insert(id) {
+            return events.numeric(442, &[channel], "You're not on that channel");
+        }
+        let channel = self.channel_name(client, id).unwrap_or_default().into();
+        let stamp = Stamp { id: None, time_ms: self.turn.unix_ms };
+        events.send([client], Event::Parted { who, channel, why: Some("The group is hidden".into()), stamp });
+    }
+
+    fn say(&mut self, client: Conn, to: &str, kind: Kind, text: String, events: &mut Events) -> Progress {
+        let (kind, text) = match text.strip_prefix('\u{1}').map(|text| text.trim_end_matches('\u{1}')) {
+            _ if kind == Kind::Tags => return Progress::Done,
+            None => (kind, text),
+            Some(command) => {
+                if let Some(action) = command.strip_prefix("ACTION ") {
+                    (Kind::Action, action.to_owned())
+                } else {
+                    events.numeric(404, &[to], "The chat does not relay CTCP");
+                    return Progress::Done;
+                }
+            }
+        };
+        let (state, names) = (self.turn.state, Names::of(client));
+        let is_channel = to.starts_with('#');
+        let (name, shown) = if is_channel {
+            let Some((id, _)) = self.own_group(client, to) else {
+                events.numeric(403, &[to], "No such channel, or you are not on it");
+                return Progress::Done;
+            };
+            let Some(name) = names.find_group(state, to).and_then(|_| state.name_of(id, self.user(client)?))
+            else {
+                events.numeric(404, &[to], "Only members in the group's own cluster can write to it");
+                return Progress::Done;
+            };
+            (name.to_string(), self.channel_name(client, id).unwrap_or_default())
+        } else {
+            // The user may exist in another cluster, even if unknown here.
+            let user = names.find_user(state, to).and_then(|user| state.user(user));
+            let name = user.map_or_else(|| names.new_name(to), |user| user.name.to_string());
+            if user.is_none() && state.find_user(&name).is_some() {
+                events.numeric(401, &[to], OTHER_USER);
+                return Progress::Done;
+            }
+            let nick = names.nick_of(&name, None);
+            (name, nick)
+        };
+        let payload = if kind == Kind::Action { format!("/me {text}") } else { text.clone() };
+        let mut message = Message {
+            r#type: if is_channel { message::Type::Group } else { message::Type::Single }.into(),
+            payload,
+            receiver_id: name,
+            action: message::Action::Post.into(),
+            ..Message::default()
+        };
+        let numbers = self.sessions.get(&client).and_then(|session| session.numbers.as_ref());
+        let numbered = numbers.and_then(|numbers| numbers.number(&mut message));
+        let say = Pending::Say { to: shown.into(), is_channel, kind, text, numbered };
+        self.ask(client, message_route(message), say)
+    }
+
+    /// Adds a user to a group, or removes one.
+    fn change(
+        &mut self,
+        client: Conn,
+        action: group::Action,
+        channel: &str,
+        nick: &str,
+        answer: Option<Event>,
+        events: &mut Events,
+    ) -> Progress {
+        if channel.contains('@') {
+            events.numeric(482, &[channel], "Only members in the group's own cluster can change it");
+            return Progress::Done;
+        }
+        let (state, names) = (self.turn.state, Names::of(client));
+        let found = self.own_group(client, channel).and_then(|(id, _)| state.name_of(id, self.user(client)?));
+        let Some(group) = found else {
+            events.numeric(442, &[channel], "You're not on that channel");
+            return Progress::Done;
+        };
+        let user = names.find_user(state, nick);
+        let is_member = user.zip(names.find_group(state, channel)).is_some_and(|(user, group)| {
+            state.conversation(group).is_some_and(|conversation| conversation.is_member(user))
+        });
+        match action {
+            group::Action::Adduser if is_member => {
+                events.numeric(443, &[nick, channel], "is already on channel");
+                return Progress::Done;
+            }
+            group::Action::Removeuser if !is_member => {
+                events.numeric(441, &[nick, channel], "They aren't on that channel");
+                return Progress::Done;
+            }
+            _ => {}
+        }
+        let user = user.and_then(|user| state.user(user));
+        let name = user.map_or_else(|| names.name_of(nick), |user| user.name.to_string());
+        if user.is_none() && state.find_user(&name).is_some() {
+            events.numeric(401, &[nick], OTHER_USER);
+            return Progress::Done;
+        }
+        let (nick, channel) = (nick.to_owned(), channel.to_owned());
+        let route = group_route(action, group.to_string(), Some(name));
+        self.ask(client, route, Pending::Change { nick, channel, answer })
+    }
+
+    fn history(&mut self, client: Conn, wanted: HistoryRequest, events: &mut Events) -> Progress {
+        let HistoryRequest { target, part, limit, .. } = wanted;
+        let Some(user) = self.user(client) else { return Progress::Done };
+        let Some(id) = self.find_conversation(client, &target) else {
+            let (about, text) = (vec![target], "There is no such conversation".to_owned());
+            events.reply(Event::Fail { command: "CHATHISTORY", code: "INVALID_TARGET", about, text });
+            return Progress::Done;
+        };
+        let request = ReadRequest { messages_max: limit.max(1), ..ReadRequest::all(user, id) };
+        let (wanted, then) = reads(request, &part, limit);
+        let session = self.sessions.get_mut(&client);
+        let Some(number) = session.map(|session| {
+            let number = session.next_id();
+            let items = Vec::new();
+            session.pending = Some((number, Pending::History { target, items, limit, then }));
+            number
+        }) else {
+            return Progress::Done;
+        };
+        self.front.read_internal(self.turn, client, number, wanted);
+        Progress::Later
+    }
+
+    /// The conversations whose last message falls between two times.
+    fn targets(&self, client: Conn, (after, before): (u64, u64), limit: usize) -> Vec<(Arc<str>, u64)> {
+        let Some(user) = self.user(client) else { return Vec::new() };
+        let state = self.turn.state;
+        let all = state.conversations_of(user).filter_map(|id| {
+            let at =
+                state.conversation(id).filter(|it| it.last() > Sequence(0)).map(Conversation::time_ms)?;
+            let name = self.place_name(client, id)?;
+            (after < at && at < before).then(|| (at, Arc::from(name)))
+        });
+        let mut all: Vec<(u64, Arc<str>)> = all.collect();
+        all.sort();
+        all.into_iter().take(limit).map(|(at, name)| (name, at)).collect()
+    }
+}
+
+pub(super) fn message_route(message: Message) -> Route {
+    let payload = Some(route::Payload::Message(message));
+    Route { path: route::Path::Message.into(), payload, ..Route::default() }
+}
+
+fn group_route(action: group::Action, name: String, user: Option<String>) -> Route {
+    let group = Group { gname: name, gid: None, action: action.into(), username: user };
+    Route { path: route::Path::Group.into(), payload: Some(route::Payload::Group(group)), ..Route::default() }
+}
+
+/// The IRC message id, made of the conversation id and the sequence number.
+pub(super) fn id_of(Position { conversation, sequence }: Position) -> Arc<str> {
+    format!("{}-{}", conversation.0, sequence.0).into()
+}
+
+fn position(id: &str) -> Option<Position> {
+    let (conversation, sequence) = id.split_once('-')?;
+    Some(Position {
+        conversation: ConversationId(conversation.parse().ok()?),
+        sequence: Sequence(sequence.parse().ok()?),
+    })
+}
+
+/// Converts a `CHATHISTORY` range into one read, or two for `AROUND`.
+fn reads(all: ReadRequest, part: &Part, limit: usize) -> (ReadRequest, Option<ReadRequest>) {
+    let number = |id: &str| {
+        position(id).filter(|at| at.conversation == all.conversation).map_or(u64::MAX - 1, |at| at.sequence.0)
+    };
+    let after = |wanted: ReadRequest, place: &Place| match place {
+        Place::Id(id) => ReadRequest { from: Sequence(number(id).saturating_add(1)), ..wanted },
+        Place::Time(at) => ReadRequest { since_ms: at.saturating_add(1), ..wanted },
+    };
+    let before = |wanted: ReadRequest, place: &Place| match place {
+        Place::Id(id) => ReadRequest { upto: Sequence(number(id).saturating_sub(1)), ..wanted },
+        Place::Time(at) => ReadRequest { until_ms: *at, ..wanted },
+    };
+    let backwards = ReadRequest { backwards: true, ..all };
+    match part {
+        Part::Latest(None) => (backwards, None),
+        Part::Latest(Some(place)) => (after(backwards, place), None),
+        Part::Before(place) => (before(backwards, place), None),
+        Part::After(place) => (after(all, place), None),
+        Part::Between(one, other) => {
+            let is_forwards = match (one, other) {
+                (Place::Id(one), Place::Id(other)) => number(one) <= number(other),
+                (Place::Time(one), Place::Time(other)) => one <= other,
+                _ => true,
+            };
+            let (first, last) = if is_forwards { (one, other) } else { (other, one) };
+            (before(after(ReadRequest { backwards: !is_forwards, ..all }, first), last), None)
+        }
+        Part::Around(place) => {
+            let from = match place {
+                Place::Id(id) => ReadRequest { from: Sequence(number(id)), ..all },
+                Place::Time(at) => ReadRequest { since_ms: *at, ..all },
+            };
+            if limit < 2 {
+                return (from, None);
+            }
+            (before(ReadRequest { messages_max: limit / 2, ..backwards }, place), Some(from))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::super::UserId;
+    use super::*;
+
+    #[test]
+    fn parts_of_a_history_are_ranges() {
+        let all = ReadRequest::all(UserId(1), ConversationId(4));
+        let range = |part: Part| {
+            let (wanted, then) = reads(all, &part, 5);
+            (wanted.from.0, wanted.upto.0, wanted.backwards, then.map(|then| then.from.0))
+        };
+        let id = |number: u64| Place::Id(format!("4-{number}"));
+        assert_eq!(range(Part::Before(id(9))), (1, 8, true, None));
+        assert_eq!(range(Part::After(id(9))), (10, u64::MAX, false, None));
+        assert_eq!(range(Part::Between(id(3), id(9))), (4, 8, false, None));
+        assert_eq!(range(Part::Between(id(9), id(3))), (4, 8, true, None));
+        assert_eq!(range(Part::Around(id(9))), (1, 8, true, Some(9)));
+        let (wanted, _) = reads(all, &Part::Between(Place::Time(5), Place::Time(8)), 5);
+        assert_eq!((wanted.since_ms, wanted.until_ms), (6, 8));
+    }
+}

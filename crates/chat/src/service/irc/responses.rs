@@ -1,0 +1,352 @@
+//! Translates the chat's responses and pushes into events for IRC and web clients.
+
+use std::sync::Arc;
+
+use ovid_agent::Conn;
+use ovid_irc::{Event, Events, Kind, Person, Said, Stamp, Tags, WEB_CLIENTS_FROM};
+
+use super::super::{ConversationId, Place};
+use super::Chat;
+use super::names::Names;
+use super::requests::{id_of, message_route};
+use super::session::Pending;
+use crate::proto::user::Action;
+use crate::proto::{
+    ErrorCode, GroupNews, Message, MessagesResponse, Presence, Response, Route, message, route,
+};
+
+/// The maximum number of groups that a client joins automatically. It can join the others explicitly.
+const GROUPS_MAX: usize = 500;
+
+impl Chat<'_, '_> {
+    /// Handles a Route from the chat. Returns `true` if it completes the client's pending request.
+    pub(super) fn on_route(&mut self, client: Conn, route: Route, events: &mut Events) -> bool {
+        let Some(session) = self.sessions.get_mut(&client) else { return false };
+        match session.pending.take() {
+            Some((id, pending)) if id == route.id => return self.answered(client, pending, route, events),
+            pending => session.pending = pending,
+        }
+        if route.id != 0 {
+            return false;
+        }
+        if session.is_greeted {
+            self.pushed(client, route, events);
+        } else {
+            session.held.push(route);
+        }
+        false
+    }
+
+    /// Handles the response to a pending request. Returns `false` if a follow-up request was needed.
+    fn answered(&mut self, client: Conn, mut pending: Pending, route: Route, events: &mut Events) -> bool {
+        let error = match &route.payload {
+            Some(route::Payload::Response(response)) => error(response),
+            _ => None,
+        };
+        if let Some(message) =
+            self.retransmission(client, &mut pending, error.as_ref().map(|(code, _)| *code), &route)
+        {
+            self.ask(client, message_route(message), pending);
+            return false;
+        }
+        match (pending, error) {
+            (Pending::EnterNew { name, password }, Some((ErrorCode::NameTaken, _))) => {
+                // A reconnecting client sends `register:` again, so fall back to a log-in.
+                self.log_in(client, name, &password, Action::Access, Pending::Enter);
+                return false;
+            }
+            (Pending::History { target, items, limit, then }, None) => {
+                return self.read(client, (target, items, limit, then), route, events);
+            }
+            (pending, None) => self.succeeded(client, pending, &route, events),
+            (pending, Some(error)) => failed(client, pending, error, events),
+        }
+        true
+    }
+
+    /// The message to retransmit after this response, if any.
+    fn retransmission(
+        &mut self,
+        client: Conn,
+        pending: &mut Pending,
+        error: Option<ErrorCode>,
+        route: &Route,
+    ) -> Option<Message> {
+        let Pending::Say { numbered: Some(numbered), .. } = pending else { return None };
+        let numbers = self.sessions.get_mut(&client)?.numbers.as_mut()?;
+        let expected = route.posted.as_ref().and_then(|posted| posted.expected);
+        numbers.answered(numbered, error, expected)
+    }
+
+    fn succeeded(&mut self, client: Conn, pending: Pending, route: &Route, events: &mut Events) {
+        match pending {
+            Pending::LogIn => self.logged_in(client, events),
+            Pending::Register => {
+                if let Some((_, name)) = self.front.internal_user(client) {
+                    events.reply(Event::Registered { account: name });
+                }
+                self.logged_in(client, events);
+            }
+            Pending::Enter | Pending::EnterNew { .. } => {
+                self.logged_in(client, events);
+                self.greet(client, events);
+            }
+            Pending::Say { to, is_channel, kind, text, .. } => {
+                self.accepted(client, (to, is_channel, kind, text), route, events);
+            }
+            Pending::Create { channel } => {
+                if let Some((id, _)) = self.own_group(client, &channel) {
+                    self.show_group(client, id, events);
+                }
+            }
+            Pending::Search => self.found(client, route, events),
+            Pending::Change { answer: Some(answer), .. } => events.reply(answer),
+            Pending::Change { .. } | Pending::History { .. } => {}
+        }
+    }
+
+    fn logged_in(&mut self, client: Conn, events: &mut Events) {
+        let Some((user, name)) = self.front.internal_user(client) else { return };
+        if let Some(session) = self.sessions.get_mut(&client) {
+            session.log_in(self.turn.state, user, Arc::clone(&name));
+        }
+        let source = self.named(client, &name, None).source();
+        events.reply(Event::LoggedIn { account: name, source });
+    }
+
+    /// Greets a logged-in client, and delivers the Routes held until then.
+    pub(super) fn greet(&mut self, client: Conn, events: &mut Events) {
+        let Some(own) = self.user(client).and_then(|user| self.person(client, user)) else {
+            return events.reply(Event::Rejected("The user was deleted".to_owned()));
+        };
+        events.reply(Event::Entered(own));
+        let groups = self.own_groups(client);
+        for (id, _) in groups.iter().take(GROUPS_MAX) {
+            self.show_group(client, *id, events);
+        }
+        let Some(session) = self.sessions.get_mut(&client) else { return };
+        session.hidden.extend(groups.iter().skip(GROUPS_MAX).map(|(id, _)| *id));
+        session.is_greeted = true;
+        for route in std::mem::take(&mut session.held) {
+            self.pushed(client, route, events);
+        }
+    }
+
+    /// Joins the client to the channel of one of its user's groups.
+    pub(super) fn show_group(&mut self, client: Conn, id: ConversationId, events: &mut Events) {
+        let mark = self.user(client).and_then(|user| self.turn.state.mark(user, id));
+        if let (Some(mark), Some(session)) = (mark, self.sessions.get_mut(&client)) {
+            session.joined(id, mark);
+        }
+        let own = self.user(client).and_then(|user| self.person(client, user));
+        if let (Some(who), Some(channel)) = (own, self.channel_name(client, id)) {
+            let stamp = Stamp { id: None, time_ms: self.turn.unix_ms };
+            events.send([client], Event::Joined { who, channel: channel.into(), stamp });
+        }
+    }
+
+    /// Handles the acceptance of the client's message.
+    fn accepted(
+        &mut self,
+        client: Conn,
+        (to, is_channel, kind, text): (Arc<str>, bool, Kind, String),
+        route: &Route,
+        events: &mut Events,
+    ) {
+        let posted = route.posted.as_ref();
+        let place = posted.and_then(|posted| posted.position).map(Place::from);
+        let time_ms = posted.and_then(|posted| posted.time_ms).and_then(|ms| u64::try_from(ms).ok());
+        if let (Some(place), Some(session)) = (place, self.sessions.get_mut(&client)) {
+            session.posted(place);
+            let has_all = session.has_all_upto(place);
+            // The previous read mark may still have been in flight, in which case the message was not marked
+            // as read on acceptance.
+            let mark = self.user(client).and_then(|user| self.turn.state.mark(user, place.conversation));
+            if has_all && mark < Some(place.sequence) {
+                self.acknowledge(client, vec![place]);
+            }
+        }
+        let Some(from) = self.user(client).and_then(|user| self.person(client, user)) else { return };
+        let stamp = Stamp { id: place.map(id_of), time_ms: time_ms.unwrap_or(self.turn.unix_ms) };
+        let other = if is_channel { None } else { Names::of(client).find_user(self.turn.state, &to) };
+        if let Some(why) = other.and_then(|user| self.person(client, user)?.away.clone()) {
+            events.numeric(301, &[&to], &why);
+        }
+        events.reply(Event::Said(Arc::new(Said { from, to, kind, text, tags: Tags::new(), stamp })));
+    }
+
+    /// Handles a page of history. Returns `false` if a second read was started.
+    fn read(
+        &mut self,
+        client: Conn,
+        (target, mut items, limit, then): (String, Vec<Event>, usize, Option<super::super::ReadRequest>),
+        route: Route,
+        events: &mut Events,
+    ) -> bool {
+        if let Some(route::Payload::MessagesResponse(MessagesResponse { messages, .. })) = route.payload {
+            items.extend(messages.iter().filter_map(|message| self.said(client, message)).map(Event::Said));
+        }
+        if let (Some(then), Some(session)) = (then, self.sessions.get_mut(&client)) {
+            let messages_max = limit.saturating_sub(items.len()).max(1);
+            let id = session.next_id();
+            session.pending = Some((id, Pending::History { target, items, limit, then: None }));
+            let then = super::super::ReadRequest { messages_max, ..then };
+            self.front.read_internal(self.turn, client, id, then);
+            return false;
+        }
+        events.reply(Event::History { target, items });
+        true
+    }
+
+    /// Handles a push: messages, presence changes and group membership changes.
+    fn pushed(&mut self, client: Conn, route: Route, events: &mut Events) {
+        match route.payload {
+            Some(route::Payload::MessagesResponse(MessagesResponse { messages, .. })) => {
+                for message in messages {
+                    let Some(place) = message.position.map(Place::from) else { continue };
+                    if self.sessions.get_mut(&client).is_some_and(|session| session.receives(place))
+                        && let Some(said) = self.said(client, &message)
+                    {
+                        events.send([client], Event::Said(said));
+                    }
+                }
+            }
+            Some(route::Payload::Response(response)) => {
+                if let Some((_, why)) = error(&response) {
+                    events.send([client], Event::Remark(why));
+                }
+            }
+            _ => {}
+        }
+        for GroupNews { group, joined, left } in route.group_news {
+            self.group_news(client, &group, (&joined, &left), events);
+        }
+        if let Some(Presence { entries }) = route.presence {
+            for entry in entries {
+                let Some(user) = self.turn.state.find_user(&entry.user) else { continue };
+                let Some(who) = self.person(client, user) else { continue };
+                events.send([client], Event::Away(Arc::clone(&who)));
+                events.send([client], Event::Presence { who, online: entry.online });
+            }
+        }
+    }
+
+    fn group_news(
+        &mut self,
+        client: Conn,
+        group: &str,
+        (joined, left): (&[String], &[String]),
+        events: &mut Events,
+    ) {
+        let own = self
+            .sessions
+            .get(&client)
+            .and_then(|session| session.user.as_ref())
+            .map(|(_, name)| Arc::clone(name));
+        let channel: Arc<str> = Names::of(client).channel_of(group, None).into();
+        let id = self.turn.state.find_group(group);
+        let mark = id.zip(self.user(client)).and_then(|(id, user)| self.turn.state.mark(user, id));
+        let is_hidden = id.zip(self.sessions.get_mut(&client)).is_some_and(|(id, session)| {
+            // Being re-added to a group unhides it.
+            let is_own = own.as_deref().is_some_and(|own| joined.iter().any(|name| name == own));
+            if is_own {
+                session.hidden.remove(&id);
+                session.joined(id, mark.unwrap_or_default());
+            }
+            session.hidden.contains(&id)
+        });
+        if is_hidden {
+            return;
+        }
+        let stamp = Stamp { id: None, time_ms: self.turn.unix_ms };
+        for name in joined {
+            let who = self.by_name(client, name);
+            events.send([client], Event::Joined { who, channel: Arc::clone(&channel), stamp: stamp.clone() });
+        }
+        for name in left {
+            let who = self.by_name(client, name);
+            events.send(
+                [client],
+                Event::Parted { who, channel: Arc::clone(&channel), why: None, stamp: stamp.clone() },
+            );
+        }
+    }
+
+    /// Looks up a user by name, with a placeholder if the user has been deleted.
+    fn by_name(&self, client: Conn, name: &str) -> Arc<Person> {
+        let found = self.turn.state.find_user(name).and_then(|user| self.person(client, user));
+        found.unwrap_or_else(|| Arc::new(self.named(client, name, None)))
+    }
+
+    pub(super) fn said(&self, client: Conn, message: &Message) -> Option<Arc<Said>> {
+        let cluster = message.cluster.as_deref();
+        let own = &self.sessions.get(&client)?.user.as_ref()?.1;
+        let from = match cluster {
+            Some(_) => Arc::new(self.named(client, &message.sender_id, cluster)),
+            None => self.by_name(client, &message.sender_id),
+        };
+        let names = Names::of(client);
+        let to = match message.r#type() {
+            message::Type::Group => names.channel_of(&message.receiver_id, cluster),
+            // Messages from another cluster are for the client's own user.
+            message::Type::Single if cluster.is_some() => names.nick_of(own, None),
+            message::Type::Single => names.nick_of(&message.receiver_id, None),
+        };
+        // Replace the CTCP delimiter, so that another user's text cannot be interpreted as a CTCP command.
+        let text = message.payload.replace('\u{1}', " ");
+        let (kind, text) = match text.strip_prefix("/me ") {
+            Some(action) => (Kind::Action, action.to_owned()),
+            None => (Kind::Message, text),
+        };
+        let time_ms = message.time_ms.and_then(|ms| u64::try_from(ms).ok()).unwrap_or_default();
+        let stamp = Stamp { id: message.position.map(|at| id_of(at.into())), time_ms };
+        Some(Arc::new(Said { from, to: to.into(), kind, text, tags: Tags::new(), stamp }))
+    }
+}
+
+/// Reports a rejected request to the client.
+fn failed(client: Conn, pending: Pending, (code, why): (ErrorCode, String), events: &mut Events) {
+    match pending {
+        Pending::LogIn => events.reply(Event::NotLoggedIn(why)),
+        Pending::Register => {
+            let code = match code {
+                ErrorCode::NameTaken => "ACCOUNT_EXISTS",
+                ErrorCode::Invalid => "UNACCEPTABLE_PASSWORD",
+                _ => "TEMPORARILY_UNAVAILABLE",
+            };
+            events.reply(Event::Fail { command: "REGISTER", code, about: vec!["*".to_owned()], text: why });
+        }
+        Pending::Enter | Pending::EnterNew { .. } => events.reply(Event::Rejected(why)),
+        Pending::Say { to, is_channel, .. } => {
+            let number = match code {
+                // For numeric 437, the web page says that the message can be sent again.
+                ErrorCode::Unknown | ErrorCode::Busy if client >= WEB_CLIENTS_FROM => 437,
+                ErrorCode::NotFound if !is_channel => 401,
+                ErrorCode::TooLong => 417,
+                _ => 404,
+            };
+            events.numeric(number, &[&to], &why);
+        }
+        Pending::Create { channel } => {
+            events.numeric(if code == ErrorCode::NameTaken { 473 } else { 403 }, &[&channel], &why);
+        }
+        Pending::Change { nick, .. } if code == ErrorCode::NotFound => events.numeric(401, &[&nick], &why),
+        Pending::Change { channel, .. } => events.numeric(482, &[&channel], &why),
+        Pending::Search => events.reply(super::search::refusal(code, why)),
+        Pending::History { target, .. } => {
+            let about = vec![target];
+            events.reply(Event::Fail { command: "CHATHISTORY", code: "MESSAGE_ERROR", about, text: why });
+        }
+    }
+}
+
+/// The error in a response, or `None` if the request succeeded.
+fn error(response: &Response) -> Option<(ErrorCode, String)> {
+    let code = ErrorCode::try_from(response.error_code()).unwrap_or(ErrorCode::Unknown);
+    let why = response.message.clone().unwrap_or_default();
+    match response.success {
+        Some(true) => None,
+        Some(false) => Some((code, why)),
+        None => Some((ErrorCode::Unknown, format!("{why}: it is not known whether this was done"))),
+    }
+}

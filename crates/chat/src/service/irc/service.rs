@@ -1,0 +1,214 @@
+//! Answers the queries of IRC and web clients from the chat's state. A client sees only what its user is
+//! allowed to see.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use ovid_agent::Conn;
+use ovid_irc::{
+    Accounts, Admission, Channel, Events, Member, Moment, Person, Progress, Request, Rules, Service,
+};
+
+use super::super::{Conversation, ConversationId, Kind, UserId};
+use super::Chat;
+use super::names::{self, Names};
+use super::session::Session;
+
+/// The maximum number of users that a user search considers.
+const PEOPLE_MAX: usize = 2000;
+
+impl Chat<'_, '_> {
+    pub(super) fn user(&self, client: Conn) -> Option<UserId> {
+        Some(self.sessions.get(&client)?.user.as_ref()?.0)
+    }
+
+    /// A user of this cluster, as seen by the client's user.
+    pub(super) fn person(&self, client: Conn, user: UserId) -> Option<Arc<Person>> {
+        let own = self.user(client);
+        self.seen(client, user, own.is_some_and(|own| own == user || self.shares(own, user)))
+    }
+
+    /// Like [`Self::person`]. `is_known` says whether the two users share a conversation or are the same
+    /// user.
+    fn seen(&self, client: Conn, user: UserId, is_known: bool) -> Option<Arc<Person>> {
+        let own = self.user(client);
+        let name = Arc::clone(&self.turn.state.user(user)?.name);
+        let is_online = own == Some(user) || (is_known && self.front.is_online(user));
+        let away = (is_known && !is_online).then(|| Arc::from("offline: messages wait"));
+        Some(Arc::new(Person { away, is_online, ..self.named(client, &name, None) }))
+    }
+
+    /// A user of whom only the name is known.
+    pub(super) fn named(&self, client: Conn, name: &str, cluster: Option<&str>) -> Person {
+        let nick: Arc<str> = Names::of(client).nick_of(name, cluster).into();
+        Person {
+            username: Arc::clone(&nick),
+            nick,
+            host: cluster.map_or_else(|| Arc::clone(&self.rules.network), |tag| names::short_tag(tag).into()),
+            realname: name.into(),
+            account: cluster.is_none().then(|| name.into()),
+            away: None,
+            is_bot: false,
+            is_online: false,
+            since_ms: 0,
+            active_ms: 0,
+        }
+    }
+
+    fn shares(&self, one: UserId, other: UserId) -> bool {
+        let state = self.turn.state;
+        let mut conversations = state.conversations_of(one).filter_map(|id| state.conversation(id));
+        conversations.any(|conversation| conversation.is_member(other))
+    }
+
+    /// The group for a channel name, if the client's user is a member.
+    pub(super) fn own_group(&self, client: Conn, channel: &str) -> Option<(ConversationId, &Conversation)> {
+        let (state, user) = (self.turn.state, self.user(client)?);
+        let found = Names::of(client).find_group(state, channel).or_else(|| {
+            let is_match = |name: String| name.eq_ignore_ascii_case(channel);
+            state.conversations_of(user).find(|id| self.channel_name(client, *id).is_some_and(is_match))
+        })?;
+        let conversation = state.conversation(found)?;
+        conversation.is_member(user).then_some((found, conversation))
+    }
+
+    /// The conversation for a nickname or a channel name.
+    pub(super) fn find_conversation(&self, client: Conn, target: &str) -> Option<ConversationId> {
+        if target.starts_with('#') {
+            return self.own_group(client, target).map(|(id, _)| id);
+        }
+        let (state, user) = (self.turn.state, self.user(client)?);
+        let other = Names::of(client).find_user(state, target);
+        other.and_then(|other| state.direct(user, other)).or_else(|| {
+            let is_match = |name: String| name.eq_ignore_ascii_case(target);
+            state.conversations_of(user).find(|id| self.place_name(client, *id).is_some_and(is_match))
+        })
+    }
+
+    /// The IRC target of a conversation: its channel name, or the other user's nickname.
+    pub(super) fn place_name(&self, client: Conn, id: ConversationId) -> Option<String> {
+        let state = self.turn.state;
+        self.channel_name(client, id).or_else(|| match state.conversation(id)?.kind() {
+            Kind::Foreign { cluster, name, .. } => Some(Names::of(client).nick_of(name, Some(cluster))),
+            _ => Some(Names::of(client).nick_of(&state.name_of(id, self.user(client)?)?, None)),
+        })
+    }
+
+    /// The channel of a conversation, if it is a group.
+    pub(super) fn channel_name(&self, client: Conn, id: ConversationId) -> Option<String> {
+        let names = Names::of(client);
+        match self.turn.state.conversation(id)?.kind() {
+            Kind::Group { name, .. } => Some(names.channel_of(name, None)),
+            Kind::Foreign { cluster, name, is_group: true, .. } => {
+                Some(names.channel_of(name, Some(cluster)))
+            }
+            _ => None,
+        }
+    }
+
+    /// The groups of the client's user.
+    pub(super) fn own_groups(&self, client: Conn) -> Vec<(ConversationId, Arc<str>)> {
+        let conversations =
+            self.user(client).into_iter().flat_map(|user| self.turn.state.conversations_of(user));
+        conversations.filter_map(|id| Some((id, self.channel_name(client, id)?.into()))).collect()
+    }
+
+    fn info(&self, client: Conn, (id, conversation): (ConversationId, &Conversation)) -> Option<Channel> {
+        Some(Channel {
+            name: self.channel_name(client, id)?.into(),
+            topic: None,
+            modes: vec!["+ins".to_owned()],
+            created_ms: 0,
+            members: conversation.members().len(),
+            is_secret: true,
+            joined: !self.sessions.get(&client)?.hidden.contains(&id),
+        })
+    }
+}
+
+impl Service for Chat<'_, '_> {
+    fn rules(&self) -> &Rules {
+        self.rules
+    }
+
+    fn find(&self, client: Conn, nick: &str) -> Option<Arc<Person>> {
+        let names = Names::of(client);
+        if let (name, Some(cluster)) = names.split(nick) {
+            return Some(Arc::new(self.named(client, &names.name_of(name), Some(cluster))));
+        }
+        self.person(client, names.find_user(self.turn.state, nick)?)
+    }
+
+    fn people(&self, client: Conn) -> Vec<Arc<Person>> {
+        let own = self.user(client);
+        let known = own.map(|user| self.turn.state.acquaintances(user)).unwrap_or_default();
+        known.into_iter().take(PEOPLE_MAX).filter_map(|user| self.seen(client, user, true)).collect()
+    }
+
+    fn channel(&self, client: Conn, name: &str) -> Option<Channel> {
+        self.info(client, self.own_group(client, name)?)
+    }
+
+    fn members(&self, client: Conn, channel: &str) -> Vec<Member> {
+        let Some((_, conversation)) = self.own_group(client, channel) else { return Vec::new() };
+        let maker = match conversation.kind() {
+            Kind::Group { maker, .. } => Some(*maker),
+            _ => None,
+        };
+        let members = conversation.members().filter_map(|user| {
+            let prefixes = if maker == Some(user) { "@".to_owned() } else { String::new() };
+            Some(Member { person: self.seen(client, user, true)?, prefixes })
+        });
+        members.collect()
+    }
+
+    fn channels(&self, client: Conn) -> Vec<Channel> {
+        let groups = self.own_groups(client).into_iter();
+        groups.filter_map(|(id, _)| self.info(client, (id, self.turn.state.conversation(id)?))).collect()
+    }
+
+    fn channels_of(&self, client: Conn, person: &Person) -> Vec<(String, Arc<str>)> {
+        let Some(user) = Names::of(client).find_user(self.turn.state, &person.nick) else {
+            return Vec::new();
+        };
+        let shared = self.own_groups(client).into_iter().filter_map(|(id, name)| {
+            let conversation = self.turn.state.conversation(id).filter(|it| it.is_member(user))?;
+            let is_maker = matches!(conversation.kind(), Kind::Group { maker, .. } if *maker == user);
+            Some((if is_maker { "@".to_owned() } else { String::new() }, name))
+        });
+        shared.collect()
+    }
+
+    fn user_modes(&self, _: Conn) -> String {
+        "i".to_owned()
+    }
+
+    fn has_index(&self) -> bool {
+        self.front.has_index()
+    }
+
+    fn admission(&self) -> Admission {
+        Admission { accounts: Accounts::Required, ..Admission::default() }
+    }
+
+    fn unread(&self, client: Conn, target: &str) -> Option<u64> {
+        let (state, user) = (self.turn.state, self.user(client)?);
+        let id = self.find_conversation(client, target)?;
+        Some(state.conversation(id)?.last().0.saturating_sub(state.mark(user, id)?.0))
+    }
+
+    fn opened(&mut self, _: Moment, client: Conn, peer: SocketAddr) -> Result<(), String> {
+        self.front.open_internal(self.turn, client, peer)?;
+        self.sessions.insert(client, Session::default());
+        Ok(())
+    }
+
+    fn request(&mut self, _: Moment, client: Conn, request: Request, events: &mut Events) -> Progress {
+        self.carry_out(client, request, events)
+    }
+
+    fn left(&mut self, _: Moment, client: Conn, _: &str, _: &mut Events) {
+        self.sessions.remove(&client);
+        self.front.closed(self.turn.now, self.turn.state, client);
+    }
+}

@@ -1,0 +1,265 @@
+//! A front's connection to one shard: the member in use, and the records received but not yet applied.
+//!
+//! All members are probed on each tick. A reply shows that the member reaches a majority and is up to date,
+//! so the same probes both select the member and serve as read barriers. Requests without a reply are resent
+//! on the next tick.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use ovid_agent::time::Time;
+use ovid_agent::{Dest, Outbox, Peer, Port, WireError};
+
+use super::wire::{Request, ShardMessage};
+use crate::service::state::Receipt;
+use crate::service::{Command, ConversationId, MessengerMessage, ReadRequest, Record, ShardCommand, State};
+
+#[derive(Debug)]
+pub(super) struct Feed {
+    life: u64,
+    shard: usize,
+    /// The routes to the shard's members, by rank. Lower ranks are preferred.
+    pub(super) routes: BTreeMap<usize, String>,
+    /// The members that have answered a probe, each with its rank and the time of its last reply.
+    members: BTreeMap<Peer, (usize, Time)>,
+    current: Option<Peer>,
+    pub(super) stage: Stage,
+    attempt: u64,
+    /// The position up to which the view has applied this shard's records. `inbox` holds the next records.
+    pub(super) position: u64,
+    pub(super) inbox: VecDeque<(Record, Receipt)>,
+    /// The last probe round whose position the view has reached. `rounds` holds the later rounds and their
+    /// positions.
+    round: u64,
+    rounds: VecDeque<(u64, u64)>,
+    /// Pending reads by token, each with the time at which it was sent.
+    reads: BTreeMap<u64, (ReadRequest, Option<Time>)>,
+    /// The conversations whose copy update was proposed since the last tick and has not been applied yet.
+    pub(super) copying: BTreeSet<ConversationId>,
+}
+
+#[derive(Debug)]
+pub(super) enum Stage {
+    /// Downloading the summary (the shard's state without messages): the bytes so far, and when the last part
+    /// arrived.
+    Loading(Vec<u8>, Time),
+    /// The summary is complete, but waits until the view has this directory version.
+    Loaded(Box<State>, u64),
+    Following,
+}
+
+impl Feed {
+    pub(super) fn new(life: u64, shard: usize) -> Self {
+        Self {
+            life,
+            shard,
+            routes: BTreeMap::new(),
+            members: BTreeMap::new(),
+            current: None,
+            stage: Stage::Loading(Vec::new(), Time::ZERO),
+            attempt: 0,
+            position: 0,
+            inbox: VecDeque::new(),
+            round: 0,
+            rounds: VecDeque::new(),
+            reads: BTreeMap::new(),
+            copying: BTreeSet::new(),
+        }
+    }
+
+    /// Starts over with a new summary.
+    pub(super) fn reload(&mut self, now: Time) {
+        (self.stage, self.position) = (Stage::Loading(Vec::new(), now), 0);
+        self.attempt += 1;
+        self.inbox.clear();
+        self.reads.clear();
+    }
+
+    pub(super) fn has_member(&self) -> bool {
+        self.current.is_some()
+    }
+
+    /// Whether any member has answered a probe recently.
+    pub(super) fn answers(&self, now: Time) -> bool {
+        self.members.values().any(|(_, at)| now <= *at + LAG_MAX)
+    }
+
+    pub(super) fn is_following(&self) -> bool {
+        matches!(self.stage, Stage::Following)
+    }
+
+    pub(super) fn probe(&self, round: u64, out: &mut Outbox<MessengerMessage>) {
+        for (&rank, route) in &self.routes {
+            self.send_to(route.clone(), Request::Probe { round, rank }, out);
+        }
+    }
+
+    pub(super) fn on_probed(&mut self, now: Time, (member, rank): (Peer, usize), round: u64, position: u64) {
+        self.members.insert(member, (rank, now));
+        if round > self.rounds.back().map_or(self.round, |(last, _)| *last) {
+            self.rounds.truncate(ROUNDS_MAX - 1);
+            self.rounds.push_back((round, position));
+        }
+    }
+
+    /// The latest probe round for which the view has everything that was committed before that round.
+    pub(super) fn round_reached(&mut self) -> u64 {
+        while let Some(&(round, _)) = self.rounds.front().filter(|(_, position)| *position <= self.position) {
+            self.round = round;
+            self.rounds.pop_front();
+        }
+        self.round
+    }
+
+    /// Forgets a member. Returns whether it is the one in use.
+    pub(super) fn link_down(&mut self, member: Peer) -> bool {
+        self.members.remove(&member);
+        self.current == Some(member)
+    }
+
+    /// Selects the member to use, and returns whether it changed. A working member is replaced by a preferred
+    /// one only while no proposal is in flight (`is_idle`), because a later proposal could overtake it.
+    pub(super) fn choose(&mut self, now: Time, is_idle: bool) -> bool {
+        let latest = self.members.values().map(|(_, at)| *at).max().unwrap_or(now);
+        self.members.retain(|_, (_, at)| latest <= *at + LAG_MAX);
+        let best = self.members.iter().min_by_key(|(_, (rank, _))| *rank).map(|(member, _)| *member);
+        let works = self.current.is_some_and(|member| self.members.contains_key(&member));
+        if best == self.current || (works && !(is_idle && self.is_following())) {
+            return false;
+        }
+        self.current = best;
+        self.reads.values_mut().for_each(|(_, sent_at)| *sent_at = None);
+        self.copying.clear();
+        if let Stage::Loading(..) = self.stage {
+            self.reload(now);
+        }
+        true
+    }
+
+    /// Expires overdue requests so that they are resent. `is_wanted` says whether a read is still needed.
+    pub(super) fn tick(&mut self, now: Time, is_wanted: impl Fn(u64) -> bool) {
+        self.copying.clear();
+        self.reads.retain(|token, (_, sent_at)| {
+            sent_at.take_if(|at| *at + LAG_MAX < now);
+            is_wanted(*token)
+        });
+        // A member that has restarted no longer has the rest of this summary.
+        if matches!(&self.stage, Stage::Loading(bytes, at) if !bytes.is_empty() && *at + SUMMARY_TIMEOUT < now)
+        {
+            self.reload(now);
+        }
+    }
+
+    /// Requests the next summary part or the next records, unless received data is still waiting to be
+    /// applied.
+    pub(super) fn ask(&self, out: &mut Outbox<MessengerMessage>) {
+        match &self.stage {
+            Stage::Loading(bytes, _) => {
+                self.send(Request::Summary { attempt: self.attempt, offset: bytes.len() }, out);
+            }
+            Stage::Following if self.inbox.is_empty() => {
+                self.send(Request::Fetch { after: self.position }, out);
+            }
+            Stage::Following | Stage::Loaded(..) => {}
+        }
+    }
+
+    pub(super) fn on_summary(
+        &mut self,
+        now: Time,
+        place: (u64, usize),
+        (part, is_last): (&[u8], bool),
+        out: &mut Outbox<MessengerMessage>,
+    ) -> Result<(), WireError> {
+        let Stage::Loading(bytes, at) = &mut self.stage else { return Ok(()) };
+        if place != (self.attempt, bytes.len()) {
+            return Ok(());
+        }
+        bytes.extend_from_slice(part);
+        *at = now;
+        if is_last {
+            let state = State::of_summary(&std::mem::take(bytes).into())?;
+            let version = state.newest_copy();
+            self.stage = Stage::Loaded(Box::new(state), version);
+        }
+        self.ask(out);
+        Ok(())
+    }
+
+    /// Whether the records after this position are the ones needed next.
+    pub(super) fn needs(&self, after: u64) -> bool {
+        self.is_following() && self.inbox.is_empty() && after == self.position
+    }
+
+    pub(super) fn on_records(&mut self, after: u64, records: &[(Bytes, Receipt)]) -> Result<(), WireError> {
+        if self.needs(after) {
+            for (record, receipt) in records {
+                self.inbox.push_back((Record::decode(record)?, *receipt));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn propose(&self, record: &Record, out: &mut Outbox<MessengerMessage>) {
+        self.send(Request::Propose { record: record.encode().into() }, out);
+    }
+
+    /// Proposes a command that no client is waiting for.
+    pub(super) fn propose_own(&self, command: ShardCommand, out: &mut Outbox<MessengerMessage>) {
+        self.propose(&Record { life: 0, number: 0, at_ms: 0, command: Command::Shard(command) }, out);
+    }
+
+    /// Proposes updates for the first few copies that lag behind the directory.
+    pub(super) fn update_copies(&mut self, view: &State, out: &mut Outbox<MessengerMessage>) {
+        for id in view.stale_copies(self.shard).take(COPIES_IN_FLIGHT_MAX) {
+            if self.copying.insert(id)
+                && let Some(command) = view.copy_command(id)
+            {
+                self.propose_own(command, out);
+            }
+        }
+    }
+
+    pub(super) fn add_read(&mut self, token: u64, wanted: ReadRequest) {
+        self.reads.insert(token, (wanted, None));
+    }
+
+    pub(super) fn end_read(&mut self, token: u64) {
+        self.reads.remove(&token);
+    }
+
+    /// Sends the oldest reads, unless they are already in flight.
+    pub(super) fn send_reads(&mut self, now: Time, out: &mut Outbox<MessengerMessage>) {
+        let mut reads = std::mem::take(&mut self.reads);
+        for (&token, (wanted, sent_at)) in reads.iter_mut().take(READS_IN_FLIGHT_MAX) {
+            if sent_at.is_none() {
+                *sent_at = Some(now);
+                self.send(Request::Read { token, position: self.position, wanted: *wanted }, out);
+            }
+        }
+        self.reads = reads;
+    }
+
+    fn send(&self, request: Request, out: &mut Outbox<MessengerMessage>) {
+        if let Some(member) = self.current {
+            self.send_to((member, PORT), request, out);
+        }
+    }
+
+    fn send_to(&self, to: impl Into<Dest>, request: Request, out: &mut Outbox<MessengerMessage>) {
+        out.send(
+            to,
+            MessengerMessage::Shard(ShardMessage::Request { life: self.life, shard: self.shard, request }),
+        );
+    }
+}
+
+const PORT: Port = Port(1);
+/// A member is not used if its last reply is this much older than another member's.
+const LAG_MAX: Duration = Duration::from_millis(1200);
+const SUMMARY_TIMEOUT: Duration = Duration::from_secs(5);
+const ROUNDS_MAX: usize = 16;
+const COPIES_IN_FLIGHT_MAX: usize = 128;
+/// Each reply can be 1 MiB, and all of them must fit into a link's queue.
+const READS_IN_FLIGHT_MAX: usize = 8;

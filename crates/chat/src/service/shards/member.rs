@@ -1,0 +1,352 @@
+//! A member of one shard's replicated log. It has no clients, and serves the requests of fronts.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use log::warn;
+use ovid_agent::time::Time;
+use ovid_agent::{
+    Agent, Configure, Input, LogKeeper, Mistake, Outbox, Peer, Refusal, Row, Setup, WireError, seldom,
+};
+
+use super::wire::{Reply, Request, ShardMessage};
+use crate::service::settings::{self, need_rows};
+use crate::service::state::Receipt;
+use crate::service::{ClusterKey, Command, Limits, MessengerMessage, ReadRequest, ReadResult, Record, State};
+
+/// The agent `messenger/shard`.
+#[derive(Debug)]
+pub struct Member {
+    shard: usize,
+    /// The key and limits that this member proposes while it leads. Only the directory stores a key.
+    key: ClusterKey,
+    limits: Limits,
+    leads: bool,
+    state: State,
+    /// The reason why the state is unusable, if it is.
+    failure: Option<String>,
+    /// The most recent records, ending at the state's position.
+    recent: VecDeque<(Bytes, Receipt)>,
+    recent_bytes: usize,
+    recent_bytes_max: usize,
+    fronts: BTreeMap<Peer, Follower>,
+    /// Whether a barrier is outstanding. There is one at a time, and it covers the probes that arrived before
+    /// it.
+    awaits_barrier: bool,
+    /// Outstanding range scans, each with its front, that front's incarnation, the front's token and the
+    /// request.
+    scans: BTreeMap<u64, (Peer, u64, u64, ReadRequest)>,
+    tokens: u64,
+    flush_at: Option<Time>,
+    tick_at: Time,
+    posted: u64,
+    not_understood: u64,
+}
+
+/// A front's pending requests.
+#[derive(Debug)]
+struct Follower {
+    life: u64,
+    heard_at: Time,
+    /// The rank of this member among the front's routes, once it has probed.
+    rank: Option<usize>,
+    /// The probe rounds covered by the current barrier and by the next one.
+    probe: Option<u64>,
+    next_probe: Option<u64>,
+    fetch: Option<u64>,
+    /// The summary that the front is downloading, with its attempt number and the time of its last request.
+    summary: Option<(u64, Bytes, Time)>,
+}
+
+impl Configure for Member {
+    fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
+        need_rows(setup)?;
+        let limits = settings::limits(setup)?;
+        if limits.members_max > MEMBERS_LIMIT {
+            let what = format!("members_max: expected at most {MEMBERS_LIMIT} in a chat with shards");
+            return Err(Mistake::in_attr("limits", what));
+        }
+        Ok(Self {
+            shard: setup.shard() as usize,
+            key: ClusterKey::new(setup.secret()),
+            limits,
+            leads: setup.log() == LogKeeper::Disk,
+            state: State::new(),
+            failure: None,
+            recent: VecDeque::new(),
+            recent_bytes: 0,
+            recent_bytes_max: RECENT_BYTES_MAX,
+            fronts: BTreeMap::new(),
+            awaits_barrier: false,
+            scans: BTreeMap::new(),
+            tokens: 0,
+            flush_at: None,
+            tick_at: Time::ZERO,
+            posted: 0,
+            not_understood: 0,
+        })
+    }
+}
+
+impl Agent for Member {
+    type Msg = MessengerMessage;
+
+    fn handle(&mut self, now: Time, input: Input<'_, MessengerMessage>, out: &mut Outbox<MessengerMessage>) {
+        match input {
+            Input::Restore { rows, first, last } => self.restore(rows, first, last.is_some()),
+            Input::StoreFailed { why } => self.failure = Some(why.to_owned()),
+            Input::Committed { record, .. } => self.apply(now, record),
+            Input::Leads { leads } => {
+                self.leads = leads;
+                self.tick(now, out);
+            }
+            Input::Timeout => {
+                if self.tick_at <= now {
+                    self.tick(now, out);
+                }
+                self.flush(out);
+            }
+            Input::Message {
+                from,
+                message: MessengerMessage::Shard(ShardMessage::Request { life, shard, request }),
+                ..
+            } if shard == self.shard && self.failure.is_none() => {
+                self.on_request(now, (from, life), request, out);
+            }
+            Input::Barrier { .. } => self.on_barrier(now, out),
+            Input::Looked { looked } => {
+                if let Some((front, life, token, wanted)) = self.scans.remove(&looked.token) {
+                    let messages = self.state.finish_read(&wanted, &looked.rows);
+                    reply(self.shard, (front, life), Reply::Read { token, messages }, out);
+                }
+            }
+            Input::NotCommitted { record, why: Refusal::Busy } => {
+                if let Ok(Record { life, number, .. }) = Record::decode(record)
+                    && let Some((front, _)) = self.fronts.iter().find(|(_, front)| front.life == life)
+                {
+                    reply(self.shard, (*front, life), Reply::Busy { number }, out);
+                }
+            }
+            Input::Commands { commands } => commands.obey(out, |_, _| {
+                Some("error usage a member of a shard has only the commands of `log help`".to_owned())
+            }),
+            _ => {}
+        }
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        self.flush_at.or(Some(self.tick_at))
+    }
+
+    fn keeps_rows(&self) -> bool {
+        true
+    }
+
+    fn take_rows(&mut self) -> Vec<Row> {
+        self.state.take_rows()
+    }
+
+    fn counters(&self) -> Vec<(&'static str, u64)> {
+        let own = [("posted", self.posted), ("records_not_understood", self.not_understood)];
+        own.into_iter().chain(self.state.counters()).collect()
+    }
+
+    fn about(&self) -> Option<String> {
+        self.failure.as_ref().map(|why| format!("serves no front: {why}"))
+    }
+}
+
+impl Member {
+    /// Sets how many bytes of recent records are kept for lagging fronts.
+    pub(crate) fn keeping(self, recent_bytes_max: usize) -> Self {
+        Self { recent_bytes_max, ..self }
+    }
+
+    fn restore(&mut self, rows: &[Row], first: bool, last: bool) {
+        if first {
+            (self.failure, self.recent_bytes) = (None, 0);
+            self.recent.clear();
+            self.scans.clear();
+        }
+        if let Err(WireError(why)) = self.state.restore(rows, first, last) {
+            warn!("messenger: the stored rows of a shard cannot be decoded: {why}");
+            self.failure = Some("the stored rows cannot be decoded".to_owned());
+        }
+    }
+
+    fn apply(&mut self, now: Time, record: &[u8]) {
+        let Ok(Record { at_ms, command, .. }) = Record::decode(record) else {
+            if seldom::should_log(&mut self.not_understood) {
+                warn!("messenger: skipped a record that cannot be decoded");
+            }
+            return;
+        };
+        let outcome = self.state.apply(at_ms, command);
+        let receipt = self.state.receipt(&outcome);
+        self.posted += u64::from(matches!(receipt, Receipt::Posted { .. }));
+        self.recent.push_back((Bytes::copy_from_slice(record), receipt));
+        self.recent_bytes += record.len() + RECORD_OVERHEAD_BYTES;
+        while self.recent_bytes > self.recent_bytes_max
+            && let Some((oldest, _)) = self.recent.pop_front()
+        {
+            self.recent_bytes -= oldest.len() + RECORD_OVERHEAD_BYTES;
+        }
+        self.flush_at = Some(now);
+    }
+
+    /// Forgets silent fronts and, on the leader, proposes any settings that the log lacks.
+    fn tick(&mut self, now: Time, out: &mut Outbox<MessengerMessage>) {
+        self.tick_at = now + TICK;
+        self.fronts.retain(|_, front| {
+            front.summary.take_if(|(_, _, asked_at)| *asked_at + FRONT_TIMEOUT < now);
+            now <= front.heard_at + FRONT_TIMEOUT
+        });
+        if !self.leads || self.failure.is_some() {
+            return;
+        }
+        let mut propose = |command| out.propose(Record { life: 0, number: 0, at_ms: 0, command }.encode());
+        if *self.state.limits() != self.limits {
+            propose(Command::Limits { limits: self.limits });
+        }
+        if self.shard == 0 && self.state.key().is_none() {
+            propose(Command::Key { key: self.key.clone() });
+        }
+    }
+
+    fn on_request(
+        &mut self,
+        now: Time,
+        from: (Peer, u64),
+        request: Request,
+        out: &mut Outbox<MessengerMessage>,
+    ) {
+        let (peer, life) = from;
+        let new = || Follower {
+            life,
+            heard_at: now,
+            rank: None,
+            probe: None,
+            next_probe: None,
+            fetch: None,
+            summary: None,
+        };
+        let front = self.fronts.entry(peer).or_insert_with(new);
+        if front.life != life {
+            *front = new();
+        }
+        front.heard_at = now;
+        match request {
+            Request::Probe { round, rank } => {
+                (front.rank, front.next_probe) = (Some(rank), Some(round));
+                self.ask_barrier(out);
+            }
+            Request::Propose { record } => out.propose(record.into()),
+            Request::Fetch { after } => {
+                (front.fetch, front.summary) = (Some(after), None);
+                self.flush_at = Some(now);
+            }
+            // A view cannot follow records from before the chat was sharded.
+            Request::Summary { .. } if self.shard == 0 && self.state.shards().is_none() => {}
+            Request::Summary { attempt, offset } => {
+                let summary = match front.summary.take() {
+                    Some((known, summary, _)) if known == attempt => summary,
+                    _ if offset == 0 => self.state.summary(),
+                    _ => return,
+                };
+                let end = summary.len().min(offset.saturating_add(REPLY_BYTES));
+                let (bytes, is_last) = (summary.slice(offset.min(end)..end), end == summary.len());
+                front.summary = Some((attempt, summary, now));
+                reply(self.shard, from, Reply::Summary { attempt, offset, bytes, is_last }, out);
+            }
+            Request::Read { position, .. }
+                if position > self.state.position() || self.scans.len() >= SCANS_MAX => {}
+            Request::Read { token, wanted, .. } => {
+                self.tokens += 1;
+                match self.state.read(self.tokens, &wanted) {
+                    ReadResult::Messages(messages) => {
+                        reply(self.shard, from, Reply::Read { token, messages }, out);
+                    }
+                    ReadResult::Look { look, wanted } => {
+                        self.scans.insert(self.tokens, (peer, life, token, wanted));
+                        out.look(look);
+                    }
+                }
+            }
+        }
+    }
+
+    fn ask_barrier(&mut self, out: &mut Outbox<MessengerMessage>) {
+        if !self.awaits_barrier && self.fronts.values().any(|front| front.next_probe.is_some()) {
+            self.awaits_barrier = true;
+            for front in self.fronts.values_mut() {
+                front.probe = front.next_probe.take();
+            }
+            out.barrier(0);
+        }
+    }
+
+    fn on_barrier(&mut self, now: Time, out: &mut Outbox<MessengerMessage>) {
+        self.awaits_barrier = false;
+        let (position, shards) = (self.state.position(), self.state.shards().unwrap_or_default());
+        let writer = self.archiver(now);
+        for (peer, front) in &mut self.fronts {
+            if let Some((round, rank)) = front.probe.take().zip(front.rank).filter(|_| self.failure.is_none())
+            {
+                let archives = writer.map(|writer| writer == *peer);
+                let probed = Reply::Probed { round, rank, position, shards, archives };
+                reply(self.shard, (*peer, front.life), probed, out);
+            }
+        }
+        self.ask_barrier(out);
+    }
+
+    /// If this member leads the directory, the front that should write the archive: the nearest live one.
+    fn archiver(&self, now: Time) -> Option<Peer> {
+        let alive = self.fronts.iter().filter(|(_, front)| now <= front.heard_at + ARCHIVER_LEASE);
+        let nearest = alive.filter_map(|(peer, front)| Some((front.rank?, *peer))).min();
+        nearest.map(|(_, peer)| peer).filter(|_| self.leads && self.shard == 0)
+    }
+
+    /// Sends new records to the fronts that are waiting for them.
+    fn flush(&mut self, out: &mut Outbox<MessengerMessage>) {
+        self.flush_at = None;
+        let position = self.state.position();
+        for (peer, front) in &mut self.fronts {
+            let Some(after) = front.fetch.take_if(|after| *after < position && self.failure.is_none()) else {
+                continue;
+            };
+            let missing = usize::try_from(position - after).unwrap_or(usize::MAX);
+            let answer = self.recent.len().checked_sub(missing).map_or(Reply::Gone { after }, |first| {
+                let mut bytes = 0;
+                let records = self.recent.range(first..).take_while(|(record, _)| {
+                    let has_room = bytes < REPLY_BYTES;
+                    bytes += record.len() + RECORD_OVERHEAD_BYTES;
+                    has_room
+                });
+                Reply::Records { after, records: records.cloned().collect() }
+            });
+            reply(self.shard, (*peer, front.life), answer, out);
+        }
+    }
+}
+
+fn reply(shard: usize, (front, life): (Peer, u64), reply: Reply, out: &mut Outbox<MessengerMessage>) {
+    out.send(front, MessengerMessage::Shard(ShardMessage::Reply { life, shard, reply }));
+}
+
+const TICK: Duration = Duration::from_secs(1);
+/// A front that sends no request for this long is forgotten.
+const FRONT_TIMEOUT: Duration = Duration::from_secs(30);
+/// If the archiving front and the directory's leader exchange no message for this long, another front takes
+/// over.
+pub(super) const ARCHIVER_LEASE: Duration = Duration::from_secs(3);
+/// The size of the buffer of recent records. A front that lags further behind must reload summaries.
+const RECENT_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// The approximate memory overhead of a buffered record.
+const RECORD_OVERHEAD_BYTES: usize = 96;
+/// A reply is closed once it reaches this size, so its last record may exceed it.
+const REPLY_BYTES: usize = 1024 * 1024;
+const SCANS_MAX: usize = 4096;
+/// A group's member list must fit into one record.
+const MEMBERS_LIMIT: usize = 50_000;

@@ -1,0 +1,28 @@
+//! Lets `ovid backup` check that the shards of a restored chat are consistent with each other.
+
+use std::any::Any;
+
+use ovid_agent::{RestoredShard, Row};
+
+use crate::service::{Record, State};
+
+impl RestoredShard for State {
+    fn add_rows(&mut self, rows: &[Row], is_first: bool, is_last: bool) {
+        drop(self.restore(rows, is_first, is_last));
+    }
+
+    fn add_record(&mut self, record: &[u8]) {
+        if let Ok(Record { at_ms, command, .. }) = Record::decode(record) {
+            self.apply_without_messages(at_ms, command);
+        }
+    }
+
+    fn shard_count(&self) -> Option<usize> {
+        self.shards()
+    }
+
+    fn lacks(&self, other: &dyn RestoredShard) -> Option<&'static str> {
+        let other = (other as &dyn Any).downcast_ref::<Self>()?;
+        self.is_behind(other).then_some("a change of a conversation")
+    }
+}

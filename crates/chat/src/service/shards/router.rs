@@ -1,0 +1,355 @@
+//! Routes a front's client proposals to their shards, preserving the order within each connection.
+//!
+//! The proposals of one connection form a *lane*. Consecutive proposals for the same log are pipelined. A
+//! proposal for a different log waits until all earlier ones have an outcome.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use ovid_agent::time::Time;
+use ovid_agent::{Conn, Outbox, Refusal};
+
+use super::feed::Feed;
+use crate::service::{
+    ClientInstance, Command, ConversationId, MessageNumber, MessengerMessage, Outcome, Record, Refused,
+    ShardCommand, ShardPost, State, Target, UserId,
+};
+
+#[derive(Debug, Default)]
+pub(super) struct Router {
+    lanes: BTreeMap<Conn, Lane>,
+    /// The lanes that may be able to make progress. `blocked` holds those waiting for the directory, a copy
+    /// or a member.
+    ready: BTreeSet<Conn>,
+    blocked: BTreeSet<Conn>,
+    /// The proposals in flight, by number.
+    sent: BTreeMap<u64, Sent>,
+    /// Group changes that the directory has applied, each with the version that the group's copy must reach.
+    copying: BTreeMap<u64, (ConversationId, u64)>,
+    /// The total size of all proposals without an outcome.
+    bytes: usize,
+    /// Outcomes that the router decided itself, with their proposal numbers.
+    pub(super) results: VecDeque<(u64, Result<Outcome, Refusal>)>,
+}
+
+#[derive(Debug, Default)]
+struct Lane {
+    waiting: VecDeque<Proposal>,
+    bytes: usize,
+    /// The number of proposals in flight. `last` describes the most recent one.
+    in_flight: usize,
+    last: Option<(Track, Option<Numbered>)>,
+    /// A client instance that has sent its first message but is not known to any shard yet. It is new, rather
+    /// than forgotten.
+    new_instance: Option<(UserId, ClientInstance)>,
+}
+
+#[derive(Debug)]
+struct Proposal {
+    record: Record,
+    bytes: usize,
+    until: Time,
+    /// The directory's version and newest conversation at the time when the recipient's name was looked up.
+    version: u64,
+    newest: ConversationId,
+    /// Whether the directory has been asked to create the conversation since the last tick.
+    is_beginning: bool,
+}
+
+#[derive(Debug)]
+struct Sent {
+    lane: Option<Conn>,
+    shard: usize,
+    bytes: usize,
+    until: Time,
+    /// The group that the proposal changes, if any.
+    group: Option<ConversationId>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Numbered(UserId, ClientInstance, u64);
+
+/// Where a proposal goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Track {
+    Directory,
+    Messages(usize),
+}
+
+/// What to do with the first proposal of a lane.
+enum Step {
+    Send(Track, Command),
+    Answer(Outcome),
+    Begin(UserId, UserId),
+    Wait,
+}
+
+impl Router {
+    /// Queues a client's proposal. `bytes` is its encoded size.
+    pub(super) fn add(&mut self, now: Time, view: &State, conn: Conn, record: Record, bytes: usize) {
+        let lane = self.lanes.entry(conn).or_default();
+        if let Some(Numbered(user, instance, 1)) = numbered(&record.command)
+            && view.outcome_by_number(user, instance, 1).is_none()
+        {
+            lane.new_instance = Some((user, instance));
+        }
+        if self.bytes + bytes > BYTES_MAX || lane.bytes + bytes > LANE_BYTES_MAX {
+            return self.results.push_back((record.number, Err(Refusal::Busy)));
+        }
+        self.bytes += bytes;
+        lane.bytes += bytes;
+        let (version, newest) = view.directory();
+        lane.waiting.push_back(Proposal {
+            record,
+            bytes,
+            until: now + PROPOSAL_TIMEOUT,
+            version,
+            newest,
+            is_beginning: false,
+        });
+        self.ready.insert(conn);
+    }
+
+    /// Tracks a proposal that belongs to no lane and was sent to `shard`.
+    pub(super) fn add_sent(&mut self, now: Time, number: u64, shard: usize) {
+        self.sent
+            .insert(number, Sent { lane: None, shard, bytes: 0, until: now + PROPOSAL_TIMEOUT, group: None });
+    }
+
+    /// Called when the view has applied one of this front's proposals. Returns whether the client can be
+    /// answered now.
+    pub(super) fn applied(&mut self, view: &State, number: u64, outcome: &Outcome) -> bool {
+        let (version, _) = view.directory();
+        let group = self.sent.get(&number).and_then(|sent| sent.group);
+        if let (Some(group), Outcome::Done(_)) =
+            (group.filter(|group| !view.is_copied(*group, version)), outcome)
+        {
+            self.copying.insert(number, (group, version));
+            return false;
+        }
+        if let Some(lane) = self.sent.get(&number).and_then(|sent| self.lanes.get_mut(&sent.lane?)) {
+            lane.new_instance.take_if(|(user, instance)| view.expected(*user, *instance).is_some());
+        }
+        self.settle(number);
+        true
+    }
+
+    pub(super) fn finish(&mut self, number: u64, result: Result<Outcome, Refusal>) {
+        self.settle(number);
+        self.results.push_back((number, result));
+    }
+
+    /// Retries the blocked lanes after the directory, a copy or a shard's member has changed.
+    pub(super) fn unblock(&mut self, view: &State) {
+        self.ready.append(&mut self.blocked);
+        let copied = self.copying.iter().filter(|(_, (group, version))| view.is_copied(*group, *version));
+        for number in copied.map(|(number, _)| *number).collect::<Vec<_>>() {
+            self.finish(number, Ok(Outcome::Done(Vec::new())));
+        }
+    }
+
+    pub(super) fn is_idle(&self, shard: usize) -> bool {
+        self.sent.values().all(|sent| sent.shard != shard)
+    }
+
+    /// Shortens the deadlines of the proposals sent to an abandoned member. Those that reached the log will
+    /// appear soon, and the rest are lost.
+    pub(super) fn member_lost(&mut self, now: Time, shard: usize) {
+        for sent in self.sent.values_mut().filter(|sent| sent.shard == shard) {
+            sent.until = sent.until.min(now + MEMBER_LOST_TIMEOUT);
+        }
+    }
+
+    /// Expires overdue proposals and removes unused lanes.
+    pub(super) fn tick(&mut self, now: Time, view: &State, is_open: impl Fn(Conn) -> bool) {
+        let unknown = || Refusal::Failed("a shard does not answer in time".to_owned());
+        let overdue = self.sent.iter().filter(|(_, sent)| sent.until <= now).map(|(number, _)| *number);
+        for number in overdue.collect::<Vec<_>>() {
+            self.finish(number, Err(unknown()));
+        }
+        self.lanes.retain(|conn, lane| {
+            while lane.waiting.front().is_some_and(|first| first.until <= now)
+                && let Some(Proposal { record, bytes, .. }) = lane.waiting.pop_front()
+            {
+                self.bytes -= bytes;
+                lane.bytes -= bytes;
+                // An earlier transmission of a numbered message may have been accepted.
+                let why = if numbered(&record.command).is_some() { unknown() } else { Refusal::Busy };
+                self.results.push_back((record.number, Err(why)));
+            }
+            if let Some(first) = lane.waiting.front_mut() {
+                first.is_beginning = false;
+            }
+            lane.new_instance
+                .take_if(|(user, instance)| !is_open(*conn) || view.expected(*user, *instance).is_some());
+            lane.bytes > 0 || lane.new_instance.is_some()
+        });
+    }
+
+    /// Sends every proposal that is ready. `feeds` must cover all shards of the view.
+    pub(super) fn dispatch(&mut self, view: &State, feeds: &[Feed], out: &mut Outbox<MessengerMessage>) {
+        while let Some(conn) = self.ready.pop_first() {
+            while self.dispatch_first(conn, view, feeds, out) {}
+        }
+    }
+
+    /// Tries to dispatch the first proposal of a lane, and returns whether it was dequeued.
+    fn dispatch_first(
+        &mut self,
+        conn: Conn,
+        view: &State,
+        feeds: &[Feed],
+        out: &mut Outbox<MessengerMessage>,
+    ) -> bool {
+        let Some(lane) = self.lanes.get_mut(&conn) else { return false };
+        let Some(mut first) = lane.waiting.pop_front() else { return false };
+        let before = lane.last.filter(|_| lane.in_flight > 0).map(|(track, _)| track);
+        match lane.step(view, &first) {
+            Step::Send(track, command)
+                if before.is_none_or(|it| it == track) && feeds[track.shard()].has_member() =>
+            {
+                let Proposal { record, bytes, until, .. } = first;
+                let (shard, group) = (track.shard(), changed_group(&command));
+                if let Some(shard @ 1..) = group.map(|group| view.shard_of(group)) {
+                    feeds[0].propose_own(ShardCommand::After { shard, position: feeds[shard].position }, out);
+                }
+                lane.in_flight += 1;
+                lane.last = Some((track, numbered(&record.command)));
+                self.sent.insert(record.number, Sent { lane: Some(conn), shard, bytes, until, group });
+                feeds[shard].propose(&Record { command, ..record }, out);
+                return true;
+            }
+            Step::Answer(outcome) if before.is_none() => {
+                self.bytes -= first.bytes;
+                lane.bytes -= first.bytes;
+                self.results.push_back((first.record.number, Ok(outcome)));
+                return true;
+            }
+            Step::Begin(from, to) if before.is_none() && !first.is_beginning => {
+                first.is_beginning = true;
+                feeds[0].propose_own(ShardCommand::Begin { from, to }, out);
+            }
+            _ => {}
+        }
+        lane.waiting.push_front(first);
+        if before.is_none() {
+            self.blocked.insert(conn);
+        }
+        false
+    }
+
+    fn settle(&mut self, number: u64) {
+        self.copying.remove(&number);
+        let Some(Sent { lane: Some(conn), bytes, .. }) = self.sent.remove(&number) else { return };
+        self.bytes -= bytes;
+        if let Some(lane) = self.lanes.get_mut(&conn) {
+            lane.bytes -= bytes;
+            lane.in_flight -= 1;
+            self.ready.insert(conn);
+        }
+    }
+}
+
+impl Lane {
+    fn step(&self, view: &State, proposal: &Proposal) -> Step {
+        let command = &proposal.record.command;
+        let number = match numbered(command).map(|numbered| self.number(view, numbered)) {
+            Some(_) if view.is_closing(proposal.version) => return Step::Wait,
+            Some(Err(outcome)) => return Step::Answer(outcome),
+            Some(Ok(number)) => Some(number),
+            None => None,
+        };
+        let refuse = |from, why| match number {
+            Some(number) => {
+                let command = ShardCommand::Refuse { from, number, why, newest: proposal.newest };
+                Step::Send(Track::Messages(0), Command::Shard(command))
+            }
+            None => Step::Answer(Outcome::Refused(why)),
+        };
+        let (from, to, timestamp, payload) = match command {
+            Command::Post { from, to, timestamp, payload, .. } => (*from, *to, timestamp, payload),
+            Command::Refuse { from, why, .. } => return refuse(*from, *why),
+            command => return Step::Send(Track::Directory, command.clone()),
+        };
+        let changed = Step::Answer(Outcome::Refused(Refused::Changed));
+        let Some(sender) = view.user(from) else { return changed };
+        let conversation = match to {
+            Target::Group(group) => group,
+            Target::User(to) => match (view.direct(from, to), view.may_begin(from, to)) {
+                (Some(conversation), _) => conversation,
+                (None, Ok(())) => return Step::Begin(from, to),
+                (None, Err(Refused::NoUser)) => return changed,
+                (None, Err(why)) => return refuse(from, why),
+            },
+        };
+        if !view.is_copied(conversation, proposal.version) {
+            return Step::Wait;
+        }
+        let (name, timestamp, payload) = (Arc::clone(&sender.name), timestamp.clone(), payload.clone());
+        let post = ShardPost { from, name, conversation, number, timestamp, payload };
+        Step::Send(Track::Messages(view.shard_of(conversation)), Command::Shard(ShardCommand::Post(post)))
+    }
+
+    /// The message number to send to the shard, or the outcome if the number alone decides it.
+    fn number(
+        &self,
+        view: &State,
+        Numbered(user, instance, number): Numbered,
+    ) -> Result<MessageNumber, Outcome> {
+        let before = self.last.filter(|_| self.in_flight > 0).and_then(|(_, numbered)| numbered);
+        let is_new = self.new_instance == Some((user, instance));
+        let outcome = match view.outcome_by_number(user, instance, number) {
+            Some(Outcome::Refused(Refused::Forgotten))
+                if is_new && view.expected(user, instance).is_none() =>
+            {
+                Some(Outcome::Refused(Refused::OutOfOrder { expected: 1 }))
+            }
+            outcome => outcome,
+        };
+        let is_next = match outcome {
+            None => true,
+            Some(Outcome::Refused(Refused::OutOfOrder { .. }))
+                if before == Some(Numbered(user, instance, number - 1)) =>
+            {
+                false
+            }
+            Some(outcome) => return Err(outcome),
+        };
+        Ok(MessageNumber { instance, number, is_next, stamp: view.stamp() })
+    }
+}
+
+impl Track {
+    fn shard(self) -> usize {
+        match self {
+            Self::Directory => 0,
+            Self::Messages(shard) => shard,
+        }
+    }
+}
+
+fn numbered(command: &Command) -> Option<Numbered> {
+    match *command {
+        Command::Post { from, client: Some((client, number)), .. }
+        | Command::Refuse { from, client, number, .. } => Some(Numbered(from, client, number)),
+        _ => None,
+    }
+}
+
+fn changed_group(command: &Command) -> Option<ConversationId> {
+    match *command {
+        Command::AddMember { group, .. }
+        | Command::RemoveMember { group, .. }
+        | Command::DeleteGroup { group, .. } => Some(group),
+        _ => None,
+    }
+}
+
+/// Slightly shorter than the front's request timeout, so that a proposal that was never sent is not answered
+/// with "unknown".
+const PROPOSAL_TIMEOUT: Duration = Duration::from_millis(4400);
+const MEMBER_LOST_TIMEOUT: Duration = Duration::from_millis(400);
+/// The limits on the bytes of proposals without an outcome, per front and per connection.
+const BYTES_MAX: usize = 32 * 1024 * 1024;
+const LANE_BYTES_MAX: usize = 4 * 1024 * 1024;

@@ -1,0 +1,345 @@
+//! A front's *view*: one [`State`] for the whole chat, merged from all shards, without the messages.
+//!
+//! A view starts from a summary of each shard, and then follows their logs. Directory records are applied
+//! exactly as in the directory. Only a message's shard can decide whether it is accepted, so its record comes
+//! with a [`Receipt`].
+//!
+//! **Invariants.**
+//! - The view applies each directory change before the copy update that results from it
+//!   ([`State::lacks_directory`]).
+//! - A new member sees no message that was accepted before the copy included that member.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use ovid_agent::codec::encoded;
+
+use super::clients::{Clients, NumberStatus};
+use super::page::PageStart;
+use super::posts::{NewMessage, next_message_time};
+use super::sharding::{MessageNumber, ShardCommand, ShardPost, Sharding};
+use super::{
+    ClientInstance, Command, Conversation, ConversationId, Effect, Outcome, ReadRequest, Refused, Sequence,
+    State, Stored, UserId,
+};
+
+/// The state that a view has in addition to the directory's.
+#[derive(Clone, Debug, Default)]
+pub(super) struct View {
+    /// The client instances of the other shards.
+    clients: BTreeMap<usize, Clients>,
+    /// The conversations whose copies lag behind the directory, by shard.
+    stale: BTreeSet<(usize, ConversationId)>,
+    /// The closing versions of conversations that the directory has closed but whose copies are still open.
+    closing: BTreeSet<u64>,
+}
+
+/// The outcome of a record in its shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Receipt {
+    Done,
+    Refused(Refused),
+    /// A message was appended. `first` is the oldest message that its conversation still stores.
+    Posted {
+        sequence: Sequence,
+        time_ms: u64,
+        first: Sequence,
+    },
+}
+
+encoded! {
+    enum Receipt {
+        1 => Done,
+        2 => Refused(why),
+        3 => Posted { sequence, time_ms, first },
+    }
+}
+
+impl State {
+    /// Turns the directory's state into a view. [`merge`](Self::merge) adds the other shards.
+    #[must_use]
+    pub fn into_view(mut self) -> Self {
+        self.sharding.view = Some(View::default());
+        for id in self.sharding.rosters.keys().copied().collect::<Vec<_>>() {
+            self.sharding.compare_copy(id);
+        }
+        self
+    }
+
+    /// Adds the state of another shard to a view.
+    pub fn merge(&mut self, shard: usize, other: &Self) {
+        for (&id, &version) in &other.sharding.copies {
+            self.note_copy(id, version);
+            let Some(copy) = other.conversation(id) else { continue };
+            self.move_end(id, copy.last, copy.time_ms, copy.first());
+            let (Some(own), Some(roster)) = (self.conversations.get_mut(&id), self.sharding.rosters.get(&id))
+            else {
+                continue;
+            };
+            for member in &mut own.members {
+                let known =
+                    copy.member(member.user).filter(|_| roster.joined.get(&member.user) <= Some(&version));
+                (member.mark, member.since) = known.map_or((copy.last, copy.last), |it| (it.mark, it.since));
+            }
+        }
+        *self.clients_in(shard) = other.clients.clone();
+        self.numbers.records += other.numbers.records;
+    }
+
+    pub(in crate::service) fn is_view(&self) -> bool {
+        self.sharding.view.is_some()
+    }
+
+    /// The directory's version and its newest conversation.
+    pub(in crate::service) fn directory(&self) -> (u64, ConversationId) {
+        (self.sharding.version, ConversationId(self.numbers.conversations))
+    }
+
+    /// The highest directory version among this shard's copies.
+    pub(in crate::service) fn newest_copy(&self) -> u64 {
+        self.sharding.copies.values().copied().max().unwrap_or_default()
+    }
+
+    /// Whether a copy of this version must wait for more directory records.
+    pub(in crate::service) fn lacks_directory(&self, version: u64) -> bool {
+        version > self.sharding.version
+    }
+
+    /// The receipt for the record that a shard has just applied.
+    pub(in crate::service) fn receipt(&self, outcome: &Outcome) -> Receipt {
+        match outcome {
+            Outcome::Refused(why) => Receipt::Refused(*why),
+            Outcome::Done(effects) => match effects.first() {
+                Some(Effect::Posted { conversation, message }) => {
+                    let first =
+                        self.conversation(*conversation).map_or(message.sequence, Conversation::first);
+                    Receipt::Posted { sequence: message.sequence, time_ms: message.time_ms, first }
+                }
+                _ => Receipt::Done,
+            },
+        }
+    }
+
+    /// Applies the next record of a shard to a view.
+    pub(in crate::service) fn follow(
+        &mut self,
+        shard: usize,
+        at_ms: u64,
+        command: Command,
+        receipt: Receipt,
+    ) -> Outcome {
+        // A view counts the records of all shards, each once.
+        let records = self.numbers.records + 1;
+        let outcome = self.follow_command(shard, at_ms, command, receipt);
+        self.numbers.records = records;
+        outcome
+    }
+
+    fn follow_command(&mut self, shard: usize, at_ms: u64, command: Command, receipt: Receipt) -> Outcome {
+        match command {
+            Command::Shard(ShardCommand::Post(post)) => {
+                let outcome = self.follow_number(shard, post.from, post.number, receipt);
+                let Receipt::Posted { sequence, time_ms, first } = receipt else { return outcome };
+                self.move_end(post.conversation, sequence, time_ms, first);
+                let conversation = post.conversation;
+                Outcome::Done(vec![Effect::Posted {
+                    conversation,
+                    message: self.follow_post(post, sequence, time_ms),
+                }])
+            }
+            Command::Shard(ShardCommand::Refuse { from, number, .. }) => {
+                self.follow_number(shard, from, Some(number), receipt)
+            }
+            Command::Shard(ShardCommand::Copy { conversation, version, .. }) => {
+                self.note_copy(conversation, version);
+                Outcome::Done(Vec::new())
+            }
+            Command::Limits { .. } if shard > 0 => Outcome::Done(Vec::new()),
+            command => self.apply(at_ms, command),
+        }
+    }
+
+    /// Discards the dirty rows, because a view is never stored.
+    pub(in crate::service) fn discard_rows(&mut self) {
+        self.take_rows();
+        for clients in self.sharding.view.iter_mut().flat_map(|view| view.clients.values_mut()) {
+            clients.take_dirty(|_, _| {});
+        }
+    }
+
+    /// The conversations of a shard whose copies lag behind the directory.
+    pub(in crate::service) fn stale_copies(&self, shard: usize) -> impl Iterator<Item = ConversationId> {
+        let range = (shard, ConversationId(0))..(shard + 1, ConversationId(0));
+        self.sharding.view.iter().flat_map(move |view| view.stale.range(range.clone())).map(|(_, id)| *id)
+    }
+
+    /// The command that updates the copy of a conversation.
+    pub(in crate::service) fn copy_command(&self, conversation: ConversationId) -> Option<ShardCommand> {
+        let roster = self.sharding.rosters.get(&conversation)?;
+        let kind = self.conversation(conversation).map(|it| it.kind.clone());
+        Some(ShardCommand::Copy {
+            conversation,
+            version: roster.version,
+            kind,
+            joined: roster.joined.clone(),
+        })
+    }
+
+    /// Whether the conversation's shard has a copy that includes all changes up to this directory version.
+    pub(in crate::service) fn is_copied(&self, id: ConversationId, version: u64) -> bool {
+        let roster = self.sharding.rosters.get(&id);
+        roster.is_none_or(|roster| self.sharding.copied(id) >= roster.version.min(version).max(1))
+    }
+
+    /// Whether a shard still accepts messages for a conversation that was closed in or before this version.
+    pub(in crate::service) fn is_closing(&self, version: u64) -> bool {
+        self.sharding.view.as_ref().and_then(|view| view.closing.first()).is_some_and(|at| *at <= version)
+    }
+
+    /// Narrows a request to the messages that this view knows of and the reader may see. Returns `None` if
+    /// there are none.
+    pub(in crate::service) fn narrow(&self, wanted: &ReadRequest) -> Option<ReadRequest> {
+        let conversation = self.conversation(wanted.conversation)?;
+        let from = wanted.from.max(Sequence(conversation.since(wanted.reader)?.0 + 1));
+        let upto = wanted.upto.min(conversation.last);
+        (from <= upto).then_some(ReadRequest { from, upto, ..*wanted })
+    }
+
+    /// The Lamport timestamp for the next numbered message.
+    pub(in crate::service) fn stamp(&self) -> u64 {
+        self.all_clients().map(Clients::clock).max().unwrap_or_default() + 1
+    }
+
+    /// The outcome of a message if its number alone decides it, or `None` if it has the next number.
+    pub(in crate::service) fn outcome_by_number(
+        &self,
+        user: UserId,
+        instance: ClientInstance,
+        number: u64,
+    ) -> Option<Outcome> {
+        let knowing = || self.all_clients().filter(|clients| clients.expected(user, instance).is_some());
+        let Some(expected) = self.expected(user, instance) else {
+            return (number > 1 || knowing().next().is_some())
+                .then_some(Outcome::Refused(Refused::Forgotten));
+        };
+        if number >= expected {
+            return (number > expected).then_some(Outcome::Refused(Refused::OutOfOrder { expected }));
+        }
+        let refused = knowing().find_map(|clients| match clients.check(user, instance, number) {
+            Ok(NumberStatus::Refused(why)) | Err(why @ Refused::Forgotten) => Some(why),
+            _ => None,
+        });
+        Some(refused.map_or_else(|| Outcome::Done(vec![Effect::Repeated]), Outcome::Refused))
+    }
+
+    /// A client instance's next number across all shards. `None` if a shard may have forgotten a later
+    /// message than the others remember.
+    pub(super) fn expected_in_shards(&self, user: UserId, instance: ClientInstance) -> Option<u64> {
+        let latest = self.all_clients().filter_map(|clients| clients.used(user, instance)).max()?;
+        let clients_max = self.limits.clients_max;
+        if self.all_clients().any(|clients| clients.may_have_forgotten(user, latest, clients_max)) {
+            return None;
+        }
+        self.all_clients().filter_map(|clients| clients.expected(user, instance)).max()
+    }
+
+    fn all_clients(&self) -> impl Iterator<Item = &Clients> {
+        std::iter::once(&self.clients).chain(self.sharding.view.iter().flat_map(|view| view.clients.values()))
+    }
+
+    fn clients_in(&mut self, shard: usize) -> &mut Clients {
+        match &mut self.sharding.view {
+            Some(view) if shard > 0 => view.clients.entry(shard).or_default(),
+            _ => &mut self.clients,
+        }
+    }
+
+    /// Consumes a message's number if its shard did. Returns the outcome that applies if the message was not
+    /// appended.
+    fn follow_number(
+        &mut self,
+        shard: usize,
+        from: UserId,
+        number: Option<MessageNumber>,
+        receipt: Receipt,
+    ) -> Outcome {
+        let mut refused = if let Receipt::Refused(why) = receipt { Some(why) } else { None };
+        if let Some(number) = number {
+            let clients_max = self.limits.clients_max;
+            self.clients_in(shard).consume_number(from, number, refused, clients_max);
+            if let Some(Refused::OutOfOrder { expected }) = &mut refused {
+                *expected = self.expected(from, number.instance).unwrap_or(1);
+            }
+        }
+        refused.map_or_else(|| Outcome::Done(vec![Effect::Repeated]), Outcome::Refused)
+    }
+
+    fn follow_post(&mut self, post: ShardPost, sequence: Sequence, time_ms: u64) -> Stored {
+        let ShardPost { from, name, conversation: id, timestamp, payload, .. } = post;
+        if let Some(conversation) = self.conversations.get_mut(&id) {
+            if let Some(sender) = conversation.member_mut(from).filter(|it| it.mark.0 + 1 == sequence.0) {
+                sender.mark = sequence;
+                self.dirty.notify_archive(id, Some(from));
+            }
+            let copied = self.sharding.copied(id);
+            let stale = self.sharding.rosters.get(&id).filter(|roster| roster.version > copied);
+            for (user, _) in stale.iter().flat_map(|roster| &roster.joined).filter(|(_, at)| **at > copied) {
+                if let Some(member) = conversation.member_mut(*user) {
+                    (member.mark, member.since) = (sequence, sequence);
+                    self.dirty.notify_archive(id, Some(*user));
+                }
+            }
+        }
+        Stored { sequence, sender: from, sender_name: name, time_ms, timestamp, payload, there: None }
+    }
+
+    /// [`State::append`] for a view that is following an import. If the directory trims old messages
+    /// meanwhile, the view still counts them until the next post.
+    pub(super) fn append_to_view(
+        &mut self,
+        id: ConversationId,
+        from: UserId,
+        name: Arc<str>,
+        written: NewMessage,
+    ) -> Stored {
+        let NewMessage { at_ms, timestamp, payload, there } = written;
+        let conversation = &self.conversations[&id];
+        let (sequence, time_ms) =
+            (Sequence(conversation.last.0 + 1), next_message_time(conversation.time_ms, at_ms));
+        self.move_end(id, sequence, time_ms, conversation.first());
+        let post = ShardPost { from, name, conversation: id, number: None, timestamp, payload };
+        Stored { there, ..self.follow_post(post, sequence, time_ms) }
+    }
+
+    /// Sets a conversation's range of messages. A view represents it as a single page.
+    fn move_end(&mut self, id: ConversationId, last: Sequence, time_ms: u64, first: Sequence) {
+        let Some(conversation) = self.conversations.get_mut(&id) else { return };
+        (conversation.last, conversation.time_ms) = (last, time_ms);
+        self.dirty.notify_archive(id, None);
+        self.pages.kept += usize::from(conversation.pages.pop_front().is_none());
+        conversation.pages.push_front(PageStart { first, time_ms });
+    }
+
+    fn note_copy(&mut self, id: ConversationId, version: u64) {
+        self.sharding.copies.insert(id, version.max(self.sharding.copied(id)));
+        self.sharding.compare_copy(id);
+    }
+}
+
+impl Sharding {
+    /// In a view, records whether a conversation's copy lags behind its roster.
+    pub(super) fn compare_copy(&mut self, id: ConversationId) {
+        let copied = self.copied(id);
+        let (Some(view), Some(roster)) = (&mut self.view, self.rosters.get(&id)) else { return };
+        if copied < roster.version {
+            view.stale.insert((roster.shard, id));
+        } else {
+            view.stale.remove(&(roster.shard, id));
+        }
+        match roster.closed {
+            Some(at) if copied < at => drop(view.closing.insert(at)),
+            Some(at) => drop(view.closing.remove(&at)),
+            None => {}
+        }
+    }
+}

@@ -56,7 +56,7 @@ fn mistakes_in_a_nodes_file_are_reported_with_their_places() {
     fails(&file, "2", &["names no server \"2\"; it names 1"]);
     let text = fs::read_to_string(&file).expect("there");
     fs::write(&file, text.replace("127.0.0.1", "10.1.2.3")).expect("written");
-    fails(&file, "1", &["10.1.2.3 is not on this machine alone", "--plain"]);
+    fails(&file, "1", &["10.1.2.3 is not a loopback address", "--plain"]);
     fs::write(&file, text.replace("\"clientPort\": 4002", "\"clientPort\": \"here\"")).expect("written");
     fails(&file, "1", &[&format!("{file}:2:80: nodes.0.clientPort: expected a port")]);
     fails("nowhere.json", "1", &["cannot read the configuration nowhere.json"]);

@@ -92,7 +92,8 @@ pub fn run(options: &Options, ports: Ports) -> (Report, anyhow::Result<()>) {
         ]);
     }
     report.note(format!(
-        "{} runs; {}-byte messages; {} servers; servers and load on this machine; every acknowledgement after a majority's fdatasync",
+        "{} runs; {}-byte messages; {} servers; servers and load on this machine; \
+         every acknowledgement after a majority's fdatasync",
         options.repeats, options.bytes, options.servers
     ));
     (report, outcome)

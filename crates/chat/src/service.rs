@@ -516,7 +516,8 @@ fn servers(front: &Front) -> Vec<ServerLoad> {
     front.servers().map(|(client, sessions)| ServerLoad { client: client.to_owned(), sessions }).collect()
 }
 
-/// The most servers of this cluster that are announced to another one.
+/// The maximum number of servers of this cluster that are announced to another one.
 const SERVERS_ANNOUNCED_MAX: usize = 16;
 /// The help text for control port commands.
-const HELP: &str = "clients (where they connect), page (its address), servers (that are alive, with their sessions), log help";
+const HELP: &str = "clients (where they connect), page (its address), \
+    servers (that are alive, with their sessions), log help";

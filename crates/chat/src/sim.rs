@@ -51,7 +51,8 @@ impl Scenario for MessengerScenario {
     }
 
     fn about(&self) -> &'static str {
-        "a chat of one or two clusters of three servers (0 to 5) and its users: acknowledged messages arrive once and in order, and only at their recipients"
+        "a chat of one or two clusters of three servers (0 to 5) and its users: \
+         acknowledged messages arrive once and in order, and only at their recipients"
     }
 
     fn default_plan(&self) -> Plan {
@@ -204,7 +205,7 @@ impl Setting {
 }
 
 fn servers_of(cluster: usize) -> impl Iterator<Item = Peer> {
-    let first = u32::try_from(cluster).expect("a small number") * SERVERS;
+    let first = u32::try_from(cluster).expect("the count is small") * SERVERS;
     (first..first + SERVERS).map(Peer)
 }
 
@@ -224,7 +225,7 @@ fn users(plan: &Plan, setting: &Setting) -> Vec<UserIdentity> {
     let clusters = setting.clusters;
     let servers: Vec<Vec<SocketAddr>> =
         (0..clusters).map(|cluster| servers_of(cluster).map(address).collect()).collect();
-    let first = u32::try_from(servers.iter().flatten().count()).expect("a small number");
+    let first = u32::try_from(servers.iter().flatten().count()).expect("the count is small");
     let count = plan.servers.saturating_sub(first).max(3);
     let name = |device: u32| format!("u{}", device.max(1));
     let members: Vec<String> = (2..count).filter(|device| device % 4 != 0).map(name).collect();
@@ -257,7 +258,7 @@ impl Chat {
         let calendars = setting.servers().map(|_| Calendar::new(UNIX_MS)).collect();
         let calendar_rng = Rng::new(plan.seed ^ CALENDARS);
         Self {
-            moves: Moves::of(plan, u32::try_from(setting.servers().count()).expect("a few")),
+            moves: Moves::of(plan, u32::try_from(setting.servers().count()).expect("the count is small")),
             setting,
             make_server,
             users,

@@ -219,7 +219,7 @@ impl History {
         }
     }
 
-    /// A client has lost its server.
+    /// Records that a client lost its connection.
     pub fn disconnected(&mut self, at: Duration, instance: InstanceId) {
         self.instances[instance].disconnected_at = Some(at);
     }
@@ -288,7 +288,7 @@ impl History {
         }
     }
 
-    /// A client has received its own user's read mark.
+    /// Records the user's own read mark, as reported to a client.
     pub fn own_read_mark(&mut self, instance: InstanceId, upto: Place) {
         if let Some(received) = self.instances[instance].received.get_mut(&upto.conversation) {
             received.read = upto.sequence;
@@ -411,7 +411,7 @@ impl History {
     }
 }
 
-/// The text of a message: its name, padded with a letter that depends on its number.
+/// The text of a message: its id, padded with a letter that depends on its number.
 fn text(id: MessageId, bytes: usize) -> String {
     let mut text = format!("{} ", name(id));
     let letter = char::from(b'a' + u8::try_from(id.1 % 26).unwrap_or_default());

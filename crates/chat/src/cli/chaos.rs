@@ -77,7 +77,8 @@ fn lines(report: &Report, options: &Options) -> Vec<String> {
             faults(&report.faults)
         ),
         format!(
-            "{} messages in {:.0} s: {} accepted, {} refused as expected, {} without an answer because their client crashed",
+            "{} messages in {:.0} s: {} accepted, {} refused as expected, \
+             {} without an answer because their client crashed",
             counts.sent,
             report.elapsed.as_secs_f64(),
             counts.accepted,

@@ -52,7 +52,7 @@ pub struct ReplaceArgs {
     nodes: PathBuf,
 }
 
-/// The servers of a nodes file, with the status of those that can be reached.
+/// The servers of a nodes file, with the status of each reachable server.
 struct Cluster {
     file: PathBuf,
     nodes: NodesFile,

@@ -65,7 +65,8 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
         let is_open = !at.ip().is_loopback() && own.tls.is_none() && !args.plain;
         ensure!(
             !is_open,
-            "{at} can be reached from other machines, and passwords are not encrypted there: set \"tls\" in {} to a certificate, or pass --plain if the network is trusted",
+            "{at} can be reached from other machines, and passwords are not encrypted there: \
+             set \"tls\" in {} to a certificate, or pass --plain if the network is trusted",
             args.nodes.display()
         );
         serve_also(&mut configuration, &agent, attribute, at);
@@ -124,13 +125,15 @@ fn check_encryption(file: &Path, nodes: &Nodes, plain: bool) -> anyhow::Result<(
     if node.tls.is_none() {
         bail!(
             "{file}: {} is not a loopback address, and server and client traffic is not encrypted: \
-             set \"tls\" in that file to a certificate (`ovid cert` creates one), or pass --plain if the network is trusted",
+             set \"tls\" in that file to a certificate (`ovid cert` creates one), \
+             or pass --plain if the network is trusted",
             node.host
         );
     }
     if nodes.secret.is_some() && nodes.discovery_port.is_some() {
         warn!(
-            "chat: {file} enables discovery, whose datagrams are not encrypted: an eavesdropper learns the secret that lets other clusters read messages; \
+            "chat: {file} enables discovery, whose datagrams are not encrypted: \
+             an eavesdropper learns the secret that lets other clusters read messages; \
              remove \"discoveryPort\" and \"ask\" to disable discovery"
         );
     }

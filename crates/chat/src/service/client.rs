@@ -131,7 +131,7 @@ pub enum ClientEvent {
     },
     /// A message has arrived.
     Message {
-        /// Its position.
+        /// The message's position.
         location: MessageLocation,
         message: Box<Message>,
     },

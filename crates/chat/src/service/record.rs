@@ -16,7 +16,7 @@ pub struct Record {
     pub life: u64,
     /// The number of this proposal in that run.
     pub number: u64,
-    /// When it was proposed, by that server's clock, in milliseconds since 1970 (UTC).
+    /// When the record was proposed, by the proposer's clock, in milliseconds since 1970 (UTC).
     pub at_ms: u64,
     pub command: Command,
 }
@@ -134,7 +134,7 @@ pub struct Imported {
     pub sender: String,
     /// The group's name, if this is a group message.
     pub group: Option<String>,
-    /// When the other cluster accepted it.
+    /// When the source cluster accepted the message.
     pub time_ms: u64,
     /// The timestamp supplied by the client.
     pub timestamp: String,

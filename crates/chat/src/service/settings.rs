@@ -31,11 +31,11 @@ pub(super) struct Settings {
     pub key: ClusterKey,
     /// The limits of the replicated state. Those of the leader apply to all servers.
     pub limits: Limits,
-    /// The most connections of clients to this server.
+    /// The maximum number of client connections to this server.
     pub connections_max: usize,
-    /// The most sessions of one user on this server.
+    /// The maximum number of sessions per user on this server.
     pub sessions_max: usize,
-    /// The most unanswered requests of one connection.
+    /// The maximum number of unanswered requests per connection.
     pub in_flight_max: usize,
     /// The longest frame that a client may send.
     pub frame_bytes_max: usize,

@@ -111,7 +111,7 @@ pub struct Stored {
     pub sender: UserId,
     /// The sender's name when the message was written.
     pub sender_name: Arc<str>,
-    /// When it was accepted, in milliseconds since 1970 (UTC).
+    /// When the message was accepted, in milliseconds since 1970 (UTC).
     pub time_ms: u64,
     /// The timestamp supplied by the client.
     pub timestamp: String,

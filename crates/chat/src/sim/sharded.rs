@@ -94,7 +94,8 @@ impl ShardedChat {
     }
 
     fn members(&self, shard: u32) -> impl Iterator<Item = Peer> + use<> {
-        let first = SERVERS + u32::try_from(self.chat.users.len()).expect("a few") + shard * SERVERS;
+        let first =
+            SERVERS + u32::try_from(self.chat.users.len()).expect("the count is small") + shard * SERVERS;
         (first..first + SERVERS).map(Peer)
     }
 

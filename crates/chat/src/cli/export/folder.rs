@@ -83,7 +83,8 @@ impl StoppedChat {
             let Some(Found::Entries { entries: more, .. }) = self.store.read(&read)? else { break };
             if more.is_empty() {
                 self.notes.push(format!(
-                    "the log is damaged from entry {from} on, so later entries are missing from the export: `ovid log verify {}` shows details",
+                    "the log is damaged from entry {from} on, so later entries are missing \
+                     from the export: `ovid log verify {}` shows details",
                     log.display()
                 ));
                 break;
@@ -99,7 +100,8 @@ impl StoppedChat {
             let later = later.map_err(|error| anyhow::anyhow!("{}: {error}", log.display()))?;
             if later.unsure > 0 {
                 self.notes.push(format!(
-                    "the last {} changes before the server stopped are not in the export, because this server alone cannot tell whether they were committed: \
+                    "the last {} changes before the server stopped are not in the export, \
+                     because this server alone cannot tell whether they were committed: \
                      start it, wait a second, and stop it again to include them",
                     later.unsure
                 ));
@@ -143,7 +145,8 @@ pub(super) fn find_logs(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
     logs.sort();
     if logs.is_empty() {
         bail!(
-            "{} is not the data folder of a server: expected a folder like ovid-data/east-1, which has a log like chat-1.store",
+            "{} is not the data folder of a server: expected a folder like ovid-data/east-1, \
+             which has a log like chat-1.store",
             folder.display()
         );
     }

@@ -256,7 +256,7 @@ fn refusal(answer: &Route) -> Option<(ErrorCode, String)> {
     }
 }
 
-/// The most messages in one request. Servers have the same limit.
+/// The maximum number of messages in one request. Servers have the same limit.
 const COUNT_MAX: u64 = 1000;
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);

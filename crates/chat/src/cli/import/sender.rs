@@ -32,7 +32,7 @@ impl<D: FnMut(Part) -> anyhow::Result<()>> Sender<D> {
         Self { deliver, part: Part::default(), bytes: 0 }
     }
 
-    /// Rereads the file behind `plan` and sends the missing parts. Returns the number of messages sent.
+    /// Rereads the file of `plan` and sends the missing parts. Returns the number of messages sent.
     pub(super) fn send(mut self, from: impl Read, plan: &Plan, missing: &Missing) -> anyhow::Result<u64> {
         for account in &missing.accounts {
             self.push(Step::User(account.clone()))?;

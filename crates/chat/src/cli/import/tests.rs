@@ -227,7 +227,7 @@ fn an_existing_user_gets_conversations_only_by_a_merge_and_keeps_the_password() 
     let choices = Choices { merge: vec!["ann".to_owned()], ..Choices::default() };
     apply(&mut state, &parts(EXPORT, &choices).expect("the file is valid"));
     assert_eq!(state.conversations_of(UserId(1)).count(), 3);
-    assert_eq!(state.user(UserId(1)).expect("there").hash, "own");
+    assert_eq!(state.user(UserId(1)).expect("the entry exists").hash, "own");
 }
 
 #[test]
@@ -277,5 +277,5 @@ fn passwords_of_an_earlier_attempt_are_kept_and_other_files_are_left_alone() {
     assert!(first["ann"] == second["ann"] && second["ann"] != second["bob"]);
     std::fs::write(&path, EXPORT).expect("written");
     assert!(passwords::complete(&path, ["ann"].into_iter()).is_err());
-    assert_eq!(std::fs::read_to_string(&path).expect("there"), EXPORT);
+    assert_eq!(std::fs::read_to_string(&path).expect("the entry exists"), EXPORT);
 }

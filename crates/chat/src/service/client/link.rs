@@ -333,5 +333,5 @@ const PING: i64 = i64::MIN + 1;
 /// The initial and maximum backoff after a round in which all servers failed.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
-/// The most servers that are remembered.
+/// The maximum number of servers that are remembered.
 const SERVERS_MAX: usize = 64;

@@ -201,7 +201,7 @@ fn drop_redundant(duplicates: &mut Vec<Duplicate>) {
     }
 }
 
-/// The most clusters whose progress is remembered.
+/// The maximum number of clusters whose progress is remembered.
 const CLUSTERS_MAX: usize = 64;
 /// The maximum number of unread duplicates tracked per conversation.
 const DUPLICATES_MAX: usize = 4096;
@@ -263,7 +263,7 @@ mod tests {
         go(&mut places, EAST);
         assert_eq!(places.receive(&fetched(1, WEST, (7, 3))), None);
         assert_eq!(places.take_unacknowledged(), []);
-        // The user reads it only now, and acknowledges its place in the west.
+        // The user reads the message only now. `location` is its place in the west.
         places.mark_read(&location);
         assert_eq!(places.take_unacknowledged(), [position(1, 1)]);
         let location = places.receive(&fetched(2, WEST, (7, 4))).expect("new");

@@ -510,7 +510,7 @@ fn failure(id: i64, code: ErrorCode, why: &str) -> Route {
 const NO_USER: &str = "there is no such user here";
 /// The maximum number of incoming connections from other clusters.
 const SESSIONS_MAX: usize = 256;
-/// The most subscriptions on one connection.
+/// The maximum number of subscriptions on one connection.
 const FEEDS_MAX: usize = 65_536;
 /// The maximum number of pending account queries. Beyond that, the oldest is dropped.
 const QUERIES_MAX: usize = 4096;

@@ -152,9 +152,9 @@ const GROUP_TAG_DEFAULT: &str = "chat";
 /// The longest tag of a cluster, in bytes.
 pub(in crate::service) const TAG_BYTES_MAX: usize = 64;
 const SECRET_BYTES_MAX: usize = 256;
-/// The most other clusters that are known.
+/// The maximum number of known other clusters.
 pub(in crate::service) const CLUSTERS_MAX: usize = 64;
-/// The most known addresses of one cluster.
+/// The maximum number of known addresses per cluster.
 pub(in crate::service) const ADDRESSES_MAX: usize = 16;
 const ASK_MAX: usize = 64;
 

@@ -35,7 +35,7 @@ fn texts(net: &Net, group: usize, user: UserId) -> Vec<String> {
 /// Ann's read mark in her conversation with bob in the west.
 fn read_in_west(net: &Net, ann: UserId, bob: UserId) -> Sequence {
     let state = &net.groups[WEST].state;
-    state.mark(ann, state.direct(ann, bob).expect("there")).expect("a member")
+    state.mark(ann, state.direct(ann, bob).expect("the entry exists")).expect("a member")
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn messages_are_fetched_once_and_in_order_whatever_breaks() {
         assert_eq!(texts(&net, WEST, bob[1]), east, "seed {seed}");
         for (group, user, other) in [(WEST, ann[1], bob[1]), (EAST, bob[0], ann[0])] {
             let state = &net.groups[group].state;
-            let conversation = state.direct(user, other).expect("there");
+            let conversation = state.direct(user, other).expect("the entry exists");
             let read = state.mark(user, conversation);
             assert_eq!(read, Some(Sequence(120)), "seed {seed}: what is read here is read there");
         }
@@ -227,7 +227,7 @@ fn deleted_groups_with_messages_in_flight_do_not_block_others() {
     run(&mut net, 50);
     for _ in 0..6 {
         net.apply(WEST, Command::CreateGroup { by: bob[1], name: "friends".to_owned() });
-        let group = net.groups[WEST].state.find_group("friends").expect("there");
+        let group = net.groups[WEST].state.find_group("friends").expect("the entry exists");
         net.apply(WEST, Command::AddMember { group, by: bob[1], user: ann[1] });
         for number in 0..IN_FLIGHT_MAX / 4 {
             net.post(WEST, bob[1], Target::Group(group), &format!("{number}"));
@@ -265,7 +265,7 @@ fn messages_are_marked_as_read_there_only_after_they_are_read_here() {
 fn group_messages_are_fetched_for_each_member_except_the_sender() {
     let (mut net, ann, bob) = pair(3);
     net.apply(WEST, Command::CreateGroup { by: bob[1], name: "friends".to_owned() });
-    let group = net.groups[WEST].state.find_group("friends").expect("there");
+    let group = net.groups[WEST].state.find_group("friends").expect("the entry exists");
     let outcome = net.apply(WEST, Command::AddMember { group, by: bob[1], user: ann[1] });
     let joined = Effect::Group { group, change: GroupChange::Joined(ann[1]) };
     assert!(matches!(outcome, Outcome::Done(effects) if effects.contains(&joined)));
@@ -396,7 +396,7 @@ fn fetching_waits_while_the_inbox_is_full() {
         let state = &net.groups[EAST].state;
         let unread = state.unread(ann[0]).map(|(conversation, _)| Place {
             conversation,
-            sequence: state.conversation(conversation).expect("there").last(),
+            sequence: state.conversation(conversation).expect("the entry exists").last(),
         });
         let marks = unread.map(|place| (ann[0], place)).collect();
         net.apply(EAST, Command::Read { marks });

@@ -77,7 +77,7 @@ pub(super) struct Session {
     /// Whether the client supports the protocol's extensions, such as acknowledgements. The 2017 class's
     /// clients do not.
     pub(super) has_extensions: bool,
-    /// Whether it receives messages that its own user sends from other clients.
+    /// Whether the session receives messages that its own user sends from other clients.
     pub(super) echo: bool,
     /// The conversations with a backlog, each with the last message sent. In all other conversations,
     /// messages are pushed as they are applied.

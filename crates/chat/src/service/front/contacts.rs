@@ -223,5 +223,5 @@ fn names(state: &State, group: ConversationId, user: UserId) -> Option<(Arc<str>
     Some((Arc::clone(name), Arc::clone(&state.user(user)?.name)))
 }
 
-/// The most member names in one list. Further groups are listed without their members.
+/// The maximum number of member names in one list. Further groups are listed without their members.
 const NAMES_MAX: usize = 20_000;

@@ -231,7 +231,7 @@ fn is_with_itself(kind: &Kind) -> bool {
     matches!(kind, Kind::Direct(one, other) if one == other)
 }
 
-/// The limits of one read for a session that is behind.
+/// The limits of one backlog read.
 const BACKLOG_READ_MAX: usize = 500;
 const BACKLOG_READ_BYTES_MAX: usize = 128 * 1024;
 /// In groups larger than this, members are not notified of each other's read marks.

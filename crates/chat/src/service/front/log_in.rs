@@ -229,7 +229,7 @@ impl Front {
         self.check_here(turn, conn, credentials, found);
     }
 
-    /// Compares a password with the one that this cluster has stored.
+    /// Compares a password with the hash stored in this cluster.
     pub(super) fn check_here(
         &mut self,
         turn: &mut Turn<'_>,

@@ -120,7 +120,7 @@ mod tests {
         let plain = bytes.len() - 2;
         assert!(hide(&mut bytes, 2));
         assert_eq!(Route::decode(&bytes[2..]), Ok(route));
-        let length = u32::try_from(bytes.len() - 2).expect("short").to_be_bytes();
+        let length = u32::try_from(bytes.len() - 2).expect("the length is within the limit").to_be_bytes();
         assert_eq!(length, [0, 0, 2, low_byte(plain)], "field 0, which holds as many bytes as the Route has");
         let mut long = vec![0; 128];
         assert!(!hide(&mut long, 0));

@@ -286,7 +286,8 @@ mod tests {
     }
 
     fn only_route(bytes: &[u8]) -> Route {
-        let (mut frames, rest) = LengthFrames::split(bytes, usize::MAX).expect("short");
+        let (mut frames, rest) =
+            LengthFrames::split(bytes, usize::MAX).expect("the length is within the limit");
         let route = Route::decode(frames.next().expect("a frame")).expect("a Route");
         assert_eq!((frames.next(), rest), (None, &[][..]));
         route

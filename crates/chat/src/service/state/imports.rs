@@ -41,7 +41,7 @@ pub(super) struct Imports {
     waiting: BTreeSet<(ConversationId, Source, ConversationId)>,
 }
 
-/// The import of one conversation of another cluster for one user.
+/// One user's import progress for one conversation of another cluster.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Import {
     progress: Progress,

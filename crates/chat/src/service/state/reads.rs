@@ -22,7 +22,7 @@ pub struct ReadRequest {
     pub until_ms: u64,
     /// Whether to start at the end of the range if it does not fit into one result.
     pub backwards: bool,
-    /// The most messages in one result.
+    /// The maximum number of messages in one result.
     pub messages_max: usize,
     /// The approximate size limit of one result, in bytes. A single message may exceed it.
     pub bytes_max: usize,
@@ -34,7 +34,7 @@ pub enum ReadResult {
     Messages(Messages),
     /// The messages are on the disk.
     Look {
-        /// The range scan that finds their rows.
+        /// The range scan that loads the messages' pages.
         look: RangeScan,
         /// The request, narrowed to the current state. Pass it to [`State::finish_read`] with the rows.
         wanted: ReadRequest,

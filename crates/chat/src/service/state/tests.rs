@@ -103,7 +103,7 @@ fn command(rng: &mut Rng, at: u64) -> Command {
                 tag: format!("c{}", rng.below(2)),
                 identity: rng
                     .chance(Probability::percent(50))
-                    .then(|| ClusterIdentity([u8::try_from(rng.below(2)).expect("small"); 16])),
+                    .then(|| ClusterIdentity([u8::try_from(rng.below(2)).expect("the value is small"); 16])),
             },
             user: user(rng),
             messages: (0..rng.below(4))
@@ -119,7 +119,7 @@ fn command(rng: &mut Rng, at: u64) -> Command {
         },
         33..36 => Command::Refuse {
             from: user(rng),
-            client: ClientInstance([u8::try_from(rng.below(2)).expect("small"); 16]),
+            client: ClientInstance([u8::try_from(rng.below(2)).expect("the value is small"); 16]),
             number: rng.between(1..=8),
             why: Refused::NoUser,
         },
@@ -132,7 +132,10 @@ fn command(rng: &mut Rng, at: u64) -> Command {
                 Target::Group(group(rng))
             },
             client: rng.chance(Probability::percent(50)).then(|| {
-                (ClientInstance([u8::try_from(rng.below(2)).expect("small"); 16]), rng.between(1..=8))
+                (
+                    ClientInstance([u8::try_from(rng.below(2)).expect("the value is small"); 16]),
+                    rng.between(1..=8),
+                )
             }),
             timestamp: format!("t{at}"),
             payload: payload(rng),

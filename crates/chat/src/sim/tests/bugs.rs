@@ -85,7 +85,7 @@ impl Broken {
     /// Passes frames to the wrapped server as if a client had sent them.
     fn apply_frames(&mut self, now: Time, conn: Conn, routes: &[Route], out: &mut Outbox<MessengerMessage>) {
         let bytes = encoded(routes);
-        let (frames, _) = LengthFrames::split(&bytes, usize::MAX).expect("short");
+        let (frames, _) = LengthFrames::split(&bytes, usize::MAX).expect("the length is within the limit");
         let mut outbox = Outbox::default();
         self.messenger.handle(now, Input::Outside(NetworkEvent::Frames { conn, frames }), &mut outbox);
         self.pass_on(now, outbox, out);
@@ -290,14 +290,16 @@ impl Agent for Broken {
 fn encoded(routes: &[Route]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for route in routes {
-        bytes.extend(u32::try_from(route.encoded_len()).expect("short").to_be_bytes());
+        bytes.extend(
+            u32::try_from(route.encoded_len()).expect("the length is within the limit").to_be_bytes(),
+        );
         route.encode(&mut bytes).expect("writing to a vector cannot fail");
     }
     bytes
 }
 
 fn decoded(bytes: &[u8]) -> Vec<Route> {
-    let (frames, _) = LengthFrames::split(bytes, usize::MAX).expect("short");
+    let (frames, _) = LengthFrames::split(bytes, usize::MAX).expect("the length is within the limit");
     frames.map(|frame| Route::decode(frame).expect("a Route")).collect()
 }
 

@@ -119,7 +119,7 @@ impl Run {
             if client.dial_at.is_some_and(|at| at <= now) {
                 client.dial_at = None;
                 client.server = (client.server + 1) % SERVERS as usize;
-                let server = Peer(u32::try_from(client.server).expect("a few"));
+                let server = Peer(u32::try_from(client.server).expect("the count is small"));
                 let to = SocketAddr::new(address(server).ip(), IRC_PORT);
                 self.world.outside(NetworkRequest::Connect {
                     token: number as u64,
@@ -185,7 +185,8 @@ fn run(seed: u64) -> (u64, usize) {
                 down = None;
             }
             None if step < 1800 && run.rng.below(100) == 0 => {
-                let peer = Peer(u32::try_from(run.rng.below(u64::from(SERVERS))).expect("a few"));
+                let peer =
+                    Peer(u32::try_from(run.rng.below(u64::from(SERVERS))).expect("the count is small"));
                 run.world.crash(peer);
                 crashes += 1;
                 down = Some((peer, now + Duration::from_millis(run.rng.between(200..=3000))));

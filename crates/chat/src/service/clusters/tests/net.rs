@@ -378,7 +378,7 @@ impl Net {
             clusters.adopt(now, conn, peer, route.id, &packet, welcome, out)
         });
         assert!(taken);
-        self.ends.get_mut(&conn).expect("there").adopted = true;
+        self.ends.get_mut(&conn).expect("the entry exists").adopted = true;
     }
 
     /// A user's imported messages, as (source cluster, sender, text).
@@ -386,7 +386,7 @@ impl Net {
         let group = &self.groups[group];
         let mut fetched = Vec::new();
         for conversation in group.state.conversations_of(user) {
-            let found = group.state.conversation(conversation).expect("there");
+            let found = group.state.conversation(conversation).expect("the entry exists");
             let Kind::Foreign { cluster, .. } = found.kind() else { continue };
             let message = |stored: Stored| {
                 let text = String::from_utf8(stored.payload.to_vec()).expect("text");
@@ -412,7 +412,7 @@ impl Net {
     pub(super) fn read(&mut self, group: usize, user: UserId, all: bool) {
         let state = &self.groups[group].state;
         let unread = state.unread(user).map(|(conversation, first)| {
-            let last = state.conversation(conversation).expect("there").last();
+            let last = state.conversation(conversation).expect("the entry exists").last();
             (conversation, first, last)
         });
         let unread: Vec<_> = unread.collect();

@@ -19,7 +19,8 @@ pub(super) fn lenient(mut bytes: &[u8]) -> Route {
         if let [kind @ (0 | 2), rest @ ..] = bytes {
             bytes = rest;
             let value = decode_varint(&mut bytes).expect("a number");
-            let len = if *kind == 0 { 0 } else { usize::try_from(value).expect("short") };
+            let len =
+                if *kind == 0 { 0 } else { usize::try_from(value).expect("the length is within the limit") };
             bytes = &bytes[len..];
             continue;
         }
@@ -29,7 +30,8 @@ pub(super) fn lenient(mut bytes: &[u8]) -> Route {
                 decode_varint(&mut bytes).expect("a number");
             }
             WireType::LengthDelimited => {
-                let len = usize::try_from(decode_varint(&mut bytes).expect("a length")).expect("short");
+                let len = usize::try_from(decode_varint(&mut bytes).expect("a length"))
+                    .expect("the length is within the limit");
                 bytes = &bytes[len..];
             }
             other => panic!("no field of these messages is a {other:?}"),

@@ -40,7 +40,7 @@ fn a_refused_message_is_never_reported_as_accepted_however_late_it_is_repeated()
                 }
                 // The result has been forgotten, and the outcome says so.
                 Outcome::Refused(Refused::Forgotten) => {
-                    assert_eq!(exact, 0, "only old results are forgotten")
+                    assert_eq!(exact, 0, "only old results are forgotten");
                 }
                 Outcome::Refused(other) => panic!("{other}"),
             }

@@ -25,7 +25,7 @@ fn import(state: &mut State, ann: UserId, sequences: impl Iterator<Item = u64>, 
 /// Marks the local conversation as read up to a message. Returns the read progress in the source cluster, if
 /// it advanced.
 fn read(state: &mut State, ann: UserId, sequence: u64) -> Option<u64> {
-    let conversation = state.foreign(ann, "west", "bob", false).expect("there");
+    let conversation = state.foreign(ann, "west", "bob", false).expect("the entry exists");
     let marks = vec![(ann, Place { conversation, sequence: Sequence(sequence) })];
     let Outcome::Done(effects) = state.apply(1, Command::Read { marks }) else {
         panic!("read marks are never refused")
@@ -104,7 +104,7 @@ fn imports_that_would_push_unread_messages_out_of_the_history_are_refused() {
     assert!(is_full(import(&mut state, ann, 201..=400, "bob")));
     read(&mut state, ann, 100);
     assert!(!is_full(import(&mut state, ann, 201..=400, "bob")));
-    let conversation = state.foreign(ann, "west", "bob", false).expect("there");
+    let conversation = state.foreign(ann, "west", "bob", false).expect("the entry exists");
     assert_eq!(state.mark(ann, conversation), Some(Sequence(100)), "no unread message was evicted");
     // Once everything is read, even a batch longer than the history is imported, because it never could be
     // otherwise.

@@ -283,7 +283,7 @@ impl Model {
             return Err(Refused::OutOfOrder { expected });
         }
         if number < expected {
-            let results = results[usize::try_from(number).expect("small") - 1];
+            let results = results[usize::try_from(number).expect("the value is small") - 1];
             return results.map_or(Ok(vec![Effect::Repeated]), Err);
         }
         let taken = take(self);

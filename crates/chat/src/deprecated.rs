@@ -1,4 +1,4 @@
-//! The names that version 0.1 had for methods of this crate.
+//! Deprecated aliases for methods that were renamed after version 0.1.
 
 use std::net::SocketAddr;
 use std::sync::MutexGuard;
@@ -7,15 +7,15 @@ use std::time::Duration;
 use ovid_agent::time::Time;
 use ovid_agent::{Conn, NetworkEvent, Outbox, RangeRows, Row, renamed_methods};
 
+use crate::blocking::BlockingClient;
 use crate::chaos::history::{Findings, History, InstanceId, MessageId};
 use crate::chaos::plan::To;
 use crate::chaos::user::{Phase, SharedState};
-use crate::messenger::client::{Client, ClientEvent};
-use crate::messenger::{
+use crate::proto::{Message, Route};
+use crate::service::client::{Client, ClientEvent};
+use crate::service::{
     Clusters, Discovery, Messages, Place, ProposalResult, ReadRequest, Refused, ServerLoad, State,
 };
-use crate::proto::{Message, Route};
-use crate::talk::BlockingClient;
 
 impl Client {
     renamed_methods! {
@@ -89,6 +89,6 @@ impl SharedState {
 impl Phase {
     #[doc(hidden)]
     #[deprecated = "use `End`"]
-    #[expect(non_upper_case_globals, reason = "it stands for a variant")]
+    #[expect(non_upper_case_globals, reason = "an alias for a renamed variant")]
     pub const Go: Self = Self::End;
 }

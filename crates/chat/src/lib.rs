@@ -1,10 +1,11 @@
-//! The replicated chat. [`messenger`] is the service, [`proto`] its client protocol and [`talk`] a blocking client.
+//! The replicated chat. [`service`] is the chat server, [`proto`] its client protocol, and [`blocking`] a
+//! blocking client.
 
 pub mod bench;
+pub mod blocking;
 pub mod chaos;
 pub mod cli;
 mod deprecated;
-pub mod messenger;
 pub mod proto;
+pub mod service;
 pub mod sim;
-pub mod talk;

@@ -19,16 +19,16 @@ use ovid_server::reactor::Trust;
 use ovid_testbed::bench::groups::{self, Folder, Group};
 use serde_json::{Value, json};
 
+use crate::blocking::{BlockingClient, ClientEvent, ClientOptions, Recipient};
 use crate::proto::Message;
 use crate::proto::message::Type;
-use crate::talk::{BlockingClient, ClientEvent, ClientOptions, Recipient};
 
 #[derive(Debug, Args)]
 pub struct DemoArgs {
     /// The first of 18 ports: for servers, then for clients, then for discovery (UDP)
     #[arg(long, default_value_t = 4700, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1024..=55_000))]
     base_port: u16,
-    /// The folder for configuration, logs and data, which is kept [default: a temporary folder, which is removed at the end]
+    /// Keep configuration, logs and data in this folder [default: a temporary folder, removed on exit]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     /// Encrypt all connections with TLS, with certificates created for the demonstration
@@ -56,7 +56,8 @@ pub(super) fn run(args: &DemoArgs) -> anyhow::Result<ExitCode> {
     ports_are_free(args.base_port)?;
     let end = demonstrate(args);
     while groups::is_ending() {
-        // An error is only the consequence of the shutdown. This process exits with the signal's status once all servers have ended.
+        // Any error is just a consequence of the shutdown. The process exits with the signal's status once
+        // all servers have stopped.
         thread::park();
     }
     end
@@ -87,8 +88,12 @@ fn demonstrate(args: &DemoArgs) -> anyhow::Result<ExitCode> {
         Some(_) => None,
         None => Some(Folder::create_in(&std::env::temp_dir(), "ovid-chat")?),
     };
-    let folder = args.dir.as_deref().or(scratch.as_ref().map(Folder::path)).context("one of the two")?;
-    fs::create_dir_all(folder).with_context(|| format!("cannot make the folder {}", folder.display()))?;
+    let folder = args
+        .dir
+        .as_deref()
+        .or(scratch.as_ref().map(Folder::path))
+        .context("there is no folder for the demonstration")?;
+    fs::create_dir_all(folder).with_context(|| format!("cannot create the folder {}", folder.display()))?;
     let authority = folder.join("tls/authority.pem");
     if args.tls {
         ovid_grid::cert::create_for_this_machine(&folder.join("tls"))?;
@@ -96,20 +101,21 @@ fn demonstrate(args: &DemoArgs) -> anyhow::Result<ExitCode> {
     let trust = args.tls.then(|| Trust::load(&authority)).transpose()?;
     let servers = start(args, folder)?;
     say(&format!("five servers run in two clusters, east and west; their logs are in {}", folder.display()))?;
-    let mut talks = Vec::new();
+    let mut clients = Vec::new();
     for (name, cluster) in USERS.into_iter().zip(&CLUSTERS) {
-        // A user can only write to users registered in the same cluster, so both are registered in both clusters.
+        // A user can only message users registered in the same cluster, so register both users in both
+        // clusters.
         for other in CLUSTERS.iter().filter(|other| other.tag != cluster.tag) {
-            enter(args.base_port, other, name, trust.as_ref(), &servers)?;
+            log_in(args.base_port, other, name, trust.as_ref(), &servers)?;
         }
-        let (talk, at) = enter(args.base_port, cluster, name, trust.as_ref(), &servers)?;
+        let (client, at) = log_in(args.base_port, cluster, name, trust.as_ref(), &servers)?;
         say(&format!(
             "{name} is registered in both clusters, and logged in to the server {at} of {}",
             cluster.tag
         ))?;
-        talks.push(talk);
+        clients.push(client);
     }
-    let [alice, bob] = &mut talks[..] else { bail!("expected two users") };
+    let [alice, bob] = &mut clients[..] else { bail!("expected two users") };
     write(alice, "alice@east", "bob", "hello bob, are you there in the west?", &servers)?;
     expect(bob, "bob@west", "alice", &servers)?;
     write(bob, "bob@west", "alice", "I am; it has found me across clusters", &servers)?;
@@ -128,12 +134,12 @@ fn demonstrate(args: &DemoArgs) -> anyhow::Result<ExitCode> {
     for (name, group) in &servers {
         say(&format!("kill -9 {} ends {name}", group.pgid()))?;
     }
-    stay(talks, &servers)
+    run_until_signal(clients, &servers)
 }
 
 /// Starts the servers, each with its log in `folder`.
 fn start(args: &DemoArgs, folder: &Path) -> anyhow::Result<Vec<(String, Group)>> {
-    let program = std::env::current_exe().context("cannot find the program that this is")?;
+    let program = std::env::current_exe().context("cannot find the ovid executable")?;
     let mut servers = Vec::new();
     for (cluster, other) in CLUSTERS.iter().zip(CLUSTERS.iter().rev()) {
         let path = folder.join(format!("{}.json", cluster.tag));
@@ -188,7 +194,7 @@ fn discovery_port(base_port: u16, cluster: &Cluster) -> u16 {
 }
 
 /// Waits until the cluster is ready, and logs a user in. Registers the user if needed.
-fn enter(
+fn log_in(
     base_port: u16,
     cluster: &Cluster,
     name: &str,
@@ -197,15 +203,15 @@ fn enter(
 ) -> anyhow::Result<(BlockingClient, SocketAddr)> {
     let at = cluster.servers.clone().map(|number| client_at(base_port, number)).collect();
     let options =
-        ClientOptions { register: true, log_in: LOG_IN_LIMIT, ..ClientOptions::new(name, PASSWORD, at) };
-    let mut talk = BlockingClient::new(options, Rng::new(by_chance()));
+        ClientOptions { register: true, log_in: LOG_IN_TIMEOUT, ..ClientOptions::new(name, PASSWORD, at) };
+    let mut client = BlockingClient::new(options, Rng::new(by_chance()));
     if let Some(trust) = trust {
-        talk = talk.trusting(trust.clone());
+        client = client.trusting(trust.clone());
     }
     for _ in 0..ATTEMPTS_MAX {
         check(servers)?;
-        match talk.next(PAUSE) {
-            Some(ClientEvent::LoggedIn { server }) => return Ok((talk, server)),
+        match client.next(POLL_INTERVAL) {
+            Some(ClientEvent::LoggedIn { server }) => return Ok((client, server)),
             Some(ClientEvent::LogInFailed { why }) => bail!("{name} cannot log in to {}: {why}", cluster.tag),
             _ => {}
         }
@@ -213,18 +219,19 @@ fn enter(
     bail!("{name} finds no server of {} that accepts the log-in", cluster.tag)
 }
 
-/// Sends a message and waits until it is accepted. Ignores other events: this user has received no messages yet.
+/// Sends a message and waits until it is accepted. Ignores other events: this user has received no messages
+/// yet.
 fn write(
-    talk: &mut BlockingClient,
+    client: &mut BlockingClient,
     who: &str,
     to: &str,
     text: &str,
     servers: &[(String, Group)],
 ) -> anyhow::Result<()> {
-    talk.send(Recipient::User(to.to_owned()), text);
+    client.send(Recipient::User(to.to_owned()), text);
     for _ in 0..ATTEMPTS_MAX {
         check(servers)?;
-        match talk.next(PAUSE) {
+        match client.next(POLL_INTERVAL) {
             Some(ClientEvent::Accepted { .. }) => return say(&format!("{who} writes to {to}: {text}")),
             Some(ClientEvent::Refused { why, .. }) => bail!("{who} cannot write to {to}: {why}"),
             _ => {}
@@ -235,14 +242,14 @@ fn write(
 
 /// Waits for a message from `from`.
 fn expect(
-    talk: &mut BlockingClient,
+    client: &mut BlockingClient,
     who: &str,
     from: &str,
     servers: &[(String, Group)],
 ) -> anyhow::Result<()> {
     for _ in 0..ATTEMPTS_MAX {
         check(servers)?;
-        if let Some(ClientEvent::Message { message, .. }) = talk.next(PAUSE) {
+        if let Some(ClientEvent::Message { message, .. }) = client.next(POLL_INTERVAL) {
             say(&describe(who, &message))?;
             if message.sender_id == from {
                 return Ok(());
@@ -260,21 +267,22 @@ fn describe(who: &str, message: &Message) -> String {
     format!("{who} reads from {from}: {}", message.payload)
 }
 
-/// Lets both users answer messages until a signal ends the demonstration. They reconnect if their server dies.
-fn stay(talks: Vec<BlockingClient>, servers: &[(String, Group)]) -> anyhow::Result<ExitCode> {
+/// Lets both users reply to messages until a signal stops the demonstration. They reconnect if their server
+/// dies.
+fn run_until_signal(clients: Vec<BlockingClient>, servers: &[(String, Group)]) -> anyhow::Result<ExitCode> {
     let (sender, lines) = bounded(LINES_MAX);
-    for ((talk, name), cluster) in talks.into_iter().zip(USERS).zip(&CLUSTERS) {
+    for ((client, name), cluster) in clients.into_iter().zip(USERS).zip(&CLUSTERS) {
         let sender = sender.clone();
         thread::Builder::new()
             .name(name.to_owned())
-            .spawn(move || live(&format!("{name}@{}", cluster.tag), talk, &sender))
+            .spawn(move || auto_reply(&format!("{name}@{}", cluster.tag), client, &sender))
             .context("cannot start a thread")?;
     }
     drop(sender);
     show(&lines, servers)
 }
 
-/// Prints the users' lines and the servers that end.
+/// Prints the users' output and reports servers that exit.
 fn show(lines: &Receiver<String>, servers: &[(String, Group)]) -> anyhow::Result<ExitCode> {
     let mut running: Vec<&(String, Group)> = servers.iter().collect();
     loop {
@@ -287,7 +295,7 @@ fn show(lines: &Receiver<String>, servers: &[(String, Group)]) -> anyhow::Result
             end.is_none()
         });
         ended.iter().try_for_each(|line| say(line))?;
-        match lines.recv_timeout(PAUSE) {
+        match lines.recv_timeout(POLL_INTERVAL) {
             Ok(line) => say(&line)?,
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => bail!("the clients of alice and bob have ended"),
@@ -295,13 +303,13 @@ fn show(lines: &Receiver<String>, servers: &[(String, Group)]) -> anyhow::Result
     }
 }
 
-/// Answers every message to a user, on whichever server is available. Messages of the other demonstration user get no answer: the two would never
-/// stop.
-fn live(who: &str, mut talk: BlockingClient, lines: &Sender<String>) {
-    // The answers that are not accepted yet.
+/// Replies to every message that a user receives, through any available server. Messages from the other
+/// demonstration user get no reply, or the two would loop forever.
+fn auto_reply(who: &str, mut client: BlockingClient, lines: &Sender<String>) {
+    // Replies that have not been accepted yet.
     let mut answers: BTreeMap<u64, (String, String)> = BTreeMap::new();
     loop {
-        let Some(event) = talk.next(PAUSE) else { continue };
+        let Some(event) = client.next(POLL_INTERVAL) else { continue };
         let line = match event {
             ClientEvent::Disconnected => format!("{who} has lost its server"),
             ClientEvent::LoggedIn { server } => format!("{who} is logged in to {server}"),
@@ -321,7 +329,7 @@ fn live(who: &str, mut talk: BlockingClient, lines: &Sender<String>) {
                             Recipient::Group(message.receiver_id.clone()),
                         ),
                     };
-                    let ticket = talk.send(recipient, text.clone());
+                    let ticket = client.send(recipient, text.clone());
                     answers.insert(ticket, (to, text));
                 }
                 describe(who, &message)
@@ -344,7 +352,7 @@ fn live(who: &str, mut talk: BlockingClient, lines: &Sender<String>) {
     }
 }
 
-/// Fails if a server has ended.
+/// Fails if a server has exited.
 fn check(servers: &[(String, Group)]) -> anyhow::Result<()> {
     for (name, group) in servers {
         if let Some(end) = group.leader_end() {
@@ -356,7 +364,7 @@ fn check(servers: &[(String, Group)]) -> anyhow::Result<()> {
 
 fn say(line: &str) -> anyhow::Result<()> {
     if groups::is_ending() {
-        // During a shutdown, the user expects that servers end.
+        // Servers are expected to exit during shutdown, so do not report it.
         return Ok(());
     }
     let mut stdout = io::stdout().lock();
@@ -365,9 +373,9 @@ fn say(line: &str) -> anyhow::Result<()> {
         .context("cannot write to standard output")
 }
 
-/// The number of attempts and the pause between them: about 40 s in total, for a busy machine.
+/// The number of attempts and the wait per attempt: about 40 s in total, to allow for a busy machine.
 const ATTEMPTS_MAX: usize = 200;
-const PAUSE: Duration = Duration::from_millis(200);
-/// The time limit of a log-in: checking a password takes long on a busy machine.
-const LOG_IN_LIMIT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Generous, because checking a password is slow on a busy machine.
+const LOG_IN_TIMEOUT: Duration = Duration::from_secs(30);
 const LINES_MAX: usize = 1024;

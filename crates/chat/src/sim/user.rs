@@ -1,12 +1,13 @@
-//! The users of the simulated chat. Each has a client, registers in every cluster, writes, reads, and moves
+//! The users of the simulated chat. Each has a client, logs in to every cluster, and sends, reads and moves
 //! between clusters on command.
 //!
-//! There are two kinds of clients. *Ours* is [`client::Client`](crate::messenger::client::Client).
-//! The client of the *class* of 2017 neither numbers its messages nor acknowledges any. It gives up messages
-//! without an answer, and the messages that it has received count as read with its next request.
+//! There are two kinds of clients. A *native* client is ovid's
+//! [`client::Client`](crate::service::client::Client). A *class* client imitates the 2017 class's client,
+//! which neither numbers nor acknowledges messages. It abandons messages that get no response, and the
+//! messages that it has received count as read with its next request.
 
 mod class;
-mod ours;
+mod native;
 mod requests;
 
 use std::collections::BTreeMap;
@@ -19,7 +20,7 @@ use ovid_agent::time::Time;
 use ovid_agent::{Agent, Commands, Input, NoMessage, Outbox, Peer};
 
 use self::class::Class;
-use self::ours::Ours;
+use self::native::Native;
 pub(super) use self::requests::is_group;
 use super::journal::{ClientId, CurrentClients, Journal, Observation, Place, Received, Room, Writer};
 use crate::proto::{Message, Position, Route, route};
@@ -27,7 +28,7 @@ use crate::proto::{Message, Position, Route, route};
 /// The kind of client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    Ours,
+    Native,
     Class,
 }
 
@@ -39,55 +40,61 @@ pub(super) struct Identity {
     pub(super) kind: Kind,
     /// The addresses of the servers in each cluster.
     pub(super) servers: Vec<Vec<SocketAddr>>,
-    /// The only cluster in which it registers, if it is a guest in the others.
+    /// For a guest, the only cluster in which the user registers.
     pub(super) home: Option<usize>,
-    /// A group that it creates in each cluster, and the users that it adds.
+    /// A group that the user creates in each cluster, and the members to add.
     pub(super) makes: Option<(String, Vec<String>)>,
 }
 
 #[derive(Debug)]
 pub(super) enum User {
-    Ours(Box<Ours>),
+    Native(Box<Native>),
     Class(Box<Class>),
 }
 
 impl User {
-    /// Makes a new client for a device.
+    /// Creates a new client for a device.
     pub(super) fn new(who: Identity, seed: u64, journal: &Journal, current_clients: &CurrentClients) -> Self {
         let mut rng = Rng::new(seed);
         let kind = who.kind;
         let observer = Observer::new(who, &mut rng, journal, current_clients);
         match kind {
-            Kind::Ours => Self::Ours(Box::new(Ours::new(observer, rng))),
+            Kind::Native => Self::Native(Box::new(Native::new(observer, rng))),
             Kind::Class => Self::Class(Box::new(Class::new(observer, rng))),
         }
     }
 
-    /// Carries out a command: `write <user or group> <bytes>`, `leave` for another server, `move <cluster>`,
-    /// `part` from a group, `back` to read the history of a conversation, `delete` the user and register a
-    /// new one of the same name, `settle` in the current cluster, `round` to visit both clusters after a long
-    /// while, `visit` to check twice which messages arrive.
+    /// Carries out a command:
+    /// - `write <user or group> <bytes>` sends a message.
+    /// - `leave` reconnects to another server.
+    /// - `move <cluster>` moves to another cluster.
+    /// - `part <group>` leaves a group.
+    /// - `back <name>` reads the history of a conversation.
+    /// - `delete` deletes the user and registers a new one with the same name.
+    /// - `settle` stays in the current cluster from now on.
+    /// - `round` visits both clusters after a long delay.
+    /// - `visit` runs a class client's redelivery check.
     fn obey(&mut self, now: Time, mut commands: Commands<'_>, out: &mut Outbox<NoMessage>) {
         let Some(line) = commands.take() else { return };
         let line = String::from_utf8_lossy(line).into_owned();
         let words: Vec<&str> = line.split(' ').collect();
         let number = |word: &str| word.parse().expect("a number");
         match (words.as_slice(), self) {
-            (["write", to, bytes], Self::Ours(ours)) => ours.write(now, to, number(bytes), out),
+            (["write", to, bytes], Self::Native(native)) => native.write(now, to, number(bytes), out),
             (["write", to, bytes], Self::Class(class)) => class.write(to, number(bytes), out),
-            (["leave"], Self::Ours(ours)) => ours.leave(now, out),
+            (["leave"], Self::Native(native)) => native.leave(now, out),
             (["leave"], Self::Class(class)) => class.leave(now, out),
-            (["move", cluster], Self::Ours(ours)) => ours.switch_cluster(now, number(cluster), out),
+            (["move", cluster], Self::Native(native)) => native.switch_cluster(now, number(cluster), out),
             (["move", cluster], Self::Class(class)) => class.switch_cluster(now, number(cluster), out),
-            (["round"], Self::Ours(ours)) => ours.visit_clusters(now),
-            (["part", group], Self::Ours(ours)) => ours.part(now, group, out),
-            (["back", name], Self::Ours(ours)) => ours.read_history(now, name, out),
-            (["delete"], Self::Ours(ours)) => ours.delete(now, out),
+            (["round"], Self::Native(native)) => native.visit_clusters(now),
+            (["part", group], Self::Native(native)) => native.part(now, group, out),
+            (["back", name], Self::Native(native)) => native.read_history(now, name, out),
+            (["delete"], Self::Native(native)) => native.delete(now, out),
             (["part" | "back", _] | ["delete" | "round"], Self::Class(_)) => {}
-            (["settle"], Self::Ours(ours)) => ours.settle(now),
+            (["settle"], Self::Native(native)) => native.settle(now),
             (["settle"], Self::Class(class)) => class.observer.tour.clear(),
             (["visit"], Self::Class(class)) => class.visit(now, out),
-            (other, _) => unreachable!("no command of this world: {other:?}"),
+            (other, _) => unreachable!("unknown command: {other:?}"),
         }
     }
 }
@@ -98,11 +105,11 @@ impl Agent for User {
     fn handle(&mut self, now: Time, input: Input<'_, NoMessage>, out: &mut Outbox<NoMessage>) {
         match (input, self) {
             (Input::Commands { commands }, user) => user.obey(now, commands, out),
-            (Input::Start, Self::Ours(ours)) => ours.start(now, out),
+            (Input::Start, Self::Native(native)) => native.start(now, out),
             (Input::Start, Self::Class(class)) => class.start(out),
-            (Input::Timeout, Self::Ours(ours)) => ours.timeout(now, out),
+            (Input::Timeout, Self::Native(native)) => native.timeout(now, out),
             (Input::Timeout, Self::Class(class)) => class.timeout(now, out),
-            (Input::Outside(event), Self::Ours(ours)) => ours.outside(now, &event, out),
+            (Input::Outside(event), Self::Native(native)) => native.outside(now, &event, out),
             (Input::Outside(event), Self::Class(class)) => class.outside(now, event, out),
             _ => {}
         }
@@ -110,26 +117,26 @@ impl Agent for User {
 
     fn deadline(&self) -> Option<Time> {
         match self {
-            Self::Ours(ours) => ours.deadline(),
+            Self::Native(native) => native.deadline(),
             Self::Class(class) => class.deadline(),
         }
     }
 
     fn about(&self) -> Option<String> {
         Some(match self {
-            Self::Ours(ours) => ours.about(),
+            Self::Native(native) => native.about(),
             Self::Class(class) => class.about(),
         })
     }
 }
 
-/// The identity and the cluster of a client. It records the client's observations.
+/// Records a client's observations, and tracks its identity and current cluster.
 #[derive(Debug)]
 struct Observer {
     who: Identity,
     client: ClientId,
     cluster: usize,
-    /// The clusters in which it still has to register.
+    /// The clusters in which the user has yet to log in.
     tour: Vec<usize>,
     written: u64,
     journal: Journal,
@@ -147,12 +154,12 @@ impl Observer {
         Self { who, client, cluster, tour, written: 0, journal, current_clients }
     }
 
-    /// Whether it registers in its current cluster.
+    /// Whether the user registers in the current cluster.
     fn registers(&self) -> bool {
         self.who.home.is_none_or(|home| home == self.cluster)
     }
 
-    /// Whether other clusters can know it: guests must register at home first.
+    /// Whether other clusters can authenticate the user. Guests must register in their home cluster first.
     fn is_known(&self) -> bool {
         is_known(&self.who, &self.journal)
     }
@@ -161,7 +168,7 @@ impl Observer {
         self.journal.borrow_mut().push(seen);
     }
 
-    /// Moves to another cluster, where it is a new client.
+    /// Moves to another cluster as a new client.
     fn move_to(&mut self, cluster: usize) {
         let from = self.client;
         self.client = new_client(&self.current_clients, self.who.device);
@@ -175,7 +182,7 @@ impl Observer {
         self.record(Observation::LoggedIn { client: self.client, user: self.who.name.clone(), cluster });
     }
 
-    /// The servers of its cluster in random order.
+    /// The current cluster's servers in random order.
     fn servers(&self, rng: &mut Rng) -> Vec<SocketAddr> {
         let mut servers = self.who.servers[self.cluster].clone();
         rng.shuffle(&mut servers);
@@ -192,8 +199,8 @@ impl Observer {
         self.written += 1;
         let (number, client, user) = (self.written, self.client, self.who.name.clone());
         let text = format!("{user}/{}/{}/{number}", client.0, client.1);
-        let is_ours = self.who.kind == Kind::Ours;
-        let by = Writer { user, client, cluster: self.cluster, number, is_ours };
+        let is_native = self.who.kind == Kind::Native;
+        let by = Writer { user, client, cluster: self.cluster, number, is_native };
         self.record(Observation::Wrote { text: text.clone(), by, to: to.to_owned() });
         let payload = format!("{text} {}", "x".repeat(bytes));
         (text, payload)
@@ -209,7 +216,7 @@ impl Observer {
             let (client, user, upto) = (self.client, read.user.clone(), self.place(&read.position));
             self.record(Observation::ReadMark { client, connection, user, upto });
         }
-        // Answers to requests for the history are not pushed messages.
+        // History responses do not count as pushed messages.
         if let (Some(route::Payload::MessagesResponse(response)), None) = (&route.payload, &route.history_end)
         {
             for message in &response.messages {

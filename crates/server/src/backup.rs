@@ -1,26 +1,32 @@
-//! Backups of logs in a store like S3, or in a folder. The leader of a log uploads its committed entries, each with the
-//! time of its commit, and now and then a snapshot of the rows. A snapshot and the entries behind it restore any moment.
+//! Backups of logs in S3-compatible object storage or in a folder. The leader of a log uploads its committed
+//! entries, each with its commit time, and periodically a snapshot of the rows (the service's key-value
+//! pairs). A snapshot and the entries after it allow point-in-time recovery.
 //!
-//! This module knows objects and the disks of logs. It is told the time, and its calls block: `reactor` gives it threads.
+//! This module deals only with objects and log storage. The caller passes in the time. All calls block, so
+//! `reactor` runs them on separate threads.
 //!
-//! **Histories.** A history is a run of entries without a gap, in which an index always means the same entry. A leader
-//! continues the newest history of its log if that ends with entries which the leader has, too. Otherwise it begins a
-//! new one: after a restore, after a start with empty or older disks, or if entries are missing on either side.
+//! **Histories.** A history is a gapless sequence of entries in which an index always refers to the same
+//! entry. A leader continues the newest history of its log if the last entries of that history match its own.
+//! Otherwise it starts a new history: after a restore, after a start with empty or outdated disks, or if
+//! entries are missing on either side.
 //!
 //! ```text
-//! <log>/<number>-<identity>/entries/<last>-<first>-<time of the last>
+//! <log>/<number>-<identity>/entries/<last>-<first>-<time of last entry>
 //!                          /rows/<index>-<nonce>-<part>
 //!                          /snapshots/<index>-<nonce>-<parts>-<time>     written after its rows
-//!                          /head                                         until when nothing is missing
+//!                          /head                                         how recent the history is
 //! ```
 //!
 //! **Invariants.**
-//! - Only committed entries are uploaded. So a deposed leader that still uploads does no harm, and no lock is needed.
-//! - An entry's time is never before its commit. A restored moment has nothing that happened later.
-//! - A name stands for the same entries or rows for good. Only `head` changes.
-//! - Each object has a checksum that covers its name. A restore never skips what is damaged or missing.
-//! - Uploads and deletions may end after any object. What could be restored and has not expired still can.
-//! - A log deletes only from histories with its own identity.
+//! - Only committed entries are uploaded, so a deposed leader that still uploads does no harm and no lock is
+//!   needed.
+//! - An entry's timestamp is never earlier than its commit, so a restore contains nothing that happened after
+//!   the requested time.
+//! - An object name always refers to the same entries or rows. Only `head` is mutable.
+//! - Each object has a checksum that also covers its name. A restore never skips damaged or missing data.
+//! - An upload or deletion may be interrupted after any object. Every restorable point in time stays
+//!   restorable until it expires.
+//! - A log deletes objects only from histories that carry its own identity.
 
 mod bucket;
 mod commit_times;

@@ -1,20 +1,20 @@
-//! The chatroom of the lab: every server keeps a log of all messages it has received, including its own.
+//! The chat room lab: every server keeps a log of all messages it has received, including its own.
 //!
-//! **Problem.** A message broadcast at one server enters the logs of all servers that are alive, in the sender's order
-//! (FIFO broadcast). A restarted server begins with an empty log and does not catch up.
+//! **Problem.** A message broadcast at one server must reach the logs of all live servers, in the sender's
+//! order (FIFO broadcast). A restarted server begins with an empty log and does not catch up.
 //!
-//! **State.** The log, append-only, with a limit in bytes.
+//! **State.** The message log, which is append-only and limited in bytes.
 //!
-//! **Messages.** `msg <sender> <contents>`, one a broadcast, to every linked server.
+//! **Messages.** Each broadcast sends one line `msg <sender> <contents>` to every linked server.
 //!
-//! **Invariants.** A broadcast is in the sender's own log before the next command is read. Messages of one sender enter
-//! every log in the order in which they were broadcast, each at most once. Both rely on the link: it is one ordered
-//! stream, and each of its lines is delivered exactly once. A message keeps all its bytes, a carriage return at its end
-//! included.
+//! **Invariants.** A broadcast is in the sender's own log before the next command is read. Messages of one
+//! sender enter every log in broadcast order, each at most once. Both properties rely on the link, which is a
+//! single ordered stream that delivers each line exactly once. A message keeps all its bytes, including a
+//! trailing carriage return.
 //!
-//! Source: Cornell CS 5414, "Lab 0: Chat Room". Unlike there, the log has a limit. Beyond it, broadcasts are refused
-//! and messages of other servers are dropped, and both are counted. A chatroom for long runs drops its oldest messages
-//! instead.
+//! Source: Cornell CS 5414, "Lab 0: Chat Room". Unlike in the original, the log has a size limit. When it is
+//! full, broadcasts are rejected and messages from other servers are dropped, and both are counted. For long
+//! runs, the log can evict its oldest messages instead.
 
 mod command;
 mod log;
@@ -27,10 +27,10 @@ use ovid_agent::{Agent, Audience, Commands, Input, NoMessage, Outbox, seldom};
 use self::command::{Command, CommandError};
 pub use self::log::{LogFull, MessageLog};
 
-/// The commands of a chatroom, for help texts.
+/// The chat room's commands, for help texts.
 pub const COMMANDS: &str = "get, broadcast <message>";
 
-/// One server's part of the chatroom.
+/// One server's part of the chat room.
 #[derive(Debug)]
 pub struct Chatroom {
     log: MessageLog,
@@ -75,8 +75,8 @@ impl Agent for Chatroom {
 }
 
 impl Chatroom {
-    /// An empty chatroom. Its lines to other servers begin with `msg_prefix`, and its log holds at most `log_bytes_max`
-    /// bytes.
+    /// Creates an empty chat room. Its lines to other servers begin with `msg_prefix`, and its log holds at
+    /// most `log_bytes_max` bytes.
     pub fn new(msg_prefix: Vec<u8>, log_bytes_max: usize) -> Self {
         Self::with_log(msg_prefix, MessageLog::new(log_bytes_max))
     }
@@ -95,7 +95,7 @@ impl Chatroom {
         &self.log
     }
 
-    /// Handles the commands for the chatroom, up to the first one that needs an answer.
+    /// Executes chat room commands, up to and including the first one that needs a reply.
     fn obey(&mut self, mut commands: Commands<'_>, out: &mut Outbox<NoMessage>) {
         let mut lines = Vec::with_capacity(commands.rest_bytes());
         let request = loop {
@@ -124,8 +124,8 @@ impl Chatroom {
             commands.take();
         };
         if !lines.is_empty() {
-            // Do not reserve memory for all commands if only a few were broadcasts: the lines may wait for a slow
-            // server.
+            // Release unused capacity if only a few commands were broadcasts: the buffer may stay queued for
+            // a slow server.
             if lines.len() < lines.capacity() / 2 {
                 lines.shrink_to_fit();
             }
@@ -136,8 +136,8 @@ impl Chatroom {
         }
     }
 
-    /// Appends own messages to the log, and frames them in `lines` for the other servers. A message that a full log
-    /// refuses is not sent either.
+    /// Appends this server's messages to the log, and frames them in `lines` for the other servers. If the
+    /// log is full, the message is not sent either.
     fn broadcast<'a>(&mut self, messages: impl Iterator<Item = &'a [u8]>, lines: &mut Vec<u8>) {
         for contents in messages {
             if self.log.append(contents).is_ok() {
@@ -150,7 +150,7 @@ impl Chatroom {
         }
     }
 
-    /// Appends messages of another server to the log.
+    /// Appends messages from another server to the log.
     fn deliver<'a>(&mut self, messages: impl Iterator<Item = &'a [u8]>) {
         for contents in messages {
             if self.log.append(contents).is_err() {
@@ -159,8 +159,8 @@ impl Chatroom {
         }
     }
 
-    /// The answer to `get` without its newline: `messages <m1>,<m2>,...`, in consecutive parts. Nearly all of it is
-    /// shared with the log, not copied.
+    /// The reply to `get`, `messages <m1>,<m2>,...`, in consecutive parts and without the newline. Nearly all
+    /// of its bytes are shared with the log rather than copied.
     fn get(&self) -> impl Iterator<Item = Bytes> {
         std::iter::once(Bytes::from_static(b"messages ")).chain(self.log.joined())
     }

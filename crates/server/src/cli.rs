@@ -1,4 +1,4 @@
-//! `ovid server`, and what every command that runs a server shares: logging, errors, traces and the clock.
+//! `ovid server`, and helpers for all commands that run a server: logging, errors, traces and the clock.
 
 pub mod files;
 mod logger;
@@ -25,27 +25,29 @@ pub fn report(error: &anyhow::Error) {
     eprintln!("ovid: {}", printable(&format!("{error:#}"), "\n"));
 }
 
-/// Starts logging to standard error. `RUST_LOG` sets the level; if it is unset, the number of `-v` flags does.
+/// Starts logging to standard error. `RUST_LOG` sets the level; if it is unset, the number of `-v` flags
+/// does.
 pub fn start_log(verbose: u8) {
     let level = ["warn", "info", "debug", "trace"][usize::from(verbose.min(3))];
     let logger = env_logger::Builder::from_env(env_logger::Env::default().default_filter_or(level)).build();
     logger::start(logger);
 }
 
-/// Whether standard input is a terminal and this process is in its foreground. The terminal stops a background process that reads from it.
+/// Whether standard input is a terminal and this process is in its foreground. A background process that
+/// reads from the terminal gets suspended.
 pub fn in_foreground() -> bool {
     let stdin = std::io::stdin();
     stdin.is_terminal()
         && rustix::termios::tcgetpgrp(&stdin).is_ok_and(|group| group == rustix::process::getpgrp())
 }
 
-/// Runs a server until it ends.
+/// Runs a server until it stops.
 pub fn run_server(reactor: &mut Reactor, server: &mut Server) -> anyhow::Result<ExitCode> {
     match reactor.run(server)? {
         End::Signal => info!("server: stopped by a signal"),
         End::Stop => info!("server: stopped by a command"),
         End::Crash => {
-            // A real crash: no destructors run, peers get no notice, and there is no exit status.
+            // Crash for real: no destructors run, peers are not notified, and there is no exit status.
             let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
             bail!("the process outlived its own SIGKILL")
         }
@@ -53,7 +55,8 @@ pub fn run_server(reactor: &mut Reactor, server: &mut Server) -> anyhow::Result<
     Ok(ExitCode::SUCCESS)
 }
 
-/// Makes `reactor` write the trace of `server` to the file `path`. Its first event holds the calendar time at which the server's clock was zero.
+/// Makes `reactor` write the trace of `server` to `path`. The first event records the wall-clock time at
+/// which the server's clock was zero.
 pub fn write_trace(reactor: &mut Reactor, path: &Path, server: &str) -> anyhow::Result<()> {
     if let Some(folder) = path.parent() {
         std::fs::create_dir_all(folder).with_context(|| format!("trace folder {}", folder.display()))?;
@@ -67,7 +70,8 @@ pub fn write_trace(reactor: &mut Reactor, path: &Path, server: &str) -> anyhow::
     Ok(())
 }
 
-/// The calendar time. It aligns the traces of several processes and distinguishes the incarnations of a server.
+/// The wall-clock time. Used to align the traces of several processes and to distinguish a server's
+/// incarnations.
 #[expect(clippy::disallowed_methods, reason = "no timeout depends on it")]
 pub fn since_1970() -> Duration {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()

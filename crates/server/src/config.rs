@@ -1,18 +1,26 @@
-//! Configurations: the agents of each box, their attributes and their routes. Pure: the command line reads the files.
+//! Configurations: the agents of each box, with their attributes and routes. This module does no I/O; the
+//! command line reads the files.
 //!
-//! **Format.** A JSON object, agent id -> `{"type", "box": "ip:port", "attrs": {..}, "routes": {"<virtual
-//! destination>": {"<physical agent>": <port>, ..}}}`. Several physical agents under one virtual destination are a
-//! multicast. An entry of the reserved type `box` is not an agent: its attributes are the settings of that box. TOML
-//! of the same structure is equivalent.
+//! **Format.** A JSON object that maps each agent id to an entry:
 //!
-//! **Logs.** The attribute `log` of an agent belongs to the host. It is `"local"`, `"memory"`, or `{"members":
-//! ["<agent>", ..]}` for a log that is replicated among these agents. Each of these agents gets an implicit route
-//! `log` to all the others, so links, reloads and pictures need no rules for logs.
+//! ```text
+//! {"type": "<type>", "box": "ip:port", "attrs": {..},
+//!  "routes": {"<virtual destination>": {"<physical agent>": <port>, ..}}}
+//! ```
 //!
-//! **Services.** An entry with `replicas`, `shards` or `boxes` stands for several agents, and is replaced by them first.
+//! Several physical agents under one virtual destination form a multicast. An entry of the reserved type
+//! `box` is not an agent: its attributes are the settings of that box. TOML with the same structure is
+//! equivalent.
 //!
-//! **Parsing.** Both formats become one tree that records the position of each value. The tree is checked as a whole,
-//! so one run finds all mistakes, each with its line and its field.
+//! **Logs.** The host interprets an agent's `log` attribute. It is `"local"`, `"memory"`, or
+//! `{"members": ["<agent>", ..]}` for a log that is replicated among those agents. Each member gets an
+//! implicit route `log` to all the others, so links, reloads and diagrams need no special case for logs.
+//!
+//! **Services.** An entry with `replicas`, `shards` or `boxes` is expanded into several agents before
+//! validation.
+//!
+//! **Parsing.** Both formats are parsed into one tree that records the position of each value. The whole tree
+//! is validated, so one run reports all errors, each with its line and field.
 
 mod backup;
 mod control;
@@ -55,9 +63,9 @@ pub use self::service::{PART_ATTR, Part, Reported, Shards};
 
 /// The type of an entry that holds the settings of a box.
 pub const BOX_TYPE: &str = "box";
-/// The attribute of an agent that selects its log. The host removes it: the agent itself never sees it.
+/// The attribute that selects an agent's log. The host removes it, so the agent never sees it.
 pub const LOG_ATTR: &str = "log";
-/// The attribute of an agent that puts it on an overlay. The host removes it as well.
+/// The attribute that puts an agent on an overlay. The host removes it, so the agent never sees it.
 pub const OVERLAY_ATTR: &str = "overlay";
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The names that version 0.1 had for methods of this crate.
+//! Deprecated aliases for methods that were renamed after version 0.1.
 
 use std::net::SocketAddr;
 

@@ -1,6 +1,6 @@
-//! One agent as a part of another program. It runs on a thread of its own, with sockets and a clock.
+//! Embeds one agent in another program. The agent runs on its own thread, with real sockets and a real clock.
 //!
-//! The program calls the agent by closures ([`Embedded::call`]), so it needs no protocol to talk to it.
+//! The program passes closures to the agent ([`Embedded::call`]), so it needs no protocol to talk to it.
 
 use std::fmt;
 use std::thread::{self, JoinHandle};
@@ -21,17 +21,17 @@ pub struct Embedded<A: Agent> {
     thread: Option<JoinHandle<()>>,
 }
 
-/// A call of the program, with the time.
+/// A closure to run on the agent's thread. It receives the current time.
 type Call<A> = Box<dyn FnOnce(&mut A, Time) + Send>;
 
-/// The agent has ended.
+/// The agent has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("the agent has ended")]
 pub struct Ended;
 
-/// How many calls may wait. Further callers wait until there is room.
+/// The capacity of the call queue. Further callers block until there is room.
 const CALLS_MAX: usize = 1024;
-/// How many connections the agent may have.
+/// The agent's connection limit.
 const CONNECTIONS_MAX: usize = 10_000;
 
 impl<A: Agent> fmt::Debug for Embedded<A> {
@@ -44,7 +44,8 @@ impl<A: Agent + Send + 'static> Embedded<A>
 where
     A::Msg: Send,
 {
-    /// Starts `agent` on a thread. `on_line` gets each line that the agent shows ([`Output::Say`]). It must not block.
+    /// Starts `agent` on a new thread. `on_line` receives each line that the agent prints ([`Output::Say`]),
+    /// and must not block.
     pub fn start(agent: A, on_line: impl FnMut(&[u8]) + Send + 'static) -> anyhow::Result<Self> {
         let mut reactor = Reactor::embedded()?;
         let handle = reactor.handle()?;
@@ -57,14 +58,14 @@ where
             }
         };
         let thread =
-            thread::Builder::new().name("ovid".into()).spawn(run).context("no thread for the agent")?;
+            thread::Builder::new().name("ovid".into()).spawn(run).context("cannot start the agent's thread")?;
         Ok(Self { calls, handle, thread: Some(thread) })
     }
 
-    /// Calls `act` with the agent, between two of its inputs, and returns the result. The agent gets a timeout
-    /// afterwards, so that it can send what the call has caused.
+    /// Runs `act` on the agent between two of its inputs, and returns the result. The agent then receives a
+    /// timeout input, so that it can send any resulting messages.
     ///
-    /// This waits for the agent's thread. It must not be called on that thread.
+    /// This method blocks on the agent's thread, so it must not be called from that thread.
     pub fn call<T: Send + 'static>(
         &self,
         act: impl FnOnce(&mut A, Time) -> T + Send + 'static,
@@ -78,17 +79,17 @@ where
 }
 
 impl<A: Agent> Drop for Embedded<A> {
-    /// Ends the agent. What it has still to send leaves, as far as its connections take it at once.
+    /// Stops the agent. Pending output is flushed as far as the connections accept it without blocking.
     fn drop(&mut self) {
         self.handle.end();
         if let Some(thread) = self.thread.take() {
-            // A panic of the agent has been reported on its thread.
+            // If the agent panicked, its thread has already reported that.
             let _ = thread.join();
         }
     }
 }
 
-/// An agent that carries out the calls of the program around it.
+/// Wraps an agent to run the embedding program's calls on it.
 struct Called<A: Agent, F> {
     agent: A,
     calls: Receiver<Call<A>>,
@@ -99,7 +100,7 @@ impl<A: Agent, F: FnMut(&[u8])> Agent for Called<A, F> {
     type Msg = A::Msg;
 
     fn handle(&mut self, now: Time, input: Input<'_, A::Msg>, out: &mut Outbox<A::Msg>) {
-        // Later calls wake the loop again, so that it serves the network in between.
+        // Run only the calls queued so far. Later calls wake the loop again, so the network is not starved.
         for call in self.calls.try_iter().take(self.calls.len()) {
             call(&mut self.agent, now);
         }

@@ -1,5 +1,5 @@
-//! The server. [`server`] has the core, the link manager and the links, without sockets or a clock; [`reactor`] is the
-//! event loop that drives them; [`config`] reads the configurations of boxes.
+//! The server. [`server`] contains the core, the link manager and the links, and uses no sockets or clock.
+//! [`reactor`] is the event loop that drives them. [`config`] parses the configurations of boxes.
 
 #![cfg_attr(
     not(feature = "full"),

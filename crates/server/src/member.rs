@@ -1,5 +1,5 @@
-//! Membership as a library: a program joins an overlay, with links to a few neighbours. The documentation of
-//! `ovid::member` has an example.
+//! Membership as a library: a program joins an overlay and keeps links to a few neighbours. See the
+//! documentation of `ovid::member` for an example.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -15,26 +15,26 @@ use thiserror::Error;
 
 use crate::embed::{Embedded, Ended};
 
-/// A member of an overlay that runs on a thread of its own. It leaves the overlay when it is dropped.
+/// An overlay member that runs on its own thread. It leaves the overlay when dropped.
 #[derive(Debug)]
 pub struct RunningMember {
     member: RunningApplication<Events>,
     events: Receiver<MemberEvent>,
 }
 
-/// An [`Application`] that runs on a thread of its own, with real sockets. It leaves the overlay when it is dropped.
+/// An [`Application`] that runs on its own thread, with real sockets. It leaves the overlay when dropped.
 #[derive(Debug)]
 pub struct RunningApplication<A: Application + Send + 'static> {
     embedded: Embedded<Participant<A>>,
 }
 
-/// Why a call of a running member has failed.
+/// Why a call to a running member failed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum MemberError {
     /// The message was not sent.
     #[error(transparent)]
     NotSent(#[from] SendError),
-    /// The member's thread has ended.
+    /// The member's thread has stopped.
     #[error("the member has ended")]
     Ended,
 }
@@ -46,36 +46,38 @@ impl From<Ended> for MemberError {
 }
 
 impl RunningMember {
-    /// Starts a member. An error says which parameter is invalid, or that there is no thread or socket for it.
+    /// Starts a member. Fails if a setting is invalid, or if its thread or socket cannot be created.
     pub fn start(settings: MemberSettings) -> anyhow::Result<Self> {
         let (sender, events) = bounded(EVENTS_MAX);
         let member = RunningApplication::start(Events::new(sender), settings, |_| {})?;
         Ok(Self { member, events })
     }
 
-    /// The events, in order. They wait until the program takes them; if it takes none for a long time, the latest are
-    /// dropped ([`MemberEvent::Missed`]). The iterator blocks while there are none.
+    /// The member's events, in order. They are buffered until the program receives them. If the buffer fills
+    /// up, new events are dropped ([`MemberEvent::Missed`]). Iterating blocks while there are no events.
     pub fn events(&self) -> &Receiver<MemberEvent> {
         &self.events
     }
 
-    /// The neighbours, ascending.
+    /// The neighbours, in ascending order.
     pub fn peers(&self) -> Result<Vec<SocketAddr>, MemberError> {
         self.member.with(|member, _| member.peers())
     }
 
-    /// The address by which others know this member, once its port is open.
+    /// The address that this member advertises to others, or `None` until its port is open.
     pub fn address(&self) -> Result<Option<SocketAddr>, MemberError> {
         self.member.with(|member, _| member.address())
     }
 
-    /// Sends a message to one member, a neighbour or not. It is lost if that member cannot be reached.
+    /// Sends a message to one member, which need not be a neighbour. The message is lost if that member is
+    /// unreachable.
     pub fn send(&self, to: SocketAddr, message: impl Into<Bytes>) -> Result<(), MemberError> {
         let message = message.into();
         Ok(self.member.with(move |member, _| member.send(to, &message))??)
     }
 
-    /// Sends a message to all other members. Each gets it once, and the messages of one member in order.
+    /// Sends a message to all other members. Each receives it once, and messages from one sender arrive in
+    /// order.
     pub fn broadcast(&self, message: impl Into<Bytes>) -> Result<(), MemberError> {
         let message = message.into();
         Ok(self.member.with(move |member, now| member.broadcast(now, message))??)
@@ -83,7 +85,8 @@ impl RunningMember {
 }
 
 impl<A: Application + Send + 'static> RunningApplication<A> {
-    /// Starts an application. `on_line` gets each line that it shows ([`Application::next_line`]), and must not block.
+    /// Starts an application. `on_line` receives each line that it prints ([`Application::next_line`]), and
+    /// must not block.
     pub fn start(
         application: A,
         settings: MemberSettings,
@@ -97,13 +100,13 @@ impl<A: Application + Send + 'static> RunningApplication<A> {
         Ok(Self { embedded: Embedded::start(participant, on_bytes)? })
     }
 
-    /// Gives the application a line of its user, and returns the answer.
+    /// Passes a line of user input to the application, and returns the reply.
     pub fn line(&self, line: impl Into<String>) -> Result<String, MemberError> {
         let line = line.into();
         Ok(self.embedded.call(move |participant, now| participant.on_line(now, &line))?)
     }
 
-    /// Calls `act` with the member, between two of its events, and returns the result.
+    /// Runs `act` on the member between two of its events, and returns the result.
     pub fn with<T: Send + 'static>(
         &self,
         act: impl FnOnce(&mut Member, Time) -> T + Send + 'static,
@@ -113,29 +116,29 @@ impl<A: Application + Send + 'static> RunningApplication<A> {
 }
 
 impl<A: Application + Send + 'static> Drop for RunningApplication<A> {
-    /// Leaves the overlay, so that the neighbours need not detect the end.
+    /// Leaves the overlay gracefully, so that the neighbours need not wait for failure detection.
     fn drop(&mut self) {
         let _ = self.with(Member::leave);
     }
 }
 
-/// The application of a [`RunningMember`]: it passes all events on.
+/// The application behind a [`RunningMember`]. It forwards all events to a channel.
 #[derive(Debug)]
 struct Events {
     sender: Sender<MemberEvent>,
-    /// Events for which the channel has no room.
+    /// Events that did not fit into the channel.
     waiting: VecDeque<MemberEvent>,
     waiting_bytes: usize,
     missed: u64,
     retry_at: Option<Time>,
 }
 
-/// How many events the channel takes.
+/// The capacity of the event channel.
 const EVENTS_MAX: usize = 1024;
-/// How many bytes of further events may wait, each with its share of memory.
+/// The size limit of the overflow queue. Each event counts as its payload plus `EVENT_BYTES`.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 const EVENT_BYTES: usize = 64;
-/// The pause before the channel is tried again.
+/// The delay before retrying a full channel.
 const RETRY: Duration = Duration::from_millis(10);
 
 impl Events {
@@ -148,7 +151,7 @@ impl Events {
         while let Some(event) = self.waiting.pop_front() {
             let bytes = size_of(&event);
             match self.sender.try_send(event) {
-                // Without a receiver the program is about to drop the member.
+                // A disconnected channel means that the program is about to drop the member.
                 Ok(()) | Err(TrySendError::Disconnected(_)) => self.waiting_bytes -= bytes,
                 Err(TrySendError::Full(event)) => {
                     self.waiting.push_front(event);
@@ -193,7 +196,7 @@ fn size_of(event: &MemberEvent) -> usize {
         }
 }
 
-/// The time of day in milliseconds since 1970 (UTC), and a number that differs between processes.
+/// Returns the Unix time in milliseconds, and a seed that differs between processes.
 #[expect(clippy::disallowed_methods, reason = "a running member is a host, which has a clock")]
 fn now_and_seed() -> (u64, u64) {
     let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

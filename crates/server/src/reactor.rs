@@ -1,12 +1,18 @@
-//! The host of a server: the only module that knows mio, sockets and the clock. It polls, accepts, dials, moves bytes and calls the server when a deadline has
-//! passed. It decides nothing: the server says what bytes mean, which addresses are dialled and which connections are closed.
+//! The event loop that hosts a server, and the only module that uses mio, sockets and the clock. It polls,
+//! accepts, dials, moves bytes, and calls the server when a deadline passes. It makes no decisions: the
+//! server interprets the bytes and chooses which addresses to dial and which connections to close.
 //!
-//! One thread owns the poll, every socket and the server. Other threads (console, disk, computations, commands, look-ups, HTTP) communicate with it through bounded channels and one
-//! waker: they send first, then wake.
+//! One thread owns the poller, every socket and the server. Other threads (console, disk, computations,
+//! commands, DNS lookups, HTTP) communicate with it through bounded channels and one waker. They send first,
+//! then wake.
 //!
-//! **A turn.** Poll, and note which connections are ready. Read from each up to a budget: pass every read to the server, carry out its actions, and flush the
-//! connections that it has touched. Let the server do what is due, and start again. Connections whose budget was too small, and masters that have to wait, stay in a
-//! list for the next turn.
+//! **A turn** is one iteration of the loop:
+//! 1. Poll, and record which connections are ready.
+//! 2. Read from each ready connection, up to a budget. After each read, pass the bytes to the server, execute
+//!    its actions, and flush the connections that it queued data for.
+//! 3. Let the server handle its timeouts.
+//!
+//! Connections that used up their budget, and masters under back-pressure, stay in a list for the next turn.
 
 #[cfg(not(feature = "full"))]
 mod absent;
@@ -74,15 +80,15 @@ pub use self::tls::Credentials;
 pub use self::tls::Trust;
 use crate::server::{Action, ConnId, ListenerId, PortKind, Server};
 
-/// The server numbers connections from 1 upwards. The tokens of the host's own sources start at the largest number.
+/// Connection tokens count up from 1, so the reactor's own tokens count down from the maximum.
 const LINKS_DOOR: Token = Token(usize::MAX);
 const MASTERS_DOOR: Token = Token(usize::MAX - 1);
 const SIGNALS: Token = Token(usize::MAX - 2);
 const WAKER: Token = Token(usize::MAX - 3);
 
-/// One read takes at most this much.
+/// The size of the read buffer.
 const READ_BYTES: usize = 64 * 1024;
-/// How many connections of one listener are accepted in a turn.
+/// The maximum number of connections accepted from one listener per turn.
 const ACCEPTS_PER_TURN: usize = 128;
 
 /// The addresses at which the server listens.
@@ -94,7 +100,7 @@ pub struct ListenAddresses {
     pub masters: Option<SocketAddr>,
 }
 
-/// Why a reactor has ended.
+/// Why a reactor stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
     /// SIGTERM or SIGINT.
@@ -105,7 +111,7 @@ pub enum End {
     Stop,
 }
 
-/// The loop around one server.
+/// The event loop of one server.
 #[derive(Debug)]
 pub struct Reactor {
     poll: Poll,
@@ -113,23 +119,24 @@ pub struct Reactor {
     listeners: Vec<Listener<PortKind>>,
     ports: Ports,
     credentials: Option<Credentials>,
-    /// How many encrypted connections have failed.
+    /// The number of TLS connections that have failed.
     tls_failures: u64,
-    /// Signals arrive here, unless the reactor is a part of another program. It has to stay open.
+    /// The read end of the signal pipe, which must stay open. `None` if the reactor is embedded in another
+    /// program.
     _signals: Option<UnixStream>,
     handle: Option<Handle>,
     sockets: BTreeMap<ConnId, Socket>,
     console: Option<Console>,
     waker: Option<Arc<Waker>>,
     threads: Threads,
-    /// Look-ups of host names.
+    /// Resolves host names.
     names: Names,
     /// The folder of the agents' logs.
     data: PathBuf,
     trace: Option<Writer<std::fs::File>>,
     /// Connections with bytes to read.
     ready: VecDeque<ConnId>,
-    /// Ready connections that the server does not allow to be read now.
+    /// Ready connections that are paused by back-pressure.
     waiting: Vec<ConnId>,
     buffer: Vec<u8>,
     peer_probe: PeerProbe,
@@ -137,7 +144,7 @@ pub struct Reactor {
 }
 
 impl Reactor {
-    /// Opens the ports. An error names the port that cannot be opened; no port is open then.
+    /// Opens the listening ports. On failure, the error names the port and no port stays open.
     pub fn new(doors: &ListenAddresses) -> anyhow::Result<Self> {
         let poll = Poll::new().context("cannot poll")?;
         let links = Listener::open(doors.links, PortKind::Links, LINKS_DOOR, poll.registry())
@@ -151,8 +158,8 @@ impl Reactor {
         Ok(Self::with(poll, listeners, Some(signals)))
     }
 
-    /// A reactor for a part of another program. It has no ports for servers and masters, and leaves signals to the
-    /// program. A [`Handle`] ends it.
+    /// Creates a reactor for embedding in another program. It has no ports for servers or masters, and leaves
+    /// signals to the program. Stop it with a [`Handle`].
     pub fn embedded() -> anyhow::Result<Self> {
         Ok(Self::with(Poll::new().context("cannot poll")?, Vec::new(), None))
     }
@@ -182,12 +189,12 @@ impl Reactor {
         }
     }
 
-    /// The time now, counted as the server counts it.
+    /// The current time on the server's monotonic clock.
     pub fn now(&self) -> Time {
         Time::since_start(self.started.elapsed())
     }
 
-    /// Keeps the logs of agents below the folder `data`.
+    /// Stores the agents' logs under the folder `data`.
     pub fn keep_logs_in(&mut self, data: PathBuf) {
         self.data = data;
     }
@@ -197,7 +204,7 @@ impl Reactor {
         self.credentials = Some(credentials);
     }
 
-    /// Writes the events of the server into `trace`.
+    /// Writes the server's events to `trace`.
     pub fn write_trace(&mut self, trace: Writer<std::fs::File>) {
         self.trace = Some(trace);
     }
@@ -206,11 +213,11 @@ impl Reactor {
     pub fn open_console(&mut self, server: &mut Server) -> anyhow::Result<ConnId> {
         let waker = self.waker()?;
         let conn = server.accepted(PortKind::Console, self.now());
-        self.console = Some(Console::open(conn, waker).context("no thread for standard input")?);
+        self.console = Some(Console::open(conn, waker).context("cannot start the thread for standard input")?);
         Ok(conn)
     }
 
-    /// Runs `server` until a signal or a master ends it. An error means that the process cannot go on.
+    /// Runs `server` until a signal or a master stops it. Errors are fatal to the process.
     pub fn run(&mut self, server: &mut Server) -> anyhow::Result<End> {
         let mut events = Events::with_capacity(1024);
         self.settle(server);
@@ -263,36 +270,37 @@ impl Reactor {
         }
     }
 
-    /// Ends the server in order. What it still has to send leaves, as far as the connections take it.
+    /// Shuts the server down gracefully. Pending output is flushed as far as the connections accept it.
     fn stop(&mut self, server: &mut Server) {
         server.stopped(self.now());
         self.settle(server);
         self.flush_outside(server);
     }
 
-    /// Gives the server the time of day, which may have been set since. Returns it if the server has a calendar.
+    /// Updates the server's wall-clock time, since the system clock may have been adjusted. Returns that
+    /// time, or `None` if the server has no calendar.
     fn read_calendar(&self, server: &Server) -> Option<u64> {
         let (calendar, unix_ms) = (server.calendar()?, unix_ms());
         calendar.set(self.now(), unix_ms);
         Some(unix_ms)
     }
 
-    /// Connections wait at a port.
+    /// Records that a listener has pending connections.
     fn note_ready_listener(&mut self, door: PortKind) {
         if let Some(listener) = self.listeners.iter_mut().find(|listener| listener.door() == door) {
             listener.note_ready();
         }
     }
 
-    /// The waker with which other threads wake the loop.
+    /// The waker for other threads, created on first use.
     fn waker(&mut self) -> anyhow::Result<Arc<Waker>> {
         if self.waker.is_none() {
-            self.waker = Some(Arc::new(Waker::new(self.poll.registry(), WAKER).context("no waker")?));
+            self.waker = Some(Arc::new(Waker::new(self.poll.registry(), WAKER).context("cannot create a waker")?));
         }
-        self.waker.clone().context("no waker")
+        self.waker.clone().context("cannot create a waker")
     }
 
-    /// How long the poll may sleep.
+    /// The timeout for the next poll.
     fn sleep_time(&self, server: &Server) -> Duration {
         if !self.ready.is_empty() || server.touched_outside() > 0 {
             return Duration::ZERO;
@@ -304,7 +312,7 @@ impl Reactor {
         soonest.since(now).min(self.threads.sleep_max())
     }
 
-    /// Removes the masters that have to wait from the ready list.
+    /// Moves connections under back-pressure from the ready list to the waiting list.
     fn set_aside_waiting(&mut self, server: &Server) {
         let now = self.now();
         let Self { ready, waiting, .. } = self;
@@ -318,11 +326,12 @@ impl Reactor {
     }
 }
 
-/// The server's actions.
+/// Executing the server's actions.
 impl Reactor {
-    /// Carries out the server's actions and flushes the connections that it has touched, until none are left.
+    /// Executes the server's actions and flushes the connections with new data, until neither is left.
     fn settle(&mut self, server: &mut Server) {
-        // Before anything is sent: the trace has every message that another server may have received, even if this process is killed next.
+        // Write the trace before sending anything. It then contains every message that another server may
+        // have received, even if this process is killed right afterwards.
         self.note_events(server);
         loop {
             if let Some(conn) = server.next_touched() {
@@ -373,34 +382,34 @@ impl Reactor {
         }
     }
 
-    /// Writes the server's events into the trace.
+    /// Writes the server's pending events to the trace.
     fn note_events(&mut self, server: &mut Server) {
         let Some(trace) = &mut self.trace else { return };
         while let Some(event) = server.next_event() {
             trace.write(&event);
         }
         if let Err(error) = trace.end_turn() {
-            warn!("reactor: cannot write the trace, it ends here why=\"{error}\"");
+            warn!("reactor: cannot write the trace, tracing stopped why=\"{error}\"");
             self.trace = None;
             server.end_trace();
         }
     }
 }
 
-/// Reads the clock once. All later times are counted from there.
+/// Reads the monotonic clock. Later times are measured from this instant.
 #[expect(clippy::disallowed_methods, reason = "the reactor is the server's clock")]
 fn start_clock() -> Instant {
     Instant::now()
 }
 
-/// The time of day, in milliseconds since 1970 (UTC).
+/// The wall-clock time, in milliseconds since the Unix epoch.
 #[expect(clippy::disallowed_methods, reason = "agents need the time of day; no deadline depends on it")]
 fn unix_ms() -> u64 {
     let since_1970 = std::time::SystemTime::now().duration_since(std::time::SystemTime::UNIX_EPOCH);
     u64::try_from(since_1970.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
 }
 
-/// A socket that becomes readable when a signal to end the process arrives.
+/// Returns a socket that becomes readable on SIGTERM or SIGINT.
 fn catch_signals(registry: &Registry) -> io::Result<UnixStream> {
     let (reading, writing) = std::os::unix::net::UnixStream::pair()?;
     reading.set_nonblocking(true)?;

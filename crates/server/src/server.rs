@@ -1,16 +1,25 @@
-//! The server as a state machine: links to other servers, masters, and the agents that it hosts. It knows no socket, clock or thread.
+//! The server as a state machine: its links to other servers, its masters, and the agents that it hosts. It
+//! uses no sockets, clocks or threads.
 //!
-//! **How a host drives it.** The host reports one event (a connection opened, bytes arrived, a connection closed, time passed). It then carries out
-//! [`Server::next_action`] until there is none, and flushes the connections that [`Server::next_touched`] names. It calls `timeout` when
-//! [`Server::deadline`] has come. The connections of [`Server::next_touched_outside`] may wait until the host is about to sleep, so that what several events
-//! have caused leaves in one write.
+//! **How a host drives it.** The host reports one event: a connection opened, bytes arrived, a connection
+//! closed, or time passed. It then executes [`Server::next_action`] until no action is left, and flushes the
+//! connections that [`Server::next_touched`] returns. (A connection is *touched* when it has new data to
+//! send.) It calls `timeout` when [`Server::deadline`] is reached. The connections from
+//! [`Server::next_touched_outside`] need not be flushed until the host is about to sleep, which batches the
+//! output of several events into one write.
 //!
-//! **The path of a message:** connection -> `link_manager` (whose it is) -> `core` (cuts it, gives it to an agent) -> the role (`lab`, `boxes` or `overlay`:
-//! what the agent's outputs mean) -> `link_manager` -> `outputs` (what the host is to do). Commands of masters enter through `master`, and reach the agents
-//! through the core as well. Connections that agents have with others go through `network`.
+//! **The path of a message.**
+//! 1. `link_manager` identifies the peer of the connection.
+//! 2. `core` splits the bytes into messages and delivers them to an agent.
+//! 3. The role (`lab`, `boxes` or `overlay`) interprets the agent's outputs.
+//! 4. `link_manager` queues outgoing messages, and `outputs` collects the actions for the host.
 //!
-//! **Roles.** A lab's server hosts the chatroom and speaks the lab's lines. A box hosts the agents of a configuration and speaks frames. A member of an
-//! overlay hosts the chatroom, too, but has connections to a few neighbours only.
+//! Masters' commands enter through `master`, and also reach the agents through the core. The agents' own
+//! connections go through `network`.
+//!
+//! **Roles.** A lab server hosts the chat room and speaks the lab's line protocol. A box hosts the agents of
+//! a configuration and exchanges frames. An overlay member also hosts the chat room, but is connected to only
+//! a few neighbours.
 
 mod boxes;
 mod chatroom;
@@ -54,7 +63,7 @@ pub use self::status::{
 };
 use crate::config::AgentId;
 
-/// The port through which a connection came in.
+/// The port on which a connection was accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PortKind {
     /// The port for other servers.
@@ -84,7 +93,7 @@ enum AnyCore {
     Overlay(Core<OverlayRole>),
 }
 
-/// Evaluates an expression with the core, whatever its role. One match instead of dynamic dispatch.
+/// Evaluates an expression with the core, whatever its role. Uses a `match` to avoid dynamic dispatch.
 macro_rules! with_core {
     ($any:expr, $core:ident => $do:expr) => {
         match $any {
@@ -95,21 +104,23 @@ macro_rules! with_core {
     };
 }
 
-/// Starting a server.
+/// Constructors.
 impl Server {
-    /// A server of a lab that starts at `now`. Its message log takes at most `log_bytes_max` bytes.
+    /// Creates a chat room lab server. Its message log holds at most `log_bytes_max` bytes.
     pub fn lab(settings: Settings, log_bytes_max: usize, now: Time) -> Self {
         let masters = Masters::of(&settings);
         Self { masters, core: AnyCore::Lab(Core::of_lab(settings, log_bytes_max, now)) }
     }
 
-    /// A box of a configuration that starts at `now`. The roster in `settings` has only the box itself; the others are in the setup.
+    /// Creates a box. The roster in `settings` contains only the box itself; the other boxes come from
+    /// `setup`.
     pub fn of_box(settings: Settings, setup: BoxSetup<impl Into<Registry>>, now: Time) -> Self {
         let masters = Masters::of(&settings);
         Self { masters, core: AnyCore::Box(Core::of_box(settings, setup.unwrapped(), now)) }
     }
 
-    /// A server of a lab other than the chatroom, which starts at `now`: a box whose masters all speak to `agent`. Their command `crash` ends the process.
+    /// Creates a server for a lab other than the chat room: a box whose masters are all attached to `agent`.
+    /// The `crash` command kills the process.
     pub fn of_lab_agent(
         settings: Settings,
         setup: BoxSetup<impl Into<Registry>>,
@@ -122,7 +133,8 @@ impl Server {
         Self { masters, core: AnyCore::Box(core) }
     }
 
-    /// A server without a configuration that hosts only this agent, as a part of another program.
+    /// Creates a server that hosts only this agent and has no configuration, for embedding in another
+    /// program.
     pub fn of_agent(agent: Box<dyn ErasedAgent>, connections_max: usize, now: Time) -> Self {
         let address = BoxAddress::new(SocketAddr::from((Ipv4Addr::LOCALHOST, 1)));
         let settings = Settings::embedded(address, connections_max);
@@ -133,8 +145,8 @@ impl Server {
         Self { masters, core: AnyCore::Box(core) }
     }
 
-    /// A member of an overlay that starts at `now`. The roster in `settings` has only the server itself. The message log of its chatroom takes at most
-    /// `log_bytes_max` bytes.
+    /// Creates an overlay member. The roster in `settings` contains only the server itself. Its chat room's
+    /// message log holds at most `log_bytes_max` bytes.
     pub fn of_overlay(settings: Settings, setup: OverlaySetup, log_bytes_max: usize, now: Time) -> Self {
         let masters = Masters::of(&settings);
         Self { masters, core: AnyCore::Overlay(Core::of_overlay(settings, setup, log_bytes_max, now)) }
@@ -143,7 +155,7 @@ impl Server {
 
 /// Connections of masters and links.
 impl Server {
-    /// A connection came in through `door`. The result names it from now on.
+    /// Reports a connection accepted on a port of the given kind. Returns the connection's id.
     pub fn accepted(&mut self, door: PortKind, now: Time) -> ConnId {
         let Self { masters, core } = self;
         let (conn, greets) = with_core!(core, core => {
@@ -163,7 +175,7 @@ impl Server {
         conn
     }
 
-    /// A dial has succeeded.
+    /// Reports a successful dial.
     pub fn connected(&mut self, conn: ConnId, now: Time) {
         with_core!(&mut self.core, core => {
             if !core.connections.holds(conn) {
@@ -174,7 +186,8 @@ impl Server {
         self.settle(now);
     }
 
-    /// Names a connection between servers for traces. Both ends use the same name, and no other connection has it.
+    /// Sets the name of a connection between servers in traces. The name must be unique, and the same at both
+    /// ends.
     pub fn label(&mut self, conn: ConnId, label: impl Into<String>) {
         with_core!(&mut self.core, core => match core.connections.get_mut(conn) {
             Some(connection) => connection.label = label.into(),
@@ -182,12 +195,13 @@ impl Server {
         });
     }
 
-    /// Attaches a master's connection to an agent of a box, before its first line. `false` if the box has no such agent.
+    /// Attaches a master's connection to an agent of a box, before its first line. Returns `false` if the box
+    /// has no such agent.
     pub fn attach(&mut self, conn: ConnId, agent: &AgentId) -> bool {
         self.core.as_box().is_some_and(|core| core.attach(conn, agent.as_str()))
     }
 
-    /// Bytes arrived.
+    /// Reports bytes received on a connection.
     pub fn received(&mut self, conn: ConnId, bytes: &[u8], now: Time) {
         let Self { masters, core } = self;
         if masters.holds(conn) {
@@ -205,7 +219,8 @@ impl Server {
         self.settle(now);
     }
 
-    /// The other side will send no more. All that it sent has been passed to [`Server::received`].
+    /// Reports that the peer has closed its sending half. All its bytes must already have been passed to
+    /// [`Server::received`].
     pub fn ended(&mut self, conn: ConnId, now: Time) {
         if self.masters.holds(conn) {
             self.masters.ended(conn);
@@ -219,7 +234,8 @@ impl Server {
         }
     }
 
-    /// A dial was refused: the machine is up, but nothing listens at that port. The host has closed the connection.
+    /// Reports a refused dial: the machine is up, but nothing listens on that port. The host has closed the
+    /// connection.
     pub fn refused(&mut self, conn: ConnId, why: &str, now: Time) {
         if let AnyCore::Overlay(core) = &mut self.core
             && let Some(peer) = core.connections.dialled(conn)
@@ -229,18 +245,18 @@ impl Server {
         self.failed(conn, why, now);
     }
 
-    /// The connection broke, or could not be made. The host has closed it.
+    /// Reports that a connection broke or could not be established. The host has closed it.
     pub fn failed(&mut self, conn: ConnId, why: &str, now: Time) {
         self.closed(conn, Why::Broken, why, now);
     }
 
-    /// Everything that [`Action::Drain`] asked for has been read.
+    /// Reports that an [`Action::Drain`] is complete.
     pub fn drained(&mut self, conn: ConnId, now: Time) {
         with_core!(&mut self.core, core => core.links.drained(conn, now, &mut core.outputs));
         self.settle(now);
     }
 
-    /// The host has taken `written` bytes from the front of [`Server::outgoing`].
+    /// Reports that the host has sent `written` bytes from the front of [`Server::outgoing`].
     pub fn wrote(&mut self, conn: ConnId, written: usize, now: Time) {
         let Self { masters, core } = self;
         if masters.holds(conn) {
@@ -261,14 +277,16 @@ impl Server {
         }
     }
 
-    /// What waits to be sent on `conn`; `None` if the server has forgotten the connection.
+    /// The send queue of `conn`, or `None` if the server no longer knows the connection.
     pub fn outgoing(&self, conn: ConnId) -> Option<&OutQueue> {
         let of_core = || with_core!(&self.core, core => core.links.outgoing(conn).or_else(|| core.connections.outgoing(conn)));
         self.masters.outgoing(conn).or_else(of_core)
     }
 
-    /// Whether the host may read from `conn` now, to be asked again after each event. Links may always be read. A master waits while it does not take its
-    /// answers, and while links or agents cannot keep up with the commands of masters. So does a connection of an agent.
+    /// Whether the host may read from `conn` now. Check again after each event.
+    ///
+    /// Links may always be read. Masters and agents' connections are subject to back-pressure: they are
+    /// paused while they do not read their replies, and while links or agents cannot keep up.
     pub fn may_read(&self, conn: ConnId, now: Time) -> bool {
         with_core!(&self.core, core => {
             if core.connections.holds(conn) {
@@ -278,8 +296,8 @@ impl Server {
         })
     }
 
-    /// The links that are up, each with its connection. A suspected peer still has one. On an overlay servers have no numbers, and those here only distinguish the
-    /// links.
+    /// The links that are up, each with its connection. Includes suspected peers. Overlay members have no
+    /// server ids, so there the ids only distinguish the links.
     pub fn links_up(&self) -> Vec<(ServerId, ConnId)> {
         match &self.core {
             AnyCore::Overlay(core) => core.links_of_overlay(),
@@ -309,24 +327,25 @@ impl Server {
     }
 }
 
-/// Results of what the agents of a box have asked for.
+/// Results of the actions that a box's agents requested.
 impl Server {
-    /// Encryption is set up on a connection that came in.
+    /// Reports that the TLS handshake of an incoming connection is complete.
     pub fn agreed(&mut self, conn: ConnId, now: Time) {
         self.on_box(now, |core| core.handshake_done(conn, now));
     }
 
-    /// The port of an [`Action::Listen`] is open, at this address.
+    /// Reports that the port of an [`Action::Listen`] is open at the address `at`.
     pub fn listening(&mut self, listener: ListenerId, at: SocketAddr, now: Time) {
         self.on_box(now, |core| core.listening(listener, at, now));
     }
 
-    /// The port of an [`Action::Listen`] cannot be opened.
+    /// Reports that the port of an [`Action::Listen`] cannot be opened.
     pub fn not_listening(&mut self, listener: ListenerId, why: &str, now: Time) {
         self.on_box(now, |core| core.not_listening(listener, why, now));
     }
 
-    /// A connection came in through an agent's port. The result names it from now on; the host closes it at once if there is none.
+    /// Reports a connection accepted on an agent's port. Returns the connection's id, or `None` if the host
+    /// must close it immediately.
     #[must_use]
     pub fn accepted_for_agent(
         &mut self,
@@ -337,13 +356,13 @@ impl Server {
         self.on_box(now, |core| core.accepted_for_agent(listener, peer, now)).flatten()
     }
 
-    /// A datagram arrived at an agent's port.
+    /// Reports a datagram received on an agent's port.
     pub fn datagram(&mut self, listener: ListenerId, from: SocketAddr, bytes: &[u8], now: Time) {
         self.on_box(now, |core| core.datagram(listener, from, bytes, now));
     }
 
-    /// A request arrived at an HTTP port, and [`HttpSettings::admit`](ovid_agent::HttpSettings::admit) allows it. Returns its number, by which the response names
-    /// it; `None` if the port is closed. The host waits for an [`Action::Respond`].
+    /// Reports an HTTP request that [`HttpSettings::admit`](ovid_agent::HttpSettings::admit) has allowed.
+    /// Returns the id that the later [`Action::Respond`] will carry, or `None` if the port is closed.
     #[must_use]
     pub fn http_request(
         &mut self,
@@ -354,48 +373,49 @@ impl Server {
         self.on_box(now, |core| core.http_request(listener, request, now)).flatten()
     }
 
-    /// Whether the host may pass on requests to HTTP ports now, to be asked again after each event. Otherwise they wait, like connections that may not be read.
-    /// Only requests to agents have to wait: the status page is needed most while a box is overloaded.
+    /// Whether the host may pass on HTTP requests now. Check again after each event. Back-pressure applies
+    /// only if agents have HTTP ports, because the status page is needed most when a box is overloaded.
     pub fn may_take_requests(&self, now: Time) -> bool {
         matches!(&self.core, AnyCore::Box(core) if core.keeps_up(now) || !core.connections.has_http_ports())
     }
 
-    /// The client of an HTTP request has closed the connection, or has waited for too long. No effect if the response is complete.
+    /// Reports that the client of an HTTP request has disconnected or timed out. Has no effect if the
+    /// response is complete.
     pub fn http_closed(&mut self, exchange: Exchange, now: Time) {
         self.on_box(now, |core| core.http_closed(exchange, now));
     }
 
-    /// The result of an [`Action::Compute`].
+    /// Reports the result of an [`Action::Compute`].
     pub fn computed(&mut self, work: WorkId, done: Done, now: Time) {
         self.on_box(now, |core| core.computed(work, done, now));
     }
 
-    /// The host cannot write what waits on `conn` now. It goes on when it can.
+    /// Reports that a write to `conn` would block. The host resumes once the connection is writable.
     pub fn write_blocked(&mut self, conn: ConnId) {
         with_core!(&mut self.core, core => core.connections.note_held_up(conn));
     }
 
-    /// The folder of an [`Action::OpenStore`] has been read.
+    /// Reports that the store of an [`Action::OpenStore`] has been recovered.
     pub fn store_recovered(&mut self, log: LogId, recovered: &Recovered, now: Time) {
         self.on_box(now, |core| core.store_recovered(log, recovered, now));
     }
 
-    /// Every [`Action::Write`] up to `upto` is durable.
+    /// Reports that every [`Action::Write`] up to `upto` is durable.
     pub fn store_stored(&mut self, log: LogId, upto: Lsn, now: Time) {
         self.on_box(now, |core| core.store_stored(log, upto, now));
     }
 
-    /// The result of an [`Action::Read`].
+    /// Reports the result of an [`Action::Read`].
     pub fn store_found(&mut self, log: LogId, found: Found, now: Time) {
         self.on_box(now, |core| core.store_found(log, found, now));
     }
 
-    /// A log can no longer be read or written.
+    /// Reports that a log can no longer be read or written.
     pub fn log_failed(&mut self, log: LogId, why: &str, now: Time) {
         self.on_box(now, |core| core.log_failed(log, why));
     }
 
-    /// Only boxes ask for these things, so on other servers nothing happens.
+    /// Runs `act` if this server is a box. Other servers never request these actions.
     fn on_box<T>(&mut self, now: Time, act: impl FnOnce(&mut Core<BoxRole>) -> T) -> Option<T> {
         let result = self.core.as_box().map(act);
         self.settle(now);
@@ -405,12 +425,13 @@ impl Server {
 
 /// Time, actions for the host, and the state of the server.
 impl Server {
-    /// The calendar of a box, which its agents use. The host sets it whenever the system's calendar may have changed.
+    /// The wall clock that a box's agents use. The host sets it whenever the system time may have changed.
     pub fn calendar(&self) -> Option<&Calendar> {
         if let AnyCore::Box(core) = &self.core { Some(core.role.calendar()) } else { None }
     }
 
-    /// A host name was looked up: the host for which the address `host` stands is at these addresses now ([`ovid_agent::grid::hosts`]).
+    /// Reports the result of a DNS lookup: the name behind the placeholder address `host` now resolves to
+    /// `at`. See [`ovid_agent::grid::hosts`].
     pub fn located(&mut self, host: IpAddr, at: &[IpAddr], now: Time) {
         with_core!(&mut self.core, core => core.links.locate(host, at));
         if let AnyCore::Overlay(core) = &mut self.core {
@@ -419,24 +440,25 @@ impl Server {
         self.settle(now);
     }
 
-    /// Does what is due at `now`. Early or repeated calls are harmless.
+    /// Handles all timers that are due at `now`. Early or repeated calls are harmless.
     pub fn timeout(&mut self, now: Time) {
         with_core!(&mut self.core, core => core.timeout(now));
         self.settle(now);
     }
 
-    /// Gives all agents of a box a timeout, whatever their deadlines.
+    /// Delivers a timeout input to all agents of a box, regardless of their deadlines.
     pub fn wake_agents(&mut self, now: Time) {
         self.on_box(now, |core| core.deliver_to_all(|| Input::Timeout, now));
     }
 
-    /// When [`Server::timeout`] is to be called, at the latest.
+    /// The latest time at which [`Server::timeout`] must be called.
     pub fn deadline(&self) -> Time {
         with_core!(&self.core, core => core.deadline())
     }
 
-    /// The host is about to end the process in order, for a reason of its own. This writes the last event of the trace, a member of an overlay leaves it, and the agents of a box are notified.
-    /// The host still flushes the touched connections, as far as they take anything.
+    /// Reports that the host has initiated a graceful shutdown. An overlay member leaves its overlay, a box
+    /// notifies its agents, and the trace gets its last event. Afterwards the host still flushes the touched
+    /// connections, as far as they accept data.
     pub fn stopped(&mut self, now: Time) {
         match &mut self.core {
             AnyCore::Overlay(core) => core.leave(now),
@@ -446,17 +468,17 @@ impl Server {
         with_core!(&mut self.core, core => core.tracing.note(now, || What::Stop));
     }
 
-    /// The next action to carry out.
+    /// The next action for the host to execute.
     pub fn next_action(&mut self) -> Option<Action> {
         with_core!(&mut self.core, core => core.outputs.next_action())
     }
 
-    /// The next connection that has something new to send.
+    /// The next connection that has new data to send.
     pub fn next_touched(&mut self) -> Option<ConnId> {
         with_core!(&mut self.core, core => core.outputs.next_touched())
     }
 
-    /// The next connection of an agent that has something new to send.
+    /// The next agent connection that has new data to send.
     pub fn next_touched_outside(&mut self) -> Option<ConnId> {
         with_core!(&mut self.core, core => {
             let conn = core.outputs.next_touched_outside()?;
@@ -465,28 +487,29 @@ impl Server {
         })
     }
 
-    /// How many connections of agents have something new to send.
+    /// The number of agent connections that have new data to send.
     pub fn touched_outside(&self) -> usize {
         with_core!(&self.core, core => core.outputs.touched_outside())
     }
 
-    /// The next event for the trace, if the settings ask for one.
+    /// The next trace event, if tracing is enabled.
     pub fn next_event(&mut self) -> Option<Event> {
         with_core!(&mut self.core, core => core.tracing.next_event())
     }
 
-    /// The trace can no longer be written: no events are kept for [`Server::next_event`].
+    /// Reports that the trace can no longer be written. [`Server::next_event`] returns no further events.
     pub fn end_trace(&mut self) {
         with_core!(&mut self.core, core => core.end_trace());
     }
 
-    /// The state of a lab's server.
+    /// The status of a lab server.
     pub fn status(&self, now: Time) -> Status {
         with_core!(&self.core, core => core.lab_status(now))
     }
 
-    /// Handles what an event has caused, and passes the outputs of agents to the masters. Agents of a box that never stop sending to each other get a limited
-    /// number of inputs; the rest waits for the next event.
+    /// Processes the consequences of an event, and passes the agents' outputs to the masters. The number of
+    /// inputs per call is bounded, because agents could message each other forever. The rest wait for the
+    /// next event.
     fn settle(&mut self, now: Time) {
         let Self { masters, core } = self;
         with_core!(core, core => {

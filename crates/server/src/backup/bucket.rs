@@ -1,4 +1,4 @@
-//! The objects of one log, in a store like S3 or in a folder.
+//! The backup objects of one log, in S3-compatible object storage or in a folder.
 
 use std::fs::DirBuilder;
 use std::future::ready;
@@ -19,28 +19,28 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::config::BackupPlace;
 
-/// Blocking access to the objects of one log. Names are relative to its folder.
+/// Blocking access to the objects of one log. Object names are relative to the log's folder.
 pub struct Bucket {
     store: Arc<dyn ObjectStore>,
     runtime: Runtime,
-    /// Whether listings are in the order of the names.
+    /// Whether the store lists objects in lexicographic order.
     is_sorted: bool,
-    /// Stores repeat parts of a request in their errors.
+    /// Secrets to redact from errors, because stores echo parts of the request.
     secrets: Vec<String>,
-    /// How many more objects can be written or deleted.
+    /// Fault injection: the number of writes and deletions that still succeed.
     #[cfg(test)]
     pub(super) changes_left: std::cell::Cell<usize>,
 }
 
 impl Bucket {
-    /// Makes the folder for backups, if the place is one. Only its owner can read it.
+    /// Creates the backup folder, readable only by its owner. Does nothing for S3.
     pub(crate) fn prepare(place: &BackupPlace) -> anyhow::Result<()> {
         let BackupPlace::Folder(path) = place else { return Ok(()) };
         let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
-        made.with_context(|| format!("cannot make the folder {place}"))
+        made.with_context(|| format!("cannot create the folder {place}"))
     }
 
-    /// Sends no request. `variable` reads the environment.
+    /// Opens the bucket without sending a request. `variable` looks up an environment variable.
     pub(crate) fn open(
         place: &BackupPlace,
         log: &str,
@@ -69,7 +69,7 @@ impl Bucket {
     pub(super) fn of(store: Arc<dyn ObjectStore>) -> anyhow::Result<Self> {
         Ok(Self {
             store,
-            runtime: Builder::new_current_thread().enable_all().build().context("no runtime for backups")?,
+            runtime: Builder::new_current_thread().enable_all().build().context("cannot start the backup runtime")?,
             is_sorted: false,
             secrets: Vec::new(),
             #[cfg(test)]
@@ -77,7 +77,7 @@ impl Bucket {
         })
     }
 
-    /// Writes an object, whole or not at all.
+    /// Writes an object atomically.
     pub(super) fn put(&self, name: &str, bytes: Vec<u8>) -> anyhow::Result<()> {
         #[cfg(test)]
         self.changes_left.set(self.changes_left.get().checked_sub(1).context("the store is down")?);
@@ -89,7 +89,7 @@ impl Bucket {
         self.wait("read", self.fetch(name))
     }
 
-    /// Reads objects in order, a few of them ahead.
+    /// Reads objects in order, prefetching a few at a time.
     pub(super) fn get_all(&self, names: &[String]) -> impl Iterator<Item = anyhow::Result<Option<Bytes>>> {
         names.chunks(READS_MAX).flat_map(|names| {
             let reads = stream::iter(names).map(|name| self.fetch(name)).buffered(READS_MAX);
@@ -98,13 +98,14 @@ impl Bucket {
         })
     }
 
-    /// The folders at the top.
+    /// Lists the top-level folders.
     pub(super) fn folders(&self) -> anyhow::Result<Vec<String>> {
         let found = self.wait("list", self.store.list_with_delimiter(None))?;
         Ok(found.common_prefixes.iter().map(ToString::to_string).collect())
     }
 
-    /// What `parse` makes of the names and lengths of the objects in a folder, sorted. Names lie between the limits.
+    /// Lists the objects in `folder` whose names lie between `after` and `before`. Maps each name and size
+    /// with `parse`, and sorts the results.
     pub(super) fn list<T: Ord>(
         &self,
         folder: &str,
@@ -152,7 +153,7 @@ impl Bucket {
         self.runtime.block_on(work).map_err(|error| self.explain(doing, &error))
     }
 
-    /// One short line without secrets.
+    /// Converts an error into one short line with secrets redacted.
     fn explain(&self, doing: &str, error: &object_store::Error) -> anyhow::Error {
         let cause = anyhow::Chain::new(error).next_back().map(ToString::to_string).unwrap_or_default();
         let cause = self.secrets.iter().fold(cause, |cause, secret| cause.replace(secret, "..."));
@@ -171,16 +172,16 @@ fn unless_missing<T>(result: object_store::Result<T>) -> object_store::Result<Op
     }
 }
 
-/// The library would ask the metadata service of a cloud for missing keys, and take Amazon for a missing address. Here
-/// requests go only where the environment says.
+/// Configures the S3 client from the environment only. By default the library would query the cloud metadata
+/// service for missing credentials and use Amazon S3 if no endpoint is set.
 pub(super) fn s3_builder(variable: impl Fn(&str) -> Option<String>) -> anyhow::Result<AmazonS3Builder> {
     let (Some(key), Some(secret)) = (variable(KEY), variable(SECRET)) else {
-        bail!("there are no credentials: set {KEY} and {SECRET}");
+        bail!("no credentials found: set {KEY} and {SECRET}");
     };
-    // The library panics at values that do not fit into a header.
+    // The library panics on values that are not valid in an HTTP header.
     for name in [KEY, TOKEN].into_iter().chain(REGIONS) {
         let is_plain = variable(name).is_none_or(|value| value.bytes().all(|byte| byte.is_ascii_graphic()));
-        ensure!(is_plain, "{name} has a space, a line break or a character that is not ASCII");
+        ensure!(is_plain, "{name} contains a space, a line break or a non-ASCII character");
     }
     let region = REGIONS.into_iter().find_map(&variable);
     let endpoint = ENDPOINTS.into_iter().find_map(&variable);
@@ -211,5 +212,5 @@ const SECRET: &str = "AWS_SECRET_ACCESS_KEY";
 const TOKEN: &str = "AWS_SESSION_TOKEN";
 const REGIONS: [&str; 2] = ["AWS_REGION", "AWS_DEFAULT_REGION"];
 const ENDPOINTS: [&str; 3] = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
-/// How many objects are read at a time.
+/// The number of concurrent reads.
 const READS_MAX: usize = 8;

@@ -1,18 +1,19 @@
-//! When the entries of a log were committed. The log itself has no times.
+//! The commit times of log entries. The log itself stores no timestamps.
 
 use std::collections::VecDeque;
 
 use super::Moment;
 
-/// The commit index over time. Where detail is given up, entries get a later time and never an earlier one.
+/// The commit index over time. When old marks are downsampled, an entry's time can move later but never
+/// earlier.
 #[derive(Debug, Default)]
 pub(crate) struct CommitTimes {
-    /// Ascending by index.
+    /// Pairs of commit index and time, sorted by index.
     marks: VecDeque<(u64, Moment)>,
 }
 
 impl CommitTimes {
-    /// All entries up to `index` are committed at `now`.
+    /// Records that all entries up to `index` are committed at `now`.
     pub(crate) fn note(&mut self, index: u64, now: Moment) {
         match self.marks.back_mut() {
             Some((last, _)) if *last >= index => {}
@@ -24,7 +25,7 @@ impl CommitTimes {
         }
     }
 
-    /// The time of an entry; `None` if it is not committed.
+    /// The commit time of an entry, or `None` if it is not committed.
     pub(crate) fn of(&self, index: u64) -> Option<Moment> {
         self.marks.get(self.marks.partition_point(|(last, _)| *last < index)).map(|(_, at)| *at)
     }
@@ -34,10 +35,11 @@ impl CommitTimes {
         self.marks.drain(..self.marks.partition_point(|(last, _)| *last < index));
     }
 
-    /// Divides the time of the older half into equal steps, and keeps the last mark of each step.
+    /// Downsamples the older half of the marks: splits its time span into equal steps and keeps the last mark
+    /// of each step.
     fn thin(&mut self) {
         let older: Vec<_> = self.marks.drain(..MARKS_MAX / 2).collect();
-        // A sum, since the clock may have been set back.
+        // Sum the intervals instead of subtracting the ends, because the clock may have been set back.
         let span_ms: u64 = older.windows(2).map(|pair| pair[1].1.since(pair[0].1)).sum();
         let step_ms = (span_ms / (MARKS_MAX as u64 / 4) + 1).next_power_of_two();
         let steps = older.chunk_by(|(_, one), (_, next)| one.0 / step_ms == next.0 / step_ms);

@@ -1,19 +1,19 @@
-//! The names of objects, and what a listing of them says about a history.
+//! Object names, and the state of a history as derived from listing its objects.
 
 use std::fmt;
 
 use super::Bucket;
 use super::objects::{self, Head};
 
-/// A time of the calendar, in milliseconds since 1970 (UTC).
+/// A wall-clock time, in milliseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment(pub u64);
 
 impl Moment {
-    /// Later than everything.
+    /// Later than any real time.
     pub const END: Self = Self(u64::MAX);
 
-    /// The milliseconds since `earlier`; 0 if that is later.
+    /// The milliseconds since `earlier`, saturating at 0.
     pub(crate) fn since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
@@ -28,36 +28,36 @@ impl fmt::Display for Moment {
     }
 }
 
-/// The name of a history, which is that of its folder.
+/// Identifies a history. It is also the name of the history's folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HistoryId {
     pub(super) number: u64,
-    /// That of the log which wrote it.
+    /// The identity of the log that wrote the history.
     pub(super) identity: u64,
 }
 
-/// An object with entries.
+/// An object that holds consecutive log entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Chunk {
     pub(super) first: u64,
     pub(super) last: u64,
-    /// The time of the last entry.
+    /// The commit time of the last entry.
     pub(super) at: Moment,
     pub(super) bytes: u64,
 }
 
-/// A snapshot of the rows that cover the entries up to `index`.
+/// A snapshot of the rows after applying all entries up to `index`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Snapshot {
     pub(super) index: u64,
-    /// Tells uploads apart, so that their parts are never mixed.
+    /// Distinguishes uploads of the same index, so that their parts are never mixed.
     pub(super) nonce: u64,
     pub(super) parts: u64,
-    /// The first moment that can be restored from it.
+    /// The earliest time that can be restored from this snapshot.
     pub(super) at: Moment,
 }
 
-/// An object with rows.
+/// An object that holds some rows of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Part {
     /// The index and the nonce of its snapshot.
@@ -79,7 +79,7 @@ impl fmt::Display for HistoryId {
 }
 
 impl HistoryId {
-    /// All histories of a log, the oldest first.
+    /// Lists all histories of a log, oldest first.
     pub(super) fn all(bucket: &Bucket) -> anyhow::Result<Vec<Self>> {
         let parse = |name: &String| {
             let (number, identity) = name.split_once('-')?;
@@ -107,7 +107,7 @@ impl HistoryId {
         format!("{self}/head")
     }
 
-    /// The chunks whose last entry is at least `from`, and lies before `before`.
+    /// Lists the chunks whose last index is in `from..before`.
     pub(super) fn chunks(
         self,
         bucket: &Bucket,
@@ -122,28 +122,28 @@ impl HistoryId {
     }
 }
 
-/// The objects of one history, each kind ascending.
+/// The objects of one history. Each list is sorted in ascending order.
 #[derive(Debug)]
 pub struct History {
     #[doc(hidden)]
     pub id: HistoryId,
     pub(super) snapshots: Vec<Snapshot>,
     pub(super) parts: Vec<Part>,
-    /// They may overlap: an upload can succeed after its server has given up or lost the leadership.
+    /// Chunks may overlap: an upload can succeed after its server has given up on it or lost leadership.
     pub(super) chunks: Vec<Chunk>,
     head: Head,
 }
 
 impl History {
-    /// Lists all histories of a log, the oldest first.
+    /// Lists all histories of a log, oldest first.
     #[doc(hidden)]
     pub fn all(bucket: &Bucket) -> anyhow::Result<Vec<Self>> {
         HistoryId::all(bucket)?.into_iter().map(|id| Self::list(bucket, id, false)).collect()
     }
 
-    /// Lists a history. `recent` leaves out the chunks before the newest snapshot, which may be very many.
+    /// Lists one history. With `recent`, skips the chunks before the newest snapshot, which can be numerous.
     pub(super) fn list(bucket: &Bucket, id: HistoryId, recent: bool) -> anyhow::Result<Self> {
-        // Against the order of writing, so that nothing seems to be missing while a server uploads.
+        // List in the reverse order of writing, so that a concurrent upload does not look like a gap.
         let head = objects::decode(&id.head(), bucket.get(&id.head())?).unwrap_or_default();
         let snapshots = bucket.list(&format!("{id}/snapshots"), (None, None), |name, _| {
             numbers(name).map(|[index, nonce, parts, at]| Snapshot { index, nonce, parts, at: Moment(at) })
@@ -155,23 +155,23 @@ impl History {
         Ok(Self { id, chunks: id.chunks(bucket, from, None)?, snapshots, parts, head })
     }
 
-    /// The first moment that can be restored; `None` before the first snapshot is complete.
+    /// The earliest restorable time, or `None` until the first snapshot is complete.
     #[doc(hidden)]
     pub fn from(&self) -> Option<Moment> {
         self.snapshots.iter().map(|snapshot| snapshot.at).min()
     }
 
-    /// The last moment of which it has all entries.
+    /// The latest time up to which the history has all entries.
     #[doc(hidden)]
     pub fn until(&self) -> Moment {
-        // A head that is behind may be that of a deposed leader.
+        // Ignore a head that lags behind the entries: a deposed leader may have written it.
         let head = (self.head.index == self.last()).then_some(Moment(self.head.unix_ms));
         let snapshot = self.snapshots.last().map(|snapshot| snapshot.at);
         let chunk = self.chunks.iter().max_by_key(|chunk| chunk.last).map(|chunk| chunk.at);
         head.max(snapshot).max(chunk).unwrap_or_default()
     }
 
-    /// The last entry that was uploaded.
+    /// The index of the last uploaded entry.
     #[doc(hidden)]
     pub fn last(&self) -> u64 {
         let snapshot = self.snapshots.last().map(|snapshot| snapshot.index);
@@ -183,7 +183,7 @@ impl History {
         self.chunks.iter().map(|chunk| chunk.bytes).chain(self.parts.iter().map(|part| part.bytes)).sum()
     }
 
-    /// Whether an object is missing that some moment needs.
+    /// Whether a missing object makes some point in time unrestorable.
     #[doc(hidden)]
     pub fn has_gaps(&self) -> bool {
         self.snapshots.first().is_some_and(|first| self.reach(first.index) < self.last())
@@ -210,7 +210,7 @@ impl History {
         })
     }
 
-    /// The last entry that follows the entry `index` without a gap.
+    /// The last index that can be reached from `index` without a gap.
     pub(super) fn reach(&self, index: u64) -> u64 {
         self.chunks_after(index).fold(index, |_, chunk| chunk.last)
     }

@@ -1,6 +1,7 @@
-//! The bytes of objects: a mark with the version of the format, a CRC-32 of name and body, and the body in protobuf.
+//! The object format: a magic string with the format version, a CRC-32 of the name and body, and a protobuf
+//! body.
 //!
-//! Old backups have these bytes, so a tag keeps its meaning.
+//! Existing backups must stay readable, so never change the meaning of a field tag.
 
 use std::fmt;
 
@@ -9,7 +10,7 @@ use ovid_agent::have_same_records;
 use prost::Message;
 use thiserror::Error;
 
-/// Consecutive entries. The name of the object has their indexes.
+/// Consecutive entries. Their indexes are in the object name.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Entries {
     #[prost(message, repeated, tag = "1")]
@@ -26,7 +27,7 @@ pub(super) struct TimedEntry {
     pub(super) record: Bytes,
 }
 
-/// One part of a snapshot: each key with the value at the same position.
+/// One part of a snapshot. `keys[i]` belongs to `values[i]`.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Rows {
     #[prost(bytes = "bytes", repeated, tag = "1")]
@@ -35,7 +36,7 @@ pub(super) struct Rows {
     pub(super) values: Vec<Bytes>,
 }
 
-/// What a snapshot has besides rows.
+/// The metadata of a snapshot.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Manifest {
     #[prost(uint64, tag = "1")]
@@ -46,10 +47,10 @@ pub(super) struct Manifest {
     pub(super) log_type: LogType,
 }
 
-/// What decides how entries and rows are read.
+/// Determines how entries and rows are interpreted.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct LogType {
-    /// The type of the agent.
+    /// The agent type.
     #[prost(string, tag = "1")]
     pub agent: String,
     #[prost(bool, tag = "2")]
@@ -57,13 +58,13 @@ pub struct LogType {
 }
 
 impl LogType {
-    /// Whether an agent of this type can go on with such a log.
+    /// Whether an agent of this type can continue a log of the type `stored`.
     pub(super) fn continues(&self, stored: &Self) -> bool {
         self.is_replicated == stored.is_replicated && have_same_records(&self.agent, &stored.agent)
     }
 }
 
-/// The history has the entries up to `index`, and no later one was committed until `unix_ms`.
+/// States that the history has all entries up to `index`, and that no later entry was committed by `unix_ms`.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct Head {
     #[prost(uint64, tag = "1")]
@@ -72,7 +73,7 @@ pub(super) struct Head {
     pub(super) unix_ms: u64,
 }
 
-/// An object that cannot be used, though the store works.
+/// The store is reachable, but an object is missing or damaged.
 #[derive(Debug, Error)]
 pub(super) enum Unusable {
     #[error("the object {0} is missing")]

@@ -1,4 +1,4 @@
-//! Reads one moment of a history into empty disks.
+//! Restores a history to a point in time, onto empty disks.
 
 use anyhow::{Context, bail, ensure};
 use log::warn;
@@ -9,7 +9,7 @@ use super::history::Snapshot;
 use super::objects::{self, Entries, Manifest, Rows, Unusable};
 use super::{Bucket, History, LogType, Moment};
 
-/// The history that was being written at the moment `at`, or else the last one before it.
+/// Selects the history that was being written at time `at`, or else the last one before that time.
 pub fn choose(histories: &[History], at: Moment) -> anyhow::Result<&History> {
     let first = histories.iter().filter_map(History::from).min().context("it has no complete backup")?;
     let begun = || histories.iter().filter(|history| history.from().is_some_and(|from| from <= at));
@@ -31,11 +31,11 @@ pub struct Restore<'a> {
     pub history: &'a History,
     pub at: Moment,
     pub log_type: &'a LogType,
-    /// All get the same. Without any the objects are only checked.
+    /// The target disks, which all receive the same writes. If empty, the objects are only verified.
     pub disks: &'a mut [LogStore],
-    /// Is told the length of each object that was read.
+    /// Called with the size of each object that was read.
     pub progress: &'a dyn Fn(u64),
-    /// Sees each write.
+    /// Called for each write.
     pub observer: &'a mut dyn FnMut(&Write),
 }
 
@@ -56,7 +56,7 @@ impl Restore<'_> {
             match self.rows(snapshot) {
                 Ok(restored) => return self.entries(restored),
                 Err(error) if error.is::<Unusable>() && snapshots.peek().is_some() => {
-                    warn!("backup: takes an earlier snapshot why=\"{error}\"");
+                    warn!("backup: falling back to an earlier snapshot why=\"{error}\"");
                 }
                 Err(error) => return Err(error),
             }
@@ -91,7 +91,8 @@ impl Restore<'_> {
         let (bucket, history) = (self.bucket, self.history);
         let chunks: Vec<_> = history.chunks_after(last.index.0).collect();
         let names: Vec<String> = chunks.iter().map(|chunk| history.id.chunk(chunk)).collect();
-        // A restore ends at the first entry that is too late, so that one has to lie in a chunk before the fault.
+        // A restore stops at the first entry after the requested time, so suggest a time for which that entry
+        // is in a chunk before the bad object.
         let advice = |last: Restored| {
             let sound = history.chunks.iter().rfind(|chunk| chunk.last <= last.index.0);
             let before = sound.map(|chunk| Moment(chunk.at.0.saturating_sub(1)));

@@ -1,11 +1,12 @@
-//! Deletes what no moment needs that is still kept.
+//! Deletes the objects that are not needed to restore any time within the retention period.
 
 use std::collections::BTreeSet;
 
 use super::history::{HistoryId, Snapshot};
 use super::{Bucket, History, Moment};
 
-/// Keeps all moments from `from` on. `current` is the history that the caller writes; its newest snapshot is complete.
+/// Deletes expired objects, keeping every time since `from` restorable. `current` is the history that the
+/// caller is writing. Its newest snapshot must be complete.
 pub(super) fn expire(bucket: &Bucket, current: &History, from: Moment) -> anyhow::Result<()> {
     let base =
         current.snapshots.iter().rposition(|snapshot| snapshot.at <= from && current.has_parts(snapshot));
@@ -15,7 +16,7 @@ pub(super) fn expire(bucket: &Bucket, current: &History, from: Moment) -> anyhow
             continue;
         }
         let older = History::list(bucket, id, true)?;
-        // The end of an older history stands for all moments until the next one begins.
+        // The final state of an older history serves all times until the next history begins.
         if older.snapshots.is_empty() || base.is_some() && older.until() < from {
             delete_before(bucket, &older, older.snapshots.len())?;
             bucket.delete([id.head()])?;
@@ -24,12 +25,12 @@ pub(super) fn expire(bucket: &Bucket, current: &History, from: Moment) -> anyhow
     Ok(())
 }
 
-/// Deletes the first `count` snapshots, and then all that the others do not need.
+/// Deletes the first `count` snapshots, then all objects that the remaining snapshots do not need.
 fn delete_before(bucket: &Bucket, history: &History, count: usize) -> anyhow::Result<()> {
     let (id, (expired, kept)) = (history.id, history.snapshots.split_at(count));
     bucket.delete(expired.iter().map(|snapshot| id.snapshot(snapshot)))?;
     let needed: BTreeSet<_> = kept.iter().map(Snapshot::key).collect();
-    // Another leader may be uploading the parts behind the newest snapshot.
+    // Keep parts beyond the newest snapshot: another leader may still be uploading them.
     let newest = kept.last().map_or(u64::MAX, |snapshot| snapshot.index);
     let parts = history.parts.iter().filter(|part| part.of.0 <= newest && !needed.contains(&part.of));
     bucket.delete(parts.map(|part| id.part(part.of, part.number)))?;

@@ -1,4 +1,4 @@
-//! Uploads real disks to a store in memory, and compares what is restored with what was committed.
+//! Uploads real log storage to an in-memory object store, and compares restored records with committed ones.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use super::*;
 const HOUR_MS: u64 = 3_600_000;
 const KEEP_MS: u64 = 48 * HOUR_MS;
 
-/// A log whose rows are its records.
+/// A log that stores each record as one row.
 struct Log {
     disk: RefCell<LogStore>,
     committed: Vec<(Moment, Bytes)>,
@@ -53,7 +53,7 @@ impl Log {
         self.disk.borrow_mut().write(write).unwrap();
     }
 
-    /// Commits a record, and leaves one behind it that is never committed.
+    /// Commits a record, then appends another record that is never committed.
     fn commit(&mut self, record: impl Into<Bytes>) {
         let (index, record) = (self.last() + 1, record.into());
         self.write(&Write::Truncate { from: Index(index) });
@@ -84,7 +84,7 @@ impl Log {
     }
 
     fn upload(&self, upload: &mut Upload, bucket: &Bucket) {
-        assert!((0..1000).any(|_| !upload.step(bucket, self).unwrap()), "the upload does not end");
+        assert!((0..1000).any(|_| !upload.step(bucket, self).unwrap()), "the upload never finishes");
         assert_eq!(upload.restorable(), Some(self.last()));
     }
 
@@ -112,7 +112,7 @@ fn restore_into(bucket: &Bucket, at: Moment, disks: &mut [LogStore]) -> anyhow::
     .run()
 }
 
-/// The records in the rows and the entries of a restored disk.
+/// Restores to time `at` and returns the records in the restored rows and entries.
 fn restore(bucket: &Bucket, at: Moment) -> anyhow::Result<Vec<Bytes>> {
     let mut log = Log::new(0);
     let (disk, bytes_max) = (log.disk.get_mut(), usize::MAX);
@@ -121,7 +121,7 @@ fn restore(bucket: &Bucket, at: Moment) -> anyhow::Result<Vec<Bytes>> {
     let entries =
         disk.read(&Read::Entries { from: Index(disk.rows_index().0 + 1), upto: Index(1 << 40), bytes_max })?;
     let (Some(Found::Rows { rows, .. }), Some(Found::Entries { entries, .. })) = (rows, entries) else {
-        panic!("no answers")
+        panic!("the disk returned no rows or entries")
     };
     Ok(rows
         .into_iter()
@@ -142,7 +142,8 @@ fn every_moment_is_restored_whenever_uploads_fail_and_leaders_change() {
                 0 => log.compact(),
                 1 => deposed = Some(std::mem::replace(&mut leader, log.lead())),
                 2 => log.now.0 += rng.number() % (30 * HOUR_MS),
-                // The step that was under way. It shares the reader of the rows only in this test.
+                // The deposed leader finishes its current step. Only in this test do both leaders share a row
+                // reader.
                 3 => {
                     if let Some(mut deposed) = deposed.take() {
                         let _ = deposed.step(&bucket, &log);
@@ -191,7 +192,7 @@ fn compaction_waits_for_the_upload_within_a_limit_and_then_a_new_history_begins(
     }
 }
 
-/// A log with a snapshot and two chunks on each day.
+/// Creates a log and uploads one snapshot and two chunks per day.
 fn days(count: u64, start: u64, bucket: &Bucket) -> Log {
     let mut log = Log::new(start);
     let mut upload = log.lead();
@@ -236,7 +237,7 @@ fn a_damaged_or_missing_object_is_bypassed_or_reported() {
     bucket.delete(chunks.last().map(|chunk| id.chunk(chunk))).unwrap();
     assert!(History::all(&bucket).unwrap()[0].has_gaps());
     log.upload(&mut log.lead(), &bucket);
-    assert_eq!(restore(&bucket, Moment::END).unwrap(), log.records_at(Moment::END), "a leader mends it");
+    assert_eq!(restore(&bucket, Moment::END).unwrap(), log.records_at(Moment::END), "a new leader repairs the gap");
 }
 
 #[test]
@@ -277,7 +278,7 @@ fn the_bytes_of_objects_stay_readable() {
     assert!(objects::decode::<objects::Entries>("b", Some(object)).is_err(), "under another name");
 }
 
-/// No client is made here, so nothing could be sent.
+/// Only the builder is created, not a client, so the test cannot send a request.
 #[test]
 fn keys_and_an_address_have_to_be_given() {
     let all = [

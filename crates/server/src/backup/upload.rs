@@ -1,4 +1,4 @@
-//! Uploads a log during one leadership, in steps of a few objects. A step that has failed can be repeated.
+//! Uploads a log for the duration of one leadership, a few objects per step. A failed step can be retried.
 
 use anyhow::{Context, bail, ensure};
 use log::{info, warn};
@@ -12,21 +12,21 @@ use super::history::{Chunk, HistoryId, Snapshot};
 use super::objects::{self, Entries, Head, Manifest, Rows, TimedEntry};
 use super::{Bucket, History, LogType, Moment, retention};
 
-/// The running log that is uploaded.
+/// The running log that is being backed up.
 pub(crate) trait Source {
     fn position(&self) -> Position;
 
-    /// When an entry was committed; `None` if it is not.
+    /// The commit time of an entry, or `None` if it is not committed.
     fn time_of(&self, index: u64) -> Option<Moment>;
 
-    /// Runs `work` on the disk of the log, between its writes.
+    /// Runs `work` on the log's storage, serialized with the log's own writes.
     fn on_disk<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut LogStore) -> Result<T, StoreError> + Send + 'static,
     ) -> anyhow::Result<T>;
 }
 
-/// How far a log is at one moment.
+/// The commit index of a log at a given time.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Position {
     pub(crate) now: Moment,
@@ -36,13 +36,13 @@ pub(crate) struct Position {
 
 #[derive(Clone, Debug)]
 pub(crate) struct UploadSettings {
-    /// The name of the log, for messages.
+    /// The name of the log, for log output.
     pub(crate) log: String,
     pub(crate) log_type: LogType,
     pub(crate) keep_ms: u64,
-    /// How often the head of an idle log is written.
+    /// The interval between head updates while the log is idle.
     pub(crate) head_every_ms: u64,
-    /// An object is longer only if one record or row is.
+    /// The target object size. An object exceeds it only if a single record or row does.
     pub(crate) object_bytes: usize,
 }
 
@@ -51,14 +51,14 @@ pub(crate) struct UploadSettings {
 pub(crate) struct Upload {
     settings: UploadSettings,
     rng: Rng,
-    /// The last entry when the leadership began. A new history counts only once it has that, since an older one may
-    /// have more until then.
+    /// The last index at the start of this leadership. A new history becomes restorable only once it includes
+    /// that entry, because until then an older history may be more complete.
     inherited: u64,
     current: Option<Current>,
     copying: Option<Copying>,
-    /// The parts of the last snapshot if it was given up, and when that was.
+    /// If the last snapshot upload was abandoned: the names of its parts, and the time.
     abandoned: Option<(Vec<String>, Moment)>,
-    /// How often in a row the backup was ahead of the log.
+    /// The number of consecutive checks that found the backup ahead of the log.
     times_ahead: u32,
 }
 
@@ -67,9 +67,9 @@ pub(crate) struct Upload {
 struct Current {
     id: HistoryId,
     uploaded: u64,
-    /// The newest snapshot, with its length.
+    /// The newest snapshot and its size in bytes.
     snapshot: Option<(Snapshot, u64)>,
-    /// What a restore has to read behind that snapshot.
+    /// The cost, in bytes, of replaying the entries after that snapshot.
     replay_bytes: u64,
     head: Head,
     /// When the history was last compared with the log.
@@ -86,7 +86,7 @@ struct Copying {
 }
 
 impl Upload {
-    /// `inherited` is the last entry of the log now. `seed` has to differ each time.
+    /// `inherited` is the current last index of the log. `seed` must be different for each upload.
     pub(crate) fn new(settings: UploadSettings, inherited: u64, seed: u64) -> Self {
         Self {
             settings,
@@ -99,12 +99,12 @@ impl Upload {
         }
     }
 
-    /// The last entry that can be restored, if that is known.
+    /// The index of the last restorable entry, if known.
     pub(crate) fn restorable(&self) -> Option<u64> {
         self.current.filter(|current| current.snapshot.is_some()).map(|current| current.uploaded)
     }
 
-    /// Uploads what is next. Returns whether more is waiting.
+    /// Uploads the next few objects. Returns whether more data is pending.
     pub(crate) fn step(&mut self, bucket: &Bucket, source: &impl Source) -> anyhow::Result<bool> {
         let position = source.position();
         if position.committed < self.inherited {
@@ -126,19 +126,19 @@ impl Upload {
         {
             let parts = (0..snapshot.parts).map(|part| current.id.part(snapshot.key(), part));
             self.abandoned = Some((parts.collect(), position.now));
-            // The file of the rows grows for as long as an old state of it is being read.
+            // Close the reader: the rows file keeps growing while an old version of it is being read.
             end_rows(source)?;
         }
         result
     }
 
-    /// Lets the disk delete what it has kept for the upload.
+    /// Allows the disk to delete the data that it retained for this upload.
     pub(crate) fn release(source: &impl Source) -> anyhow::Result<()> {
         hold(source, None)?;
         end_rows(source)
     }
 
-    /// Finds the history to write, and deletes what has expired.
+    /// Selects the history to write to, and deletes expired objects.
     fn resume(
         &mut self,
         bucket: &Bucket,
@@ -158,7 +158,8 @@ impl Upload {
         let history = History::list(bucket, id, true)?;
         let uploaded = history.last();
         if uploaded > position.committed {
-            // A deposed leader learns that meanwhile, and begins no history with its outdated log.
+            // Fail a few times first. If this leader is deposed, it finds out in the meantime and does not
+            // start a history from its stale log.
             self.times_ahead += 1;
             ensure!(self.times_ahead > TIMES_AHEAD_MAX, "the backup has more entries than this server");
             return begin(self, Some("the log has gone back to an earlier state"));
@@ -167,15 +168,15 @@ impl Upload {
         let is_whole =
             |snapshot: &&Snapshot| history.has_parts(snapshot) && history.reach(snapshot.index) == uploaded;
         let Some(snapshot) = history.snapshots.last().filter(is_whole) else {
-            return begin(self, Some("the last one is incomplete"));
+            return begin(self, Some("the previous history is incomplete"));
         };
         if !ends_alike(&history, bucket, source)? {
-            return begin(self, Some("the log does not have the end of the last one"));
+            return begin(self, Some("the log does not match the end of the previous history"));
         }
         let from = Moment(position.now.0.saturating_sub(self.settings.keep_ms));
-        // Keys that may not delete can still upload.
+        // Credentials without permission to delete can still upload.
         if let Err(error) = retention::expire(bucket, &history, from) {
-            warn!("backup: expired objects stay log={} why=\"{error:#}\"", self.settings.log);
+            warn!("backup: cannot delete expired objects log={} why=\"{error:#}\"", self.settings.log);
         }
         hold(source, Some(uploaded))?;
         Ok(Current {
@@ -188,7 +189,7 @@ impl Upload {
         })
     }
 
-    /// Names a new history. `why` says what is wrong with the last one of this log.
+    /// Starts a new history. `why` says why the previous history of this log cannot be continued.
     fn begin(
         &self,
         bucket: &Bucket,
@@ -199,13 +200,13 @@ impl Upload {
         let number = HistoryId::all(bucket)?.last().map_or(1, |last| last.number.saturating_add(1));
         let (id, log) = (HistoryId { number, identity }, &self.settings.log);
         match why {
-            Some(why) => warn!("backup: begins a new history log={log} history={id} why=\"{why}\""),
-            None => info!("backup: begins a history log={log} history={id}"),
+            Some(why) => warn!("backup: starting a new history log={log} history={id} why=\"{why}\""),
+            None => info!("backup: starting a history log={log} history={id}"),
         }
         Ok(Current { id, uploaded: 0, snapshot: None, replay_bytes: 0, head: Head::default(), checked: now })
     }
 
-    /// Rows and entries take turns, so that a large snapshot does not delay new entries.
+    /// Alternates between rows and entries, so that a large snapshot does not delay new entries.
     fn advance(
         &mut self,
         current: &mut Current,
@@ -217,7 +218,7 @@ impl Upload {
             Some(copying) => !copying.has_all_parts,
             None => self.is_snapshot_due(current, source, position.now)?,
         };
-        // Entries go on while rows cannot be read, if there is an earlier snapshot.
+        // If the rows cannot be read, keep uploading entries, provided that an earlier snapshot exists.
         let rows = if wants_rows { self.upload_rows(current, bucket, source) } else { Ok(()) };
         if rows.is_err() && current.snapshot.is_none() {
             return rows.map(|()| false);
@@ -228,7 +229,8 @@ impl Upload {
         rows?;
         self.finish_snapshot(current, bucket)?;
         let has_more_rows = self.copying.as_ref().is_some_and(|copying| !copying.has_all_parts);
-        // A snapshot is finished first, so that a store which is always too slow still gets some.
+        // Finish the snapshot before starting over, so that a store that can never keep up still gets
+        // snapshots.
         if has_gap && !has_more_rows {
             let next = current.uploaded + 1;
             ensure!(rows_index(source)? >= next, "entry {next} is damaged on the disk of this server");
@@ -239,7 +241,8 @@ impl Upload {
         Ok(has_more_rows || current.uploaded < position.committed)
     }
 
-    /// A snapshot is due when the entries since the last one take longer to restore than a new one would, and daily.
+    /// A snapshot is due daily, and whenever replaying the entries since the last snapshot would take longer
+    /// than restoring a new one.
     fn is_snapshot_due(&self, current: &Current, source: &impl Source, now: Moment) -> anyhow::Result<bool> {
         let Some((last, bytes)) = current.snapshot else { return Ok(true) };
         let is_due = current.replay_bytes
@@ -250,7 +253,7 @@ impl Upload {
         Ok(is_due && !has_just_failed && rows_index(source)? > last.index)
     }
 
-    /// What reading a chunk costs, in bytes. A request takes time however short its answer is.
+    /// The cost of reading a chunk, in bytes, including a fixed overhead per request.
     fn cost(&self, bytes: u64) -> u64 {
         bytes + self.settings.object_bytes as u64 / 256
     }
@@ -262,13 +265,14 @@ impl Upload {
         source: &impl Source,
     ) -> anyhow::Result<()> {
         if let Some((parts, _)) = self.abandoned.take() {
-            // Attempts that fail at a damaged row must not fill the store. What stays here expires later.
+            // Repeated failures at a damaged row must not fill the store. If this deletion fails, the parts
+            // expire later.
             let _ = bucket.delete(parts);
         }
         let part = self.copying.as_ref().map_or(0, |copying| copying.snapshot.parts);
         let bytes_max = self.settings.object_bytes;
         let found = source.on_disk(move |disk| Ok(disk.rows_for_backup(ROWS_TOKEN, part, bytes_max)))??;
-        let Some(Found::Rows { applied, rows, last, .. }) = found else { bail!("the rows were closed") };
+        let Some(Found::Rows { applied, rows, last, .. }) = found else { bail!("the snapshot reader was closed") };
         let index = applied.index.0;
         let copying = self.copying.get_or_insert_with(|| {
             let at = source.time_of(index.max(self.inherited)).unwrap_or_else(|| source.position().now);
@@ -301,7 +305,7 @@ impl Upload {
         Ok(())
     }
 
-    /// Uploads one chunk. Returns whether the disk has its first entry.
+    /// Uploads one chunk. Returns `false` if the disk no longer has the next entry.
     fn upload_entries(
         &self,
         current: &mut Current,
@@ -320,7 +324,7 @@ impl Upload {
         let chunk = Chunk { first, last: current.uploaded + entries.len() as u64, at, bytes: 0 };
         current.replay_bytes += self.cost(put(bucket, &current.id.chunk(&chunk), &Entries { entries })?);
         current.uploaded = chunk.last;
-        // The last entry stays, to be compared with the backup later.
+        // Retain the last uploaded entry, to compare it with the backup later.
         hold(source, Some(chunk.last))?;
         Ok(true)
     }
@@ -343,8 +347,8 @@ impl Upload {
     }
 }
 
-/// Whether the log has the last entries of the history. A folder that was replaced by an older copy has the identity of
-/// the log, and may have gone on with other entries.
+/// Whether the last entries of the history match the log. A data folder that was replaced by an older copy
+/// keeps the log's identity, but may have diverged since.
 fn ends_alike(history: &History, bucket: &Bucket, source: &impl Source) -> anyhow::Result<bool> {
     let Some(chunk) = history.chunks.iter().max_by_key(|chunk| chunk.last) else { return Ok(true) };
     let name = history.id.chunk(chunk);
@@ -359,7 +363,7 @@ fn ends_alike(history: &History, bucket: &Bucket, source: &impl Source) -> anyho
     Ok(false)
 }
 
-/// Returns the length of the object.
+/// Encodes and writes an object. Returns its size.
 fn put(bucket: &Bucket, name: &str, body: &impl Message) -> anyhow::Result<u64> {
     let object = objects::encode(name, body);
     let bytes = object.len() as u64;
@@ -389,9 +393,9 @@ fn hold(source: &impl Source, from: Option<u64>) -> anyhow::Result<()> {
     })
 }
 
-/// Logs count the tokens of their own readers from 0.
+/// Cannot collide with the tokens of the log's own readers, which count up from 0.
 const ROWS_TOKEN: u64 = u64::MAX;
-/// How much of the log the disk keeps only because it is not uploaded.
+/// The maximum number of log bytes that the disk retains only because they are not uploaded yet.
 const HELD_BYTES_MAX: u64 = 1 << 30;
 const COMPARED_BYTES_MAX: usize = 4 << 20;
 const REPLAY_OBJECTS_MIN: u64 = 16;

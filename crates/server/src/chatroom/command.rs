@@ -1,22 +1,22 @@
-//! The commands that a master sends to a chatroom.
+//! The commands that a master sends to a chat room.
 
 use ovid_agent::wire::is_utf8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Command<'a> {
-    /// Answers with the log.
+    /// Replies with the message log.
     Get,
-    /// Adds this UTF-8 message to all logs. Not answered.
+    /// Adds this UTF-8 message to all logs. Has no reply.
     Broadcast(&'a [u8]),
 }
 
-/// A line that is no command of a chatroom.
+/// Why a line is not a valid chat room command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CommandError {
-    /// Unknown here. Another part of the server may know the command.
+    /// Not a chat room command. Another part of the server may recognize it.
     Unknown,
-    /// `broadcast` without a message or with invalid UTF-8. It is dropped without an answer, because a master of the
-    /// lab would take that for the answer to its next command.
+    /// `broadcast` without a message or with invalid UTF-8. The command is dropped silently, because the
+    /// lab's master would mistake an error for the reply to its next command.
     Broadcast(&'static str),
 }
 
@@ -31,7 +31,7 @@ impl<'a> Command<'a> {
                 [b' ', ..] => Err(CommandError::Broadcast("not UTF-8")),
                 [first, ..] if !first.is_ascii_whitespace() => Err(CommandError::Unknown),
                 rest if rest.trim_ascii().is_empty() => Err(CommandError::Broadcast("no message")),
-                _ => Err(CommandError::Broadcast("no blank after it")),
+                _ => Err(CommandError::Broadcast("no space after the command")),
             };
         }
         if line.trim_ascii_end() == b"get" { Ok(Self::Get) } else { Err(CommandError::Unknown) }

@@ -1,10 +1,10 @@
-//! The message log of the chatroom, stored in the form in which `get` sends it.
+//! The chat room's message log, stored in the format in which `get` sends it.
 //!
-//! Messages are stored in chunks of one size, joined with commas. A full chunk is frozen, and answers share it by
-//! reference. So an answer copies at most the one chunk that is still growing.
+//! Messages are joined with commas and stored in fixed-size chunks. A full chunk is frozen and shared with
+//! replies by reference, so a reply copies at most the one chunk that is still growing.
 //!
-//! A log that *forgets* drops its oldest chunk when it is full, together with the rest of a message that continues in
-//! the next chunk.
+//! With eviction enabled, a full log drops its oldest chunk, along with the remainder of any message that
+//! continues into the next chunk.
 
 use std::collections::VecDeque;
 
@@ -12,9 +12,8 @@ use bytes::{Buf, Bytes};
 use memmap2::{MmapMut, MmapOptions};
 use thiserror::Error;
 
-/// The size of a chunk.
 const CHUNK_BYTES: usize = 256 * 1024;
-/// The size of the first chunk: most logs of a lab stay this small.
+/// The first chunk is smaller, because most lab runs never fill it.
 const FIRST_CHUNK_BYTES: usize = 16 * 1024;
 
 /// The log has reached its limit; nothing was appended.
@@ -29,10 +28,10 @@ pub struct MessageLog {
     growing: Chunk,
     /// The first message that begins in the growing chunk.
     growing_first: First,
-    /// The number of forgotten bytes at the start of the growing chunk.
+    /// The number of evicted bytes at the start of the growing chunk.
     growing_skipped: usize,
     frozen_bytes: usize,
-    /// The number of messages ever appended, and of those forgotten.
+    /// The total number of messages appended, including evicted ones.
     appended: u64,
     forgotten: u64,
     bytes_max: usize,
@@ -71,20 +70,21 @@ impl MessageLog {
         }
     }
 
-    /// As [`MessageLog::new`], but a full log drops its oldest messages, at most an eighth of the log at a time.
+    /// As [`MessageLog::new`], but a full log drops its oldest messages, at most an eighth of the log at a
+    /// time.
     pub fn dropping_oldest(bytes_max: usize) -> Self {
         let chunk_bytes = (bytes_max / 8).clamp(1, CHUNK_BYTES);
         let growing = Chunk::new(chunk_bytes.min(FIRST_CHUNK_BYTES));
         Self { growing, chunk_bytes, forgets: true, ..Self::new(bytes_max) }
     }
 
-    /// Appends one message. Inlined, because the call for each message would cost 10 % of the instructions.
+    /// Appends one message. Inlined, because a call per message would cost 10 % of all instructions.
     #[inline]
     pub fn append(&mut self, contents: &[u8]) -> Result<(), LogFull> {
         if self.bytes() + contents.len() + 1 > self.bytes_max {
             self.make_room(contents.len() + 1)?;
         }
-        // Every message ends with a comma, and the answer omits the last one.
+        // Every message is stored with a trailing comma. The reply omits the last comma.
         if contents.len() < self.growing.room() {
             self.growing.put(contents);
             self.growing.put(b",");
@@ -129,7 +129,7 @@ impl MessageLog {
         self.frozen_bytes + self.growing.used - self.growing_skipped
     }
 
-    /// Drops the oldest messages until `bytes` more fit, if this log may forget.
+    /// Evicts the oldest messages until `bytes` more bytes fit. Fails if eviction is disabled.
     #[cold]
     fn make_room(&mut self, bytes: usize) -> Result<(), LogFull> {
         if !self.forgets || bytes > self.bytes_max {
@@ -165,7 +165,7 @@ impl MessageLog {
         self.forgotten = self.growing_first.before;
     }
 
-    /// Appends bytes that continue in the next chunks.
+    /// Appends bytes that may span several chunks.
     #[cold]
     fn put_across(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
@@ -177,7 +177,7 @@ impl MessageLog {
                 part.first.at = (part.first.at - skipped).min(part.bytes.len());
                 self.frozen_bytes += part.bytes.len();
                 self.frozen.push_back(part);
-                // No message begins in the new chunk before this one ends.
+                // The next message cannot begin before the current one ends, so its offset is still unknown.
                 self.growing_first = First { at: usize::MAX, before: self.appended + 1 };
             }
             let (fitting, rest) = bytes.split_at(bytes.len().min(self.growing.room()));
@@ -187,10 +187,10 @@ impl MessageLog {
     }
 }
 
-/// Memory of one size that is filled from the front.
+/// A fixed-size buffer that is filled from the front.
 ///
-/// It is mapped with all its pages present: the kernel clears them in one go, which costs far less than a fault at the first
-/// touch of each (about 15 % of all the work at 200 bytes a message).
+/// Its pages are pre-faulted when it is mapped. The kernel then zeroes them all at once, which is much
+/// cheaper than one page fault per page (about 15 % of all work with 200-byte messages).
 #[derive(Debug)]
 struct Chunk {
     memory: MmapMut,
@@ -199,7 +199,7 @@ struct Chunk {
 
 impl Chunk {
     fn new(bytes: usize) -> Self {
-        // Without memory, any other allocation would end the process too.
+        // Panicking is acceptable: any other failed allocation would abort the process too.
         let memory = MmapOptions::new().len(bytes).populate().map_anon().expect("memory for the message log");
         Self { memory, used: 0 }
     }

@@ -1,12 +1,15 @@
-//! The limit of open files, and how it is divided between kinds of connections.
+//! The open file limit, and how it is divided among the kinds of connections.
 
 use anyhow::bail;
 use log::warn;
 
 use crate::server::Settings;
 
-/// Raises the limit of open files and fits `settings` to it. Links to the `servers` servers of the grid come first, so that idle masters and
-/// unidentified connections cannot use up their share. Those two share what is left, and connections of agents get the rest.
+/// Raises the open file limit and lowers the limits in `settings` to fit it.
+///
+/// Descriptors are reserved first for links to the grid's `servers` servers, so that idle masters and
+/// unidentified connections cannot starve them. Masters and unidentified connections each get up to half of
+/// the remainder, and agents' connections get the rest.
 pub fn fit_limit(mut settings: Settings, servers: usize) -> anyhow::Result<Settings> {
     let Some(limit) = raise_limit().and_then(|limit| usize::try_from(limit).ok()) else {
         return Ok(settings);
@@ -40,5 +43,5 @@ fn raise_limit() -> Option<u64> {
     }
 }
 
-/// Descriptors that are not connections (the poll, listeners, pipes, standard streams), with some to spare.
+/// Descriptors reserved for the poller, listeners, pipes and standard streams, plus a margin.
 const OWN_FILES: usize = 32;

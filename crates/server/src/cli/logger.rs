@@ -1,12 +1,13 @@
-//! Log lines on standard error. They contain text from peers and clients, so control characters are escaped before they reach a terminal.
+//! Logging to standard error. Log lines contain text from peers and clients, so control characters are
+//! escaped before they reach a terminal.
 
 use log::{Log, Metadata, Record};
 use ovid_agent::text::printable;
 
-/// Installs `logger`, with control characters in its lines escaped.
+/// Installs `logger`, wrapped so that control characters are escaped.
 pub(crate) fn start(logger: env_logger::Logger) {
     let level = logger.filter();
-    // A program that has installed its own logger before keeps it.
+    // If the program has already installed its own logger, keep it.
     if log::set_boxed_logger(Box::new(Safe(logger))).is_ok() {
         log::set_max_level(level);
     }
@@ -55,7 +56,7 @@ mod tests {
         }
 
         fn log(&self, record: &Record<'_>) {
-            self.0.lock().expect("whole").push(format!("{} {}", record.level(), record.args()));
+            self.0.lock().expect("not poisoned").push(format!("{} {}", record.level(), record.args()));
         }
 
         fn flush(&self) {}
@@ -65,6 +66,6 @@ mod tests {
     fn control_characters_of_a_record_are_escaped() {
         let logger = Safe(Kept::default());
         logger.log(&Record::builder().level(log::Level::Warn).args(format_args!("a\x1b[2J\nb")).build());
-        assert_eq!(*logger.0.0.lock().expect("whole"), ["WARN a\\u{1b}[2J␤b"]);
+        assert_eq!(*logger.0.0.lock().expect("not poisoned"), ["WARN a\\u{1b}[2J␤b"]);
     }
 }

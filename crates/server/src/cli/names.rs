@@ -9,16 +9,17 @@ use ovid_agent::grid::hosts;
 
 use crate::reactor::look_up;
 
-/// The first and the longest pause before a name is looked up again.
+/// The initial and maximum backoff between lookups of a host name.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// Parses `host:port`. A name is looked up only when a connection needs it.
+/// Parses `host:port`. A host name is not resolved until a connection needs it.
 pub(crate) fn parse_address(text: &str) -> Result<SocketAddr, String> {
     hosts::socket_of(text).ok_or_else(|| format!("expected HOST:PORT, not {text:?}"))
 }
 
-/// The address to listen on for a server that others know as `address`. If its own name cannot be resolved yet, this waits until it can.
+/// Resolves the address to listen on for a server that peers know as `address`. Blocks and retries until the
+/// host name resolves.
 pub fn own_place(address: SocketAddr) -> SocketAddr {
     let Some(name) = hosts::name_of(address.ip()) else { return address };
     let mut pause = PAUSE_MIN;
@@ -31,7 +32,7 @@ pub fn own_place(address: SocketAddr) -> SocketAddr {
             Err(error) => error.to_string(),
         };
         if pause == PAUSE_MIN {
-            warn!("server: waits until its own name can be resolved name={name} why=\"{why}\"");
+            warn!("server: waiting until its own name can be resolved name={name} why=\"{why}\"");
         } else {
             info!("server: its own name cannot be resolved yet name={name} why=\"{why}\"");
         }
@@ -40,7 +41,7 @@ pub fn own_place(address: SocketAddr) -> SocketAddr {
     }
 }
 
-/// Whether the address belongs to this machine: only then can a socket be bound to it.
+/// Whether the address belongs to this machine, that is, whether a socket can be bound to it.
 pub fn is_of_this_machine(ip: IpAddr) -> bool {
     ip.is_loopback() || UdpSocket::bind((ip, 0)).is_ok()
 }
@@ -51,7 +52,8 @@ pub fn is_host_here(host: IpAddr) -> bool {
     places_of(host).into_iter().any(is_of_this_machine)
 }
 
-/// All addresses of a host, or the host itself if it is an address. Empty if the name cannot be resolved now.
+/// Resolves a host name to all its addresses, or to none if the lookup fails. An IP address resolves to
+/// itself.
 pub fn places_of(host: IpAddr) -> Vec<IpAddr> {
     match hosts::name_of(host) {
         Some(name) => look_up(&name).unwrap_or_default(),

@@ -9,9 +9,10 @@ use ovid_overlay::{Dialect, Options, OptionsError};
 #[derive(Clone, Copy, Debug, ValueEnum)]
 #[value(rename_all = "snake_case")]
 pub(crate) enum Wire {
-    /// The protocol of ovid
+    /// The native ovid protocol
     Own,
-    /// The frames of the Erlang implementation: membership and messages to neighbours, no broadcasts, IPv4 only
+    /// The protocol of the Erlang implementation: membership and messages to neighbours, no broadcasts, IPv4
+    /// only
     GenHypar,
 }
 
@@ -24,20 +25,22 @@ impl From<Wire> for Dialect {
     }
 }
 
-// Named as in the paper. (A `///` comment here would replace the description of the command that uses them.)
+// The names follow the HyParView paper. (A `///` comment here would replace the description of the command
+// that flattens these options.)
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Overlay options, which have to be the same on all servers")]
 pub struct OverlayOptions {
     /// The size of the active view: how many servers each one is connected to
     #[arg(long, default_value_t = 5, value_name = "COUNT")]
     active_size: usize,
-    /// The size of the passive view: how many other servers each one knows as replacements
+    /// The size of the passive view: how many other servers each one keeps as replacement neighbours
     #[arg(long, default_value_t = 30, value_name = "COUNT")]
     passive_size: usize,
-    /// The active random walk length: how many steps the announcement of a new server travels
+    /// The active random walk length: how many hops a join announcement travels
     #[arg(long, default_value_t = 6, value_name = "STEPS")]
     arwl: u8,
-    /// The passive random walk length: with how many steps left the new server is added to a passive view
+    /// The passive random walk length: the number of hops left at which a joining server is added to a
+    /// passive view
     #[arg(long, default_value_t = 3, value_name = "STEPS")]
     prwl: u8,
     /// How many servers of the active view a shuffle contains
@@ -49,28 +52,31 @@ pub struct OverlayOptions {
     /// The interval between the shuffles of a server, in milliseconds
     #[arg(long, default_value_t = 10_000, value_name = "MS")]
     shuffle_period_ms: u64,
-    /// How many of a server's first shuffles come early, each after half the interval of the next one [default: 6]
+    /// The number of early shuffles after a server starts; each waits half as long as the next [default: 6]
     #[arg(long, value_name = "COUNT")]
     early_shuffles: Option<u8>,
-    /// The interval between keep-alives, in milliseconds; a neighbour that is silent for three intervals has failed; 0 turns them off [default: 1000]
+    /// The interval between keep-alives, in milliseconds; a neighbour that is silent for three intervals is
+    /// considered failed; 0 turns them off [default: 1000]
     #[arg(long, value_name = "MS")]
     keep_alive_ms: Option<u64>,
-    /// The time limit of a request before another server is asked, in milliseconds
+    /// The request timeout after which another server is tried, in milliseconds
     #[arg(long, default_value_t = 10_000, value_name = "MS")]
     timeout_ms: u64,
-    /// How many more addresses a server remembers, to rejoin when it has lost all others
+    /// How many additional addresses a server remembers, so that it can rejoin after losing both views
     #[arg(long, default_value_t = 256, value_name = "COUNT")]
     memory_size: usize,
-    /// The interval between a server's searches for servers that a partition has separated from it, in milliseconds; 0 turns them off
+    /// The interval between probes for servers that a partition has cut off, in milliseconds; 0 turns them
+    /// off
     #[arg(long, default_value_t = 10_000, value_name = "MS")]
     probe_period_ms: u64,
-    /// The interval between attempts to replace a slow link by a faster one, in milliseconds; 0 turns them off
+    /// The interval between attempts to replace a slow link by a faster one, in milliseconds; 0 turns them
+    /// off
     #[arg(long, default_value_t = 0, value_name = "MS")]
     optimise_period_ms: u64,
 }
 
 impl OverlayOptions {
-    /// The options, or what is wrong with them.
+    /// Validates and returns the options.
     pub fn options(&self) -> Result<Options, OptionsError> {
         let options = Options {
             active_size: self.active_size,

@@ -1,4 +1,4 @@
-//! `ovid server`: one server of a grid that runs the lab's chatroom, or with `--lab` another lab.
+//! `ovid server`: one server of a grid that runs the chat room lab, or another lab with `--lab`.
 
 mod lab;
 
@@ -22,7 +22,7 @@ use super::overlay::{OverlayOptions, Wire};
 use crate::reactor::{ListenAddresses, Reactor};
 use crate::server::{LinkSettings, OverlaySetup, ReplyFraming, Roster, Server, Settings};
 
-/// The minimum of `--line-bytes-max`: the data of one read has to fit.
+/// The minimum for `--line-bytes-max`: the data of one socket read must fit.
 const LINE_BYTES_MIN: u64 = 64 * 1024;
 
 #[derive(Debug, Args)]
@@ -33,10 +33,10 @@ pub struct ServerArgs {
     n: u16,
     /// The port that masters connect to, 10000 or more
     port: u16,
-    /// The lab: chatroom, or the type of the agent that this server runs
+    /// The lab to run: chatroom, or the agent type of another lab
     #[arg(long, default_value = CHATROOM, value_name = "NAME")]
     lab: String,
-    /// With --lab: make this mistake on purpose, as a wrong submission would
+    /// With --lab: inject this bug, to imitate a wrong submission
     #[arg(long, value_name = "WHAT")]
     mistake: Option<String>,
     /// The port that server 0 listens on for other servers; server i uses this port + i
@@ -57,7 +57,7 @@ pub struct ServerArgs {
     /// Do not read standard input
     #[arg(long, overrides_with = "stdin")]
     no_stdin: bool,
-    /// How the end of an answer to a master is marked
+    /// How replies to a master are delimited
     #[arg(long, value_enum, default_value_t = Framing::Newline)]
     reply_framing: Framing,
     /// The interval between heartbeats, in milliseconds; doubled while other traffic flows
@@ -78,10 +78,12 @@ pub struct ServerArgs {
     /// The maximum number of connected masters
     #[arg(long, default_value_t = 256, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..=65_536))]
     masters_max: u64,
-    /// Connect to a few servers instead of all and forward messages between them, for grids of hundreds of servers
+    /// Connect to a few servers instead of all and forward messages between them, for grids of hundreds of
+    /// servers
     #[arg(long)]
     overlay: bool,
-    /// With --overlay: a server to join through; can be repeated [default: the other servers of the grid, from 0 on]
+    /// With --overlay: a server to join through; can be repeated [default: the other servers of the grid,
+    /// from 0 on]
     #[arg(long = "join", value_name = "HOST:PORT", requires = "overlay", value_parser = parse_address)]
     contacts: Vec<SocketAddr>,
     /// With --overlay: the address that other servers use to reach this one, if it differs from --bind
@@ -95,16 +97,17 @@ pub struct ServerArgs {
     /// Write a trace to DIR/server-ID-PID.jsonl, for `ovid trace`
     #[arg(long, value_name = "DIR", env = "OVID_TRACE_DIR")]
     trace_dir: Option<PathBuf>,
-    /// Log more to standard error: -v masters, roles and membership, -vv each message, -vvv bytes; `RUST_LOG` overrides it
+    /// Log more to standard error: -v masters, roles and membership, -vv each message, -vvv bytes; `RUST_LOG`
+    /// overrides it
     #[arg(short, long, action = clap::ArgAction::Count)]
     verbose: u8,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Framing {
-    /// Each answer ends with a newline
+    /// Each reply ends with a newline
     Newline,
-    /// Each answer starts with its length and a dash, as in the lab's 2018 edition
+    /// Each reply starts with its length and a dash, as in the lab's 2018 edition
     Length,
 }
 
@@ -129,7 +132,7 @@ pub fn run(args: &ServerArgs, labs: &'static [Lab], registry: &Registry) -> anyh
         anyhow::Ok((setup, agent))
     });
     let lab = lab.transpose()?;
-    // On an overlay the links are among the connections of agents.
+    // On an overlay, links count as agent connections.
     let linked = if args.overlay { 0 } else { usize::from(args.n) };
     let settings = super::files::fit_limit(settings, linked)?;
     let log_bytes_max = usize::try_from(args.log_bytes_max).context("--log-bytes-max")?;
@@ -161,7 +164,7 @@ pub fn run(args: &ServerArgs, labs: &'static [Lab], registry: &Registry) -> anyh
     super::run_server(&mut reactor, &mut server)
 }
 
-/// The process of another lab than the chatroom, if `--lab` names one.
+/// The lab process to run, or `None` for the chat room.
 fn lab(args: &ServerArgs, labs: &'static [Lab], registry: &Registry) -> anyhow::Result<Option<LabProcess>> {
     if args.lab == CHATROOM {
         if args.mistake.is_some() {
@@ -212,7 +215,7 @@ fn settings(args: &ServerArgs, grid: Grid) -> anyhow::Result<Settings> {
     })
 }
 
-/// The settings and the setup of a lab's server that joins an overlay.
+/// Builds the settings and the setup for a lab server that joins an overlay.
 fn overlay(
     args: &ServerArgs,
     mut settings: Settings,
@@ -234,7 +237,7 @@ fn overlay(
             "{address}: --wire gen_hypar supports only IPv4 addresses; see --bind, --advertise, --peer and --join"
         );
     }
-    // It has no links to all others, and the membership has its own heartbeats.
+    // An overlay server has no full mesh of links, and the membership protocol sends its own heartbeats.
     settings.links.roster = Roster::of_box(address);
     settings.links.heartbeat = OVERLAY_PERIOD;
     settings.links.silence_max = OVERLAY_PERIOD * 2;
@@ -242,8 +245,8 @@ fn overlay(
     Ok((settings, OverlaySetup { grid, address, contacts, options, incarnation, seed: seed(args) }))
 }
 
-/// The address that other servers of an overlay use to reach this one. If it listens on every address, that is the local address of a route to its first
-/// reachable contact.
+/// The address that other servers of an overlay use to reach this one. If the server listens on a wildcard
+/// address, this is the local address of the route to its first reachable contact.
 fn advertised(args: &ServerArgs, given: Option<SocketAddr>, grid: Grid) -> anyhow::Result<SocketAddr> {
     let port = grid.link_port(grid.id());
     let advertised =
@@ -282,7 +285,8 @@ fn advertised(args: &ServerArgs, given: Option<SocketAddr>, grid: Grid) -> anyho
     Ok(own)
 }
 
-/// The local address of a route to `contact`, if a socket bound to `bind` listens on it. Sends nothing.
+/// The local address of the route to `contact`, provided that a socket bound to `bind` listens on it. Sends
+/// no packets.
 fn local_address_to(contact: SocketAddr, bind: IpAddr) -> Option<IpAddr> {
     let from = |to: IpAddr| {
         let socket =
@@ -294,15 +298,16 @@ fn local_address_to(contact: SocketAddr, bind: IpAddr) -> Option<IpAddr> {
     places_of(contact.ip()).into_iter().filter(reachable).find_map(from)
 }
 
-/// The interval at which a server of an overlay looks for links that it does not have.
+/// The link manager's heartbeat interval on an overlay, where it has no links to maintain.
 const OVERLAY_PERIOD: Duration = Duration::from_secs(60 * 60);
-/// How many connections a server of an overlay may have: to neighbours, for messages to others, and of servers that have not said who they are.
+/// The connection limit of an overlay server. It covers neighbours, temporary connections to other servers,
+/// and connections that have not completed the handshake.
 const OVERLAY_CONNECTIONS_MAX: usize = 4096;
 
-/// The lab of `ovid server` without `--lab`.
+/// The default for `--lab`.
 const CHATROOM: &str = "chatroom";
 
-/// The address of each server. The own one is included only if `--peer` gives it.
+/// The address of each server. This server's address is included only if `--peer` gives it.
 fn addresses(args: &ServerArgs, grid: Grid) -> anyhow::Result<BTreeMap<ServerId, SocketAddr>> {
     let host = local_host_of(args.bind);
     let mut addresses: BTreeMap<ServerId, SocketAddr> =
@@ -311,13 +316,13 @@ fn addresses(args: &ServerArgs, grid: Grid) -> anyhow::Result<BTreeMap<ServerId,
         if !grid.holds(ServerId(*id)) {
             bail!("--peer {id}={address}: server id {id} is not below the number of servers, {}", args.n);
         }
-        // The own entry is allowed, so that all servers can be started with the same list.
+        // An entry for this server is allowed, so that all servers can be started with the same list.
         addresses.insert(ServerId(*id), *address);
     }
     Ok(addresses)
 }
 
-/// The address at which processes on the same machine reach a server bound to `address`: loopback if it listens on every address.
+/// The address at which local processes reach a server bound to `address`: loopback for a wildcard address.
 fn local_host_of(address: IpAddr) -> IpAddr {
     match address {
         address if !address.is_unspecified() => address,
@@ -342,5 +347,5 @@ fn parse_peer(text: &str) -> Result<(u16, SocketAddr), String> {
     parse_address(address).map(|address| (id, address))
 }
 
-/// The maximum number of unidentified connections, in a grid with fewer servers than that.
+/// The limit on unidentified connections. Larger grids allow one per server.
 const STRANGERS_MAX: usize = 256;

@@ -1,4 +1,4 @@
-//! The attribute `backup`: where the log of an agent is copied, and under which name.
+//! The `backup` attribute: where an agent's log is backed up, and under which name.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,34 +13,34 @@ use super::mistakes::Mistakes;
 use super::tree::Node;
 use super::{AgentId, Configuration, Entry, LogChoice};
 
-/// The attribute of an agent that has its log backed up. The host removes it.
+/// The attribute that enables backups of an agent's log. The host removes it.
 pub(crate) const BACKUP_ATTR: &str = "backup";
 
-/// Where backups are.
+/// The destination of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BackupPlace {
     S3 { bucket: String, prefix: String },
     Folder(PathBuf),
 }
 
-/// The backup of one log.
+/// The backup settings of one log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Backup {
     pub to: BackupPlace,
-    /// The name of the log there. The shards of a service have the same one.
+    /// The name of the log at the destination. All shards of a service share it.
     pub name: String,
-    /// Counted from 1.
+    /// The shard number, starting at 1.
     pub shard: u32,
-    /// The pause between uploads.
+    /// The interval between uploads.
     pub every: Duration,
-    /// For how long each moment can be restored.
+    /// The retention period: how far back a restore can go.
     pub keep: Duration,
 }
 
 impl FromStr for BackupPlace {
     type Err = String;
 
-    /// Errors do not repeat the text, which may have a password in it.
+    /// Errors do not quote the input, which may contain a password.
     fn from_str(text: &str) -> Result<Self, String> {
         match text.split_once("://") {
             Some(("s3", rest)) => {
@@ -74,7 +74,7 @@ impl fmt::Display for BackupPlace {
 }
 
 impl Backup {
-    /// Parses the attribute. `name` counts unless it has one.
+    /// Parses the attribute. `name` is the default for its `name` field.
     pub(super) fn read(value: &Value, name: &str) -> Result<Self, String> {
         let mut fields = value.as_object().into_iter().flat_map(serde_json::Map::keys);
         if let Some(field) = fields.find(|field| !FIELDS.contains(&field.as_str())) {
@@ -104,13 +104,13 @@ impl Backup {
 }
 
 impl Entry {
-    /// The backup of the agent `id`, whose entry this is.
+    /// The backup settings of this entry, which belongs to the agent `id`.
     #[doc(hidden)]
     pub fn backup(&self, id: &AgentId) -> Option<Backup> {
         self.read_backup(id, self.attrs.0.get(BACKUP_ATTR)?).ok()
     }
 
-    /// The backup that the agent would have with this attribute.
+    /// Parses and validates `value` as the `backup` attribute of the agent `id`.
     #[doc(hidden)]
     pub fn read_backup(&self, id: &AgentId, value: &Value) -> Result<Backup, String> {
         if self.is_on_jetstream() {
@@ -118,7 +118,7 @@ impl Entry {
         }
         let name = match &self.log {
             LogChoice::Local => id.as_str(),
-            // `store-1` and `store-2` have the log `store`, whichever of them leaves.
+            // Members `store-1` and `store-2` yield the name `store`, which stays the same if one leaves.
             LogChoice::Replicated(_) => {
                 let first = self.first_member(id).as_str();
                 first.rsplit_once('-').map(|(stem, _)| stem).filter(|stem| !stem.is_empty()).unwrap_or(first)
@@ -130,13 +130,13 @@ impl Entry {
         Ok(Backup { shard: part.and_then(|part| part.shard).unwrap_or(1), ..backup })
     }
 
-    /// The agent that stands for the log of the agent `id`.
+    /// The agent that represents the log of the agent `id`.
     fn first_member<'a>(&'a self, id: &'a AgentId) -> &'a AgentId {
         if let LogChoice::Replicated(log) = &self.log { log.members.first().unwrap_or(id) } else { id }
     }
 }
 
-/// Checks that the members of a log have one backup, and that no other log has the same.
+/// Checks that all members of a log have the same backup settings, and that no two logs share a backup.
 pub(super) fn check(mistakes: &mut Mistakes<'_>, configuration: &Configuration, root: &Node) {
     let mut owners = BTreeMap::new();
     for (id, entry) in &configuration.agents {
@@ -169,7 +169,7 @@ mod tests {
     use super::*;
     use crate::config::{Format, read};
 
-    /// The names of the logs of all agents, or the first mistake.
+    /// The backup names of all agents' logs, or the first error.
     fn logs(entries: &Value) -> Result<Vec<String>, String> {
         let read = read(&entries.to_string(), Format::Json, &ovid::agent::Registry::builtin());
         let agents = read.map_err(|findings| findings[0].to_string())?.agents;

@@ -8,8 +8,8 @@ use ovid_agent::grid::{BoxAddress, hosts};
 use super::{BoxSettings, Configuration};
 
 impl BoxSettings {
-    /// The address for control connections to the box `on`. If it listens on every address, the box's own address is
-    /// used.
+    /// The address at which clients reach the control port of the box `on`. A wildcard address is replaced by
+    /// the box's own address.
     pub fn control_of(&self, on: BoxAddress) -> Option<SocketAddr> {
         let control = self.control?;
         let ip = if control.ip().is_unspecified() { on.ip() } else { control.ip() };
@@ -22,11 +22,11 @@ pub(super) struct Clash {
     pub(super) on: BoxAddress,
     /// The setting that names the port: `control` or `http`.
     pub(super) setting: &'static str,
-    /// What is wrong, and what can be done.
+    /// The error message, including the remedy.
     pub(super) what: String,
 }
 
-/// All control and HTTP ports whose address is already in use.
+/// Finds all control and HTTP ports whose address is already in use.
 pub(super) fn clashes(configuration: &Configuration, boxes: impl Iterator<Item = BoxAddress>) -> Vec<Clash> {
     let boxes: Vec<BoxAddress> = boxes.collect();
     let mut taken: BTreeMap<SocketAddr, String> =

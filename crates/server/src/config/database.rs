@@ -1,4 +1,4 @@
-//! The settings in the URL of a Postgres database. No error shows a part of the URL, which may hold a password.
+//! Parses the URL of a Postgres database. Errors never quote the URL, which may contain a password.
 
 use std::net::IpAddr;
 
@@ -7,7 +7,7 @@ use percent_encoding::percent_decode_str;
 use postgres::Config;
 use postgres::config::{Host, SslMode};
 
-/// Who has to have signed the certificate of a database.
+/// The certificate authority that must have signed the database's certificate.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Verification {
     None,
@@ -23,7 +23,8 @@ pub fn check(url: &str) -> Result<Database, &'static str> {
     settings(&database).map(|_| database)
 }
 
-/// The crate `postgres` leaves certificates to its caller and refuses their parameters, so these are taken out first.
+/// Extracts the driver's settings and the TLS verification mode. The `postgres` crate leaves certificates to
+/// its caller and rejects the related parameters, so they are removed from the URL first.
 pub(crate) fn settings(database: &Database) -> Result<(Config, Verification), &'static str> {
     let url = database.url();
     let (base, query) = url.split_once('?').unwrap_or((url, ""));

@@ -1,10 +1,11 @@
-//! A text of any structure, whose mistakes are found at their places: for files that other programs define.
+//! A JSON or TOML document without a schema that can locate errors by field. Used for file formats that other
+//! programs define.
 
 use super::finding::{Finding, Places};
 use super::tree::{Node, Value};
 use super::{Format, json, toml};
 
-/// A parsed text in JSON or TOML.
+/// A parsed JSON or TOML document.
 #[derive(Debug)]
 pub struct Document<'a> {
     places: Places<'a>,
@@ -13,7 +14,7 @@ pub struct Document<'a> {
 }
 
 impl<'a> Document<'a> {
-    /// Returns all mistakes if the text has no value: bad syntax, or names that are repeated.
+    /// Parses `text`. Fails with all syntax errors and duplicate keys.
     pub fn parse(text: &'a str, format: Format) -> Result<Self, Vec<Finding>> {
         let places = Places::new(text);
         let mut root = match format {
@@ -30,8 +31,8 @@ impl<'a> Document<'a> {
         &self.value
     }
 
-    /// A mistake in a field, such as `services[1].check.interval`. Its name matches in any case, with or without `_`. If the field is missing, the
-    /// place is that of what should have it.
+    /// Creates an error at a field such as `services[1].check.interval`. Names match regardless of case and
+    /// underscores. If the field is missing, the error points at its innermost existing parent.
     pub fn finding(&self, field: &str, what: impl Into<String>) -> Finding {
         let parts: Vec<&str> = field.split('.').filter(|part| !part.is_empty()).collect();
         let (mut at, mut node) = (self.root.at, &self.root);

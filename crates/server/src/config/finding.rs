@@ -1,18 +1,19 @@
-//! A mistake in a configuration, with its position.
+//! A configuration error and its position.
 
 use std::fmt;
 
 use ovid_agent::text::{look_alike, printable};
 use thiserror::Error;
 
-/// A mistake in the text of a configuration. Nothing was created from it; the author of the text is at fault.
+/// An error in a configuration file. It is the author's fault, and nothing has been created from the file.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Error)]
 pub struct Finding {
-    /// The line, counted from 1.
+    /// The line, starting at 1.
     pub line: usize,
-    /// The character in that line, counted from 1.
+    /// The column in characters, starting at 1.
     pub column: usize,
-    /// The path to the value: an agent's id, then names of fields. Empty if it concerns the text as a whole.
+    /// The path to the value: an agent id followed by field names. Empty if the error concerns the whole
+    /// file.
     pub field: Vec<String>,
     /// What is wrong, and what is expected.
     pub what: String,
@@ -22,7 +23,7 @@ impl fmt::Display for Finding {
     /// `line:column: field: what`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}: ", self.line, self.column)?;
-        // An unchecked id may contain anything, but the output has to stay one line.
+        // An unvalidated id may contain any character, but the output must stay on one line.
         if !self.field.is_empty() {
             write!(f, "{}: ", printable(&self.field.join("."), ""))?;
         }
@@ -34,10 +35,10 @@ impl fmt::Display for Finding {
 #[derive(Debug)]
 pub(super) struct Places<'a> {
     text: &'a str,
-    /// Where each line begins.
+    /// The offset at which each line begins.
     lines: Vec<usize>,
-    /// How many characters begin before each block of [`BLOCK_BYTES`], so that finding a column in a long line does
-    /// not read all of it.
+    /// The number of characters before each block of [`BLOCK_BYTES`], so that computing a column does not
+    /// scan all of a long line.
     characters: Vec<usize>,
 }
 
@@ -61,12 +62,13 @@ impl<'a> Places<'a> {
         Finding { line, column, field, what: what.into() }
     }
 
-    /// The line of the offset `at`, counted from 1.
+    /// The line that contains the offset `at`, starting at 1.
     pub(super) fn line(&self, at: usize) -> usize {
         self.lines.partition_point(|begin| *begin <= at)
     }
 
-    /// A hint if the line of the offset `at` has a character that looks like an ASCII one, which may be the mistake.
+    /// Returns a hint if the line at offset `at` contains a Unicode look-alike of an ASCII character, which
+    /// may have caused the error.
     pub(super) fn look_alike(&self, at: usize) -> String {
         let line = self.line(at);
         let end = self.lines.get(line).copied().unwrap_or(self.text.len());
@@ -75,7 +77,7 @@ impl<'a> Places<'a> {
         format!("; the line has U+{:04X}{seen}: is a plain character meant?", u32::from(found))
     }
 
-    /// The offset of the `column`-th byte of a line, both counted from 1.
+    /// The offset of byte `column` in line `line`, both starting at 1.
     pub(super) fn at(&self, line: usize, column: usize) -> usize {
         let begin =
             line.checked_sub(1).and_then(|line| self.lines.get(line)).copied().unwrap_or(self.text.len());
@@ -94,7 +96,8 @@ impl<'a> Places<'a> {
     }
 }
 
-/// How many characters begin in these bytes. Each has one byte that is not a continuation byte.
+/// Counts the characters that begin in `bytes`. In UTF-8, each character has exactly one non-continuation
+/// byte.
 fn count_characters(bytes: &[u8]) -> usize {
     bytes.iter().filter(|byte| **byte & 0xC0 != 0x80).count()
 }

@@ -1,4 +1,4 @@
-//! The HTTP port of a box itself, for its status page and its metrics.
+//! The `http` setting of a box, which serves its status page and metrics.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -14,11 +14,11 @@ use super::{BoxSettings, Configuration};
 /// The HTTP port of a box, for its status page and its metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HttpPort {
-    /// The address to listen on. A host name is that of the box.
+    /// The address to listen on. If it is a host name, it must be the box's own.
     pub at: SocketAddr,
     /// Whether connections are encrypted, with the box's certificate.
     pub tls: bool,
-    /// Who may use the port.
+    /// Access control for the port.
     pub access: HttpAccess,
 }
 
@@ -26,7 +26,7 @@ const NAMES: [&str; 5] = ["at", "users", "tokens", "origins", "tls"];
 const EXPECTED: &str = "expected an address and a port such as \"127.0.0.1:8080\"";
 
 impl BoxSettings {
-    /// The address of the status page of the box `on`, for a browser.
+    /// The URL of the status page of the box `on`.
     pub fn page_of(&self, on: BoxAddress) -> Option<String> {
         let http = self.http.as_ref()?;
         let scheme = if http.tls { "https" } else { "http" };
@@ -35,20 +35,21 @@ impl BoxSettings {
 }
 
 impl Configuration {
-    /// The address of a box's status page, if it has one.
+    /// The URL of a box's status page, if it has one.
     pub fn page_of(&self, on: BoxAddress) -> Option<String> {
         self.settings.get(&on)?.page_of(on)
     }
 }
 
 impl HttpPort {
-    /// The address for clients of the box `on`. If it listens on every address, the box's own address is used.
+    /// The address at which clients reach the box `on`. A wildcard address is replaced by the box's own
+    /// address.
     pub(super) fn reached_at(&self, on: BoxAddress) -> SocketAddr {
         let ip = if self.at.ip().is_unspecified() { on.ip() } else { self.at.ip() };
         SocketAddr::new(ip, self.at.port())
     }
 
-    /// The form that a configuration file has.
+    /// Serializes the setting in the format of a configuration file.
     pub(super) fn to_json(&self) -> Json {
         let HttpAccess { users, tokens, origins } = &self.access;
         json!({
@@ -61,7 +62,7 @@ impl HttpPort {
     }
 }
 
-/// Parses the port of the box `on` for the entry `id`; `None` if it is invalid.
+/// Parses the `http` setting in the entry `id` for the box `on`. Returns `None` if it is invalid.
 pub(super) fn read(mistakes: &mut Mistakes<'_>, id: &str, on: BoxAddress, node: &Node) -> Option<HttpPort> {
     let path = [id, "attrs", "http"];
     let mut port = HttpPort { at: on.socket(), tls: false, access: HttpAccess::default() };
@@ -118,7 +119,7 @@ fn address(node: &Node, on: BoxAddress) -> Result<SocketAddr, String> {
     Ok(SocketAddr::new(ip, at.port()))
 }
 
-/// Parses names with their passwords. Mistakes do not repeat a password.
+/// Parses user names and passwords. Errors never quote a password.
 fn users(node: &Node) -> Result<BTreeMap<String, String>, String> {
     let expected = "expected names with passwords, such as {\"anna\": \"open sesame\"}";
     let members = node.members().ok_or_else(|| format!("{expected}, found {}", node.sort()))?;
@@ -136,7 +137,7 @@ fn users(node: &Node) -> Result<BTreeMap<String, String>, String> {
     members.iter().map(user).collect()
 }
 
-/// Parses a string, or a list of strings, each of which `is_valid`.
+/// Parses a string or a list of strings. Each must satisfy `is_valid`.
 fn list(node: &Node, is_valid: fn(&str) -> bool, expected: &str) -> Result<Vec<String>, String> {
     let entries = match &node.value {
         Value::List(entries) => entries.iter().collect(),
@@ -153,7 +154,7 @@ fn is_token(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
-/// Whether this is an origin as browsers send it: a scheme and a host, perhaps with a port.
+/// Whether `text` is an origin as browsers send it: a scheme, a host and an optional port.
 fn is_origin(text: &str) -> bool {
     let host = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
     let host = host.map(|host| host.strip_suffix('/').unwrap_or(host));

@@ -1,5 +1,5 @@
-//! Parses JSON into a tree. Comments and trailing commas, which people write but JSON does not have, are ignored.
-//! `serde_json` enforces all other rules; `jsonc-parser` provides the position of each value.
+//! Parses JSON into a tree. Comments and trailing commas are accepted and ignored. `serde_json` enforces all
+//! other rules of JSON, and `jsonc-parser` provides the position of each value.
 
 use jsonc_parser::common::Ranged;
 use jsonc_parser::{CollectOptions, ParseOptions, ast, parse_to_ast};
@@ -7,7 +7,7 @@ use jsonc_parser::{CollectOptions, ParseOptions, ast, parse_to_ast};
 use super::finding::{Finding, Places};
 use super::tree::{Member, Node, Value};
 
-/// Parses a JSON text. The first syntax error ends it.
+/// Parses a JSON text. Stops at the first syntax error.
 pub(super) fn parse(text: &str, places: &Places<'_>) -> Result<Node, Finding> {
     let text = &without_extras(text);
     serde_json::from_str::<serde_json::Value>(text).map_err(|error| syntax(&error, places))?;
@@ -19,7 +19,7 @@ pub(super) fn parse(text: &str, places: &Places<'_>) -> Result<Node, Finding> {
     }
 }
 
-/// The error of `serde_json`, without the position at the end of its text.
+/// Converts a `serde_json` error, removing the position from the end of its message.
 fn syntax(error: &serde_json::Error, places: &Places<'_>) -> Finding {
     let at = places.at(error.line(), error.column());
     let what = error.to_string();
@@ -27,11 +27,11 @@ fn syntax(error: &serde_json::Error, places: &Places<'_>) -> Finding {
     places.finding(at, &[], format!("no JSON: {what}{}", places.look_alike(at)))
 }
 
-/// Replaces comments (`//`, `#` and `/* */`) and trailing commas by blanks, so that all other text keeps its
-/// position.
+/// Replaces comments (`//`, `#` and `/* */`) and trailing commas with spaces, so that all other text keeps
+/// its position.
 pub(super) fn without_extras(text: &str) -> String {
     let (bytes, mut plain) = (text.as_bytes(), text.as_bytes().to_vec());
-    // The last comma, if only blanks and comments have followed it so far.
+    // The offset of the last comma, if only whitespace and comments have followed it so far.
     let mut comma = None;
     let mut last = b',';
     let mut at = 0;
@@ -39,7 +39,7 @@ pub(super) fn without_extras(text: &str) -> String {
         let rest = &bytes[at..];
         let comment = match rest {
             [b'#', ..] | [b'/', b'/', ..] => memchr::memchr(b'\n', rest).or(Some(rest.len())),
-            // An unterminated comment is a mistake.
+            // An unterminated comment is left in place and causes a syntax error.
             [b'/', b'*', ..] => memchr::memmem::find(&rest[2..], b"*/").map(|end| end + 4),
             _ => None,
         };
@@ -62,7 +62,8 @@ pub(super) fn without_extras(text: &str) -> String {
     String::from_utf8(plain).expect("whole characters were replaced")
 }
 
-/// The length of the string at the beginning of `text`, with its quotes. An unterminated string ends with its line.
+/// The length of the string at the beginning of `text`, with its quotes. An unterminated string ends with its
+/// line.
 fn string_bytes(text: &[u8]) -> usize {
     let mut at = 1;
     while let Some(byte) = text.get(at) {
@@ -120,7 +121,7 @@ mod tests {
 
     use super::*;
 
-    /// The tree as JSON.
+    /// Parses `text` and converts the tree back to JSON.
     fn json(text: &str) -> Result<serde_json::Value, Finding> {
         let places = Places::new(text);
         Ok(parse(text, &places)?.json(&places, &mut Vec::new(), &mut Vec::new()))

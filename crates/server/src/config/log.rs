@@ -1,4 +1,4 @@
-//! The log of an agent: its attribute `log`, and the rules for the members of one replicated log.
+//! The `log` attribute of an agent, and the validation of a replicated log's members.
 
 #[cfg(feature = "full")]
 mod jetstream;
@@ -15,7 +15,7 @@ use super::mistakes::Mistakes;
 use super::tree::{Member, Node};
 use super::{AgentId, Configuration, Entry, LOG_ATTR, PART_ATTR, RouteTargets};
 
-/// The log of an agent, which takes its proposals.
+/// The kind of log that receives an agent's proposals.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogChoice {
     /// No log: the agent cannot propose anything.
@@ -33,7 +33,7 @@ pub enum LogChoice {
 pub struct SharedLog {
     /// The agents that can be members.
     pub members: BTreeSet<AgentId>,
-    /// The members that have a vote when the log begins. Later the log itself holds its voters.
+    /// The initial voters. After bootstrap, the log itself stores its voters.
     pub voters: BTreeSet<AgentId>,
     /// The options of the protocol.
     pub options: Options,
@@ -68,8 +68,8 @@ impl LogChoice {
 }
 
 impl Entry {
-    /// Whether a running agent of this entry can continue under the entry `new`, judged by type, box and attributes.
-    /// The possible members of its log may differ, since they only affect routes.
+    /// Whether a running agent can switch from this entry to `new` without a restart. Compares the type, box
+    /// and attributes. The log's possible members may differ, since they only affect routes.
     pub fn can_become(&self, new: &Self) -> bool {
         (self.on, &self.kind) == (new.on, &new.kind) && plain(&self.attrs) == plain(&new.attrs)
     }
@@ -79,7 +79,7 @@ impl Entry {
         matches!(self.log, LogChoice::Replicated(_))
     }
 
-    /// The name of the folder with the log of the agent `id`, if that is on a disk.
+    /// The name of the folder that holds the log of the agent `id`, if the log is on disk.
     #[cfg(feature = "full")]
     #[doc(hidden)]
     pub fn log_folder(&self, id: &AgentId) -> Option<String> {
@@ -92,7 +92,8 @@ impl Entry {
     }
 }
 
-/// The attributes without the members, the leader and the backup of a log.
+/// The attributes without the parts that may change at run time: the log's members, preferred leader and
+/// backup.
 fn plain(attrs: &Attrs) -> Attrs {
     let mut attrs = attrs.clone();
     attrs.0.remove(super::BACKUP_ATTR);
@@ -118,7 +119,7 @@ const NAMES: [&str; 8] = [
     JETSTREAM,
 ];
 
-/// Parses the attribute in its form as an object.
+/// Parses the object form of the `log` attribute.
 fn shared(log: &Map<String, Value>) -> Result<SharedLog, Mistake> {
     if let Some(name) = log.keys().find(|name| !NAMES.contains(&name.as_str())) {
         return Err(in_log(name, format!("unknown field; known are {}", NAMES.join(", "))));
@@ -128,7 +129,7 @@ fn shared(log: &Map<String, Value>) -> Result<SharedLog, Mistake> {
     if log.contains_key(JETSTREAM) && !cfg!(feature = "full") {
         return Err(in_log(JETSTREAM, "needs a program that is built with the feature `full`"));
     }
-    // The members of a log on JetStream can be found when all entries are read.
+    // For a JetStream log, `members` may be omitted. They are inferred once all entries are read.
     let members = ids(log, "members")?.or_else(|| log.contains_key(JETSTREAM).then(BTreeSet::new));
     let members = members.ok_or_else(|| in_log("members", "is needed and missing"))?;
     let voters = ids(log, "voters")?.unwrap_or_else(|| members.clone());
@@ -194,7 +195,7 @@ fn bytes(log: &Map<String, Value>, name: &str) -> Result<Option<u64>, Mistake> {
     }
 }
 
-/// A greater value is surely a mistake.
+/// A sanity limit for all durations.
 const MS_MAX: u64 = 600_000;
 
 fn reads(log: &Map<String, Value>) -> Result<Reads, Mistake> {
@@ -205,7 +206,7 @@ fn reads(log: &Map<String, Value>) -> Result<Reads, Mistake> {
     }
 }
 
-/// Checks each replicated log once all entries are read, and gives its members the routes to each other.
+/// Validates each replicated log once all entries are read, and adds routes between its members.
 pub(super) fn check_and_connect(mistakes: &mut Mistakes<'_>, configuration: &mut Configuration, root: &Node) {
     #[cfg(feature = "full")]
     jetstream::complete(mistakes, configuration, root);
@@ -213,7 +214,7 @@ pub(super) fn check_and_connect(mistakes: &mut Mistakes<'_>, configuration: &mut
     let shared =
         agents.filter_map(|(id, entry)| Some((id.clone(), entry.kind.clone(), shared_by(entry)?.clone())));
     let shared: Vec<(AgentId, String, SharedLog)> = shared.collect();
-    // Grouped by their logs: comparing all pairs of members would compare long lists too many times.
+    // Group the agents by log: comparing the long member lists pairwise would be too slow.
     let mut logs: BTreeMap<&SharedLog, Vec<(&AgentId, &str)>> = BTreeMap::new();
     for (id, kind, log) in &shared {
         logs.entry(log).or_default().push((id, kind));
@@ -248,7 +249,7 @@ fn shared_by(entry: &Entry) -> Option<&SharedLog> {
     }
 }
 
-/// Reports an explicit route with the name of the implicit one between members.
+/// Reports an explicit route that has the name of the implicit route between members.
 fn check_route(mistakes: &mut Mistakes<'_>, member: &Member, id: &AgentId) {
     if let Some(route) = member.node.member("routes").and_then(|routes| routes.node.member(LOG_ROUTE)) {
         let what = "is made of the members of the replicated log; take it away";
@@ -256,8 +257,8 @@ fn check_route(mistakes: &mut Mistakes<'_>, member: &Member, id: &AgentId) {
     }
 }
 
-/// Checks the attribute of one member against those of the others. `alike` are the agents with the same attribute,
-/// ascending.
+/// Checks one member's `log` attribute against the other members. `alike` lists the agents with an identical
+/// attribute, sorted by id.
 fn check_members(
     mistakes: &mut Mistakes<'_>,
     configuration: &Configuration,
@@ -276,7 +277,7 @@ fn check_members(
     }
     for other in log.members.iter().filter(|other| *other != id) {
         let Some(entry) = configuration.agents.get(other) else {
-            // An agent whose own entry has mistakes exists all the same.
+            // Do not report an agent as missing if its entry exists but is invalid.
             if root.member(other.as_str()).is_none() {
                 let near = mistakes.near_agent(other.as_str(), root);
                 report(mistakes, format!("there is no agent \"{other}\"{near}"));

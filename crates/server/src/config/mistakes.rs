@@ -1,4 +1,4 @@
-//! The mistakes in a configuration, as they are found.
+//! Collects the errors in a configuration, and suggests corrections for misspelled names.
 
 use std::cell::Cell;
 
@@ -7,11 +7,11 @@ use ovid_agent::Mistake;
 use super::finding::{Finding, Places};
 use super::tree::{Member, Node};
 
-/// All mistakes so far.
+/// The errors found so far.
 pub(super) struct Mistakes<'a> {
     places: &'a Places<'a>,
     pub(super) findings: Vec<Finding>,
-    /// How many comparisons for near names were made so far.
+    /// The number of name comparisons made for suggestions so far.
     compared: Cell<usize>,
 }
 
@@ -20,22 +20,23 @@ impl<'a> Mistakes<'a> {
         Self { places, findings: Vec::new(), compared: Cell::new(0) }
     }
 
-    /// Records a mistake.
+    /// Records an error at the offset `at`.
     pub(super) fn report(&mut self, at: usize, field: &[&str], what: impl Into<String>) {
         self.findings.push(self.places.finding(at, field, what));
     }
 
-    /// The number of mistakes so far.
+    /// The number of errors so far.
     pub(super) fn count(&self) -> usize {
         self.findings.len()
     }
 
-    /// The value as JSON. Values that JSON does not have are reported.
+    /// Converts a node to JSON, reporting any values that JSON cannot represent.
     pub(super) fn json(&mut self, node: &Node, field: &mut Vec<String>) -> serde_json::Value {
         node.json(self.places, field, &mut self.findings)
     }
 
-    /// Records a mistake at the value concerned, at its name, or at the innermost enclosing value that exists.
+    /// Records an error at the field that `mistake` names: at its value if `value` is set, otherwise at its
+    /// key. If the field is missing, uses its innermost existing parent.
     pub(super) fn report_in(&mut self, member: &Member, mistake: &Mistake, value: bool) {
         let (mut at, mut node) = (member.at, &member.node);
         for part in &mistake.field {
@@ -57,19 +58,20 @@ impl<'a> Mistakes<'a> {
         }
     }
 
-    /// As [`Mistakes::near`], with the names of all entries.
+    /// Like [`Mistakes::near`], with all entry names as candidates.
     pub(super) fn near_agent(&self, name: &str, root: &Node) -> String {
         self.near(name, root.members().unwrap_or_default().iter().map(|member| member.name.as_str()))
     }
 
-    /// ` (do you mean "..."?)` with the most similar name, or an empty text if none is similar.
+    /// Returns ` (do you mean "..."?)` with the most similar known name, or an empty string if none is
+    /// similar.
     pub(super) fn near<'n>(&self, name: &str, known: impl Iterator<Item = &'n str>) -> String {
         if self.findings.len() >= NEAR_NAMES_MAX || self.compared.get() >= COMPARED_MAX {
             return String::new();
         }
         let wanted = name.to_lowercase();
         let distance = |known: &str| strsim::damerau_levenshtein(&wanted, &known.to_lowercase());
-        // Long words are expensive to compare, and are hardly a typing error.
+        // Skip long names: they are expensive to compare and unlikely to be typos.
         let candidates = known.filter(|known| known.len().max(name.len()) <= 64);
         let candidates = candidates.inspect(|_| self.compared.set(self.compared.get() + 1));
         let nearest = candidates.map(|known| (distance(known), known)).min();
@@ -82,8 +84,8 @@ impl<'a> Mistakes<'a> {
     }
 }
 
-/// How many mistakes get a search for a near name. Each search compares all names, and with so many mistakes hints do
-/// not help.
+/// Only this many errors get a suggestion. Each suggestion compares all names, and with so many errors
+/// suggestions no longer help.
 const NEAR_NAMES_MAX: usize = 200;
-/// How many comparisons all searches may make. With very many names not every mistake gets a hint.
+/// The total budget of name comparisons. In a very large configuration, some errors get no suggestion.
 const COMPARED_MAX: usize = 200_000;

@@ -1,4 +1,4 @@
-//! A configuration that has been read and checked.
+//! A parsed and validated configuration.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -14,15 +14,15 @@ use thiserror::Error;
 
 use super::{HttpPort, LogChoice};
 
-/// The longest id of an agent, in bytes.
+/// The maximum length of an agent id, in bytes.
 const ID_BYTES_MAX: usize = 64;
 
-/// The name of an agent, unique in its configuration: 1 to 64 bytes, letters, digits and `-_.@/` only, so that it
-/// fits into the header line of a frame.
+/// The name of an agent, unique in its configuration: 1 to 64 bytes, letters, digits and `-_.@/` only, so
+/// that it fits into the header line of a frame.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AgentId(Arc<str>);
 
-/// A text that cannot be an agent's id.
+/// A string that is not a valid agent id.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("an agent's id has 1 to {ID_BYTES_MAX} letters, digits or characters of \"-_.@/\"; {0:?} has not")]
 pub struct IdError(pub String);
@@ -50,7 +50,7 @@ impl fmt::Display for AgentId {
     }
 }
 
-/// The agents behind a virtual destination, each with the port on which it receives the messages.
+/// The agents that a virtual destination maps to, each with the port on which it receives messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RouteTargets(pub BTreeMap<AgentId, Port>);
 
@@ -59,13 +59,13 @@ pub struct RouteTargets(pub BTreeMap<AgentId, Port>);
 pub struct Entry {
     /// The type of the agent.
     pub kind: String,
-    /// The box that runs it.
+    /// The box that runs the agent.
     pub on: BoxAddress,
-    /// Its attributes, with which it is created.
+    /// The attributes with which the agent is created.
     pub attrs: Attrs,
-    /// Its log, from its attribute.
+    /// The agent's log, parsed from the `log` attribute.
     pub log: LogChoice,
-    /// Its routes: virtual destination -> agents.
+    /// The agent's routes: virtual destination -> agents.
     pub routes: BTreeMap<String, RouteTargets>,
 }
 
@@ -76,44 +76,43 @@ pub struct BoxSettings {
     pub control: Option<SocketAddr>,
     /// The folder for data that has to survive a restart.
     pub data: String,
-    /// Fault injection: the share of frames to other boxes that are lost.
+    /// Fault injection: the probability that a frame to another box is dropped.
     pub loss: Probability,
-    /// Fault injection: the share of frames to other boxes that are sent twice.
+    /// Fault injection: the probability that a frame to another box is duplicated.
     pub duplicate: Probability,
-    /// Fault injection: the longest random delay of frames to other boxes, which may then overtake each other.
+    /// Fault injection: the maximum random delay of a frame to another box. Delays can reorder frames.
     pub delay: Duration,
-    /// The seed of these random decisions; a random one if it is left out.
+    /// The seed for fault injection. Random if omitted.
     pub seed: Option<u64>,
     /// The box's certificate and the authority it trusts; without it nothing is encrypted.
     pub tls: Option<TlsSettings>,
-    /// Confirms that links or ports of agents are meant to be unencrypted though they are not on loopback.
+    /// Explicitly allows unencrypted links and agent ports on addresses other than loopback.
     pub plain: bool,
-    /// The port for its status page and its metrics.
+    /// The port for the box's status page and metrics.
     pub http: Option<HttpPort>,
-    /// A name for the box that does not depend on its address. Its folder is named after it, or else after the
-    /// address.
+    /// A name for the box that does not depend on its address. If set, the box's folder has this name.
     pub name: Option<String>,
 }
 
-/// The files for encrypted connections (TLS), in PEM form, relative to the configuration file.
+/// The TLS files, in PEM format. Paths are relative to the configuration file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsSettings {
     /// The box's certificate, with the chain up to the authority.
     pub certificate: String,
-    /// Its private key.
+    /// The certificate's private key.
     pub key: String,
-    /// The certificate of the authority that has to have signed the peers' certificates.
+    /// The certificate of the authority that must have signed the peers' certificates.
     pub authority: String,
-    /// Whether links to other boxes are encrypted. All boxes have to have the same setting.
+    /// Whether links to other boxes are encrypted. Must be the same on all boxes.
     pub links: bool,
-    /// For peers dialled at one of these addresses: the names that their certificates may have in place of the
-    /// address.
+    /// For each peer address, the names that the peer's certificate may contain instead of that address.
     pub names: BTreeMap<IpAddr, BTreeSet<String>>,
 }
 
 impl BoxSettings {
-    /// The defaults: no fault injection, and data in `ovid-data`. A box on loopback accepts control connections on
-    /// its own port plus 10,000. Other boxes accept none, since access to that port means full control of the box.
+    /// The defaults: no fault injection, and data in `ovid-data`. A box on loopback accepts control
+    /// connections on its own port plus 10,000. Other boxes accept none, since access to that port means full
+    /// control of the box.
     pub fn default_of(address: BoxAddress) -> Self {
         let ip = match hosts::name_of(address.ip()) {
             Some(name) if hosts::is_localhost(&name) => Ipv4Addr::LOCALHOST.into(),
@@ -134,20 +133,19 @@ impl BoxSettings {
         }
     }
 
-    /// The folder of the box `on`, inside the data folder: named after the box, or after its address if it has no
-    /// name.
+    /// The folder of the box `on` inside the data folder: the box's name, or its address if it has no name.
     pub fn folder_of(&self, on: BoxAddress) -> String {
         self.name.clone().unwrap_or_else(|| file_name_of(&on.to_string()))
     }
 }
 
-/// The id of an agent, or the address of a box, as a file name. Neither can contain other characters that would lead
-/// to another folder.
+/// Converts an agent id or a box address into a file name. `/` and `:` are the only characters in them that
+/// need escaping.
 pub fn file_name_of(text: &str) -> String {
     text.replace('/', "%2F").replace(':', "-")
 }
 
-/// The default distance of the control port from the port for other boxes.
+/// The default offset of a box's control port from its link port.
 pub const CONTROL_PORT_ABOVE: u16 = 10_000;
 
 /// A grid: boxes with their agents.
@@ -160,7 +158,7 @@ pub struct Configuration {
 }
 
 impl Configuration {
-    /// All boxes, ascending: those with agents and those with settings.
+    /// All boxes that have agents or settings, in ascending order.
     pub fn boxes(&self) -> BTreeSet<BoxAddress> {
         self.agents.values().map(|entry| entry.on).chain(self.settings.keys().copied()).collect()
     }

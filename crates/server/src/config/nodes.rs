@@ -1,6 +1,6 @@
-//! The file of a chat's servers, `nodes.conf`: the servers of one cluster, and how it reaches other clusters.
+//! The chat's node file, `nodes.conf`. It lists the servers of one cluster and how to reach other clusters.
 //!
-//! **Format**: JSON, or TOML with the same names if the file's name ends in `.toml`:
+//! **Format**: JSON, or TOML with the same keys if the file name ends in `.toml`:
 //!
 //! ```json
 //! {
@@ -18,16 +18,20 @@
 //! }
 //! ```
 //!
-//! Optional fields are `secret`, `clusterSecret` (a secret for other clusters only, not known to clients),
-//! `discoveryPort` (8888; with `tls` and without `ask` none), `clusters` (client addresses of other clusters'
-//! servers), `ask` (their discovery ports), `archive` (a database), `log` (another engine), `backup` and `tls`.
-//! Case, `-` and `_` do not matter in names, and some have an
-//! alternative (`nodeId`, `address`, `group`, `servers`). `groupTag`, `secret` and `discoveryPort` may also be given
-//! in each node, with the same value everywhere. Then the whole file may be the list of nodes.
+//! Optional fields:
+//! - `secret`, and `clusterSecret`, which is shared with other clusters but not with clients.
+//! - `discoveryPort`: 8888 by default. With `tls` and without `ask`, discovery is off by default.
+//! - `clusters`: the client addresses of other clusters' servers.
+//! - `ask`: the discovery ports of other clusters.
+//! - `archive` (a database URL), `log` (a different log engine), `backup` and `tls`.
 //!
-//! `tls` names the files for encryption: of links between the servers, of client ports, and of connections to other
-//! clusters. A string in its place is the folder of these files, named as `ovid cert` names them. A node may have its
-//! own `tls`, which replaces the common one. Either all nodes have one, or none has.
+//! Keys ignore case, `-` and `_`, and some have aliases (`nodeId`, `address`, `group`, `servers`).
+//! `groupTag`, `secret` and `discoveryPort` may also be given in each node, with the same value everywhere.
+//! In that case the file may consist of just the list of nodes.
+//!
+//! `tls` names the files used to encrypt links between servers, client ports and connections to other
+//! clusters. It may also be the path of a folder that holds these files under the names that `ovid cert`
+//! gives them. A node's own `tls` overrides the common one. Either all nodes use TLS or none does.
 
 mod reader;
 
@@ -46,13 +50,13 @@ use super::{BOX_TYPE, Format, TlsSettings, json, toml};
 pub struct Nodes {
     /// The name of the cluster.
     pub group_tag: String,
-    /// The secret shared with clients and other clusters. Without it the cluster knows no others, and cannot be
-    /// discovered.
+    /// The secret shared with clients and other clusters. Without it, the cluster has no peer clusters and
+    /// cannot be discovered.
     pub secret: Option<String>,
     /// A secret shared with other clusters only, if clients must not know it.
     pub cluster_secret: Option<String>,
-    /// The UDP port on which the leader answers clients that look for a server. Datagrams are not encrypted and
-    /// contain the secret. So if all else is encrypted, discovery has to be requested explicitly.
+    /// The UDP port on which the leader answers clients' discovery requests. These datagrams are unencrypted
+    /// and contain the secret, so a cluster with TLS must enable discovery explicitly.
     pub discovery_port: Option<u16>,
     /// The servers.
     pub nodes: Vec<ChatNode>,
@@ -62,13 +66,14 @@ pub struct Nodes {
     pub ask: Vec<String>,
 }
 
-/// Everything in a file of nodes. Programs construct [`Nodes`], so further settings are added here.
+/// The complete contents of a node file. New settings go here, because adding a field to [`Nodes`] would
+/// break programs that construct it.
 #[derive(Clone)]
 pub struct NodesFile {
     nodes: Nodes,
-    /// The URL of the archive, which may have a password.
+    /// The URL of the archive, which may contain a password.
     archive: Option<String>,
-    /// The options of the servers' log. They are checked with the configuration.
+    /// The options of the servers' log. They are validated as part of the generated configuration.
     log: Map<String, serde_json::Value>,
     backup: Option<serde_json::Value>,
 }
@@ -88,7 +93,7 @@ pub struct ChatNode {
     pub tls: Option<TlsSettings>,
 }
 
-/// Reads and checks a file of nodes. Returns all mistakes, in the order of the text, if there are any.
+/// Parses and validates a node file. On failure, returns all errors in source order.
 pub fn read_nodes(text: &str, format: Format) -> Result<Nodes, Vec<Finding>> {
     read_nodes_file(text, format).map(|file| file.nodes)
 }
@@ -114,7 +119,7 @@ pub fn read_nodes_file(text: &str, format: Format) -> Result<NodesFile, Vec<Find
 }
 
 impl NodesFile {
-    /// [`Nodes::configuration`] with the further settings.
+    /// Like [`Nodes::configuration`], but includes the archive, log and backup settings.
     pub fn configuration<E>(
         &self,
         quirks: bool,
@@ -156,8 +161,8 @@ impl Nodes {
         format!("chat-{id}")
     }
 
-    /// A name for the server `id` that does not depend on its address; its data folder is named after it. Clusters
-    /// with different tags can share a data folder.
+    /// A name for the server `id` that does not depend on its address; its data folder is named after it.
+    /// Clusters with different tags can share a data folder.
     pub fn name_of(&self, id: &str) -> String {
         let mut name = String::new();
         for letter in format!("{}-{id}", self.group_tag).chars() {
@@ -171,8 +176,9 @@ impl Nodes {
         name
     }
 
-    /// The grid configuration for this file, as JSON. `quirks` selects the frames of the 2017 class's client. `plain`
-    /// confirms that the servers are meant to be unencrypted. `resolve` looks up the address of a host.
+    /// Generates the grid configuration for this file, as JSON. `quirks` selects the frame format of the 2017
+    /// class's client. `plain` explicitly allows unencrypted servers. `resolve` looks up the address of a
+    /// host.
     pub fn configuration<E>(
         &self,
         quirks: bool,
@@ -189,7 +195,7 @@ impl Nodes {
             Ok(ip)
         };
         let mut place = |text: &String| -> Result<String, E> {
-            // Checked before: there is a colon.
+            // Validation has ensured that there is a colon.
             let (host, port) = text.rsplit_once(':').unwrap_or((text, "0"));
             let ip = called(host)?;
             Ok(SocketAddr::new(ip, port.parse().unwrap_or_default()).to_string())
@@ -220,7 +226,8 @@ impl Nodes {
             if let (true, Some(port)) =
                 (self.secret.is_some() || self.cluster_secret.is_some(), self.discovery_port)
             {
-                // The class's client sends a broadcast, which only reaches a port that is bound to all addresses.
+                // The 2017 client broadcasts its request, which only a socket on the wildcard address
+                // receives.
                 let hears_broadcasts = quirks && ip.is_ipv4() && !ip.is_loopback();
                 let ip = if hears_broadcasts { Ipv4Addr::UNSPECIFIED.into() } else { ip };
                 attrs["discovery"] = json!(SocketAddr::new(ip, port).to_string());
@@ -231,7 +238,7 @@ impl Nodes {
             if !ask.is_empty() {
                 attrs["ask"] = json!(ask);
             }
-            // A client that got the address would look for it in the certificate, which has the host name.
+            // Advertise the host name: the certificate contains it, so verifying the IP address would fail.
             if node.tls.is_some() && bare(&node.host).parse::<IpAddr>().is_err() {
                 attrs["advertise"] = json!(format!("{}:{}", node.host, node.client_port));
             }
@@ -280,7 +287,7 @@ mod tests {
         findings.iter().map(ToString::to_string).collect()
     }
 
-    #[expect(clippy::unnecessary_wraps, reason = "where names are looked up that can fail")]
+    #[expect(clippy::unnecessary_wraps, reason = "matches the signature of a fallible resolver")]
     fn resolve(host: &str) -> Result<IpAddr, Infallible> {
         Ok(if host == "localhost" { IpAddr::from([127, 0, 0, 1]) } else { host.parse().expect("an address") })
     }
@@ -327,7 +334,7 @@ mod tests {
             assert_eq!(json["chat-two"]["attrs"]["advertise"], "localhost:4202");
             assert!(["chat-1", "chat-two"].iter().all(|agent| json[agent]["attrs"]["tls"] == true));
         }
-        // The secret is sent in datagrams only if that is requested, by `ask` or by a discovery port.
+        // Discovery sends the secret unencrypted, so only `ask` or an explicit port enables it.
         let silent = of_all.replace("\"ask\": [\"[::1]:8889\"]", "\"Ask\": []");
         let named = silent.replacen('{', "{\"discoveryPort\": 8889,", 1);
         for (text, port) in [(of_all, Some(8888)), (silent, None), (named, Some(8889))] {
@@ -434,7 +441,7 @@ mod tests {
             assert_eq!(json["chat-two"]["attrs"]["discovery"], expected);
             assert_eq!(
                 json["chat-1"]["attrs"]["discovery"], "127.0.0.1:8888",
-                "nobody else reaches that one"
+                "a server on loopback stays on loopback"
             );
         }
     }

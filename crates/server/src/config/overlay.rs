@@ -1,4 +1,4 @@
-//! The overlay of an agent: its attribute `overlay`.
+//! The `overlay` attribute of an agent.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,16 +12,16 @@ use serde_json::Value;
 
 use super::OVERLAY_ATTR;
 
-/// The overlay on which an agent lives.
+/// The overlay that an agent joins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OverlayChoice {
-    /// The parameters of its member.
+    /// The settings of the agent's overlay member.
     pub settings: MemberSettings,
-    /// The routes that lead to all other agents of the overlay, each with the port at which these get the messages.
+    /// The routes that broadcast to all other agents on the overlay, each with its destination port.
     pub routes: BTreeMap<String, Port>,
 }
 
-/// The overlays at each address of a box. Several can share an address.
+/// The overlays that listen on each address of each box. Several overlays can share an address.
 #[derive(Debug, Default)]
 pub(super) struct OverlayPorts(BTreeMap<(BoxAddress, SocketAddr), Vec<Sharing>>);
 
@@ -33,7 +33,8 @@ struct Sharing {
 }
 
 impl OverlayPorts {
-    /// Adds the overlay of an agent on the box `on`. An error says why it cannot share its address.
+    /// Registers the overlay of an agent on the box `on`. Fails if it conflicts with another overlay at the
+    /// same address.
     pub(super) fn add(&mut self, agent: &str, on: BoxAddress, choice: &OverlayChoice) -> Result<(), Mistake> {
         let MemberSettings { at, overlay, tls, .. } = &choice.settings;
         if at.port() == 0 {

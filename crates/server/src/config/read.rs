@@ -1,4 +1,4 @@
-//! Checks a text and turns it into a configuration, or into a list of all its mistakes.
+//! Parses and validates a configuration file, collecting all errors.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,14 +26,14 @@ pub enum Format {
 }
 
 impl Format {
-    /// The format of a file: TOML where its name ends in `.toml`, else JSON.
+    /// TOML if the file name ends in `.toml`, otherwise JSON.
     pub fn of_file_name(name: &str) -> Self {
         let toml = name.rsplit_once('.').is_some_and(|(_, end)| end.eq_ignore_ascii_case("toml"));
         if toml { Self::Toml } else { Self::Json }
     }
 
-    /// The format of `text`, independent of its file name. The name only decides about a text that is invalid in both
-    /// formats. `None` if the text is empty or has only comments.
+    /// Detects the format from the contents of `text`. Falls back to the file name only if the text is
+    /// invalid in both formats. Returns `None` if the text is empty or has only comments.
     pub fn of(text: &str, name: &str) -> Option<Self> {
         let text = json::without_extras(text);
         let text = text.trim();
@@ -48,10 +48,10 @@ impl Format {
     }
 }
 
-/// Reads and checks a configuration whose agents have types from `registry`. Returns all mistakes, in the order of
-/// the text, if there are any.
+/// Parses and validates a configuration whose agent types are in `registry`. On failure, returns all errors
+/// in source order.
 pub fn read(text: &str, format: Format, registry: &Registry) -> Result<Configuration, Vec<Finding>> {
-    // Some editors put an invisible byte order mark in front of every text.
+    // Some editors write a byte order mark at the start of every file.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let places = Places::new(text);
     let mut root = match format {
@@ -77,10 +77,10 @@ pub fn read(text: &str, format: Format, registry: &Registry) -> Result<Configura
 
 /// The fields of an entry.
 const FIELDS: [&str; 4] = ["type", "box", "attrs", "routes"];
-/// The fields of an entry of an agent. The last ones make it a [service].
+/// The fields of an agent's entry. The last three make it a [service].
 const AGENT_FIELDS: [&str; 7] = ["type", "box", "attrs", "routes", "replicas", "shards", "boxes"];
 
-/// The state of a running check.
+/// The state of one validation pass.
 struct Reader<'a> {
     registry: &'a Registry,
     mistakes: Mistakes<'a>,
@@ -104,7 +104,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads all entries. Of those in `wrong`, which are services with mistakes, it reads only the type.
+    /// Reads all entries. `wrong` names the services that failed to expand; only their type is checked.
     fn entries(&mut self, root: &Node, wrong: &BTreeSet<String>) {
         let Some(members) = root.members() else {
             let what = format!("expected an object with an entry for each agent, found {}", root.sort());
@@ -171,7 +171,7 @@ impl<'a> Reader<'a> {
         let routes = self.routes(member, agents);
         let (Some(kind), Some(attrs), Some(routes)) = (kind, attrs, routes) else { return };
         let log = LogChoice::of(&attrs);
-        // An invalid log has no further consequences.
+        // If the log is invalid, assume a replicated one to avoid follow-on errors.
         let keeper = log.as_ref().map_or(LogKeeper::Members, LogChoice::keeper);
         let log = log.unwrap_or_else(|mistake| {
             self.mistakes.report_in(member, &mistake, true);
@@ -208,7 +208,7 @@ impl<'a> Reader<'a> {
         None
     }
 
-    /// A text that lists the known types.
+    /// Lists the known types, for error messages.
     fn types(&self) -> String {
         let names: Vec<&str> = self.registry.current_names().collect();
         format!("types of agents are {}, and {BOX_TYPE:?} for the settings of a box", names.join(", "))
@@ -243,7 +243,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The table `name` of an entry: `None` if it is something else, `Some(None)` if it is missing.
+    /// The table `name` of an entry: `None` if the value is not a table, `Some(None)` if it is missing.
     #[expect(clippy::option_option, reason = "a missing table counts as empty, an invalid one does not")]
     fn table<'m>(&mut self, member: &'m Member, name: &str) -> Option<Option<&'m Node>> {
         let Some(table) = member.node.member(name) else { return Some(None) };
@@ -343,7 +343,7 @@ impl<'a> Reader<'a> {
         targets
     }
 
-    /// Creates the agent once, to check whether its attributes are valid.
+    /// Creates a throwaway agent to validate its attributes.
     fn make(
         &mut self,
         member: &Member,

@@ -1,16 +1,18 @@
-//! Services: entries that stand for several agents, since they have `replicas`, `shards` or `boxes`.
+//! Services: entries with `replicas`, `shards` or `boxes`, which expand into several agents.
 //!
-//! Such an entry is replaced by ordinary ones before anything else is checked. Nothing behind this module knows services,
-//! and running boxes get only ordinary agents. For a service `store`:
+//! Expansion happens before any other validation. Later stages never see service entries, and running boxes
+//! receive only ordinary agents. For a service named `store`:
 //!
-//! - `store-2` is the member on the second of its `boxes`, and `store-2.s3` that of its third shard. Members are named
-//!   after their box's place in the list, which `null` keeps for a box that is gone.
-//! - With `replicas`, every box has an agent for every shard. Those without a vote are **standbys**, and hold nothing. So
-//!   the voters of any earlier configuration still run, and can hand their log over to those of this one.
-//! - `store@2` is the front on that box ([`ovid_log::front`]). Each box with an agent that sends to the service has one,
-//!   and the agent's route leads there.
+//! - `store-2` is the member on the second of its `boxes`, and `store-2.s3` is that box's member of the third
+//!   shard. Members are named after their box's position in the list, so a removed box leaves a `null` as a
+//!   placeholder.
+//! - With `replicas`, every box has an agent for every shard. The non-voting agents are **standbys** and hold
+//!   no data. The voters of any earlier configuration therefore still run, and can hand their log over to the
+//!   new voters.
+//! - `store@2` is the front on the second box ([`ovid_log::front`]). Every box with an agent that sends to
+//!   the service gets a front, and that agent's route is redirected to it.
 //!
-//! Mistakes in the new entries are reported at the entry of the service, once.
+//! An error in the generated entries is reported once, at the service's entry.
 
 mod changes;
 mod expand;
@@ -32,51 +34,51 @@ use super::mistakes::Mistakes;
 use super::tree::{Member, Node, Value};
 use super::{AgentId, BOX_TYPE, Configuration, Entry, LOG_ATTR, LogChoice};
 
-/// The attribute by which an agent is part of a service. The host removes it, and people do not write it.
+/// The attribute that marks an agent as part of a service. Expansion generates it, and the host removes it.
 pub const PART_ATTR: &str = "ovid.part";
 
 /// The fields that make an entry a service.
 pub(super) const SERVICE_FIELDS: [&str; 4] = ["replicas", "shards", "boxes", "drain"];
 
-/// What an agent is in its service.
+/// An agent's role in its service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Part {
-    /// The id of the entry that stands for the service.
+    /// The id of the service's entry.
     pub service: String,
-    /// The shard to which it belongs, counted from 1; `None` for a front.
+    /// The agent's shard, starting at 1. `None` for a front.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shard: Option<u32>,
-    /// Whether it should lead its shard.
+    /// Whether the agent is the preferred leader of its shard.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leads: bool,
 }
 
 impl Part {
-    /// The part that an agent's attributes describe.
+    /// Parses the role from an agent's attributes.
     pub fn of(attrs: &Attrs) -> Result<Option<Self>, Mistake> {
         let Some(value) = attrs.0.get(PART_ATTR) else { return Ok(None) };
         Self::deserialize(value).map(Some).map_err(|error| Mistake::in_attr(PART_ATTR, error.to_string()))
     }
 
-    /// The shard for [`Setup::with_shard`](ovid_agent::Setup::with_shard), counted from 0.
+    /// The zero-based shard index for [`Setup::with_shard`](ovid_agent::Setup::with_shard).
     pub(crate) fn index(&self) -> u32 {
         self.shard.unwrap_or(1).saturating_sub(1)
     }
 }
 
-/// The id of the member of a shard on the box at `place` in `boxes`, both counted from 1.
+/// The id of a shard's member on the box at position `place` in `boxes`. Both numbers start at 1.
 pub fn member_name(service: &str, shard: usize, place: usize) -> String {
     if shard == 1 { format!("{service}-{place}") } else { format!("{service}-{place}.s{shard}") }
 }
 
 impl Entry {
-    /// What the agent is in its service, if it is part of one.
+    /// The agent's role, if it is part of a service.
     pub fn part(&self) -> Option<Part> {
         Part::of(&self.attrs).ok().flatten()
     }
 
-    /// The members that the agent's log should have, if it is the replicated log of a service.
+    /// The desired membership of the agent's log, if that is the replicated log of a service.
     pub fn goal(&self) -> Option<Goal> {
         let LogChoice::Replicated(log) = &self.log else { return None };
         let leads = self.part()?.leads;
@@ -90,14 +92,15 @@ impl Entry {
         self.attrs.0.get(LOG_ATTR).is_some_and(|log| log.get(super::log::JETSTREAM).is_some())
     }
 
-    /// Whether the agent `id` with this entry belongs to a service and should have none of its data.
+    /// Whether the agent `id` is a standby: it belongs to a service but should hold none of its data.
     pub fn is_standby(&self, id: &AgentId) -> bool {
         self.goal().is_some_and(|goal| !goal.is_voter(id.as_str()))
     }
 }
 
 impl Configuration {
-    /// The agents at which people can use the service `service`: its fronts, or if it has none, the members of its shards.
+    /// The agents that serve users of `service`: its fronts, or the members of its shards if it has no
+    /// fronts.
     pub fn parts_of(&self, service: &str) -> Vec<(&AgentId, &Entry)> {
         let part = |entry: &Entry| entry.part().filter(|part| part.service == service);
         let parts = self.agents.iter().filter_map(|(id, entry)| Some((id, entry, part(entry)?)));
@@ -111,13 +114,13 @@ impl Configuration {
     }
 }
 
-/// A service as its entry describes it.
+/// A parsed service entry.
 struct Service<'a> {
     entry: &'a Member,
     kind: &'a str,
-    /// `None` for a box that is gone.
+    /// `None` marks a removed box.
     boxes: Vec<Option<BoxAddress>>,
-    /// For each shard the places of its voters in `boxes`, first that of the one that should lead.
+    /// For each shard, the positions of its voters in `boxes`. The preferred leader comes first.
     shards: Vec<Vec<usize>>,
     /// Whether the members of a shard share a log.
     is_replicated: bool,
@@ -126,10 +129,10 @@ struct Service<'a> {
     own_fronts: Option<OwnFronts>,
 }
 
-/// The services among the entries of a configuration, by their ids, and the ids of those with mistakes.
+/// The valid services of a configuration by id, and the ids of the invalid ones.
 type Services<'a> = (BTreeMap<&'a str, Service<'a>>, BTreeSet<String>);
 
-/// Whether an entry stands for a service.
+/// Whether an entry describes a service.
 fn is_service(member: &Member) -> bool {
     let is_box = member.node.member("type").is_some_and(|kind| text(&kind.node) == Some(BOX_TYPE));
     !is_box && SERVICE_FIELDS.iter().any(|name| member.node.member(name).is_some())
@@ -155,13 +158,13 @@ fn read_all<'a>(mistakes: &mut Mistakes<'_>, registry: &Registry, root: &'a Node
     (services, wrong)
 }
 
-/// Reads one service. It is complete only if there are no new mistakes.
+/// Parses one service. The result is valid only if no new errors were reported.
 fn read<'a>(mistakes: &mut Mistakes<'_>, registry: &Registry, entry: &'a Member) -> Option<Service<'a>> {
     let id = entry.name.as_str();
     let boxes = read_boxes(mistakes, entry);
     let replicas = read_count(mistakes, entry, "replicas", u32::MAX);
     let shards = read_count(mistakes, entry, "shards", SHARDS_MAX);
-    // A wrong type is reported when the entries are read.
+    // An invalid type is reported later, when the entries are read.
     let kind = entry.node.member("type").and_then(|kind| text(&kind.node));
     let kind = kind.filter(|kind| registry.knows(kind))?;
     let (boxes, replicas, shards) = (boxes?, replicas?, shards?);
@@ -185,7 +188,8 @@ fn read<'a>(mistakes: &mut Mistakes<'_>, registry: &Registry, entry: &'a Member)
     let members = replicas.map_or(1, |(_, count)| count as usize);
     let shards = shards.map_or(1, |(_, count)| count);
     if replicas.is_none() && boxes.len() != shards as usize {
-        // A shard with a local log would lose its records if it came to another box because there is one more.
+        // Require one box per shard: if adding a box moved a shard with a local log, the shard would lose its
+        // records.
         let what = format!(
             "{shards} shards need as many boxes, and here are {}: without \"replicas\" each has a box of its own",
             boxes.len()
@@ -200,8 +204,8 @@ fn read<'a>(mistakes: &mut Mistakes<'_>, registry: &Registry, entry: &'a Member)
     Some(Service { entry, kind, boxes, shards, is_replicated: replicas.is_some(), has_fronts, own_fronts })
 }
 
-/// Reads a count with its place: `None` if it is wrong, `Some(None)` if it is missing.
-#[expect(clippy::option_option, reason = "a missing count has a default, a wrong one is a mistake")]
+/// Parses a count and returns it with its offset: `None` if it is invalid, `Some(None)` if it is missing.
+#[expect(clippy::option_option, reason = "a missing count has a default, an invalid one is an error")]
 fn read_count(
     mistakes: &mut Mistakes<'_>,
     entry: &Member,
@@ -302,7 +306,7 @@ fn read_drain(
     usable
 }
 
-/// Checks the attribute `log`. Of a replicated service it may have the options of a shared log.
+/// Validates the `log` attribute. For a replicated service, it may hold the options of the replicated log.
 fn check_log(mistakes: &mut Mistakes<'_>, entry: &Member, is_replicated: bool) {
     let id = entry.name.as_str();
     let log = entry.node.member("attrs").and_then(|attrs| attrs.node.member(LOG_ATTR));

@@ -11,12 +11,12 @@ use super::mistakes::Mistakes;
 use super::tree::{Member, Node, Value};
 use super::{BoxSettings, TlsSettings, http};
 
-/// The longest delay; a greater value is surely a mistake.
+/// A sanity limit for `delay_ms`.
 const DELAY_MS_MAX: u64 = 3_600_000;
 
 const NAMES: [&str; 10] =
     ["control", "data", "loss", "duplicate", "delay_ms", "seed", "tls", "plain", "http", "name"];
-/// The longest name of a box; file systems allow slightly more.
+/// The maximum length of a box name, slightly below the limit of file systems.
 const NAME_BYTES_MAX: usize = 240;
 const TLS_NAMES: [&str; 5] = ["certificate", "key", "authority", "links", "names"];
 

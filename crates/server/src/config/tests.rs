@@ -44,38 +44,38 @@ fn right(text: &str, format: Format) -> Configuration {
 }
 
 fn wrong(text: &str) -> Vec<String> {
-    let findings = read(text, Format::Json, &registry()).expect_err("mistakes");
+    let findings = read(text, Format::Json, &registry()).expect_err("invalid");
     findings.iter().map(ToString::to_string).collect()
 }
 
-/// The one mistake in an agent whose entry has `fields`.
+/// Returns the only error for an agent whose entry has `fields`.
 fn wrong_fields(fields: &str) -> String {
     let text = format!("{{\"a\": {{\"type\": \"open\", \"box\": \"127.0.0.1:4000\", {fields}}}}}");
     let wrong = wrong(&text);
     assert_eq!(wrong.len(), 1, "{wrong:?}");
-    wrong[0].split_once(": ").expect("a place").1.to_owned()
+    wrong[0].split_once(": ").expect("a position").1.to_owned()
 }
 
-/// The one mistake in the settings of a box.
+/// Returns the only error for a box whose settings are `attrs`.
 fn wrong_settings(attrs: &str) -> String {
     let text =
         format!("{{\"s\": {{\"type\": \"box\", \"box\": \"127.0.0.1:4000\", \"attrs\": {{{attrs}}}}}}}");
     let wrong = wrong(&text);
     assert_eq!(wrong.len(), 1, "{wrong:?}");
-    wrong[0].split_once(": ").expect("a place").1.to_owned()
+    wrong[0].split_once(": ").expect("a position").1.to_owned()
 }
 
 fn on(text: &str) -> BoxAddress {
     text.parse().expect("an address")
 }
 
-/// The mistakes of two members of a log with the attributes `log` and `other`.
+/// Returns the errors for two log members whose `log` attributes are `log` and `other`.
 fn wrong_logs(log: &str, other: &str) -> Vec<String> {
     let member = |id: &str, log: &str| {
         format!(r#""{id}": {{"type": "open", "box": "127.0.0.1:4000", "attrs": {{"log": {log}}}}}"#)
     };
     let wrong = wrong(&format!("{{{}, {}}}", member("a", log), member("b", other)));
-    wrong.iter().map(|wrong| wrong.split_once(": ").expect("a place").1.to_owned()).collect()
+    wrong.iter().map(|wrong| wrong.split_once(": ").expect("a position").1.to_owned()).collect()
 }
 
 #[test]
@@ -402,14 +402,14 @@ fn two_boxes_cannot_share_an_address() {
 #[test]
 fn a_byte_order_mark_is_ignored() {
     assert_eq!(right("\u{feff}{}", Format::Json), Configuration::default());
-    assert_eq!(wrong("\u{feff}[]")[0].split_once(": ").expect("a place").0, "1:1");
+    assert_eq!(wrong("\u{feff}[]")[0].split_once(": ").expect("a position").0, "1:1");
 }
 
 fn ids() -> impl Strategy<Value = AgentId> {
     "[a-zäé0-9@/._-]{1,8}|box[1-3]".prop_map(|id| id.parse().expect("an id"))
 }
 
-/// Values of JSON, among them numbers that are difficult to parse exactly.
+/// Arbitrary JSON values, including numbers that are hard to parse exactly.
 fn values() -> impl Strategy<Value = Value> {
     let leaf = prop_oneof![
         Just(Value::Null),
@@ -466,7 +466,7 @@ fn configurations() -> impl Strategy<Value = Configuration> {
         (boxes.clone(), any::<u64>(), values(), proptest::collection::btree_map("[a-z]{1,3}", route, 0..3));
     let agents = proptest::collection::btree_map(ids(), agent, 0..5);
     (agents, proptest::collection::btree_map(boxes, settings(), 0..3)).prop_filter_map(
-        "boxes that want one place",
+        "boxes with conflicting addresses",
         |(agents, settings)| {
             let names: Vec<AgentId> = agents.keys().cloned().collect();
             let mut configuration = Configuration { agents: BTreeMap::new(), settings };

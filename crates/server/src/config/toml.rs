@@ -14,7 +14,7 @@ pub(super) fn parse(text: &str, places: &Places<'_>) -> Result<Node, Vec<Finding
     if errors.is_empty() {
         return Ok(Node::new(0, members(table.get_ref())));
     }
-    // Each line is searched once, however many mistakes it has.
+    // Search each line for look-alikes only once, however many errors it has.
     let mut look_alikes = BTreeMap::new();
     let finding = |error: &toml::de::Error| {
         let at = error.span().map_or(text.len(), |span| span.start);
@@ -34,7 +34,7 @@ fn members(table: &DeTable<'_>) -> Value {
             node: node(value),
         })
         .collect();
-    // In the order of the text.
+    // Restore source order.
     members.sort_by_key(|member| member.at);
     Value::Table(members)
 }
@@ -57,13 +57,13 @@ fn nodes(list: &DeArray<'_>) -> Vec<Node> {
     list.iter().map(node).collect()
 }
 
-/// An integer in any base, as JSON writes it.
+/// Converts an integer in any base to a JSON number.
 fn whole(integer: &DeInteger<'_>) -> Value {
     let number = i128::from_str_radix(integer.as_str(), integer.radix());
     number.map_or(Value::Foreign("a number of this size"), |number| Value::Number(number.to_string()))
 }
 
-/// A decimal number, as JSON writes it.
+/// Converts a float to a JSON number.
 fn decimal(float: &DeFloat<'_>) -> Value {
     let text = float.as_str().trim_start_matches('+');
     if number(text).is_some() {

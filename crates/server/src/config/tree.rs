@@ -1,4 +1,4 @@
-//! The common form of JSON and TOML: a tree of values, each with its position in the text.
+//! The syntax tree shared by JSON and TOML. Each value records its position in the text.
 
 use serde_json::{Map, Number};
 
@@ -9,24 +9,24 @@ use super::finding::{Finding, Places};
 pub(super) struct Node {
     pub(super) at: usize,
     pub(super) value: Value,
-    /// The indexes of the members of a large table, sorted by name; empty for a small table, which is searched
-    /// linearly.
+    /// The indexes of the members of a large table, sorted by name; empty for a small table, which is
+    /// searched linearly.
     by_name: Vec<usize>,
 }
 
-/// Tables of more members than this are searched by name.
+/// Tables with more members than this get an index by name.
 const SMALL_TABLE: usize = 16;
 
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Value {
     Null,
     Bool(bool),
-    /// As written in JSON, so that a probability is parsed from its decimals and not from a rounded number.
+    /// Kept as JSON text, so that a probability is parsed from its digits and not from a rounded float.
     Number(String),
     Text(String),
     List(Vec<Node>),
     Table(Vec<Member>),
-    /// A TOML value that JSON does not have, with its description.
+    /// A TOML value that JSON cannot represent, with a description for error messages.
     Foreign(&'static str),
 }
 
@@ -50,7 +50,7 @@ impl Node {
         self.by_name = match &self.value {
             Value::Table(members) if members.len() > SMALL_TABLE => {
                 let mut places: Vec<usize> = (0..members.len()).collect();
-                // A stable sort: of a repeated name, the first member is found.
+                // The sort is stable, so a lookup finds the first of several duplicate keys.
                 places.sort_by(|one, other| members[*one].name.cmp(&members[*other].name));
                 places
             }
@@ -58,7 +58,7 @@ impl Node {
         };
     }
 
-    /// The kind of value, for messages.
+    /// The type of the value, for error messages.
     pub(super) fn sort(&self) -> &'static str {
         match &self.value {
             Value::Null => "null",
@@ -97,7 +97,7 @@ impl Node {
         }
     }
 
-    /// The value as JSON. Values that JSON does not have are reported in `findings`.
+    /// Converts the value to JSON. Values that JSON cannot represent are reported in `findings`.
     pub(super) fn json(
         &self,
         places: &Places<'_>,
@@ -133,7 +133,7 @@ impl Node {
         }
     }
 
-    /// Removes and reports all members that repeat a name in their table.
+    /// Removes and reports duplicate keys in all tables.
     pub(super) fn drop_repeated(
         &mut self,
         places: &Places<'_>,
@@ -179,7 +179,7 @@ pub(super) fn number(text: &str) -> Option<Number> {
     if let Ok(number) = text.parse::<i64>() {
         return Some(number.into());
     }
-    // Parsed by the standard library, so that a written number is read back exactly.
+    // Use the standard library's parser, so that floats round-trip exactly.
     Number::from_f64(text.parse().ok()?)
 }
 

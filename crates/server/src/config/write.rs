@@ -12,7 +12,7 @@ impl Configuration {
             self.agents.iter().map(|(id, entry)| (id.to_string(), agent(entry))).collect();
         let mut number = 0;
         for (on, settings) in &self.settings {
-            // The original id of the settings is not stored; any one that no agent has will do.
+            // The id of the original settings entry is not stored. Any id that no agent uses will do.
             let id = loop {
                 number += 1;
                 let id = format!("{BOX_TYPE}{number}");
@@ -38,7 +38,7 @@ fn agent(entry: &Entry) -> Value {
 }
 
 impl TlsSettings {
-    /// The form that a configuration file has.
+    /// Serializes the settings in the format of a configuration file.
     pub(super) fn to_json(&self) -> Value {
         let mut tls = json!({
             "certificate": self.certificate,

@@ -1,5 +1,6 @@
-//! Replaces TLS and the other threads in a build without the feature `full`: a lab's server has no disk and no encryption. The types here have no values, so that
-//! the other modules are the same in both builds.
+//! Stubs for TLS and the helper threads in builds without the feature `full`. A lab server needs no disk and
+//! no encryption. The stubs are empty or uninhabited types, so the other modules are identical in both
+//! builds.
 
 #![expect(
     clippy::unused_self,
@@ -18,7 +19,7 @@ use crate::server::{Action, ListenerId, Server};
 /// The error for requests that need the feature `full`.
 const ABSENT: &str = "this ovid was built for the lab alone; `cargo build --release` builds all of it";
 
-/// No threads.
+/// This build has no helper threads.
 #[derive(Debug, Default)]
 pub(super) struct Threads {}
 
@@ -39,7 +40,7 @@ impl Threads {
 }
 
 impl Reactor {
-    /// Refuses an action that needs another thread.
+    /// Fails an action that needs a helper thread.
     pub(super) fn order_thread(&mut self, action: Action, server: &mut Server) {
         match action {
             Action::OpenStore { log, .. } | Action::Write { log, .. } | Action::Read { log, .. } => {
@@ -50,7 +51,7 @@ impl Reactor {
         }
     }
 
-    /// Refuses to open an HTTP port.
+    /// Fails a request to open an HTTP port.
     pub(super) fn carry_out_http(&mut self, action: Action, server: &mut Server) {
         if let Action::Serve { listener, .. } = action {
             server.not_listening(listener, ABSENT, self.now());
@@ -66,14 +67,14 @@ impl Reactor {
     pub(super) fn take_thread_results(&mut self, _server: &mut Server) {}
 }
 
-/// No encryption.
+/// Stubs for TLS.
 pub(super) mod tls {
     use std::io::{self, Write};
     use std::net::IpAddr;
 
     use crate::server::OutQueue;
 
-    /// There are no certificates in this build.
+    /// Uninhabited, because this build has no certificates.
     #[derive(Clone, Debug)]
     pub enum Credentials {}
 
@@ -99,7 +100,7 @@ pub(super) mod tls {
         }
     }
 
-    /// No connection is encrypted.
+    /// Uninhabited, because this build has no encrypted connections.
     #[derive(Debug)]
     pub(in crate::reactor) enum Session {}
 

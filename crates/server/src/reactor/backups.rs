@@ -1,7 +1,8 @@
 //! The threads that upload backups: one for each log that this server leads.
 //!
-//! The loop notes after each turn how far each log is committed. A thread reads the entries from the disk when the store
-//! is ready for them, so nothing waits in memory and the loop never waits for the store.
+//! After each turn, the event loop records each log's commit index. An upload thread reads entries from the
+//! disk only when the object store is ready for them, so nothing is buffered in memory and the loop never
+//! waits for the store.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,17 +21,18 @@ use crate::backup::{Bucket, CommitTimes, LogType, Moment, Position, Source, Uplo
 use crate::config::{Backup, BackupPlace};
 use crate::server::{BackedUp, BackupStatus, LogId, LogIndexes, Server};
 
-/// The objects of a log, with the credentials in the environment. Sends no request.
+/// Opens a log's backup with credentials from the environment. Sends no request.
 pub fn open_backup(backup: &Backup) -> anyhow::Result<Bucket> {
     Bucket::open(&backup.to, &backup.log(), |name| std::env::var(name).ok(), ObjectConnector)
 }
 
-/// Fails if the environment lacks what this backup needs. A store or a folder that is away may come back; this cannot.
+/// Fails if the environment lacks settings that this backup needs. An unreachable store or folder is not an
+/// error here, because it may come back.
 pub fn check_backup(backup: &Backup) -> anyhow::Result<()> {
     if matches!(backup.to, BackupPlace::S3 { .. }) { open_backup(backup).map(drop) } else { Ok(()) }
 }
 
-/// The loop's side. Dropping it waits a short time for the last entries to be uploaded.
+/// The event loop's side of all backups. Dropping it waits briefly for the last entries to be uploaded.
 #[derive(Debug, Default)]
 pub(super) struct Backups {
     logs: BTreeMap<LogId, Watched>,
@@ -40,7 +42,7 @@ pub(super) struct Backups {
 struct Watched {
     shared: Arc<Mutex<Shared>>,
     thread: Option<UploadThread>,
-    /// Whether the server has named the log in this turn.
+    /// Whether the server listed this log in the current turn.
     is_named: bool,
 }
 
@@ -49,9 +51,9 @@ struct Shared {
     position: Position,
     /// The commit index, which may be ahead of this server's disk.
     committed: u64,
-    /// Followers note them, too: the next leader uploads what the last one has not.
+    /// Followers record commit times too, because the next leader uploads whatever the previous one did not.
     times: CommitTimes,
-    /// When the thread was started. The lag counts from then until the end of the backup is known.
+    /// When the upload thread started. Lag is measured from this time until the backup's last entry is known.
     started: Moment,
     status: BackupStatus,
 }
@@ -60,20 +62,21 @@ struct Shared {
 struct UploadThread {
     of: BackedUp,
     term: u64,
-    /// A message makes the thread upload the rest and end. Without the sender it ends after its step.
+    /// Sending a message makes the thread upload the remaining entries and exit. Dropping the sender makes it
+    /// exit after its current step.
     finish: Option<Sender<()>>,
-    /// Disconnected once the thread has ended.
+    /// Disconnects when the thread has exited.
     ended: Receiver<()>,
 }
 
 impl Backups {
-    /// How long the loop may sleep: the threads know the time only from its turns.
+    /// The maximum poll timeout. The upload threads learn the time only from the loop's turns.
     pub(super) fn sleep_max(&self) -> Duration {
         if self.logs.is_empty() { Duration::MAX } else { Duration::from_millis(100) }
     }
 
-    /// Ends a turn that began at `now`. Whatever a commit of this turn causes in another log is committed in a turn
-    /// that begins later, so the times keep the order of cause and effect.
+    /// Records the commits of the turn that began at `now`. If a commit causes a commit in another log, that
+    /// happens in a later turn, so the timestamps preserve causal order.
     pub(super) fn watch(&mut self, server: &mut Server, disk: &Disk, now: Moment) {
         server.visit_backups(|log, indexes| {
             self.logs.entry(log.log).or_default().watch(log, indexes, disk, now)
@@ -94,7 +97,7 @@ impl Drop for Backups {
             let entries = lock(&watched.shared).status().lag_entries;
             if entries > 0 {
                 warn!(
-                    "backup: stops before all is uploaded log={} entries={entries}",
+                    "backup: stopping before all entries are uploaded log={} entries={entries}",
                     thread.of.backup.log()
                 );
             }
@@ -114,7 +117,8 @@ impl Watched {
         let is_current = |thread: &UploadThread| {
             thread.finish.is_some() && Some(thread.term) == indexes.leads && thread.of == *log
         };
-        // One thread at a time, since they share the hold on the log and the reader of its rows.
+        // Only one thread may run at a time, because they would share the log's retention hold and row
+        // reader.
         let may_start = !self.thread.as_ref().is_some_and(is_current) && self.end_thread();
         let mut shared = lock(&self.shared);
         shared.times.note(indexes.committed, now);
@@ -130,14 +134,14 @@ impl Watched {
                 drop::<Sender<()>>(alive);
             });
             (shared.status.entry, shared.started) = (None, now);
-            shared.status.trouble = started.as_ref().err().map(|error| format!("no thread: {error}"));
+            shared.status.trouble = started.as_ref().err().map(|error| format!("cannot start a thread: {error}"));
             self.thread =
                 started.ok().map(|_| UploadThread { of: log.clone(), term, finish: Some(finish), ended });
         }
         Some(shared.status())
     }
 
-    /// Tells the thread to end. Returns whether it has.
+    /// Tells the thread to exit. Returns whether it has exited.
     fn end_thread(&mut self) -> bool {
         self.thread.take_if(|thread| {
             thread.finish = None;
@@ -156,7 +160,7 @@ impl Shared {
     }
 }
 
-/// The thread's side.
+/// The upload thread's side of a backup.
 struct Uploader {
     of: BackedUp,
     shared: Arc<Mutex<Shared>>,
@@ -168,7 +172,7 @@ impl Uploader {
         let (mut state, mut failures, mut is_finishing) = (None, 0, false);
         loop {
             let step = std::panic::AssertUnwindSafe(|| self.step(&mut state, last));
-            // A thread that died silently would leave a status that says all is well.
+            // Catch panics: if the thread died silently, the status would still look healthy.
             let result =
                 std::panic::catch_unwind(step).unwrap_or_else(|_| Err(anyhow!("the upload has panicked")));
             let restorable = state.as_ref().and_then(|(_, upload)| upload.restorable());
@@ -186,7 +190,7 @@ impl Uploader {
                 Err(RecvTimeoutError::Disconnected) => break,
             }
         }
-        // A log that is closed holds nothing.
+        // This fails only if the log is closed, and a closed log retains nothing.
         let _ = Upload::release(self);
     }
 
@@ -199,7 +203,8 @@ impl Uploader {
             log: backup.log(),
             log_type: LogType { agent: kind.clone(), is_replicated: *is_replicated },
             keep_ms: backup.keep.as_secs() * 1000,
-            // Shards are restored to the last moment that all of them have, so an idle one must not fall behind.
+            // Shards are restored to the latest time that all of them cover, so an idle shard's head must
+            // stay current.
             head_every_ms: if *is_shard { 1 } else { 60_000 },
             object_bytes: OBJECT_BYTES,
         };
@@ -211,14 +216,14 @@ impl Uploader {
         Ok(true)
     }
 
-    /// `failures` counts those in a row.
+    /// Updates the status and logs errors. `failures` counts consecutive failures.
     fn report(&self, restorable: Option<u64>, error: Option<&anyhow::Error>, failures: &mut u64) {
         let (log, to) = (self.of.backup.log(), &self.of.backup.to);
         match error {
             Some(error) if seldom::should_log(failures) => {
                 warn!("backup: cannot upload log={log} to={to} why=\"{error:#}\" so_far={failures}");
             }
-            None if std::mem::take(failures) > 0 => info!("backup: uploads again log={log}"),
+            None if std::mem::take(failures) > 0 => info!("backup: uploads have resumed log={log}"),
             _ => {}
         }
         let mut shared = lock(&self.shared);
@@ -253,8 +258,8 @@ fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
 }
 
 const OBJECT_BYTES: usize = 4 << 20;
-/// The pause while a new leader waits for its first commit.
+/// The polling interval while a new leader waits for its first commit.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(15);
-/// How long the last uploads may take when the process ends.
+/// How long the final uploads may take at shutdown.
 const FINISH_MAX: Duration = Duration::from_secs(2);

@@ -1,8 +1,10 @@
-//! Commands of the host, for agents. Each has a thread of its own, which feeds it, reads its output and kills it when it takes too long. A bounded number runs at a
-//! time, and further ones wait.
+//! Runs external commands for agents. Each command has its own thread, which writes its input, reads its
+//! output and kills it on timeout. The number of concurrent commands is bounded, and further commands are
+//! queued.
 //!
-//! **Invariants.** Every command has exactly one result. A thread counts as running until its process is gone: one that not even SIGKILL ends, since a disk
-//! does not answer, is reported as timed out at once, but keeps its place, so that such processes do not pile up.
+//! **Invariants.** Every command has exactly one result. A command occupies its slot until its process is
+//! reaped. A process that survives SIGKILL, for example because it is blocked on a hung disk, is reported as
+//! timed out immediately but keeps its slot, so that such processes cannot pile up.
 
 mod process;
 
@@ -17,9 +19,9 @@ use ovid_agent::{Done, HostCommand};
 use self::process::Process;
 use crate::server::WorkId;
 
-/// How many commands run at a time.
+/// The maximum number of concurrent commands.
 const RUNNING_MAX: usize = 32;
-/// How many wait for their turn.
+/// The maximum number of queued commands.
 const WAITING_MAX: usize = 4096;
 
 /// The commands of all agents.
@@ -33,7 +35,7 @@ pub(super) struct Commands {
     failed: VecDeque<(WorkId, Done)>,
 }
 
-/// What a command's thread says. Each sends both, in this order.
+/// A message from a command's thread. Each thread sends both variants, in this order.
 #[derive(Debug)]
 enum Report {
     Result(WorkId, Done),
@@ -42,12 +44,12 @@ enum Report {
 
 impl Commands {
     pub(super) fn new(waker: Arc<Waker>) -> Self {
-        // There is room for both reports of each thread, so that none ever waits.
+        // The channel has room for both reports of every thread, so no thread ever blocks.
         let reports = bounded(2 * RUNNING_MAX);
         Self { waker, reports, running: 0, waiting: VecDeque::new(), failed: VecDeque::new() }
     }
 
-    /// Runs a command now or later. Returns the result at once if too many wait already.
+    /// Starts or queues a command. Returns a failure immediately if the queue is full.
     pub(super) fn run(&mut self, id: WorkId, command: HostCommand) -> Option<Done> {
         if self.waiting.len() >= WAITING_MAX {
             return Some(Done::Failed("too many commands are waiting".into()));
@@ -57,7 +59,7 @@ impl Commands {
         self.failed.pop_front().map(|(_, done)| done)
     }
 
-    /// The next result, if there is one now.
+    /// Returns the next result without blocking.
     pub(super) fn next_result(&mut self) -> Option<(WorkId, Done)> {
         loop {
             if let Some(result) = self.failed.pop_front() {
@@ -79,7 +81,7 @@ impl Commands {
         {
             let (reports, waker) = (self.reports.0.clone(), Arc::clone(&self.waker));
             let report = move |report| {
-                // The loop may have ended meanwhile.
+                // The event loop may have stopped in the meantime.
                 let _ = reports.send(report);
                 let _ = waker.wake();
             };
@@ -93,13 +95,13 @@ impl Commands {
             };
             match thread::Builder::new().name("command".into()).spawn(serve) {
                 Ok(_) => self.running += 1,
-                Err(error) => self.failed.push_back((id, Done::Failed(format!("no thread: {error}")))),
+                Err(error) => self.failed.push_back((id, Done::Failed(format!("cannot start a thread: {error}")))),
             }
         }
     }
 }
 
-/// Runs a command to its end. The process is returned if it may not be gone yet.
+/// Runs a command to completion. Also returns the process if it may still need to be reaped.
 fn run(command: &HostCommand) -> (Done, Option<Process>) {
     let program = command.words.first().map_or("", String::as_str);
     let mut process = match Process::start(command) {
@@ -110,7 +112,7 @@ fn run(command: &HostCommand) -> (Done, Option<Process>) {
         Ok(result) => (Done::Ran(result), Some(process)),
         Err(error) => {
             process.kill();
-            (Done::Failed(format!("lost contact to {program:?}: {error}")), Some(process))
+            (Done::Failed(format!("lost contact with {program:?}: {error}")), Some(process))
         }
     }
 }

@@ -1,5 +1,6 @@
-//! Standard input and output as a master. They cannot be polled like sockets, so one thread reads standard input and another one writes standard output. Bounded
-//! channels and the waker connect them with the loop.
+//! Standard input and output as a master. They cannot be polled like sockets, so one thread reads standard
+//! input and another writes standard output. Both communicate with the event loop through bounded channels
+//! and the waker.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -13,12 +14,12 @@ use ovid_agent::text::{self, Utf8Reader};
 
 use crate::server::{ConnId, OutQueue};
 
-/// How many reads, or answers, may wait in a channel.
+/// The capacity of each channel, in buffers.
 const CHANNEL_PARTS: usize = 16;
-/// One read takes at most this much.
+/// The size of the read buffer.
 const READ_BYTES: usize = 16 * 1024;
 
-/// The loop's ends of the channels.
+/// The event loop's ends of the channels.
 #[derive(Debug)]
 pub(super) struct Console {
     conn: ConnId,
@@ -36,29 +37,30 @@ impl Console {
             .spawn(move || read_input(&input_sender, &reader_waker))?;
         thread::Builder::new().name("stdout".into()).spawn(move || {
             write_output(&output_receiver, &waker);
-            // The loop notices that the channel is closed.
+            // Wake the loop, so that it notices the closed channel.
             drop(output_receiver);
             let _ = waker.wake();
         })?;
         Ok(Self { conn, input, output })
     }
 
-    /// The connection of this master.
+    /// The connection id of the console.
     pub(super) fn conn(&self) -> ConnId {
         self.conn
     }
 
-    /// The next bytes of standard input, if there are any now. The end of standard input does not end the server.
+    /// Returns the next bytes of standard input without blocking. End of input does not stop the server.
     pub(super) fn read(&mut self) -> Option<Vec<u8>> {
         self.input.try_recv().ok()
     }
 
-    /// Passes the front of `queue` to the writing thread. Returns its length, or `None` if the queue is empty or the channel is full.
+    /// Passes the front of `queue` to the writing thread. Returns its length, or `None` if the queue is empty
+    /// or the channel is full.
     pub(super) fn write(&mut self, queue: &OutQueue) -> Option<usize> {
         let part = queue.front()?;
         let count = part.len();
         match self.output.try_send(part) {
-            // Standard output is closed: answers are dropped, and the server goes on.
+            // If standard output is closed, replies are discarded and the server keeps running.
             Ok(()) | Err(TrySendError::Disconnected(_)) => Some(count),
             Err(TrySendError::Full(_)) => None,
         }
@@ -88,7 +90,7 @@ fn write_output(receiver: &Receiver<Bytes>, waker: &Waker) {
         if output.write_all(&part).and_then(|()| output.flush()).is_err() {
             break;
         }
-        // The channel has room again.
+        // Tell the loop that the channel has room again.
         if waker.wake().is_err() {
             break;
         }

@@ -1,10 +1,13 @@
-//! Detects connections whose other end has disappeared while data was in flight: its machine has lost power, or a cable was pulled. By itself the system
-//! retransmits for 13 to 30 minutes before it reports an error, and sends no keepalive probes meanwhile.
+//! Detects peers that disappeared while data was in flight, for example after a power loss or a pulled cable.
+//! The kernel alone would retransmit for 13 to 30 minutes before reporting an error, and it sends no
+//! keepalive probes during that time.
 //!
-//! `TCP_USER_TIMEOUT` would shorten that, but it also closes connections to live processes that do not read. A stopped process must still get its data, and its
-//! system still answers (tcp(7): "or buffered data may remain untransmitted (due to zero window size)"). So this module reads the state of the connection from the
-//! system: when the other end last answered, and how often the system has retransmitted since then. On Linux `sock_diag(7)` provides that. Elsewhere only the
-//! system's own time-out applies.
+//! `TCP_USER_TIMEOUT` would shorten the wait, but it also closes connections to live processes that do not
+//! read (tcp(7): "or buffered data may remain untransmitted (due to zero window size)"). A suspended process
+//! must still get its data, and its kernel still sends acknowledgements. So this module queries the
+//! connection's TCP state instead: when the peer last responded, and how many retransmissions have happened
+//! since. Linux provides this through `sock_diag(7)`. On other systems, only the kernel's own timeout
+//! applies.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -16,28 +19,28 @@ use rustix::fd::OwnedFd;
 use super::Reactor;
 use crate::server::{ConnId, Server};
 
-/// A peer is dead if its system has not answered for this long, despite several retransmissions.
+/// A peer is dead if its kernel has not responded for this long, despite several retransmissions.
 const SILENT_MAX: Duration = Duration::from_secs(60);
-/// How many retransmissions or window probes without an answer this takes. One may be lost, and a peer with a full buffer gets them at growing intervals, up to two
-/// minutes.
+/// The number of unanswered retransmissions or window probes required. A single probe may be lost, and probes
+/// to a peer with a full buffer back off to intervals of up to two minutes.
 #[cfg(target_os = "linux")]
 const PROBES_MIN: u8 = 3;
 /// How often connections are checked.
 const CHECK_EVERY: Duration = Duration::from_secs(10);
 
-/// The state of the other end of a connection, as the system knows it.
+/// The health of a connection's peer, according to the local kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only Linux provides it"))]
 enum PeerHealth {
-    /// It has received everything.
+    /// The peer has acknowledged all data.
     HasAll,
-    /// It has not received everything, but its system seems to be alive.
+    /// Some data is unacknowledged, but the peer's kernel seems to be alive.
     IsBehind,
-    /// Its system has not answered for too long.
+    /// The peer's kernel has not responded for too long.
     Dead,
 }
 
-/// Reads the state of connections from the system.
+/// Queries the kernel for the TCP state of connections.
 #[derive(Debug, Default)]
 pub(super) struct PeerProbe {
     check_at: Time,
@@ -46,7 +49,7 @@ pub(super) struct PeerProbe {
 }
 
 impl Reactor {
-    /// Closes the connections whose other end is dead. To be called in each turn; heartbeats make turns frequent enough.
+    /// Closes connections whose peer is dead. Call this in every turn; heartbeats make turns frequent enough.
     pub(super) fn close_dead_connections(&mut self, server: &mut Server) {
         let now = self.now();
         if now < self.peer_probe.check_at {
@@ -81,7 +84,8 @@ impl PeerProbe {
 
 #[cfg(target_os = "linux")]
 impl PeerProbe {
-    /// The state of the other end of the connection between `own` and `peer`, if the system provides it.
+    /// The health of the peer on the connection from `own` to `peer`, or `None` if the kernel does not report
+    /// it.
     fn ask(&mut self, own: SocketAddr, peer: SocketAddr) -> Option<PeerHealth> {
         use rustix::net::{
             AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with,
@@ -95,13 +99,13 @@ impl PeerProbe {
         let system = self.system.as_ref()?;
         send(system, &request(own, peer), SendFlags::empty()).ok()?;
         let mut answer = [0; 1024];
-        // The system answers before `send` returns.
+        // The kernel queues its response before `send` returns.
         let (_, length) = recv(system, &mut answer[..], RecvFlags::empty()).ok()?;
         health_in(answer.get(..length)?)
     }
 }
 
-/// `struct nlmsghdr` and `struct inet_diag_req_v2` of Linux.
+/// Encodes Linux's `struct nlmsghdr` and `struct inet_diag_req_v2`.
 #[cfg(target_os = "linux")]
 fn request(own: SocketAddr, peer: SocketAddr) -> Vec<u8> {
     const LENGTH: u32 = 72;
@@ -113,7 +117,7 @@ fn request(own: SocketAddr, peer: SocketAddr) -> Vec<u8> {
     bytes.extend(REQUEST.to_ne_bytes());
     bytes.extend([0; 8]);
     let family = if own.is_ipv4() { 2 } else { 10 };
-    // With TCP_INFO, for connections in any state.
+    // Request `TCP_INFO` for connections in any state.
     bytes.extend([family, TCP, 1 << (INFO - 1), 0, 0xff, 0xff, 0xff, 0xff]);
     bytes.extend(own.port().to_be_bytes());
     bytes.extend(peer.port().to_be_bytes());
@@ -127,12 +131,12 @@ fn request(own: SocketAddr, peer: SocketAddr) -> Vec<u8> {
     }
     let device = if let SocketAddr::V6(own) = own { own.scope_id() } else { 0 };
     bytes.extend(device.to_ne_bytes());
-    // Any cookie: the addresses identify the socket.
+    // No cookie is needed, because the addresses identify the socket.
     bytes.extend([0xff; 8]);
     bytes
 }
 
-/// `SOCK_DIAG_BY_FAMILY`: the type of the request, and of an answer without an error.
+/// `SOCK_DIAG_BY_FAMILY`: the message type of the request and of a successful response.
 #[cfg(target_os = "linux")]
 const BY_FAMILY: u16 = 20;
 
@@ -140,7 +144,7 @@ const BY_FAMILY: u16 = 20;
 #[cfg(target_os = "linux")]
 const INFO: u8 = 2;
 
-/// Reads `struct nlmsghdr`, `struct inet_diag_msg` and the attributes behind them.
+/// Decodes `struct nlmsghdr`, `struct inet_diag_msg` and the attributes that follow them.
 #[cfg(target_os = "linux")]
 fn health_in(answer: &[u8]) -> Option<PeerHealth> {
     const HEADER_BYTES: usize = 16;
@@ -181,11 +185,11 @@ mod tests {
         for address in ["127.0.0.1:0".parse().expect("valid"), SocketAddr::from((Ipv6Addr::LOCALHOST, 0))] {
             let Ok(listener) = TcpListener::bind(address) else { continue };
             let mut client = TcpStream::connect(listener.local_addr().expect("bound")).expect("connected");
-            let (mut other, _) = listener.accept().expect("it has come");
+            let (mut other, _) = listener.accept().expect("accepted");
             let mut peer_probe = PeerProbe::default();
             let (own, peer) = (client.local_addr().expect("open"), client.peer_addr().expect("open"));
             let Some(health) = peer_probe.ask(own, peer) else {
-                // A kernel without sock_diag.
+                // This kernel has no sock_diag.
                 return;
             };
             assert_eq!(health, PeerHealth::HasAll);
@@ -195,13 +199,13 @@ mod tests {
                 sent += count;
             }
             assert_eq!(peer_probe.ask(own, peer), Some(PeerHealth::IsBehind));
-            other.read_exact(&mut vec![0; sent]).expect("it comes");
+            other.read_exact(&mut vec![0; sent]).expect("all data arrives");
             while peer_probe.ask(own, peer) != Some(PeerHealth::HasAll) {}
         }
     }
 
-    /// An answer of the system: the unacknowledged bytes, the number of retransmissions and window probes without an answer, and the time since the other end last
-    /// answered.
+    /// Builds a kernel response from the unacknowledged bytes, the counts of unanswered retransmissions and
+    /// window probes, and the time since the peer last responded.
     fn answer(waiting_bytes: u32, probes: [u8; 2], silent_ms: u32) -> Vec<u8> {
         let mut info = vec![0; 232];
         info[2..4].copy_from_slice(&probes);
@@ -210,7 +214,7 @@ mod tests {
         }
         let mut message = vec![0; 72];
         message[60..64].copy_from_slice(&waiting_bytes.to_ne_bytes());
-        // Another attribute, whose length is no multiple of 4.
+        // An unrelated attribute whose length is not a multiple of 4.
         message.extend([5, 0, 8, 0, 1, 0, 0, 0]);
         message.extend([236, 0, INFO, 0]);
         message.extend(info);
@@ -224,7 +228,7 @@ mod tests {
             (answer(0, [0, 0], 900_000), PeerHealth::HasAll),
             (answer(10, [9, 0], 59_000), PeerHealth::IsBehind),
             (answer(10, [9, 0], 60_000), PeerHealth::Dead),
-            // Few probes in a long time: that is the system's interval for a peer with a full buffer.
+            // Few probes over a long time are normal for a peer with a full buffer.
             (answer(10, [0, 1], 110_000), PeerHealth::IsBehind),
             (answer(10, [0, 3], 360_000), PeerHealth::Dead),
         ];

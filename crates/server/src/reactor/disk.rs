@@ -1,7 +1,10 @@
-//! The disk threads, which read and write the logs of agents. Each log has its own thread, so that one shard does not wait for the sync of another.
+//! The disk threads, which read and write the agents' logs. Each log has its own thread, so that one shard
+//! does not wait for another shard's sync.
 //!
-//! The requests of one turn of the loop are one batch for each thread, sent through a bounded channel. The loop never blocks on a channel, so the
-//! threads can always deliver their answers. A folder always has the same thread: a log is closed before the next one opens its folder.
+//! The requests from one turn of the event loop are sent to each thread as one batch, through a bounded
+//! channel. The loop never blocks on a channel, so the threads can always deliver their responses. A folder
+//! is always served by the same thread, which ensures that a log is closed before the next log opens the same
+//! folder.
 
 mod logs;
 
@@ -20,27 +23,28 @@ use ovid_store::{LogStore, StoreError};
 use self::logs::Logs;
 use crate::server::LogId;
 
-/// How many batches of requests may wait in the channel.
+/// The capacity of a thread's request channel, in batches.
 const CHANNEL_BATCHES: usize = 64;
-/// How many answers may wait in the channel.
+/// The capacity of the response channel.
 const CHANNEL_ANSWERS: usize = 4096;
-/// With more logs than this, threads are shared.
+/// Beyond this number of logs, logs share threads.
 const THREADS_MAX: usize = 8;
 
 /// A request to the thread of a log.
 #[derive(Debug)]
 pub(super) enum Request {
-    /// Open the folder of a log, and move the records of the single file of older versions into it. The answer is `Opened`.
+    /// Opens a log's folder, importing the single-file log of older versions from `former`. The response is
+    /// `Opened`.
     Open { log: LogId, path: PathBuf, former: Option<PathBuf> },
-    /// Write to a log. Writes are numbered from 1 after each opening.
+    /// Writes to a log. Writes are numbered from 1 each time the log is opened.
     Write { log: LogId, write: Write },
-    /// Read from a log, after all earlier writes.
+    /// Reads from a log, after all earlier writes.
     Read { log: LogId, read: Read },
-    /// Close a log. There is no answer.
+    /// Closes a log. Has no response.
     Close(LogId),
-    /// Close a log and delete its folder. There is no answer.
+    /// Closes a log and deletes its folder. Has no response.
     Delete(LogId),
-    /// Do the work of another thread. The loop gets an answer only if the log fails.
+    /// Runs a job on behalf of another thread. The event loop gets a response only if the log fails.
     Run { log: LogId, job: Job },
 }
 
@@ -54,12 +58,13 @@ impl fmt::Debug for Job {
     }
 }
 
-/// Lets another thread use a log. It does not keep the disk thread alive.
+/// Gives another thread access to a log, without keeping the disk thread alive.
 #[derive(Debug)]
 pub(super) struct DiskAccess(LogId, Weak<Sender<Vec<Request>>>);
 
 impl DiskAccess {
-    /// Waits for the result of `work`; `None` if the log is closed or has failed.
+    /// Runs `work` on the disk thread and waits for the result. Returns `None` if the log is closed or has
+    /// failed.
     pub(super) fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut LogStore) -> Result<T, StoreError> + Send + 'static,
@@ -71,7 +76,7 @@ impl DiskAccess {
     }
 }
 
-/// An answer of a thread.
+/// A response from a disk thread.
 #[derive(Debug)]
 pub(super) enum Answer {
     Opened {
@@ -93,15 +98,15 @@ pub(super) enum Answer {
     },
 }
 
-/// The loop's ends of the channels.
+/// The event loop's ends of the channels.
 #[derive(Debug)]
 pub(super) struct Disk {
     threads: Vec<DiskThread>,
-    /// The place in `threads` for each folder that was ever opened, and for each open log.
+    /// The index into `threads` for each folder that was ever opened, and for each open log.
     by_folder: BTreeMap<PathBuf, usize>,
     by_log: BTreeMap<LogId, usize>,
     answers: Receiver<Answer>,
-    /// For further threads; `None` while the threads end.
+    /// Cloned for each new thread. `None` during shutdown.
     answer_sender: Option<Sender<Answer>>,
     waker: Arc<Waker>,
 }
@@ -109,7 +114,7 @@ pub(super) struct Disk {
 #[derive(Debug)]
 struct DiskThread {
     requests: Arc<Sender<Vec<Request>>>,
-    /// Requests that have not been sent to the thread. The agents limit how many there can be.
+    /// Requests not yet sent to the thread. The agents bound their number.
     backlog: Vec<Request>,
     handle: JoinHandle<()>,
 }
@@ -127,7 +132,7 @@ impl Disk {
         DiskAccess(log, requests.unwrap_or_default())
     }
 
-    /// Adds a request. It is carried out after all earlier ones for its folder, once [`Self::flush`] has sent it.
+    /// Queues a request until the next [`Self::flush`]. Requests for the same folder are executed in order.
     pub(super) fn ask(&mut self, request: Request) {
         let place = match &request {
             Request::Open { log, path, .. } => {
@@ -146,19 +151,19 @@ impl Disk {
         }
     }
 
-    /// Sends each thread its requests as one batch, so that they need one sync. If its channel is full, they wait for the next call, which the thread's
-    /// next answer causes.
+    /// Sends each thread its requests as one batch, so that they share one sync. If a channel is full, the
+    /// batch waits for the next call, which that thread's next response will trigger.
     pub(super) fn flush(&mut self) {
         for thread in self.threads.iter_mut().filter(|thread| !thread.backlog.is_empty()) {
             match thread.requests.try_send(std::mem::take(&mut thread.backlog)) {
                 Err(TrySendError::Full(batch)) => thread.backlog = batch,
-                // A thread ends only with the process, or by a panic that has been reported.
+                // A thread exits only at shutdown, or after a panic that has already been reported.
                 Ok(()) | Err(TrySendError::Disconnected(_)) => {}
             }
         }
     }
 
-    /// The next answer, if there is one now.
+    /// Returns the next response without blocking.
     pub(super) fn next_answer(&mut self) -> Option<Answer> {
         self.answers.try_recv().ok()
     }
@@ -176,7 +181,7 @@ impl Disk {
 }
 
 impl Drop for Disk {
-    /// Carries out all requests before the process ends in order.
+    /// Completes all pending requests on graceful shutdown.
     fn drop(&mut self) {
         let threads = std::mem::take(&mut self.threads).into_iter();
         let handles: Vec<JoinHandle<()>> = threads.map(|thread| thread.finish(&self.answers)).collect();
@@ -196,7 +201,8 @@ impl DiskThread {
         Ok(Self { requests: Arc::new(requests), backlog: Vec::new(), handle })
     }
 
-    /// Sends the last batch, after which the thread ends. It may be blocked on the channel of answers, so answers are dropped meanwhile.
+    /// Sends the last batch, after which the thread exits. Discards responses meanwhile, because the thread
+    /// may be blocked on the response channel.
     fn finish(self, answers: &Receiver<Answer>) -> JoinHandle<()> {
         loop {
             let mut choice = Select::new();
@@ -259,7 +265,7 @@ mod tests {
     fn the_threads_end_even_if_many_answers_were_not_taken() {
         let (mut disk, _poll) = disk();
         for number in 0..20 * CHANNEL_ANSWERS as u64 {
-            // A file is no folder, so each of them is answered.
+            // `/dev/null` is not a folder, so every request produces a failure response.
             open(&mut disk, number, format!("/dev/null/box/{}.store", number % 20).into());
         }
         assert_eq!(disk.threads.len(), THREADS_MAX);

@@ -1,4 +1,4 @@
-//! The reactor as seen by other threads of its program: they wake it and end it.
+//! A handle with which other threads of the program wake or stop the reactor.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,7 +8,7 @@ use mio::Waker;
 use super::{End, Reactor};
 use crate::server::Server;
 
-/// Wakes and ends a reactor from another thread.
+/// Wakes or stops a reactor from another thread.
 #[derive(Clone, Debug)]
 pub struct Handle {
     waker: Arc<Waker>,
@@ -17,20 +17,21 @@ pub struct Handle {
 
 #[derive(Debug, Default)]
 struct Wanted {
-    /// Agents are to get a timeout.
+    /// Whether all agents should receive a timeout input.
     timeout: AtomicBool,
     end: AtomicBool,
 }
 
 impl Handle {
-    /// Gives every agent a timeout soon. An agent that reads a channel finds new entries then.
+    /// Schedules a timeout input for every agent. An agent that reads from a channel can then pick up new
+    /// items.
     pub fn wake(&self) {
         self.wanted.timeout.store(true, Ordering::Release);
-        // This fails only if the reactor has ended.
+        // This fails only if the reactor has stopped.
         let _ = self.waker.wake();
     }
 
-    /// Ends the reactor in order.
+    /// Shuts the reactor down gracefully.
     pub fn end(&self) {
         self.wanted.end.store(true, Ordering::Release);
         let _ = self.waker.wake();
@@ -45,7 +46,7 @@ impl Reactor {
         Ok(handle.clone())
     }
 
-    /// Does what other threads want.
+    /// Executes the requests that other threads made through the handle.
     pub(super) fn serve_handle(&mut self, server: &mut Server) {
         let Some(Handle { wanted, .. }) = &self.handle else { return };
         let wanted = Arc::clone(wanted);

@@ -1,15 +1,18 @@
-//! HTTP for agents: their ports, and the requests that they send themselves ([`fetch`]).
+//! HTTP for agents: their server ports, and their outgoing requests ([`fetch`]).
 //!
-//! The loop opens the ports and accepts connections. A thread of its own has the connections from then on ([`thread`]). It starts when an agent
-//! first opens such a port, so that other servers pay no memory for it.
+//! The event loop opens the ports and accepts connections, then hands each connection to the HTTP thread
+//! ([`thread`]). That thread starts when an agent first opens an HTTP port, so servers without HTTP use no
+//! memory for it.
 //!
-//! **The path of a request.** The thread reads and checks it ([`request`]) and sends it to the loop, which passes it to the agent. The response goes back through a
-//! channel of that request alone. If more of its body follows, the loop appends to a queue that both threads share ([`feed`]).
+//! **The path of a request.** The HTTP thread reads and validates the request ([`request`]) and sends it to
+//! the loop, which passes it to the agent. The response returns through a one-shot channel. For a streaming
+//! response, the loop appends the rest of the body to a queue that both threads share ([`feed`]).
 //!
 //! **Invariants.**
-//! - The loop never waits for the thread, except for a short time when the process ends.
-//! - The thread reports at most two events for each request. Each port has a limit for open requests and a channel with room for the events of all, so none is lost.
-//! - An agent is notified if its response was not sent to the end.
+//! - The loop never waits for the HTTP thread, except briefly at shutdown.
+//! - The thread reports at most two events per request. Each port limits its open requests, and its channel
+//!   has room for the events of all of them, so no event is lost.
+//! - An agent is notified if its response was not sent completely.
 
 mod client;
 mod feed;
@@ -45,20 +48,22 @@ use super::network::NO_CREDENTIALS;
 use super::{ACCEPTS_PER_TURN, Credentials, Reactor, Threads};
 use crate::server::{Action, ListenerId, Server};
 
-/// How many events of one port are handled in a turn.
+/// The maximum number of events handled per port and turn.
 const EVENTS_PER_TURN: usize = 256;
-/// How much may wait of all responses together. It is only added up if at least this much waits of one.
+/// The limit on buffered bytes across all responses. The total is only computed when a single response has
+/// more than `HELD_BYTES_SLOW` buffered.
 const HELD_BYTES_MAX: usize = 256 * 1024 * 1024;
 const HELD_BYTES_SLOW: usize = 1024 * 1024;
 
-/// The loop's side of all HTTP ports.
+/// The event loop's side of all HTTP ports.
 #[derive(Debug)]
 pub(super) struct Http {
-    // Dropped first: a request without an answer gets an error, and a response that goes on breaks off. Then the thread can end.
+    // Dropped before `thread`: pending requests then fail and streaming responses are aborted, so the thread
+    // can exit.
     ports: BTreeMap<ListenerId, HttpPort>,
     replies: BTreeMap<Exchange, Reply>,
     thread: HttpThread,
-    /// How many responses were cut off because their client did not read.
+    /// The number of responses that were aborted because their client did not read.
     cut_off: u64,
 }
 
@@ -73,15 +78,15 @@ struct HttpPort {
 struct OpenPort {
     listener: Listener<ListenerId>,
     port: Arc<Port>,
-    /// Connections end in order when this is dropped.
+    /// Dropping this shuts the port's connections down gracefully.
     closing: watch::Sender<()>,
 }
 
-/// The response that an agent owes.
+/// A response that an agent has yet to send or finish.
 #[derive(Debug)]
 enum Reply {
     Awaited(oneshot::Sender<Answer>),
-    /// It has begun, and more of its body follows.
+    /// The response has started, and its body is still streaming.
     Open(FeedWriter),
 }
 
@@ -104,7 +109,7 @@ impl Reactor {
                     server.http_closed(cut_off, self.now());
                 }
             }
-            _ => unreachable!("the loop carries out all other orders itself"),
+            _ => unreachable!("the event loop executes all other actions itself"),
         }
     }
 
@@ -147,7 +152,7 @@ impl Reactor {
         }
     }
 
-    /// When to call [`Reactor::serve_http`] again, if connections or requests may still be waiting.
+    /// When to call [`Reactor::serve_http`] again, if connections or requests may still be pending.
     pub(super) fn http_retry_at(&self, server: &Server) -> Option<Time> {
         let http = self.threads.http.as_ref()?;
         if http.has_events() && server.may_take_requests(self.now()) {
@@ -162,7 +167,7 @@ impl Reactor {
         match event {
             Event::Request(passed) => {
                 let Passed { request, ticket, answer } = *passed;
-                // Without an answer the client gets an error.
+                // Otherwise the response channel is dropped, and the client gets an error.
                 if let Some(exchange) = server.http_request(listener, &request, now) {
                     debug!(
                         "http: request exchange={} method={} path={:?}",
@@ -190,12 +195,12 @@ impl Threads {
         })
     }
 
-    /// Starts to carry out the requests of agents.
+    /// Starts the client for the agents' outgoing requests.
     pub(super) fn start_fetches(&mut self, waker: Arc<Waker>) -> anyhow::Result<Fetches> {
         Ok(Fetches::new(self.start_http()?.thread.runtime(), waker))
     }
 
-    /// Notes that connections wait at a port. `false` if `listener` is no HTTP port.
+    /// Records that a port has pending connections. Returns `false` if `listener` is not an HTTP port.
     pub(super) fn note_ready_http(&mut self, listener: ListenerId) -> bool {
         self.http.as_mut().is_some_and(|http| http.note_ready(listener))
     }
@@ -234,13 +239,13 @@ impl Http {
         open.map(|open| open.listener.note_ready()).is_some()
     }
 
-    /// When to accept again, if connections may still be waiting and there is room for them.
+    /// When to accept again, if connections may be pending and the port has room for them.
     fn retry_at(&self) -> Option<Time> {
         let open = self.ports.values().filter_map(|port| port.open.as_ref());
         open.filter(|open| !open.port.is_full()).filter_map(|open| open.listener.retry_at()).min()
     }
 
-    /// Whether requests wait for the loop.
+    /// Whether any events are queued for the event loop.
     fn has_events(&self) -> bool {
         self.ports.values().any(|port| !port.events.is_empty())
     }
@@ -276,9 +281,9 @@ impl Http {
         }
     }
 
-    /// Sends a response. If its client has gone, the thread reports that.
+    /// Sends a response. If its client has disconnected, the HTTP thread reports that.
     fn respond(&mut self, to: Exchange, response: HttpResponse) {
-        // A second response breaks an open one off, since its writer is dropped.
+        // A second response aborts a streaming one, because its writer is dropped.
         let Some(Reply::Awaited(answer)) = self.replies.remove(&to) else { return };
         let rest = response.open.then(|| {
             let (writer, reader) = feed::open();
@@ -288,7 +293,8 @@ impl Http {
         let _ = answer.send(Answer { response, rest });
     }
 
-    /// Sends more of a response. Returns the response that was cut off, if too much waits for clients that do not read.
+    /// Sends more of a streaming response. If too much data is buffered for slow clients, aborts one response
+    /// and returns it.
     fn continue_response(&mut self, to: Exchange, bytes: Bytes, last: bool) -> Option<Exchange> {
         let Some(Reply::Open(writer)) = self.replies.get_mut(&to) else { return None };
         let too_slow = match writer.push(bytes) {
@@ -308,7 +314,7 @@ impl Http {
         too_slow
     }
 
-    /// The response of which the most waits, if too much waits of all together.
+    /// The response with the most buffered data, if the total exceeds the limit.
     fn heaviest(&self) -> Option<Exchange> {
         let held = self.replies.iter().map(|(exchange, reply)| match reply {
             Reply::Awaited(_) => (0, *exchange),

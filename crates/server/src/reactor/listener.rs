@@ -12,17 +12,17 @@ use ovid_agent::seldom;
 use ovid_agent::time::Time;
 use socket2::{Domain, Protocol, Socket, Type};
 
-/// After a failed `accept` (usually: no file descriptors left) the next one waits for this long.
+/// The backoff after a failed `accept`, which usually means that file descriptors have run out.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How many connections may wait for `accept`: with the usual 128, a thousand at once would lose some for a second.
+/// The listen backlog. With the usual 128, a burst of a thousand connections would delay some by a second.
 const BACKLOG: i32 = 4096;
 
-/// One listening port, and what it is for.
+/// A listening socket, tagged with its purpose.
 #[derive(Debug)]
 pub(super) struct Listener<D> {
     listener: TcpListener,
     door: D,
-    /// There may be more to accept.
+    /// Whether more connections may be pending.
     ready: bool,
     /// When to accept again after an error.
     pause_until: Time,
@@ -34,7 +34,7 @@ impl<D: Copy + Debug> Listener<D> {
     /// Listens on `address`.
     pub(super) fn open(address: SocketAddr, door: D, token: Token, registry: &Registry) -> io::Result<Self> {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
-        // A restarted server finds its port usable at once.
+        // Lets a restarted server bind its port immediately.
         socket.set_reuse_address(true)?;
         socket.set_nonblocking(true)?;
         socket.bind(&address.into())?;
@@ -44,7 +44,7 @@ impl<D: Copy + Debug> Listener<D> {
         Ok(Self { listener, door, ready: false, pause_until: Time::ZERO, failures: 0 })
     }
 
-    /// What the port is for.
+    /// The purpose of the port.
     pub(super) fn door(&self) -> D {
         self.door
     }
@@ -53,12 +53,12 @@ impl<D: Copy + Debug> Listener<D> {
         self.listener.local_addr()
     }
 
-    /// Connections wait.
+    /// Records that connections are pending.
     pub(super) fn note_ready(&mut self) {
         self.ready = true;
     }
 
-    /// When to accept again, if connections may still be waiting.
+    /// When to accept again, if connections may still be pending.
     pub(super) fn retry_at(&self) -> Option<Time> {
         self.ready.then_some(self.pause_until)
     }
@@ -72,7 +72,7 @@ impl<D: Copy + Debug> Listener<D> {
                     ErrorKind::WouldBlock => self.ready = false,
                     ErrorKind::Interrupted | ErrorKind::ConnectionAborted => {}
                     _ => {
-                        // This can happen ten times a second.
+                        // Rate-limit the warning, since this can happen ten times per second.
                         if seldom::should_log(&mut self.failures) {
                             let (door, so_far) = (self.door, self.failures);
                             warn!("reactor: cannot accept door={door:?} why=\"{error}\" so_far={so_far}");

@@ -1,9 +1,11 @@
-//! Looking up host names. Each look-up has a thread of its own, so that the loop never waits for an answer.
+//! Resolves host names. Each lookup runs on its own thread, so the event loop never blocks on DNS.
 //!
-//! **Invariants.** A name that cannot be found is logged once. It is looked up again at growing intervals, as long as the server wants to connect to it. A name that was
-//! found is looked up again with each new connection, since machines move. Until the answer arrives, the known addresses are tried in turn, IPv4 first.
+//! **Invariants.** A name that cannot be resolved is logged once, and retried with exponential backoff for as
+//! long as the server wants to connect to it. A resolved name is looked up again for each new connection,
+//! since addresses change. Until the result arrives, the cached addresses are tried in turn, IPv4 first.
 //!
-//! A name such as `_gossip._tcp.example.org` is that of a service (RFC 2782): DNS has its hosts and their ports, which count instead of the port that was given.
+//! A name such as `_gossip._tcp.example.org` is resolved through SRV records (RFC 2782). Their ports override
+//! the port that was given.
 
 #[cfg(feature = "full")]
 mod services;
@@ -26,13 +28,13 @@ use crate::server::{ConnId, Server};
 /// A function that looks up the addresses of a host. It may block.
 pub type LookUp = fn(&str) -> io::Result<Vec<IpAddr>>;
 
-/// How many names may be looked up at a time.
+/// The maximum number of concurrent lookups.
 const LOOK_UPS_MAX: usize = 16;
-/// The shortest and the longest interval between two look-ups of one name. It grows with each look-up.
+/// The initial and maximum backoff between two lookups of the same name.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// Asks the system for the addresses of a host: those of IPv4 first, each once.
+/// Resolves a host name with the system resolver. Returns distinct addresses, IPv4 first.
 pub fn look_up(name: &str) -> io::Result<Vec<IpAddr>> {
     let found = (name, 0).to_socket_addrs()?;
     let mut addresses: Vec<IpAddr> = Vec::new();
@@ -45,7 +47,7 @@ pub fn look_up(name: &str) -> io::Result<Vec<IpAddr>> {
     Ok(addresses)
 }
 
-/// Looks up a host or a service.
+/// Resolves a host name or an SRV name.
 fn find(name: &str, look_up: LookUp) -> io::Result<Vec<SocketAddr>> {
     #[cfg(feature = "full")]
     if let Some(found) = services::look_up(name, look_up) {
@@ -58,7 +60,7 @@ fn shown(at: &SocketAddr) -> String {
     if at.port() == 0 { at.ip().to_string() } else { at.to_string() }
 }
 
-/// All host names that the server has connected to.
+/// The lookup state and cached addresses of every host name that the server has used.
 #[derive(Debug)]
 pub(super) struct Names {
     look_up: LookUp,
@@ -67,25 +69,25 @@ pub(super) struct Names {
     running: usize,
 }
 
-/// The result of a look-up.
+/// The result of a lookup.
 type Answer = (IpAddr, io::Result<Vec<SocketAddr>>);
 
 #[derive(Debug)]
 struct Host {
     name: Arc<str>,
-    /// With port 0 unless the name is that of a service.
+    /// The cached addresses. Their port is 0 unless they come from SRV records.
     at: Vec<SocketAddr>,
     /// The index of the address to try next.
     next: usize,
     is_looked_up: bool,
     looked_up_at: Option<Time>,
     pause: Duration,
-    /// The error of the last look-up.
+    /// The error of the last lookup.
     why: Option<String>,
     waiting: Vec<Call>,
 }
 
-/// A connection that waits for a look-up.
+/// A dial that is waiting for a lookup.
 #[derive(Clone, Copy, Debug)]
 struct Call {
     conn: ConnId,
@@ -117,7 +119,7 @@ impl Host {
         self.at.iter().map(SocketAddr::ip).collect()
     }
 
-    /// Whether it is to be looked up now. If so, the interval until the next look-up starts.
+    /// Whether a lookup is due. If so, starts the backoff for the next one.
     fn is_due(&mut self, now: Time) -> bool {
         let rested = self.looked_up_at.map(|at| now.since(at));
         if self.is_looked_up || rested.is_some_and(|rested| rested < self.pause) {
@@ -129,7 +131,7 @@ impl Host {
         true
     }
 
-    /// Stores the result of a look-up. `true` if the addresses have changed.
+    /// Stores the result of a lookup. Returns whether the addresses have changed.
     fn found(&mut self, found: io::Result<Vec<SocketAddr>>) -> bool {
         self.is_looked_up = false;
         let why = match found {
@@ -164,7 +166,7 @@ impl Names {
             let (look_up, name) = (self.look_up, Arc::clone(&host.name));
             let (answers, waker) = (self.answers.0.clone(), Arc::clone(waker));
             let thread = thread::Builder::new().name("names".into()).spawn(move || {
-                // The channel has room for the answers of all threads.
+                // The channel has room for the results of all threads.
                 let _ = answers.send((ip, find(&name, look_up)));
                 let _ = waker.wake();
             });
@@ -181,7 +183,7 @@ impl Names {
 }
 
 impl Reactor {
-    /// Uses `look_up` to look up hosts, instead of the system.
+    /// Replaces the system resolver with `look_up`.
     pub fn look_up_by(&mut self, look_up: LookUp) {
         self.names.look_up = look_up;
     }
@@ -218,7 +220,7 @@ impl Reactor {
         }
     }
 
-    /// The address to which a datagram is sent; `None` until the host has been found.
+    /// Resolves the destination of a datagram. Returns `None` until the lookup has succeeded.
     pub(super) fn place_of(&mut self, to: SocketAddr) -> Option<SocketAddr> {
         let Some(name) = hosts::name_of(to.ip()) else { return Some(to) };
         let (now, waker) = (self.now(), self.waker().ok()?);
@@ -226,7 +228,7 @@ impl Reactor {
         host.take(to.port())
     }
 
-    /// Takes the results of look-ups, and starts the connections that have waited for them.
+    /// Collects finished lookups, and starts the dials that were waiting for them.
     pub(super) fn take_look_ups(&mut self, server: &mut Server) {
         while let Ok((ip, found)) = self.names.answers.1.try_recv() {
             self.names.running -= 1;
@@ -241,7 +243,7 @@ impl Reactor {
             }
             let Some(host) = self.names.hosts.get_mut(&ip) else { continue };
             for Call { conn, port, encrypted } in std::mem::take(&mut host.waiting) {
-                // The server may have given up the connection meanwhile.
+                // The server may have abandoned the connection in the meantime.
                 if server.outgoing(conn).is_none() {
                     continue;
                 }

@@ -1,4 +1,4 @@
-//! The ports and connections of agents, and how connections are encrypted.
+//! The agents' ports and connections, and the choice of TLS for each connection.
 
 use std::io;
 use std::net::SocketAddr;
@@ -42,7 +42,8 @@ impl Reactor {
         }
     }
 
-    /// Writes the queues of agents' connections once, with everything that this turn has added. What the server adds in response waits for the next turn.
+    /// Flushes the agents' connections once per turn, so that their data is batched. Data that the server
+    /// queues in response waits for the next turn.
     pub(super) fn flush_outside(&mut self, server: &mut Server) {
         for _ in 0..server.touched_outside() {
             if let Some(conn) = server.next_touched_outside() {
@@ -99,7 +100,8 @@ impl Reactor {
         }
     }
 
-    /// The TLS session of a connection from another server; `None` for masters, and if links are not encrypted.
+    /// The TLS session of a connection from another server; `None` for masters, and if links are not
+    /// encrypted.
     pub(super) fn session_for_link(&self, door: PortKind) -> io::Result<Option<Session>> {
         let credentials = self
             .credentials

@@ -1,4 +1,4 @@
-//! The open ports of agents, for connections and for datagrams.
+//! The agents' open TCP and UDP ports.
 
 mod datagrams;
 
@@ -56,7 +56,7 @@ impl Ports {
         Ok(at)
     }
 
-    /// Closes a port. Connections that wait there are refused.
+    /// Closes a port. Its pending connections are refused.
     pub(super) fn shut(&mut self, listener: ListenerId) {
         self.connections.remove(&listener);
         self.encrypted.remove(&listener);
@@ -68,7 +68,7 @@ impl Ports {
         self.encrypted.contains(&listener)
     }
 
-    /// Notes that a port is readable. `false` if `listener` is no port.
+    /// Records that a port is readable. Returns `false` if `listener` is not one of these ports.
     pub(super) fn note_ready(&mut self, listener: ListenerId) -> bool {
         if let Some(port) = self.connections.get_mut(&listener) {
             port.note_ready();
@@ -78,14 +78,14 @@ impl Ports {
         port.map(Datagrams::note_ready).is_some()
     }
 
-    /// When to read again, if connections or datagrams may still be waiting.
+    /// When to read again, if connections or datagrams may still be pending.
     pub(super) fn retry_at(&self) -> Option<Time> {
         let connections = self.connections.values().filter_map(Listener::retry_at);
         let datagrams = self.datagrams.values().filter(|port| port.is_ready()).map(|_| Time::ZERO);
         connections.chain(datagrams).min()
     }
 
-    /// All ports where connections may wait.
+    /// The ports that may have pending connections.
     pub(super) fn ready_listeners(&self) -> Vec<ListenerId> {
         let waits = |(_, port): &(&ListenerId, &Listener<ListenerId>)| port.retry_at().is_some();
         self.connections.iter().filter(waits).map(|(listener, _)| *listener).collect()
@@ -96,7 +96,7 @@ impl Ports {
         self.connections.get_mut(&listener)?.accept(now)
     }
 
-    /// All ports where datagrams may wait.
+    /// The ports that may have pending datagrams.
     pub(super) fn ready_datagram_ports(&self) -> Vec<ListenerId> {
         self.datagrams.iter().filter(|(_, port)| port.is_ready()).map(|(listener, _)| *listener).collect()
     }
@@ -106,7 +106,7 @@ impl Ports {
         self.datagrams.get_mut(&listener)?.receive(buffer)
     }
 
-    /// Sends a datagram, or drops it if that is not possible now.
+    /// Sends a datagram, or drops it if it cannot be sent immediately.
     pub(super) fn send(&mut self, listener: ListenerId, to: SocketAddr, bytes: &[u8]) {
         if let Some(port) = self.datagrams.get_mut(&listener) {
             port.send(to, bytes);

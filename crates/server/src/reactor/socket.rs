@@ -1,8 +1,9 @@
-//! One TCP connection of the reactor: its stream and its readiness.
+//! One TCP connection of the reactor, and its readiness state.
 //!
-//! Events are edge-triggered, so a socket has to remember them: whether it is readable, whether it is writable, and whether the other side has closed.
+//! Events are edge-triggered, so each socket remembers whether it is readable, whether it is writable, and
+//! whether the peer has closed.
 //!
-//! A connection may use TLS. Then it is open after the handshake, and its bytes go through a [`Session`].
+//! A TLS connection counts as open only after the handshake, and its bytes pass through a [`Session`].
 
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr};
@@ -20,15 +21,15 @@ use crate::server::OutQueue;
 /// The result of one read.
 #[derive(Debug)]
 pub(super) enum Read {
-    /// This many bytes; `more` if there may be more.
+    /// `count` bytes were read.
     Bytes {
         count: usize,
         /// Whether the connection may have more to read.
         more: bool,
     },
-    /// Nothing now.
+    /// The read would block.
     Nothing,
-    /// The other side sends no more.
+    /// The peer has closed its sending half.
     End,
     /// The connection is broken.
     Failed(io::Error),
@@ -37,11 +38,11 @@ pub(super) enum Read {
 /// The result of trying to open a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Progress {
-    /// It is not open.
+    /// The connection is not open yet.
     NotYet,
-    /// It is open, and this side has dialled.
+    /// An outgoing connection is now open.
     Dialled,
-    /// It is open, and the other side has dialled.
+    /// An incoming connection is now open.
     Accepted,
 }
 
@@ -50,11 +51,11 @@ enum Phase {
     Connecting,
     /// Connected, but the TLS handshake is not finished.
     Handshaking {
-        /// This side has dialled.
+        /// Whether the connection is outgoing.
         dialled: bool,
     },
     Open,
-    /// The other side sends no more. This side may still write.
+    /// The peer has closed its sending half. This side may still write.
     Ended,
 }
 
@@ -65,14 +66,14 @@ pub(super) struct Socket {
     peer: Option<SocketAddr>,
     phase: Phase,
     tls: Option<Box<Session>>,
-    /// Whether it is in the ready list.
+    /// Whether the connection is in the ready list.
     ready: bool,
-    /// The other side has closed, so there is an end to be read after a short read.
+    /// The peer has closed, so reading must continue after a short read to see the end of the stream.
     read_closed: bool,
-    /// Whether it can be written, as far as is known.
+    /// Whether the socket was writable when last observed.
     writable: bool,
     broken: Option<io::Error>,
-    /// Since when the other side has sent nothing, although something was sent to it.
+    /// The time of the first write since the peer last sent anything.
     unanswered_since: Option<Time>,
 }
 
@@ -110,8 +111,8 @@ impl Socket {
         token: Token,
         registry: &Registry,
     ) -> io::Result<Self> {
-        // Both interests from the start. With edge triggers a writable socket causes no wake-ups, and registering again after each full buffer would cost a
-        // system call.
+        // Register both interests up front. With edge triggering, a writable socket causes no spurious
+        // wake-ups, and re-registering after each full buffer would cost a system call.
         registry.register(&mut stream, token, Interest::READABLE | Interest::WRITABLE)?;
         enable_keepalive(&stream)?;
         let writable = phase != Phase::Connecting;
@@ -128,49 +129,49 @@ impl Socket {
         })
     }
 
-    /// The addresses of both ends.
+    /// The local and peer addresses.
     pub(super) fn ends(&self) -> Option<(SocketAddr, SocketAddr)> {
         Some((self.stream.local_addr().ok()?, self.peer?))
     }
 
-    /// Since when the other side has sent nothing, although something was sent to it.
+    /// The time of the first write since the peer last sent anything.
     pub(super) fn unanswered_since(&self) -> Option<Time> {
         self.unanswered_since
     }
 
-    /// Something was sent.
+    /// Records a write.
     pub(super) fn note_sent(&mut self, now: Time) {
         self.unanswered_since.get_or_insert(now);
     }
 
-    /// The other side has sent something, or has received everything.
+    /// Records that the peer has sent data or acknowledged everything.
     pub(super) fn note_answered(&mut self) {
         self.unanswered_since = None;
     }
 
-    /// The name of the connection in traces, the same at both ends: the address that dialled, and the one that was dialled.
+    /// The connection's name in traces, which is the same at both ends:
+    /// `<dialling address>><dialled address>`.
     pub(super) fn label(&self, dialled: bool) -> String {
         let name = |address: io::Result<SocketAddr>| address.map_or_else(|_| "?".into(), |at| at.to_string());
         let (own, other) = (name(self.stream.local_addr()), name(self.stream.peer_addr()));
         if dialled { format!("{own}>{other}") } else { format!("{other}>{own}") }
     }
 
-    /// Whether it uses TLS.
     pub(super) fn is_encrypted(&self) -> bool {
         self.tls.is_some()
     }
 
-    /// The address of the other end, if it is known. It is kept because the system forgets it when the connection breaks.
+    /// The peer's address, if known. It is cached because the kernel forgets it when the connection breaks.
     pub(super) fn peer(&self) -> Option<SocketAddr> {
         self.peer
     }
 
-    /// Whether it is not open yet.
+    /// Whether the TCP or TLS handshake is still in progress.
     pub(super) fn is_connecting(&self) -> bool {
         matches!(self.phase, Phase::Connecting | Phase::Handshaking { .. })
     }
 
-    /// Continues to open the connection. `has_room` means that it can be written now.
+    /// Advances the TCP and TLS handshakes. `has_room` says whether the socket is writable.
     pub(super) fn finish_connecting(&mut self, has_room: bool) -> io::Result<Progress> {
         // The handshake may have filled the send buffer.
         self.writable |= has_room && self.phase != Phase::Connecting;
@@ -196,7 +197,7 @@ impl Socket {
         Ok(if dialled { Progress::Dialled } else { Progress::Accepted })
     }
 
-    /// Continues the TLS handshake with the bytes that have arrived. `true` once it is finished.
+    /// Continues the TLS handshake with the bytes that have arrived. Returns `true` once it is complete.
     fn continue_handshake(&mut self) -> io::Result<bool> {
         let mut buffer = [0; HANDSHAKE_READ_BYTES];
         loop {
@@ -212,7 +213,7 @@ impl Socket {
                 Ok(0) => return Err(handshake_ended(dialled)),
                 Ok(count) => {
                     if let Err(error) = session.feed(&buffer[..count]) {
-                        // This sends the reason to the other side, if possible.
+                        // Try to send the TLS alert to the peer.
                         self.push();
                         return Err(error);
                     }
@@ -227,24 +228,24 @@ impl Socket {
         }
     }
 
-    /// Notes an event. `true` if the connection has to be added to the ready list.
+    /// Records a readiness event. Returns `true` if the caller must add the connection to the ready list.
     pub(super) fn note(&mut self, event: &Event) -> bool {
         self.read_closed |= event.is_read_closed() || event.is_error();
         self.writable |= event.is_writable();
         (event.is_readable() || self.read_closed) && self.note_ready()
     }
 
-    /// Notes that the connection is readable. `true` if it has to be added to the ready list.
+    /// Marks the connection as readable. Returns `true` if the caller must add it to the ready list.
     pub(super) fn note_ready(&mut self) -> bool {
         self.phase == Phase::Open && !std::mem::replace(&mut self.ready, true)
     }
 
-    /// There is nothing more to read now.
+    /// Records that the socket has been drained.
     pub(super) fn note_empty(&mut self) {
         self.ready = false;
     }
 
-    /// The other side sends no more.
+    /// Records the end of the peer's stream.
     pub(super) fn note_end(&mut self) {
         self.ready = false;
         self.phase = Phase::Ended;
@@ -263,14 +264,15 @@ impl Socket {
                 }
             }
             match self.stream.read(buffer) {
-                // A failed write has taken the error from the socket, which now looks as if it was closed in order.
+                // If a failed write consumed the socket's error, the read looks like a clean close. Report
+                // the error instead.
                 Ok(0) => return self.broken.take().map_or(Read::End, Read::Failed),
                 Ok(count) if self.tls.is_some() => {
                     if let Err(error) = self.decrypt(&buffer[..count]) {
                         return Read::Failed(error);
                     }
                 }
-                // A read that did not fill the buffer has emptied the socket. Later bytes cause a new event.
+                // A short read has drained the socket. Any later bytes trigger a new event.
                 Ok(count) => return Read::Bytes { count, more: count == buffer.len() || self.read_closed },
                 Err(error) => match error.kind() {
                     ErrorKind::Interrupted => {}
@@ -283,14 +285,14 @@ impl Socket {
         }
     }
 
-    /// Decrypts received bytes. Sends the response of TLS, which after an error is the reason.
+    /// Decrypts received bytes, and sends any TLS records that result, such as an alert.
     fn decrypt(&mut self, bytes: &[u8]) -> io::Result<()> {
         let fed = self.tls.as_mut().map_or(Ok(()), |session| session.feed(bytes));
         self.push();
         fed
     }
 
-    /// Sends encrypted bytes, as many as the connection takes.
+    /// Sends as many pending encrypted bytes as the socket accepts.
     fn push(&mut self) {
         let Some(session) = self.tls.as_mut().filter(|_| self.writable) else { return };
         match session.push(&mut self.stream) {
@@ -309,7 +311,8 @@ impl Socket {
         }
     }
 
-    /// As [`Socket::write`], with TLS. Encrypted bytes that cannot be sent at once wait in the session, less than 100 KiB.
+    /// Like [`Socket::write`], but with TLS. Encrypted bytes that cannot be sent immediately are buffered in
+    /// the session (less than 100 KiB).
     fn write_encrypted(&mut self, queue: &OutQueue) -> usize {
         self.push();
         let open = self.writable && !self.is_connecting();
@@ -321,7 +324,8 @@ impl Socket {
         count
     }
 
-    /// Writes the front of `queue` once. Returns how many bytes were taken: 0 if the queue is empty or the connection takes none.
+    /// Writes once from the front of `queue`. Returns the number of bytes written, which is 0 if the queue is
+    /// empty or the socket accepts none.
     pub(super) fn write(&mut self, queue: &OutQueue) -> usize {
         if self.tls.is_some() {
             return self.write_encrypted(queue);
@@ -356,7 +360,7 @@ impl Socket {
         self.writable = false;
     }
 
-    /// Whether the other side sends no more.
+    /// Whether the peer has closed its sending half.
     pub(super) fn has_ended(&self) -> bool {
         self.phase == Phase::Ended
     }
@@ -367,28 +371,29 @@ impl Socket {
     }
 }
 
-/// The system sends a keepalive probe after this long without bytes, and further ones at this interval. It closes the connection after the default number of probes
-/// without an answer (nine, on Linux).
+/// The idle time before the first TCP keepalive probe, and the interval between further probes. The kernel
+/// closes the connection after its default number of unanswered probes (nine on Linux).
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(30);
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
-/// How many bytes are read at a time during the handshake.
+/// The size of the read buffer during the TLS handshake.
 const HANDSHAKE_READ_BYTES: usize = 4096;
 
-/// Lets the system detect that the other side has disappeared without closing: its machine has lost power, or a router has forgotten the connection. Otherwise an
-/// idle connection would stay open forever. The system sends probes only while no data is in flight; `dead_peers` covers the other case.
+/// Enables TCP keepalive, so that the kernel detects a peer that disappeared without closing, for example
+/// after a power loss or when a router drops its connection state. An idle connection would otherwise stay
+/// open forever. Probes are sent only while no data is in flight; `dead_peers` covers the other case.
 pub(super) fn enable_keepalive(stream: &TcpStream) -> io::Result<()> {
     let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_AFTER).with_interval(KEEPALIVE_EVERY);
     SockRef::from(stream).set_tcp_keepalive(&keepalive)
 }
 
-/// The error if the other side closes during the handshake.
+/// The error for a peer that closes the connection during the TLS handshake.
 fn handshake_ended(dialled: bool) -> io::Error {
     let guess = if dialled { "does it encrypt at all?" } else { "does it not believe the certificate?" };
     let why = format!("the other side has closed before both had agreed on how to encrypt; {guess}");
     io::Error::new(ErrorKind::UnexpectedEof, why)
 }
 
-/// Refuses a connection to itself, which can result from dialling a local port on which nothing listens.
+/// Rejects a TCP self-connection, which can result from dialling a local port on which nothing listens.
 fn refuse_self(stream: &TcpStream) -> io::Result<()> {
     if stream.local_addr()? == stream.peer_addr()? {
         return Err(io::Error::new(ErrorKind::ConnectionRefused, "connected to itself"));
@@ -407,7 +412,7 @@ mod tests {
         let poll = mio::Poll::new().expect("a poll");
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("some port is free");
         let client = std::net::TcpStream::connect(listener.local_addr().expect("bound")).expect("connected");
-        let (stream, _) = listener.accept().expect("it has come");
+        let (stream, _) = listener.accept().expect("accepted");
         stream.set_nonblocking(true).expect("a socket");
         let stream = TcpStream::from_std(stream);
         let accepted = Socket::accepted(stream, None, Token(1), poll.registry()).expect("a socket");

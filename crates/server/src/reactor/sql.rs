@@ -1,7 +1,7 @@
-//! The threads that carry out transactions of agents in Postgres, each with one connection.
+//! The threads that run the agents' Postgres transactions. Each thread has one connection.
 //!
-//! **Invariants.** A transaction has at most one result. A frozen database holds a bounded number of threads and
-//! transactions, and delays no other database.
+//! **Invariants.** A transaction has at most one result. An unresponsive database ties up a bounded number of
+//! threads and transactions, and does not delay other databases.
 
 #![expect(clippy::disallowed_methods, reason = "transactions wait in real time")]
 
@@ -20,17 +20,17 @@ use ovid_agent::{Database, Done, SqlTransaction};
 pub use self::connection::SqlConnection;
 use crate::server::WorkId;
 
-/// For each database, one pool that reads and one that writes.
+/// Two pools per database: one for read-only transactions and one for all others.
 #[derive(Debug, Default)]
 pub(super) struct SqlPools(BTreeMap<(Database, bool), Pool>);
 
-/// When a pool is dropped, its threads end.
+/// A pool of connection threads. They exit when the pool is dropped.
 #[derive(Debug)]
 struct Pool {
     jobs: (Sender<Job>, Receiver<Job>),
     results: (Sender<Finished>, Receiver<Finished>),
     threads: usize,
-    /// How many transactions have no result yet.
+    /// The number of unfinished transactions.
     open: usize,
     used_at: Instant,
 }
@@ -39,7 +39,7 @@ type Job = (WorkId, SqlTransaction, Instant);
 type Finished = (WorkId, Done);
 
 impl SqlPools {
-    /// Begins a transaction now or later.
+    /// Queues a transaction.
     pub(super) fn send(
         &mut self,
         id: WorkId,
@@ -48,7 +48,7 @@ impl SqlPools {
     ) -> anyhow::Result<()> {
         let now = Instant::now();
         self.0.retain(|_, pool| pool.open > 0 || now < pool.used_at + IDLE_MAX);
-        // There is room for all open transactions and their results, so that no sender waits.
+        // The channels have room for all open transactions and their results, so no sender blocks.
         let new = || Pool {
             jobs: bounded(OPEN_MAX),
             results: bounded(OPEN_MAX),
@@ -57,11 +57,11 @@ impl SqlPools {
             used_at: now,
         };
         let pool = self.0.entry((transaction.database.clone(), transaction.read_only)).or_insert_with(new);
-        ensure!(pool.open < OPEN_MAX, "too many transactions wait for the database");
+        ensure!(pool.open < OPEN_MAX, "too many transactions are waiting for the database");
         if pool.threads <= pool.open && pool.threads < THREADS_MAX {
             let (jobs, results) = (pool.jobs.1.clone(), pool.results.0.clone());
             let thread = thread::Builder::new().name("postgres".into());
-            thread.spawn(move || serve(&jobs, &results, &waker)).context("no thread for the database")?;
+            thread.spawn(move || serve(&jobs, &results, &waker)).context("cannot start a database thread")?;
             pool.threads += 1;
         }
         pool.jobs.0.try_send((id, transaction, now))?;
@@ -70,7 +70,7 @@ impl SqlPools {
         Ok(())
     }
 
-    /// The next result, if there is one now.
+    /// Returns the next result without blocking.
     pub(super) fn next_result(&mut self) -> Option<Finished> {
         self.0.values_mut().find_map(|pool| pool.results.1.try_recv().ok().inspect(|_| pool.open -= 1))
     }

@@ -1,4 +1,5 @@
-//! Requests to the disk threads, to the worker thread, to those of commands and to that of HTTP, and their results. Each thread is started when it is first needed.
+//! Dispatches requests to the helper threads (disk, worker, commands, HTTP, Postgres) and collects their
+//! results. Each thread is started on first use.
 
 use std::time::Duration;
 
@@ -15,10 +16,10 @@ use super::worker::Worker;
 use crate::backup::Moment;
 use crate::server::{Action, LogId, Server, WorkId};
 
-/// The threads that have been started.
+/// The helper threads that have been started.
 #[derive(Debug, Default)]
 pub(super) struct Threads {
-    /// Dropped before the disk, which the last uploads read.
+    /// Dropped before `disk`, because the final uploads read from the disk.
     backups: Backups,
     disk: Option<Disk>,
     worker: Option<Worker>,
@@ -29,7 +30,7 @@ pub(super) struct Threads {
 }
 
 impl Threads {
-    /// Tells the backups what was committed in the turn that began at this time of day.
+    /// Tells the backups what was committed in the turn that began at the wall-clock time `unix_ms`.
     pub(super) fn end_turn(&mut self, server: &mut Server, unix_ms: Option<u64>) {
         if let (Some(disk), Some(unix_ms)) = (&self.disk, unix_ms) {
             self.backups.watch(server, disk, Moment(unix_ms));
@@ -40,7 +41,7 @@ impl Threads {
         self.backups.sleep_max()
     }
 
-    /// Sends the disk threads their requests since the last call.
+    /// Sends the queued requests to the disk threads.
     pub(super) fn flush(&mut self) {
         if let Some(disk) = &mut self.disk {
             disk.flush();
@@ -49,7 +50,7 @@ impl Threads {
 }
 
 impl Reactor {
-    /// Passes an action to the thread that carries it out.
+    /// Passes an action to the thread that executes it.
     pub(super) fn order_thread(&mut self, action: Action, server: &mut Server) {
         match action {
             Action::OpenStore { log, name, former } => {
@@ -74,7 +75,7 @@ impl Reactor {
                 }
             }
             Action::Compute { id, work } => self.ask_worker(id, work, server),
-            _ => unreachable!("the loop carries out all other orders itself"),
+            _ => unreachable!("the event loop executes all other actions itself"),
         }
     }
 
@@ -92,7 +93,7 @@ impl Reactor {
 
     fn ask_disk(&mut self, log: LogId, request: Request, server: &mut Server) {
         if self.threads.disk.is_none() {
-            match self.waker().and_then(|waker| Disk::start(waker).context("no thread for the disk")) {
+            match self.waker().and_then(|waker| Disk::start(waker).context("cannot start a disk thread")) {
                 Ok(disk) => self.threads.disk = Some(disk),
                 Err(error) => return server.log_failed(log, &format!("{error:#}"), self.now()),
             }
@@ -117,7 +118,7 @@ impl Reactor {
 
     fn ask_worker(&mut self, id: WorkId, work: Work, server: &mut Server) {
         if self.threads.worker.is_none() {
-            match self.waker().and_then(|waker| Worker::start(waker).context("no thread for long work")) {
+            match self.waker().and_then(|waker| Worker::start(waker).context("cannot start the worker thread")) {
                 Ok(worker) => self.threads.worker = Some(worker),
                 Err(error) => return server.computed(id, Done::Failed(format!("{error:#}")), self.now()),
             }

@@ -1,4 +1,5 @@
-//! TLS between a socket and the server: it decrypts bytes from the network and encrypts bytes for it. It has no socket and never blocks.
+//! The TLS layer between a socket and the server. It only transforms bytes: it owns no socket and never
+//! blocks.
 
 mod any;
 mod credentials;
@@ -24,21 +25,21 @@ use crate::server::OutQueue;
 #[derive(Debug)]
 pub(super) struct Session {
     connection: Connection,
-    /// Decrypted bytes that the server has not taken.
+    /// Decrypted bytes that the server has not read yet.
     plain: BytesMut,
-    /// The other side has sent `close_notify`.
+    /// Whether the peer has sent `close_notify`.
     ended: bool,
-    /// This side has sent `close_notify`.
+    /// Whether this side has sent `close_notify`.
     finished: bool,
 }
 
 impl Session {
-    /// The session of the side that accepts.
+    /// Creates the server side of a session.
     pub(super) fn accept(config: Arc<ServerConfig>) -> io::Result<Self> {
         Ok(Self::of(ServerConnection::new(config).map_err(|error| io_error(&error))?.into()))
     }
 
-    /// The session of the side that dials. The certificate of `peer` has to name that address.
+    /// Creates the client side of a session. The peer's certificate must be valid for the address `peer`.
     pub(super) fn dial(config: Arc<ClientConfig>, peer: IpAddr) -> io::Result<Self> {
         let name = ServerName::IpAddress(peer.to_canonical().into());
         Ok(Self::of(ClientConnection::new(config, name).map_err(|error| io_error(&error))?.into()))
@@ -48,22 +49,22 @@ impl Session {
         Self { connection, plain: BytesMut::new(), ended: false, finished: false }
     }
 
-    /// Whether the handshake is not finished.
     pub(super) fn is_handshaking(&self) -> bool {
         self.connection.is_handshaking()
     }
 
-    /// Whether the other side sends no more, and all its bytes have been taken.
+    /// Whether the peer has closed and all its bytes have been read.
     pub(super) fn has_ended(&self) -> bool {
         self.ended && self.plain.is_empty()
     }
 
-    /// Whether encrypted bytes wait to be sent.
+    /// Whether encrypted bytes are waiting to be sent.
     pub(super) fn wants_write(&self) -> bool {
         self.connection.wants_write()
     }
 
-    /// Decrypts bytes from the network. An error ends the connection; [`Session::push`] then sends the reason to the other side.
+    /// Decrypts bytes from the network. An error is fatal to the connection; [`Session::push`] then sends the
+    /// alert to the peer.
     pub(super) fn feed(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() && !self.ended {
             // Bytes after `close_notify` are ignored.
@@ -77,7 +78,7 @@ impl Session {
         Ok(())
     }
 
-    /// Moves decrypted bytes out of the connection, which accepts no more before that.
+    /// Moves plaintext out of the rustls connection, which accepts no more input until it is drained.
     fn decrypt(&mut self) {
         let mut reader = self.connection.reader();
         while let Ok(part) = reader.fill_buf()
@@ -94,13 +95,13 @@ impl Session {
         let count = self.plain.len().min(buffer.len());
         self.plain.copy_to_slice(&mut buffer[..count]);
         if self.plain.is_empty() {
-            // An idle connection keeps no memory.
+            // Free the buffer, so that idle connections use no memory.
             self.plain = BytesMut::new();
         }
         count
     }
 
-    /// Encrypts the front of `queue`. Returns how many bytes were taken.
+    /// Encrypts bytes from the front of `queue`. Returns the number of bytes consumed.
     pub(super) fn encrypt(&mut self, queue: &OutQueue) -> usize {
         let mut taken = 0;
         for part in queue.slices() {
@@ -124,7 +125,7 @@ impl Session {
         self.finished
     }
 
-    /// Sends encrypted bytes, as many as the network takes.
+    /// Sends as many pending encrypted bytes as the network accepts.
     pub(super) fn push(&mut self, network: &mut impl Write) -> io::Result<()> {
         while self.connection.wants_write() {
             match self.connection.write_tls(network) {
@@ -137,7 +138,7 @@ impl Session {
     }
 }
 
-/// An error of TLS with a text for people.
+/// Converts a TLS error into one with a helpful message.
 fn io_error(error: &Error) -> io::Error {
     let text = match error {
         Error::InvalidMessage(_) => {
@@ -189,16 +190,16 @@ mod tests {
                 links: true,
                 names: BTreeMap::new(),
             };
-            Credentials::load(&settings, folder.path()).expect("they fit")
+            Credentials::load(&settings, folder.path()).expect("valid credentials")
         })
     }
 
     fn pair() -> (Session, Session) {
-        let dialled = credentials().dial(IpAddr::from([127, 0, 0, 1])).expect("it fits");
-        (dialled, credentials().accept_link().expect("it fits"))
+        let dialled = credentials().dial(IpAddr::from([127, 0, 0, 1])).expect("a session");
+        (dialled, credentials().accept_link().expect("a session"))
     }
 
-    /// A network that takes a limited number of bytes.
+    /// A writer that accepts a limited number of bytes.
     struct Network<'a> {
         taken: &'a mut Vec<u8>,
         room: usize,
@@ -220,12 +221,13 @@ mod tests {
         }
     }
 
-    /// Sends bytes of `from`, and delivers a part of them to `to`.
+    /// Moves a random number of bytes from `from` into the buffer `way`, and a random part of that buffer to
+    /// `to`.
     fn carry(from: &mut Session, to: &mut Session, way: &mut Vec<u8>, rng: &mut Rng) {
         let room = rng.index(40_000);
         let _ = from.push(&mut Network { taken: way, room });
         let arrived = rng.index(way.len() + 1);
-        to.feed(&way[..arrived]).expect("it is whole");
+        to.feed(&way[..arrived]).expect("valid TLS data");
         way.drain(..arrived);
     }
 
@@ -275,7 +277,7 @@ mod tests {
         }
     }
 
-    /// Server 0 of two, with encrypted links, and its reactor.
+    /// Creates server 0 of a two-server grid with encrypted links, and its reactor.
     fn encrypted_server() -> (Reactor, Server) {
         let doors = ListenAddresses { links: (Ipv4Addr::LOCALHOST, 0).into(), masters: None };
         let mut reactor = Reactor::new(&doors).expect("some port is free");
@@ -299,7 +301,7 @@ mod tests {
         (reactor, server)
     }
 
-    /// The event of a socket that is writable and not readable.
+    /// Produces a readiness event that is writable but not readable.
     fn only_writable() -> Events {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("some port is free");
         let stream = TcpStream::connect(listener.local_addr().expect("bound")).expect("connected");
@@ -316,7 +318,7 @@ mod tests {
         let (mut reactor, mut server) = encrypted_server();
         let mut stream =
             TcpStream::connect(reactor.listeners[0].address().expect("bound")).expect("it listens");
-        let mut client = credentials().dial(IpAddr::from([127, 0, 0, 1])).expect("it fits");
+        let mut client = credentials().dial(IpAddr::from([127, 0, 0, 1])).expect("a session");
         let writable = only_writable();
         let event = writable.iter().next().expect("one");
         client.push(&mut stream).expect("there is room");
@@ -330,7 +332,7 @@ mod tests {
         while client.is_handshaking() {
             reactor.on_event(conn, event, &mut server);
             if let Ok(count) = stream.read(&mut buffer) {
-                client.feed(&buffer[..count]).expect("it is whole");
+                client.feed(&buffer[..count]).expect("valid TLS data");
             }
         }
         let mut queue = OutQueue::default();
@@ -339,7 +341,8 @@ mod tests {
         let mut last = Vec::new();
         client.push(&mut last).expect("there is room");
         stream.write_all(&last).expect("there is room");
-        // The bytes arrive while the loop handles an earlier event, which does not report them.
+        // Simulate bytes that arrive while the loop handles an earlier event, which does not report them as
+        // readable.
         while reactor.sockets[&conn].is_connecting() {
             reactor.on_event(conn, event, &mut server);
         }

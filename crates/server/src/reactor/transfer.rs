@@ -1,4 +1,4 @@
-//! Reading, writing and accepting: what the loop does after an event of a socket.
+//! Handles socket events: reading, writing and accepting.
 
 use std::io;
 
@@ -14,7 +14,7 @@ use super::{ACCEPTS_PER_TURN, Reactor};
 use crate::server::{ConnId, Server};
 
 impl Reactor {
-    /// Handles an event of a connection: a dial has ended, or the connection is readable or writable.
+    /// Handles an event on a connection: a dial has completed, or the socket is readable or writable.
     pub(super) fn on_event(&mut self, conn: ConnId, event: &Event, server: &mut Server) {
         let Some(socket) = self.sockets.get_mut(&conn) else { return };
         let mut perhaps_read_ahead = false;
@@ -31,7 +31,8 @@ impl Reactor {
                     } else {
                         server.agreed(conn, self.now());
                     }
-                    // The system sends no further event for the bytes that have waited for the connection to open.
+                    // Flush the bytes that were queued while connecting, since no further event will trigger
+                    // that.
                     self.flush(conn, server);
                 }
                 Err(error) => self.fail(conn, &error, server),
@@ -39,7 +40,8 @@ impl Reactor {
             self.settle(server);
         }
         let Some(socket) = self.sockets.get_mut(&conn) else { return };
-        // The last read of a handshake may include the first request. The system reports bytes once, so no event would follow.
+        // The last read of a TLS handshake may include the first request. Events are edge-triggered, so none
+        // would follow for those bytes.
         if socket.note(event) || (perhaps_read_ahead && socket.note_ready()) {
             self.ready.push_back(conn);
         }
@@ -85,7 +87,7 @@ impl Reactor {
         self.ready.push_back(conn);
     }
 
-    /// A connection broke, or could not be made.
+    /// Removes a connection that broke or could not be established, and notifies the server.
     pub(super) fn fail(&mut self, conn: ConnId, error: &io::Error, server: &mut Server) {
         let socket = self.sockets.remove(&conn);
         let failed_by_tls = |socket: &Socket| socket.is_encrypted() && error.raw_os_error().is_none();
@@ -102,14 +104,14 @@ impl Reactor {
         }
     }
 
-    /// A connection has no more bytes to read: it leaves the ready list.
+    /// Takes a drained connection off the ready list.
     fn note_read_empty(&mut self, conn: ConnId) {
         if let Some(socket) = self.sockets.get_mut(&conn) {
             socket.note_empty();
         }
     }
 
-    /// Reads a connection that is being given up to its end.
+    /// Reads all remaining bytes from a connection that is being closed.
     pub(super) fn drain(&mut self, conn: ConnId, server: &mut Server) {
         let mut drained = 0;
         while let Some(socket) = self.sockets.get_mut(&conn)
@@ -122,7 +124,7 @@ impl Reactor {
         server.drained(conn, self.now());
     }
 
-    /// Writes the queue of `conn`, as much as the connection takes now.
+    /// Writes as much of the send queue of `conn` as the socket accepts.
     pub(super) fn flush(&mut self, conn: ConnId, server: &mut Server) {
         if let Some(console) = self.console.as_mut().filter(|console| console.conn() == conn) {
             let now = Time::since_start(self.started.elapsed());
@@ -150,10 +152,11 @@ impl Reactor {
         }
     }
 
-    /// A connection that cannot be written any more is read to its end before it is closed.
+    /// After a write error, keeps reading the connection to its end before closing it.
     fn handle_broken(&mut self, conn: ConnId, server: &mut Server) {
         let Some(socket) = self.sockets.get_mut(&conn).filter(|socket| socket.is_broken()) else { return };
-        // A master is not read while it has unread answers, and this one can never take them.
+        // A master with unsent replies is paused, and this one can never accept them, so it would never be
+        // read again.
         let now = Time::since_start(self.started.elapsed());
         if socket.has_ended() || !server.may_read(conn, now) {
             self.sockets.remove(&conn);
@@ -187,14 +190,14 @@ impl Reactor {
         }
     }
 
-    /// Handles standard input, and writes answers to standard output.
+    /// Reads commands from standard input, and writes replies to standard output.
     pub(super) fn serve_console(&mut self, server: &mut Server) {
         let Some(conn) = self.console.as_ref().map(Console::conn) else { return };
         loop {
             let now = self.now();
             let Some(console) = &mut self.console else { return };
             if !server.may_read(conn, now) {
-                // It is checked again after every turn, like the other masters that wait.
+                // The console is checked again after every turn, like any other paused master.
                 if !self.waiting.contains(&conn) {
                     self.waiting.push(conn);
                 }
@@ -208,7 +211,8 @@ impl Reactor {
     }
 }
 
-/// How many reads one connection gets in a turn.
+/// The read budget of one connection per turn.
 const READS_PER_TURN: usize = 4;
-/// How much is read from a connection that is being given up. The bytes that have arrived cannot be more than the socket's buffers.
+/// The most that is read from a connection that is being closed. The socket's buffers cannot hold more than
+/// this.
 const DRAIN_BYTES_MAX: usize = 64 * 1024 * 1024;

@@ -1,4 +1,5 @@
-//! The thread for long computations, so that they do not block the loop. It does one after the other. Few may wait; further ones fail with "busy".
+//! The worker thread, which runs long computations one at a time so that they do not block the event loop.
+//! When its short queue is full, further computations fail with "busy".
 
 use std::sync::Arc;
 use std::{io, thread};
@@ -10,10 +11,12 @@ use ovid_agent::{Done, Work};
 
 use crate::server::WorkId;
 
-/// How many computations may wait. Each takes some hundredths of a second, so the last one waits for a few seconds.
+/// The capacity of the queue. Each computation takes tens of milliseconds, so the last one waits a few
+/// seconds.
 const COMPUTATIONS_MAX: usize = 64;
 
-/// The loop's ends of the channels. When they are dropped, the thread ends after its current computation.
+/// The event loop's ends of the channels. When they are dropped, the thread exits after its current
+/// computation.
 #[derive(Debug)]
 pub(super) struct Worker {
     computations: Sender<(WorkId, Work)>,
@@ -28,7 +31,7 @@ impl Worker {
         Ok(Self { computations, results })
     }
 
-    /// Starts a computation. Returns the result at once if it cannot be started.
+    /// Queues a computation. Returns a failure immediately if it cannot be queued.
     pub(super) fn ask(&mut self, id: WorkId, work: Work) -> Option<Done> {
         match self.computations.try_send((id, work)) {
             Ok(()) => None,
@@ -37,7 +40,7 @@ impl Worker {
         }
     }
 
-    /// The next result, if there is one now.
+    /// Returns the next result without blocking.
     pub(super) fn next_result(&mut self) -> Option<(WorkId, Done)> {
         self.results.try_recv().ok()
     }
@@ -46,7 +49,7 @@ impl Worker {
 fn serve(computations: &Receiver<(WorkId, Work)>, done: &Sender<(WorkId, Done)>, waker: &Waker) {
     while let Ok((id, work)) = computations.recv() {
         let result = compute(&work);
-        // This cannot block forever: the loop takes results and never waits for this thread.
+        // This cannot deadlock: the event loop drains results and never waits for this thread.
         if done.send((id, result)).is_err() || waker.wake().is_err() {
             return;
         }
@@ -70,7 +73,7 @@ mod tests {
             salt: [1; 16],
             cost: PasswordCost { memory_kib: 1024, passes: 1 },
         };
-        // No results are taken meanwhile, so this ends however fast the thread is.
+        // No results are consumed, so the queue fills up however fast the thread is.
         let mut refused = 0;
         let mut asked = 0;
         while refused == 0 {

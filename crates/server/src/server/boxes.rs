@@ -1,7 +1,9 @@
-//! The role of a box: it hosts the agents that a configuration puts there. They send frames to agents on other boxes, keep logs on disk and serve clients.
+//! The role of a box: it hosts the agents that the configuration assigns to it. They send frames to agents on
+//! other boxes, keep logs on disk and serve clients.
 //!
-//! This file has the state and what the core asks of the role. The rest is by subject: `configuration` (which agents and boxes there are), `messages`
-//! (frames between agents), `network` (clients and other servers), `stores` (logs), `control` (commands), `status_port` (the status page).
+//! This file has the role's state and its implementation of `Role`. The main submodules are `configuration`
+//! (applying a configuration), `messages` (frames between agents), `network` (clients and other servers),
+//! `stores` (logs), `control` (commands) and `status_port` (the status page).
 
 pub(super) mod backups;
 mod configuration;
@@ -48,33 +50,35 @@ use super::outputs::{Action, ConnId};
 use super::settings::Settings;
 use crate::config::{AgentId, Configuration};
 
-/// What a box is made from. `R` lets the root package use its own wrapper of the registry.
+/// Everything needed to create a box. `R` lets the root package use its own registry wrapper.
 #[derive(Debug)]
 pub struct BoxSetup<R = Registry> {
     /// The address of the box in the configuration.
     pub address: BoxAddress,
-    /// All boxes and agents, read with the same registry.
+    /// All boxes and agents. Must have been validated with `registry`.
     pub configuration: Configuration,
-    /// The types of agents.
+    /// The agent types.
     pub registry: R,
     /// The seed of all random choices of this box, except for keys.
     pub seed: u64,
-    /// The secret from which the keys of its agents are derived: 32 random bytes from the system. `None` where everything has to depend on the seed.
+    /// The secret from which the agents' keys are derived: 32 random bytes from the operating system. `None`
+    /// for deterministic runs, in which everything must depend on the seed.
     pub secret: Option<Secret>,
-    /// The time of day at [`Time::ZERO`], in milliseconds since 1970 (UTC).
+    /// The wall-clock time at [`Time::ZERO`], in milliseconds since the Unix epoch.
     pub unix_ms_at_start: u64,
-    /// Settings for experiments that override the configuration.
+    /// Fault injection settings that override the configuration.
     pub experiment: ExperimentSetup,
 }
 
-/// How frames are lost, duplicated and delayed on purpose. What is `None` is as the configuration says.
+/// Fault injection for frames: loss, duplication and delay. A field that is `None` takes its value from the
+/// configuration.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ExperimentSetup {
     /// The probability that a frame is lost.
     pub loss: Option<Probability>,
     /// The probability that a frame is sent twice.
     pub duplicate: Option<Probability>,
-    /// The longest delay of a frame.
+    /// The maximum delay of a frame.
     pub delay: Option<Duration>,
 }
 
@@ -82,34 +86,35 @@ pub struct ExperimentSetup {
 #[derive(Debug)]
 pub(super) struct BoxRole {
     address: BoxAddress,
-    /// Where that is, if the address is a name.
+    /// The resolved address, if `address` contains a host name.
     place: BoxAddress,
-    /// The folder of its agents' logs, which stays the same for as long as the box runs.
+    /// The folder of the agents' logs. It does not change while the box runs.
     folder: String,
     registry: Registry,
     configuration: Configuration,
     directory: Directory,
-    /// The other boxes and their numbers.
+    /// The other boxes and their local ids.
     boxes: BTreeMap<BoxAddress, ServerId>,
-    /// The agent that each attached session drives.
+    /// The agent to which each session is attached.
     attached: BTreeMap<ConnId, Peer>,
-    /// What all masters are attached to, on a lab's server.
+    /// On a lab server, the agent to which all masters are attached.
     lab: Option<LabMasters>,
     logs: Logs,
     /// The logs that are backed up, each with its progress if this box uploads it.
     backups: BTreeMap<Peer, (BackedUp, Option<BackupStatus>)>,
     status_port: StatusPort,
     experiment: Experiment,
-    /// Settings of the experiment that override the configuration.
+    /// Fault injection settings that override the configuration.
     experiment_setup: ExperimentSetup,
-    /// What the agents' own seeds are drawn from.
+    /// The source of the agents' seeds.
     seeds: Rng,
     secret: Option<Secret>,
     calendar: Calendar,
     frames_dropped: u64,
-    /// Further frames that were dropped before their agent, or the box of a member of the same log, had started.
+    /// Frames dropped because their destination agent, or the box of another log member, had not started yet.
+    /// Not included in `frames_dropped`.
     frames_early: u64,
-    /// How many range scans asked for rows that the agent's log does not keep.
+    /// The number of range scans by agents whose log stores no rows.
     scans_without_rows: u64,
 }
 
@@ -165,17 +170,17 @@ impl BoxSetup {
 }
 
 impl BoxRole {
-    /// The calendar that its agents use.
+    /// The wall clock that the box's agents use.
     pub(super) fn calendar(&self) -> &Calendar {
         &self.calendar
     }
 
-    /// Whether the settings of this box allow connections without encryption to other machines.
+    /// Whether this box's settings allow unencrypted connections to other machines.
     fn allows_plain(&self) -> bool {
         self.configuration.settings_of(self.address).plain
     }
 
-    /// An agent asks for something that boxes do not do.
+    /// Drops an output that this box does not support, and logs why.
     fn refuse(&mut self, from: Peer, why: &str) {
         let from = self.directory.name(from).to_owned();
         self.drop_frame(why, &from, "");
@@ -183,7 +188,8 @@ impl BoxRole {
 
     fn drop_frame(&mut self, why: &str, from: &str, to: &str) {
         if [NOT_STARTED, NOT_REACHED].contains(&why) {
-            // Normal at each start: boxes start one after the other, and an agent reads its log first. Members of a shared log send such messages again.
+            // This is normal during startup: boxes start one after another, and an agent reads its log first.
+            // Members of a replicated log retransmit such messages.
             self.frames_early += 1;
             debug!("server: message dropped from={from} to={to} why=\"{why}\"");
         } else if seldom::should_log(&mut self.frames_dropped) {
@@ -193,14 +199,16 @@ impl BoxRole {
     }
 }
 
-/// Reasons for dropping a message that are normal while boxes start. `NOT_REACHED` is also for messages between members of one log, which send them again.
+/// Reasons for dropping a message that are normal during startup. `NOT_REACHED` also covers messages between
+/// log members, which retransmit them.
 const NOT_STARTED: &str = "the agent has not started yet";
 const NOT_REACHED: &str = "no link at the moment";
 
 impl Core<BoxRole> {
     pub(super) fn of_box(settings: Settings, setup: BoxSetup, now: Time) -> Self {
         let place = settings.links.roster.place_of(setup.address);
-        // Replicas and earlier runs number their HTTP requests from elsewhere, even with the same seed.
+        // HTTP request ids must differ from those of other replicas and earlier runs, even with the same
+        // seed.
         let BoxSetup { address, seed, unix_ms_at_start, .. } = &setup;
         let mut exchanges = Rng::new(!seed ^ unix_ms_at_start.rotate_left(16) ^ u64::from(address.port()));
         let (role, configuration) = setup.into_role(place);
@@ -211,7 +219,7 @@ impl Core<BoxRole> {
         core
     }
 
-    /// Hosts an agent that no configuration names. It has no routes and no log.
+    /// Hosts an agent that is not in the configuration. It has no routes and no log.
     pub(super) fn host(&mut self, id: &AgentId, agent: Box<dyn ErasedAgent>, now: Time) {
         let peer = self.role.directory.place(id, Home::Here);
         self.role.directory.start(peer);
@@ -220,7 +228,7 @@ impl Core<BoxRole> {
         self.work(now);
     }
 
-    /// Gives an input to all agents that have started.
+    /// Delivers an input to all agents that have started.
     pub(super) fn deliver_to_all(&mut self, input: impl Fn() -> Input<'static, AgentBytes>, now: Time) {
         for agent in self.agents.peers() {
             if self.agents.get(agent).is_some_and(|hosted| hosted.started) {
@@ -229,7 +237,8 @@ impl Core<BoxRole> {
         }
     }
 
-    /// Attaches the session on `conn` to the agent called `name`. `false` if this box has no such agent.
+    /// Attaches the session on `conn` to the agent called `name`. Returns `false` if this box has no such
+    /// agent.
     pub(super) fn attach(&mut self, conn: ConnId, name: &str) -> bool {
         let directory = &self.role.directory;
         let agent = directory.find(name).filter(|peer| directory.home(*peer) == Home::Here);
@@ -327,10 +336,11 @@ impl Role for BoxRole {
                 core.role.refuse(agent, "links between boxes are the configuration's");
             }
             Output::Discard => drop(core.agents.post(agent, Waiting::Discard)),
-            // A lab's agent stops to act out a crash. Its last messages must still leave, which takes a clean stop.
+            // A lab's agent stops in order to simulate a crash. Its last messages must still be sent, so shut
+            // down gracefully but trace a crash.
             Output::Stop if core.role.lab.is_some() => core.end_as(Action::Stop, What::Crash, now),
             Output::Stop => core.end(Action::Stop, now),
-            Output::Reply { .. } | Output::Note { .. } => unreachable!("the core carries these out"),
+            Output::Reply { .. } | Output::Note { .. } => unreachable!("the core handles replies and notes"),
         }
     }
 
@@ -339,7 +349,7 @@ impl Role for BoxRole {
         match waiting {
             Waiting::Start => {
                 core.start_agent(agent, now);
-                // Each refresh goes over all agents, so agents that start one after the other share one.
+                // A refresh visits all agents, so do only one after a run of consecutive starts.
                 if !core.agents.starts_next() {
                     core.refresh_links(None, now);
                 }
@@ -355,7 +365,8 @@ impl Role for BoxRole {
             Waiting::NotCommitted { record, why } => {
                 core.deliver(agent, Input::NotCommitted { record: &record, why: &why }, now);
             }
-            // Requested while its log was being read. An agent that still needs the answer asks again.
+            // These were requested while the log was being read. An agent that still needs the result asks
+            // again.
             Waiting::Barrier { .. } | Waiting::Rows { .. } if !hosted.started => {}
             Waiting::Barrier { token } => core.deliver(agent, Input::Barrier { token }, now),
             Waiting::Rows { looked } => core.deliver(agent, Input::Looked { looked }, now),

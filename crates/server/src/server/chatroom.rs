@@ -1,4 +1,4 @@
-//! The chatroom as a server hosts it: the one agent of a lab's server and of a member of an overlay.
+//! Hosts the chat room, which is the only agent of a lab server or an overlay member.
 
 use ovid_agent::grid::ServerId;
 use ovid_agent::time::Time;
@@ -10,24 +10,24 @@ use super::hosting::Waiting;
 use super::status::Status;
 use crate::chatroom::Chatroom;
 
-/// The number of the chatroom among the agents. No server has it.
+/// The chat room's agent id. It cannot collide with a server id.
 pub(super) const CHATROOM: Peer = Peer(u32::MAX);
 
 impl<R: Role> Core<R> {
-    /// Hosts the chatroom of server `own`. A lab compares whole logs, so a full log refuses new messages there. One that `forgets` drops its oldest
-    /// messages instead.
+    /// Hosts the chat room of server `own`. Labs compare whole logs, so by default a full log rejects new
+    /// messages. With `forgets`, it evicts its oldest messages instead.
     pub(super) fn host_chatroom(&mut self, own: ServerId, log_bytes_max: usize, forgets: bool) {
         let new = if forgets { Chatroom::dropping_oldest } else { Chatroom::new };
         self.agents.insert(CHATROOM, <dyn ErasedAgent>::of(new(msg_prefix(own), log_bytes_max)));
         self.agents.post(CHATROOM, Waiting::Start);
     }
 
-    /// The counters of the chatroom; none on a box.
+    /// The chat room's counters. Empty on a box.
     pub(super) fn chatroom_counters(&self) -> Vec<(&'static str, u64)> {
         self.agents.get(CHATROOM).map(|hosted| hosted.agent.counters()).unwrap_or_default()
     }
 
-    /// The answer to `status` of a lab's server.
+    /// A lab server's reply to `status`.
     pub(super) fn lab_status(&self, now: Time) -> Status {
         Status::of(&self.links, &self.chatroom_counters(), self.started, now)
     }

@@ -1,4 +1,5 @@
-//! The ports and connections of a server's agents, and the queue of each connection. This module knows no agents: `network` notifies them.
+//! The ports and connections of a server's agents, with each connection's send queue. This module only keeps
+//! state; `network` notifies the agents.
 
 mod ports;
 mod requests;
@@ -19,51 +20,53 @@ use super::queue::OutQueue;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// The agent has dialled, with this token.
+    /// An outgoing connection is being established. Holds the agent's token.
     Dialling(u64),
-    /// The connection came in through a port, and the TLS handshake is not finished. The agent does not know the connection.
+    /// An incoming connection is in its TLS handshake. The agent does not know about it yet.
     Handshaking,
-    /// The connection came in where several ports share an address, and has not named one of them. No agent knows it.
+    /// An incoming connection on a shared listener has not yet named its port. No agent knows about it.
     Unnamed,
     /// Both sides may send.
     Open,
-    /// The agent has hung up. It gets the event once everything is sent.
+    /// The agent has hung up, and gets `Closed` once the queue is flushed.
     HangingUp,
-    /// Everything is sent, and the agent has got the event. The other side may read the rest and close the connection. Closing it at once could lose bytes that the
-    /// other side has not read, if that has sent something meanwhile.
+    /// The queue is flushed and the agent has received `Closed`. Waiting for the peer to read the rest and
+    /// close. Closing immediately could reset the connection and lose unread bytes if the peer has sent more
+    /// data in the meantime.
     Ending,
-    /// The other side sends no more, and the agent has got the event. The queue is still sent.
+    /// The peer has closed its sending half and the agent has received `Closed`. The queue is still being
+    /// flushed.
     Flushing,
 }
 
-/// A connection of an agent with a client or a server outside of the grid.
+/// An agent's connection to a client or to a server outside the grid.
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) agent: Peer,
     pub(super) peer: SocketAddr,
     pub(super) stage: Stage,
-    /// The port through which it came in; `None` if the agent has dialled.
+    /// The port that accepted the connection, or `None` if the agent dialled.
     pub(super) port: Option<PortId>,
     pub(super) queue: OutQueue,
-    /// Taken out while its frames are handled.
+    /// Splits the stream into frames. Taken out while those frames are being handled.
     pub(super) cutter: Option<StreamCutter>,
-    /// The shared entrance through which it came in, and the beginning of the name of its port.
+    /// While the port is unknown: the shared listener, and the bytes of the port name received so far.
     pub(super) naming: Option<(ListenerId, Vec<u8>)>,
-    /// Its name in traces, the same at both ends. Empty without a trace.
+    /// The connection's name in traces, the same at both ends. Empty if tracing is off.
     pub(super) label: String,
-    /// When the other side last sent something.
+    /// When data was last received.
     pub(super) received_at: Time,
-    /// When the other side last took something, or the queue began to grow.
+    /// When the peer last accepted data, or when the queue became non-empty.
     progress_at: Time,
-    /// When it is closed unless it has reached its next state.
+    /// The deadline for reaching the next stage, after which the connection is closed.
     limit: Option<Time>,
-    /// The memory that it held when it was last measured.
+    /// The memory usage at the last measurement.
     held_bytes: usize,
-    /// Whether it is in the list of connections with new bytes to send.
+    /// Whether the connection is in the list of connections to flush.
     touched: bool,
-    /// How many bytes were queued since the agent last got a `Drained` event.
+    /// The bytes queued since the agent last received a `Drained` event.
     unannounced_bytes: usize,
-    /// Whether the host could not send some of them at once.
+    /// Whether a write has blocked since that event.
     write_blocked: bool,
 }
 
@@ -71,35 +74,35 @@ pub(super) struct Connection {
 #[derive(Debug)]
 pub(super) struct Connections {
     count_max: usize,
-    /// The most bytes that may wait on one connection.
+    /// The size limit of each connection's send queue.
     queue_bytes_max: usize,
-    /// The memory that all connections hold, and its limit: queues, and frames that are not complete.
+    /// The memory used by the send queues and incomplete frames of all connections.
     held_bytes: usize,
     held_bytes_max: usize,
     pub(super) ports: Ports,
     by_id: BTreeMap<ConnId, Connection>,
     limits: BTreeSet<(Time, ConnId)>,
-    /// The agent and the token of each long computation.
+    /// The agent and token of each running computation.
     works: BTreeMap<WorkId, (Peer, u64)>,
     works_used: u64,
-    /// The HTTP requests that are not answered, each with its agent.
+    /// The agent responsible for each unanswered HTTP request.
     exchanges: BTreeMap<Exchange, Peer>,
-    /// The number of the last one.
+    /// The id of the most recent HTTP request.
     last_exchange: Exchange,
-    /// How many connections were refused because there were too many.
+    /// Connections refused because of the connection limit.
     pub(super) refused: u64,
-    /// How many were closed because their queue was too long.
+    /// Connections closed because their queue was too long.
     pub(super) overloaded: u64,
-    /// How many ports could not be opened.
+    /// Ports that could not be opened.
     pub(super) not_opened: u64,
-    /// How many were closed without a TLS handshake in time.
+    /// Connections closed because their TLS handshake timed out.
     pub(super) handshakes_failed: u64,
-    /// How many were closed because they received no valid frames.
+    /// Connections closed because they sent invalid frames.
     pub(super) unreadable: u64,
 }
 
 impl Connections {
-    /// No ports and connections. There may be at most `connections_max` connections at a time.
+    /// Creates an empty table for at most `connections_max` concurrent connections.
     pub(super) fn new(connections_max: usize) -> Self {
         Self {
             count_max: connections_max,
@@ -121,7 +124,7 @@ impl Connections {
         }
     }
 
-    /// Allows up to `queue_bytes_max` bytes to wait on each connection, whatever all together hold.
+    /// Sets the size limit of each send queue, and removes the limit on their total.
     pub(super) fn allow_queues_of(&mut self, queue_bytes_max: usize) {
         (self.queue_bytes_max, self.held_bytes_max) = (queue_bytes_max, usize::MAX);
     }
@@ -142,7 +145,7 @@ impl Connections {
         asked
     }
 
-    /// Adds a port that the host has opened by itself. Returns the host's id of it.
+    /// Registers a port that the host has already opened. Returns its listener id.
     pub(super) fn adopt(
         &mut self,
         agent: Peer,
@@ -178,17 +181,17 @@ impl Connections {
         }
     }
 
-    /// Whether an agent has a port for HTTP.
+    /// Whether any agent has an HTTP port.
     pub(super) fn has_http_ports(&self) -> bool {
         self.ports.has_http()
     }
 
-    /// The ports of one agent, ascending by the agent's names for them.
+    /// The ports of one agent, in order of port id.
     pub(super) fn ports_of(&self, agent: Peer) -> impl Iterator<Item = Port> {
         self.ports.of(agent)
     }
 
-    /// How many connections of one agent came in through `port`, or were dialled if that is `None`.
+    /// The number of an agent's connections that were accepted on `port`, or dialled if `port` is `None`.
     pub(super) fn connections_of(&self, agent: Peer, port: Option<PortId>) -> usize {
         let counts = |connection: &&Connection| {
             connection.agent == agent && connection.port == port && connection.is_known_to_agent()
@@ -196,12 +199,12 @@ impl Connections {
         self.by_id.values().filter(counts).count()
     }
 
-    /// How many connections were refused because there were too many.
+    /// The number of connections refused because of the connection limit.
     pub(super) fn refused(&self) -> u64 {
         self.refused
     }
 
-    /// Whether there is no room for another connection.
+    /// Whether the connection limit is reached.
     pub(super) fn is_full(&self) -> bool {
         self.by_id.len() >= self.count_max
     }
@@ -237,25 +240,26 @@ impl Connections {
         self.get(conn).is_some_and(|connection| connection.stage == Stage::Open)
     }
 
-    /// The address that `conn` dials.
+    /// The address that `conn` is dialling.
     pub(super) fn dialled(&self, conn: ConnId) -> Option<SocketAddr> {
         let is_dialling = |connection: &&Connection| matches!(connection.stage, Stage::Dialling(_));
         self.get(conn).filter(is_dialling).map(|connection| connection.peer)
     }
 
-    /// How many bytes wait to be sent on all connections.
+    /// The total number of bytes in all send queues.
     pub(super) fn queued_bytes(&self) -> usize {
         self.by_id.values().map(|connection| connection.queue.bytes()).sum()
     }
 
-    /// Whether so much waits on a connection that no more should be sent for now. A connection whose other side takes nothing does not count.
+    /// Whether some send queue is long enough to require back-pressure. Ignores connections whose peer has
+    /// stopped reading.
     pub(super) fn is_congested(&self, now: Time) -> bool {
         self.by_id.values().any(|connection| {
             connection.queue.bytes() > CONGESTED_BYTES && now.since(connection.progress_at) < PROGRESS_LIMIT
         })
     }
 
-    /// The open connections whose other side has neither taken nor sent anything for this long, although something waits for it.
+    /// The open connections with queued data whose peer has neither read nor sent anything for `limit`.
     pub(super) fn stuck(&self, now: Time, limit: Duration) -> Vec<ConnId> {
         let is_stuck = |connection: &Connection| {
             connection.stage == Stage::Open
@@ -265,18 +269,18 @@ impl Connections {
         self.by_id.iter().filter(|(_, connection)| is_stuck(connection)).map(|(conn, _)| *conn).collect()
     }
 
-    /// Whether `conn` is one of the connections.
+    /// Whether `conn` is an agent's connection.
     pub(super) fn holds(&self, conn: ConnId) -> bool {
         self.by_id.contains_key(&conn)
     }
 
-    /// What waits to be sent on `conn`.
+    /// The send queue of `conn`.
     pub(super) fn outgoing(&self, conn: ConnId) -> Option<&OutQueue> {
         self.by_id.get(&conn).map(|connection| &connection.queue)
     }
 
-    /// Whether the host may read from `conn`, as far as this connection is concerned. A client that does not read is not read either. A dialled connection is always
-    /// read: if both ends belonged to such hosts, they could wait for each other forever.
+    /// Whether this connection's own state allows reading from it. A client that does not read its replies is
+    /// paused. Dialled connections are never paused: if both ends paused, they would deadlock.
     pub(super) fn may_read(&self, conn: ConnId) -> bool {
         self.by_id.get(&conn).is_some_and(|connection| {
             connection.port.is_none() || connection.queue.bytes() < QUEUE_BYTES_HIGH
@@ -305,8 +309,9 @@ impl Connections {
         self.weigh(conn).map_or(Pushed::Queued, Pushed::Overloaded)
     }
 
-    /// Measures the memory of a connection again. If all connections together hold too much, returns the one that holds the most, to be closed. A limit for each
-    /// connection would either be too large for all together or too small for one.
+    /// Updates a connection's memory usage. If the total exceeds the limit, returns the largest connection,
+    /// which the caller must close. A per-connection limit alone would be either too large in total or too
+    /// small for a single connection.
     pub(super) fn weigh(&mut self, conn: ConnId) -> Option<ConnId> {
         let connection = self.by_id.get_mut(&conn)?;
         let held =
@@ -319,7 +324,7 @@ impl Connections {
         self.by_id.iter().max_by_key(|(_, connection)| connection.held_bytes).map(|(conn, _)| *conn)
     }
 
-    /// Moves a connection to another state, with a time limit for it.
+    /// Moves a connection to another stage, with an optional deadline for leaving it.
     pub(super) fn go_on(&mut self, conn: ConnId, stage: Stage, limit: Option<Time>) {
         let Some(connection) = self.by_id.get_mut(&conn) else { return };
         connection.stage = stage;
@@ -331,24 +336,24 @@ impl Connections {
         }
     }
 
-    /// The next connection whose time limit has passed.
+    /// The next connection whose deadline has passed.
     pub(super) fn next_late(&self, now: Time) -> Option<ConnId> {
         self.limits.first().filter(|(at, _)| *at <= now).map(|(_, conn)| *conn)
     }
 
-    /// The first time limit of a connection.
+    /// The earliest deadline of any connection.
     pub(super) fn deadline(&self) -> Option<Time> {
         self.limits.first().map(|(at, _)| *at)
     }
 
-    /// Notes that the host has taken `conn` from the list of connections with new bytes to send.
+    /// Records that the host has taken `conn` from the list of connections to flush.
     pub(super) fn note_taken(&mut self, conn: ConnId) {
         if let Some(connection) = self.by_id.get_mut(&conn) {
             connection.touched = false;
         }
     }
 
-    /// Notes that the host could not send the queue of `conn` at once.
+    /// Records that a write to `conn` would have blocked.
     pub(super) fn note_held_up(&mut self, conn: ConnId) {
         if let Some(connection) = self.by_id.get_mut(&conn) {
             connection.write_blocked = true;
@@ -371,13 +376,13 @@ impl Connections {
     }
 }
 
-/// What has become of bytes for a connection.
+/// The result of queueing bytes on a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Pushed {
     Queued,
-    /// The connection is closed.
+    /// The connection is closed, so the bytes were dropped.
     Dropped,
-    /// Too much waits on this connection, which has to be closed.
+    /// This connection has too much data queued and must be closed.
     Overloaded(ConnId),
 }
 
@@ -410,12 +415,12 @@ impl Connection {
         }
     }
 
-    /// Whether its agent has got the event that it opened, and not the one that it closed.
+    /// Whether the agent has received `Opened` for this connection but not yet `Closed`.
     pub(super) fn is_known_to_agent(&self) -> bool {
         matches!(self.stage, Stage::Open | Stage::HangingUp)
     }
 
-    /// The queue is empty. `true` if the agent is to get a `Drained` event.
+    /// Call when the queue has become empty. Returns `true` if the agent should get a `Drained` event.
     pub(super) fn take_drained(&mut self) -> bool {
         let worth = self.write_blocked || self.unannounced_bytes >= DRAINED_BYTES;
         if worth {
@@ -424,13 +429,13 @@ impl Connection {
         worth
     }
 
-    /// The other side has taken `written` bytes of the queue.
+    /// Removes `written` sent bytes from the queue.
     pub(super) fn advance(&mut self, written: usize, now: Time) {
         self.queue.advance(written);
         self.progress_at = now;
     }
 
-    /// The port is known through which the connection came in.
+    /// Assigns an incoming connection to its port and that port's agent.
     pub(super) fn lead_to(&mut self, port: &Port) {
         (self.agent, self.port, self.naming) = (port.agent, Some(port.id), None);
         if let Traffic::Connections(stream) = port.carries {
@@ -440,7 +445,7 @@ impl Connection {
 
     fn push(&mut self, conn: ConnId, bytes: Bytes, out: &mut Outputs) {
         self.unannounced_bytes += bytes.len();
-        // Copying a short frame behind the others costs less than a part of its own in each vectored write.
+        // Copying a short frame into the tail buffer is cheaper than a separate slice in each vectored write.
         if bytes.len() < SHORT_BYTES {
             self.queue.push_short(&bytes);
         } else {
@@ -452,25 +457,25 @@ impl Connection {
     }
 }
 
-/// The memory of each connection on average, and the bounds of the limit for all together.
+/// The total memory limit allows this much per connection, clamped to the two bounds below.
 const HELD_BYTES_EACH: usize = 64 * 1024;
 const HELD_BYTES_LEAST: usize = 32 * 1024 * 1024;
 const HELD_BYTES_MOST: usize = 512 * 1024 * 1024;
-/// A connection that came in through a port is not read while its queue is longer than this.
+/// An incoming connection is paused while its send queue is longer than this.
 const QUEUE_BYTES_HIGH: usize = 1024 * 1024;
 /// Frames below this length are copied into one buffer.
 const SHORT_BYTES: usize = 1024;
 
-/// Above this many bytes on one connection, masters have to wait.
+/// Masters are paused while a connection has more than this queued.
 const CONGESTED_BYTES: usize = 4 * 1024 * 1024;
-/// A connection whose other side has taken nothing for this long no longer holds back masters.
+/// A connection whose peer has read nothing for this long no longer pauses masters.
 const PROGRESS_LIMIT: Duration = Duration::from_secs(2);
 
 /// How long a dial may take.
 pub(super) const DIAL_LIMIT: Duration = Duration::from_secs(5);
 /// How long a client may take for the TLS handshake.
 pub(super) const HANDSHAKE_LIMIT: Duration = Duration::from_secs(5);
-/// How long the other side may take to read the queue before the connection ends.
+/// How long the peer may take to read the remaining queue of a closing connection.
 pub(super) const FLUSH_LIMIT: Duration = Duration::from_secs(10);
-/// How long it may then take to close the connection.
+/// How long the peer may then take to close its side.
 pub(super) const ENDING_LIMIT: Duration = Duration::from_secs(2);

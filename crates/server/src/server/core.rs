@@ -1,10 +1,13 @@
-//! The core: what a lab's server, a box and a member of an overlay share. What each of them does differently is its [`Role`].
+//! The core: the logic shared by lab servers, boxes and overlay members. A [`Role`] supplies the parts that
+//! differ.
 //!
-//! **The path of a message.** Received bytes go to [`Core::received`]. The link manager knows whose connection it is, and the link's reader cuts the bytes
-//! into pieces. The role passes each piece to an agent with [`Core::deliver`]. The agent's outputs are carried out before the next input: answers go to
-//! sessions, everything else to the role, which sends messages through the link manager.
+//! **The path of a message.** Received bytes go to [`Core::received`]. The link manager identifies the peer,
+//! and the link's reader splits the bytes into lines or frames. The role delivers each of them to an agent
+//! with [`Core::deliver`]. The agent's outputs are executed before the next input: replies go to sessions,
+//! and everything else goes to the role, which sends messages through the link manager.
 //!
-//! A role imports this module, never the other way round. Roles are type parameters, so a message costs no dynamic dispatch.
+//! Roles import this module, never the other way round. Roles are type parameters, so a message costs no
+//! dynamic dispatch.
 
 use std::collections::VecDeque;
 
@@ -24,7 +27,7 @@ use super::outputs::{Action, ConnId, Outputs};
 use super::settings::Settings;
 use super::tracing::Tracing;
 
-/// How many inputs that wait for agents are delivered before the sockets get their turn again.
+/// The maximum number of queued inputs delivered to agents before the sockets are served again.
 const WAITING_INPUTS_PER_TURN: usize = 4096;
 
 /// A server without its masters.
@@ -38,23 +41,23 @@ pub(super) struct Core<R> {
     pub(super) tracing: Tracing,
     pub(super) role: Box<R>,
     pub(super) started: Time,
-    /// The process is about to end: no input has an effect any more.
+    /// Set when the process is about to exit. All further inputs are ignored.
     pub(super) ending: bool,
-    /// What agents have sent to sessions, in order.
+    /// The agents' pending outputs to sessions, in order.
     pub(super) session_outputs: VecDeque<SessionOutput>,
     misunderstood: u64,
 }
 
-/// What an agent sends to a session.
+/// An output from an agent to a session.
 #[derive(Debug)]
 pub(super) enum SessionOutput {
-    /// The answer to a command.
+    /// The reply to a command.
     Answer(Request, Vec<Bytes>),
-    /// A line that is no answer.
+    /// An unsolicited line.
     Line(ConnId, Bytes),
 }
 
-/// What a server is for: the part in which a lab's server, a box and a member of an overlay differ.
+/// The behaviour that differs between lab servers, boxes and overlay members.
 pub(super) trait Role: Sized {
     /// The agent that gets the commands of the session on `conn`.
     fn agent_of_session(&self, conn: ConnId) -> Option<Peer>;
@@ -62,64 +65,64 @@ pub(super) trait Role: Sized {
     /// The name of an agent, for log lines and traces.
     fn agent_name(&self, agent: Peer) -> &str;
 
-    /// A command as a trace shows it.
+    /// Formats a command for the trace.
     fn command_text(&self, _agent: Peer, line: String) -> String {
         line
     }
 
-    /// A command that this server carries out itself, although the session has an agent.
+    /// A command that the server executes itself, even if the session has an agent.
     fn own_command(&self) -> Option<&'static [u8]> {
         None
     }
 
-    /// Carries out a command that the session's agent did not take.
+    /// Executes a command that the session's agent did not consume.
     fn command(core: &mut Core<Self>, batch: &mut Batch<'_>, line: &[u8], agent: Option<Peer>, now: Time);
 
-    /// A master has connected.
+    /// Called when a master connects.
     fn session_opened(_core: &mut Core<Self>, _conn: ConnId) {}
 
-    /// A session has ended.
+    /// Called when a session ends.
     fn session_closed(_core: &mut Core<Self>, _conn: ConnId) {}
 
-    /// Whether the session on `conn` has to wait before more of its commands are read.
+    /// Whether back-pressure pauses the session on `conn`.
     fn holds_back(core: &Core<Self>, _conn: ConnId, now: Time) -> bool {
         core.links.congested(now)
     }
 
-    /// A connection came in at the port for other servers.
+    /// Called when a connection is accepted on the link port.
     fn link_accepted(core: &mut Core<Self>, now: Time) -> ConnId {
         core.links.accepted(now, &mut core.outputs)
     }
 
-    /// A link came up.
+    /// Called when a link comes up.
     fn link_up(_core: &mut Core<Self>, _peer: ServerId, _epoch: Epoch, _now: Time) {}
 
-    /// A link went down.
+    /// Called when a link goes down.
     fn link_down(_core: &mut Core<Self>, _peer: ServerId, _epoch: Epoch, _why: Why, _now: Time) {}
 
-    /// A link has received a piece.
+    /// Called when a link receives lines or a frame.
     fn received(_core: &mut Core<Self>, _conn: ConnId, _from: ServerId, _piece: Piece<'_>, _now: Time) {}
 
-    /// The network has an event for an agent.
+    /// Delivers a network event to an agent.
     fn network_event(core: &mut Core<Self>, agent: Peer, event: NetworkEvent<'_>, now: Time) {
         core.deliver(agent, Input::Outside(event), now);
     }
 
-    /// Whether the host may read from the connection of an agent now.
+    /// Whether the host may read from an agent's connection now.
     fn may_read(_core: &Core<Self>, _conn: ConnId, _now: Time) -> bool {
         true
     }
 
-    /// Carries out an output of an agent. Answers and notes are the core's.
+    /// Executes an agent's output. The core handles replies and notes itself.
     fn carry_out(core: &mut Core<Self>, agent: Peer, output: Output<AgentBytes>, now: Time);
 
-    /// Delivers an input that has waited for an agent.
+    /// Delivers an input from the inbox to an agent.
     fn deliver_waiting(core: &mut Core<Self>, agent: Peer, waiting: Waiting, now: Time);
 
-    /// Does what is due at `now`.
+    /// Handles the role's timers that are due at `now`.
     fn timeout(_core: &mut Core<Self>, _now: Time) {}
 
-    /// When `timeout` is to be called, at the latest.
+    /// The latest time at which `timeout` must be called.
     fn deadline(&self) -> Option<Time> {
         None
     }
@@ -135,7 +138,7 @@ impl SessionOutput {
 }
 
 impl<R: Role> Core<R> {
-    /// A core without agents.
+    /// Creates a core without agents.
     pub(super) fn new(settings: Settings, role: R, now: Time) -> Self {
         let name = settings.links.roster.name(settings.links.roster.own());
         let mut tracing = Tracing::new(settings.tracing.then_some(name));
@@ -156,14 +159,14 @@ impl<R: Role> Core<R> {
         }
     }
 
-    /// A link has received bytes.
+    /// Handles bytes received on a link.
     pub(super) fn received(&mut self, conn: ConnId, bytes: &[u8], now: Time) {
         if !self.ending && self.links.received(conn, bytes, now, &mut self.outputs) {
             self.read(conn, bytes, now);
         }
     }
 
-    /// Cuts the bytes of a link into pieces and passes each to the role.
+    /// Splits a link's bytes into lines or frames, and passes them to the role.
     fn read(&mut self, conn: ConnId, mut bytes: &[u8], now: Time) {
         let Some((peer, mut reader)) = self.links.lend_reader(conn) else { return };
         loop {
@@ -178,12 +181,13 @@ impl<R: Role> Core<R> {
         }
     }
 
-    /// Delivers an input to an agent and carries out the outputs, up to the one that ends the process.
+    /// Delivers an input to an agent and executes its outputs. Outputs after one that stops the process are
+    /// discarded.
     pub(super) fn deliver(&mut self, agent: Peer, input: Input<'_, AgentBytes>, now: Time) {
         if self.ending {
             return;
         }
-        // The outbox is taken out while its outputs are carried out. No agent gets an input meanwhile.
+        // Take the outbox while its outputs are executed. No agent receives an input in the meantime.
         let mut outbox = std::mem::take(&mut self.agents.outbox);
         let Some(hosted) = self.agents.get_mut(agent) else {
             self.agents.outbox = outbox;
@@ -221,7 +225,7 @@ impl<R: Role> Core<R> {
         }
     }
 
-    /// Handles what the last input has caused: events of links and inputs that wait for agents.
+    /// Processes pending link events and the inputs queued in the inbox.
     pub(super) fn work(&mut self, now: Time) {
         if self.ending {
             return;
@@ -249,10 +253,10 @@ impl<R: Role> Core<R> {
         }
     }
 
-    /// Gives an agent its first input, unless it has had it.
+    /// Delivers `Start` to an agent, unless it has already started.
     pub(super) fn start_agent(&mut self, agent: Peer, now: Time) {
         let Some(hosted) = self.agents.get_mut(agent) else { return };
-        // A log that fails right after it was opened starts its agent a second time.
+        // If a log fails right after it was opened, `Start` is queued twice.
         if !std::mem::replace(&mut hosted.started, true) {
             let rerouted = hosted.rerouted.take();
             self.deliver(agent, Input::Start, now);
@@ -262,7 +266,7 @@ impl<R: Role> Core<R> {
         }
     }
 
-    /// Does what is due at `now`.
+    /// Handles all timers that are due at `now`.
     pub(super) fn timeout(&mut self, now: Time) {
         if self.ending {
             return;
@@ -270,7 +274,7 @@ impl<R: Role> Core<R> {
         self.links.timeout(now, &mut self.outputs);
         self.handle_link_events(now);
         for agent in self.agents.due(now) {
-            // Reading its log may have set a deadline before the agent starts. Starting sets it again.
+            // Log replay may have set a deadline before the agent started. Starting the agent sets it again.
             if self.agents.get(agent).is_some_and(|hosted| hosted.started) {
                 self.deliver(agent, Input::Timeout, now);
             }
@@ -279,19 +283,19 @@ impl<R: Role> Core<R> {
         R::timeout(self, now);
     }
 
-    /// When `timeout` is to be called, at the latest.
+    /// The latest time at which `timeout` must be called.
     pub(super) fn deadline(&self) -> Time {
         let others = [self.agents.deadline(), self.connections.deadline(), self.role.deadline()];
         others.into_iter().flatten().fold(self.links.deadline(), Time::min)
     }
 
-    /// Ends the process, by [`Action::Crash`] or [`Action::Stop`].
+    /// Stops the process with [`Action::Crash`] or [`Action::Stop`].
     pub(super) fn end(&mut self, action: Action, now: Time) {
         let event = if action == Action::Crash { What::Crash } else { What::Stop };
         self.end_as(action, event, now);
     }
 
-    /// Ends the process, with `event` as the last one in its trace.
+    /// Stops the process, with `event` as the last event of its trace.
     pub(super) fn end_as(&mut self, action: Action, event: What, now: Time) {
         if self.ending {
             return;
@@ -301,16 +305,16 @@ impl<R: Role> Core<R> {
         self.ending = true;
     }
 
-    /// Keeps no more events for a trace.
+    /// Stops recording trace events.
     pub(super) fn end_trace(&mut self) {
         self.tracing.end();
         self.agents.outbox = Outbox::default();
     }
 }
 
-/// Commands of masters.
+/// Commands from masters.
 impl<R: Role> Core<R> {
-    /// Carries out the commands of one read, in order.
+    /// Executes the commands from one read, in order.
     pub(super) fn command(&mut self, batch: &mut Batch<'_>, now: Time) {
         while !self.ending && batch.may_go_on() {
             let agent = self.role.agent_of_session(batch.conn());
@@ -320,7 +324,8 @@ impl<R: Role> Core<R> {
                 && self.agents.get(agent).is_some_and(|hosted| hosted.started)
             {
                 let taken = Taken::default();
-                // A trace has a line for each command, followed by its effects.
+                // When tracing, offer one command at a time, so that each is followed by its effects in the
+                // trace.
                 let commands = batch.offer(&taken, self.tracing.is_on() || own.is_some());
                 let offered_bytes = commands.rest_bytes();
                 self.trace_command(agent, commands.peek(), now);
@@ -352,7 +357,8 @@ impl<R: Role> Core<R> {
         }
     }
 
-    /// Sends a master its outputs while its commands are being handled: the size of its answers may hold back its next commands.
+    /// Passes outputs to a master while its batch is still being handled, because large replies must be able
+    /// to pause its next commands.
     fn send_session_outputs(&mut self, batch: &mut Batch<'_>) {
         let conn = batch.conn();
         while self.session_outputs.front().is_some_and(|output| output.is_for(conn))

@@ -1,4 +1,4 @@
-//! The agents of one server: their deadlines, the inputs that wait for them, and the commands that they have not answered.
+//! The agents of one server, with their deadlines, queued inputs and unanswered commands.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -12,35 +12,35 @@ use ovid_agent::{
 
 use super::outputs::ConnId;
 
-/// How many bytes of messages may wait between agents of one server.
+/// The size limit of the inbox, which queues messages between agents on the same server.
 const INBOX_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Above this, sessions that are attached to agents have to wait.
+/// Above this inbox size, sessions that are attached to agents are paused.
 const INBOX_BYTES_CROWDED: usize = 1024 * 1024;
-/// The memory of an inbox entry besides its payload.
+/// The memory overhead of an inbox entry.
 const ENTRY_BYTES: usize = 96;
 
 /// An agent with the state that its host keeps for it.
 pub(super) struct Hosted {
     pub(super) agent: Box<dyn ErasedAgent>,
-    /// It has got its first input, `Start`.
+    /// Whether the agent has received its first input, `Start`.
     pub(super) started: bool,
-    /// The links that it was notified of.
+    /// The links that the agent has been told are up.
     pub(super) up: BTreeMap<Peer, Epoch>,
     deadline: Option<Time>,
-    /// Its new routes, if they changed before it started: it gets them afterwards.
+    /// The agent's new routes, if they changed before it started. They are delivered after `Start`.
     pub(super) rerouted: Option<Vec<String>>,
-    /// The commands that it has taken and not answered yet.
+    /// The commands that the agent has consumed but not yet answered.
     owed: BTreeSet<Request>,
 }
 
-/// An input that waits for an agent of this server.
+/// An input queued for an agent of this server.
 #[derive(Debug)]
 pub(super) enum Waiting {
-    /// Its first input.
+    /// The agent's first input.
     Start,
-    /// Its routes have changed.
+    /// The agent's routes have changed.
     Rerouted(Vec<String>),
-    /// A message of another agent of this server.
+    /// A message from another agent on this server.
     Message { from: Peer, port: Port, bytes: Bytes },
     /// A record has become durable.
     Committed { index: Index, record: Bytes },
@@ -50,22 +50,23 @@ pub(super) enum Waiting {
     Barrier { token: u64 },
     /// The result of a range scan.
     Rows { looked: RangeRows },
-    /// The disk of an agent that is a log itself accepts no more writes.
+    /// The store of a replicated log member accepts no more writes.
     StoreFailed { why: String },
-    /// No input: the agent has asked to start anew with an empty disk.
+    /// Not an input: the agent has asked to be restarted with an empty store.
     Discard,
     /// The result of a network request.
     Network(NetworkOutcome),
 }
 
-/// A result of a network request that was found while the agent's outputs were carried out.
+/// The result of a network request that was known immediately. It is queued because the agent's outputs were
+/// still being executed.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum NetworkOutcome {
-    /// The port is open, since others have the address already.
+    /// The port shares a listener that is already open.
     Listening { port: PortId, at: SocketAddr },
     /// The port cannot be opened.
     NotListening { port: PortId, why: &'static str },
-    /// There are too many connections for its dial.
+    /// A dial failed because of the connection limit.
     NoRoom { token: u64 },
     /// A connection is closed.
     Closed { conn: ConnId, why: Why },
@@ -78,12 +79,13 @@ pub(super) struct Hosting {
     deadlines: BTreeSet<(Time, Peer)>,
     inbox: VecDeque<(Peer, Waiting)>,
     inbox_bytes: usize,
-    /// How many entries have left the inbox, which is the number of its first entry. That one is never void.
+    /// The sequence number of the first inbox entry. That entry is never stale.
     inbox_first: u64,
-    /// Removed agents, each with the number of the first entry after its removal. Older entries to or from the agent are void. They are skipped when their turn
-    /// comes: searching the inbox at each removal would take too long with many agents.
+    /// For each removed agent, the sequence number of the first entry after its removal. Earlier entries to
+    /// or from that agent are stale. They are skipped lazily, because scanning the inbox on each removal
+    /// would be too slow with many agents.
     removed: BTreeMap<Peer, u64>,
-    /// Empty between two inputs. It is kept so that its memory is used again.
+    /// Empty between inputs. Kept to reuse its allocation.
     pub(super) outbox: Outbox<AgentBytes>,
 }
 
@@ -107,8 +109,8 @@ impl Hosting {
         self.agents.insert(peer, hosted);
     }
 
-    /// Removes an agent, the inputs that wait for it, and its messages to others, which would arrive after the end of its link. Returns the commands that it has
-    /// not answered.
+    /// Removes an agent and its queued inputs. Also drops its queued messages to others, which would
+    /// otherwise arrive after its `LinkDown`. Returns the commands that it has not answered.
     pub(super) fn remove(&mut self, peer: Peer) -> BTreeSet<Request> {
         let gone = self.agents.remove(&peer);
         if let Some(at) = gone.as_ref().and_then(|hosted| hosted.deadline) {
@@ -119,7 +121,7 @@ impl Hosting {
         gone.map(|hosted| hosted.owed).unwrap_or_default()
     }
 
-    /// Drops void entries until the first one is valid.
+    /// Drops stale entries from the front of the inbox.
     fn drop_void(&mut self) {
         while let Some((to, waiting)) = self.inbox.front() {
             let is_gone = |peer: &Peer| self.removed.get(peer).is_some_and(|end| self.inbox_first < *end);
@@ -139,21 +141,21 @@ impl Hosting {
         Some((to, waiting))
     }
 
-    /// Notes that an agent may owe an answer to a command.
+    /// Records that an agent may owe a reply to a command.
     pub(super) fn owe(&mut self, peer: Peer, request: Request) {
         if let Some(hosted) = self.agents.get_mut(&peer) {
             hosted.owed.insert(request);
         }
     }
 
-    /// Notes that an agent no longer owes this answer.
+    /// Records that an agent no longer owes this reply.
     pub(super) fn forgive(&mut self, peer: Peer, request: Request) {
         if let Some(hosted) = self.agents.get_mut(&peer) {
             hosted.owed.remove(&request);
         }
     }
 
-    /// A session has ended: an agent no longer owes it any answers.
+    /// Cancels all replies that an agent owes to a session that has ended.
     pub(super) fn forgive_all(&mut self, peer: Peer, session: Session) {
         if let Some(hosted) = self.agents.get_mut(&peer) {
             hosted.owed.retain(|request| request.session != session);
@@ -168,12 +170,12 @@ impl Hosting {
         self.agents.get_mut(&peer)
     }
 
-    /// All agents, ascending.
+    /// All agents, in order of id.
     pub(super) fn peers(&self) -> Vec<Peer> {
         self.agents.keys().copied().collect()
     }
 
-    /// Reads the deadline of an agent.
+    /// Updates the timer queue with an agent's current deadline.
     pub(super) fn rearm(&mut self, peer: Peer) {
         let Some(hosted) = self.agents.get_mut(&peer) else { return };
         let wanted = hosted.agent.deadline();
@@ -189,7 +191,8 @@ impl Hosting {
         hosted.deadline = wanted;
     }
 
-    /// Takes the agents whose deadline has passed, each once. One that sets another deadline in the past waits for the next turn.
+    /// Takes the agents whose deadline has passed, each once. An agent that sets another deadline in the past
+    /// waits for the next turn.
     pub(super) fn due(&mut self, now: Time) -> Vec<Peer> {
         let mut due = Vec::new();
         while self.deadlines.first().is_some_and(|(at, _)| *at <= now)
@@ -203,20 +206,20 @@ impl Hosting {
         due
     }
 
-    /// The first deadline of the agents; now, if an input waits for one.
+    /// The earliest deadline of any agent. Immediate if the inbox is not empty.
     pub(super) fn deadline(&self) -> Option<Time> {
         if self.inbox.is_empty() { self.deadlines.first().map(|(at, _)| *at) } else { Some(Time::ZERO) }
     }
 
-    /// Whether more inputs wait than can be delivered in a turn or two.
+    /// Whether more inputs are queued than one or two turns can deliver.
     pub(super) fn is_crowded(&self) -> bool {
         self.inbox_bytes > INBOX_BYTES_CROWDED
     }
 
-    /// Adds an input to the inbox. `false` if there is no room.
+    /// Adds an input to the inbox. Returns `false` if the inbox is full.
     pub(super) fn post(&mut self, to: Peer, waiting: Waiting) -> bool {
         let bytes = waiting.footprint_bytes();
-        // Inputs of the host itself need no limit: each answers a request.
+        // Only messages are limited. Every other input is the response to a request.
         if matches!(waiting, Waiting::Message { .. }) && self.inbox_bytes + bytes > INBOX_BYTES_MAX {
             return false;
         }
@@ -295,7 +298,7 @@ mod tests {
             assert!(hosting.post(Peer(to), message(from)));
         }
         hosting.remove(Peer(1));
-        // Its successor of the same name gets what comes after that.
+        // A new agent with the same name receives the inputs queued after the removal.
         hosting.insert(Peer(1), idle());
         hosting.post(Peer(1), Waiting::Start);
         hosting.post(Peer(0), message(1));

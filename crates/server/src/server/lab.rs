@@ -1,4 +1,4 @@
-//! The role of a lab's server: it hosts the chatroom, which sends lines over a link to every other server.
+//! The role of a lab server: it hosts the chat room, which sends lines over a link to every other server.
 
 use bytes::Bytes;
 use log::info;
@@ -15,12 +15,12 @@ use super::outputs::{Action, ConnId};
 use super::settings::Settings;
 use crate::chatroom;
 
-/// A lab's server has no state of its own.
+/// A lab server needs no state beyond the core.
 #[derive(Debug)]
 pub(super) struct LabRole;
 
 impl Core<LabRole> {
-    /// The core of a lab's server, whose message log takes at most `log_bytes_max` bytes.
+    /// Creates the core of a lab server, whose message log holds at most `log_bytes_max` bytes.
     pub(super) fn of_lab(settings: Settings, log_bytes_max: usize, now: Time) -> Self {
         let own = settings.links.roster.own();
         let mut core = Self::new(settings, LabRole, now);
@@ -43,7 +43,7 @@ impl Core<LabRole> {
         }
     }
 
-    /// The answer to `alive`.
+    /// The reply to `alive`.
     fn alive(&self) -> String {
         let ids: Vec<String> = self.links.alive().map(|id| id.to_string()).collect();
         format!("alive {}", ids.join(","))
@@ -91,14 +91,14 @@ impl Role for LabRole {
     }
 
     fn carry_out(core: &mut Core<Self>, _: Peer, output: Output<AgentBytes>, now: Time) {
-        // The chatroom has no other outputs.
+        // The chat room has no other outputs.
         if let Output::Lines { to, lines } = output {
             core.send_lines(to, &lines, now);
         }
     }
 
     fn deliver_waiting(core: &mut Core<Self>, agent: Peer, waiting: Waiting, now: Time) {
-        // Nothing else waits for a chatroom.
+        // No other input is ever queued for the chat room.
         if matches!(waiting, Waiting::Start) {
             core.start_agent(agent, now);
         }

@@ -1,7 +1,7 @@
-//! One connection between two servers: it cuts received bytes into pieces and keeps a queue of bytes to send.
+//! One connection between two servers. It splits received bytes into lines or frames, and has a send queue.
 //!
-//! A link starts unidentified: only the peer's first line says which server it is. A link knows nothing of other links. The link manager decides which of two
-//! links to the same peer stays.
+//! A link starts out unidentified, until the peer's first line says which server it is. A link knows nothing
+//! about other links. The link manager decides which of two links to the same peer to keep.
 
 use memchr::memchr;
 use ovid_agent::Why;
@@ -13,15 +13,15 @@ use ovid_agent::wire::{
 
 use super::queue::OutQueue;
 
-/// The longest first line. Connections get little memory before they are identified.
+/// The size limit of the first line, so that unidentified connections use little memory.
 const FIRST_LINE_BYTES_MAX: usize = 64 * 1024;
 
 /// Who opened the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Direction {
-    /// This server did, to reach this peer.
+    /// This server dialled the given peer.
     Dialled(ServerId),
-    /// The other side did.
+    /// The other side dialled.
     Accepted,
 }
 
@@ -35,13 +35,13 @@ pub(super) enum Stage {
         /// Everything that was received so far.
         received: Vec<u8>,
     },
-    /// The peer is known, but its older link has to be read to its end first.
+    /// The peer is identified, but its previous link must be drained first.
     Waiting {
         peer: ServerId,
         /// Everything that was received so far.
         received: Vec<u8>,
     },
-    /// The peer's one link.
+    /// The link is the peer's current link.
     Up { peer: ServerId },
 }
 
@@ -52,52 +52,53 @@ pub(super) struct Link {
     pub(super) stage: Stage,
     pub(super) queue: OutQueue,
     pub(super) last_received: Time,
-    /// Whether the queue has grown past its high-water mark and not fallen below the low one since.
+    /// Set when the queue grows past its high-water mark, and cleared when it falls to the low-water mark.
     pub(super) congested: bool,
-    /// Set when the link is being given up: nothing more is sent, and it is closed once it has been read to its end.
+    /// Set when the link is closing: nothing more is sent, and it is closed once it has been drained.
     pub(super) leaving: Option<(Why, &'static str)>,
-    /// When bytes were last taken from the queue.
+    /// When the send queue last made progress.
     pub(super) last_progress: Time,
     pub(super) up_since: Option<Time>,
-    /// When the link is closed unless it has reached its next state.
+    /// The deadline for reaching the next stage, after which the link is closed.
     pub(super) limit: Option<Time>,
-    /// The name of the connection in traces, the same at both ends. Empty without a trace.
+    /// The connection's name in traces, the same at both ends. Empty if tracing is off.
     pub(super) label: String,
     pings: Pings,
-    /// Lent out while its pieces are handled.
+    /// Lent out while the received data is being handled.
     reader: Option<Reader>,
 }
 
-/// What happened since the last ticks of the heartbeat.
+/// The traffic around the last heartbeat tick, which decides whether a ping can be skipped.
 #[derive(Debug, Default)]
 struct Pings {
     sent_since_tick: bool,
     pinged_last_tick: bool,
 }
 
-/// The receiving half. It is separate so that the server can change while a piece is borrowed from it.
+/// The receiving half of a link. It is separate so that the server can be mutated while a piece borrows from
+/// it.
 #[derive(Debug)]
 pub(super) enum Reader {
-    /// The lines of a lab.
+    /// The lab's line protocol.
     Lines {
         cutter: LineCutter,
-        /// The sender and the beginning of all its messages, once the peer is known.
+        /// The peer, once identified. `msg_prefix` is the expected prefix of its messages.
         peer: ServerId,
         msg_prefix: Vec<u8>,
         bad_lines: u64,
     },
-    /// The frames of agents.
+    /// Frames between agents.
     Frames(FrameCutter),
 }
 
-/// A part of a stream that can be handled by itself.
+/// A self-contained part of the received stream.
 #[derive(Debug)]
 pub(super) enum Piece<'a> {
-    /// The messages among a region of lines.
+    /// The messages in a run of complete lines.
     Lines(Messages<'a>),
     /// An agent's frame.
     Frame(Frame<'a>),
-    /// A line that is too long.
+    /// A line that was skipped because it is too long.
     Skipped,
 }
 
@@ -111,7 +112,8 @@ impl Reader {
         }
     }
 
-    /// Takes the next piece from the front of `bytes`; `None` when they are used up. After an error the stream cannot be read any further.
+    /// Takes the next piece from the front of `bytes`, or returns `None` when they are used up. An error is
+    /// fatal to the stream.
     pub(super) fn cut<'s, 'b: 's>(
         &'s mut self,
         bytes: &mut &'b [u8],
@@ -170,8 +172,8 @@ impl Link {
         }
     }
 
-    /// Takes bytes of a link that is not identified. Returns the first line without its newline, once it is complete. An error means that the other side is
-    /// no server.
+    /// Buffers the bytes of an unidentified link. Returns the first line, without its newline, once it is
+    /// complete. Fails if the other side is not a server.
     pub(super) fn receive_first_line(&mut self, bytes: &[u8]) -> Result<Option<&[u8]>, LineError> {
         let Stage::Unidentified { received } = &mut self.stage else { return Ok(None) };
         received.extend_from_slice(bytes);
@@ -183,7 +185,7 @@ impl Link {
         }
     }
 
-    /// Keeps `bytes` until the link comes up.
+    /// Buffers `bytes` until the link comes up.
     pub(super) fn hold(&mut self, bytes: &[u8]) {
         if let Stage::Waiting { received, .. } = &mut self.stage {
             received.extend_from_slice(bytes);
@@ -198,7 +200,7 @@ impl Link {
         }
     }
 
-    /// Moves to [`Stage::Up`] and returns the bytes received so far, to be read now.
+    /// Moves to [`Stage::Up`], and returns the buffered bytes for the caller to process.
     pub(super) fn come_up(&mut self, peer: ServerId, now: Time) -> Vec<u8> {
         self.up_since = Some(now);
         if let Some(reader) = &mut self.reader {
@@ -211,7 +213,7 @@ impl Link {
         }
     }
 
-    /// Lends out the reader of a link whose peer is known. [`Link::return_reader`] gives it back.
+    /// Lends out the reader of an identified link. Give it back with [`Link::return_reader`].
     pub(super) fn lend_reader(&mut self) -> Option<(ServerId, Reader)> {
         Some((self.peer()?, self.reader.take()?))
     }
@@ -220,12 +222,13 @@ impl Link {
         self.reader = Some(reader);
     }
 
-    /// Notes that something other than a ping was queued.
+    /// Records that something other than a ping was queued.
     pub(super) fn note_sent(&mut self) {
         self.pings.sent_since_tick = true;
     }
 
-    /// Whether this tick has to send a ping. Other traffic replaces a ping, but never two in a row: other implementations may count only pings.
+    /// Whether this tick must send a ping. Other traffic can replace one ping but never two in a row, because
+    /// other implementations may count only pings.
     pub(super) fn owes_ping(&mut self) -> bool {
         let Pings { sent_since_tick, pinged_last_tick } = self.pings;
         let owes = !(sent_since_tick && pinged_last_tick);

@@ -1,18 +1,22 @@
-//! All links of one server: which peers are dialled, which peer a connection belongs to, which peers are alive.
+//! Manages all links of one server: dials peers, identifies connections and detects failures.
 //!
-//! **Problem.** Keep exactly one link to every other server of the grid, whatever peers, clients and networks do. Detect within a second that a peer has stopped
-//! answering.
+//! **Problem.** Keep exactly one link to every other server of the grid, whatever peers, clients and networks
+//! do. Detect within a second that a peer has stopped responding.
 //!
-//! **State.** A table of peers, each with at most one link that is up; the connections; the dials to come.
+//! **State.** A table of peers, each with at most one link that is up; the connections; and the scheduled
+//! dials.
 //!
 //! **Invariants.**
-//! - Of a pair of servers the one with the larger id dials. A connection in that direction is *canonical*. A link is up only after the peer's first line. Of two
-//!   connections to one peer the newest canonical one stays. Before it comes up, the old one is read to its end. What the old one has not sent is lost.
-//! - A silent peer is suspected: it does not count as alive, but its connection and its bounded queue stay. Only a closed connection or a full queue ends a
-//!   link.
-//! - This server always reads from all peers: two servers that stop reading each other would wait forever. Congestion only holds back masters.
+//! - In each pair of servers, the one with the larger id dials. A connection in that direction is
+//!   *canonical*. A link is up only after the peer's first line. If there are two connections to a peer, the
+//!   newest canonical one is kept. The old one is drained before the new one comes up, and its unsent data is
+//!   lost.
+//! - A silent peer is suspected: it does not count as alive, but it keeps its connection and its bounded
+//!   queue. Only a closed connection or a full queue ends a link.
+//! - A server always reads from all its peers, because two servers that stop reading from each other would
+//!   deadlock. Back-pressure applies only to masters.
 //!
-//! Source: the chatroom lab's failure detection; heartbeats are its `ping` lines.
+//! Source: the failure detector of the chat room lab. Heartbeats are its `ping` lines.
 
 mod dialler;
 mod heartbeat;
@@ -41,7 +45,8 @@ use super::queue::OutQueue;
 
 /// How long an accepted connection may take to send its first line.
 const STRANGER_LIMIT: Duration = Duration::from_secs(2);
-/// How long a dialled server may take to send its first line. Longer, since the system of a frozen server accepts connections for it.
+/// How long a dialled server may take to send its first line. This is longer because the kernel still accepts
+/// connections for a frozen process.
 const SILENT_PEER_LIMIT: Duration = Duration::from_secs(10);
 
 /// The settings of the link manager.
@@ -49,15 +54,15 @@ const SILENT_PEER_LIMIT: Duration = Duration::from_secs(10);
 pub struct LinkSettings {
     /// The members of the grid.
     pub roster: Roster,
-    /// A heartbeat is sent this often, or half as often while other traffic flows.
+    /// The heartbeat interval. It is doubled while other traffic flows.
     pub heartbeat: Duration,
-    /// A peer that was silent for this long is suspected.
+    /// A peer is suspected after being silent for this long.
     pub silence_max: Duration,
-    /// The longest line, or body of a frame, that is accepted, in bytes.
+    /// The maximum size of a received line or frame body, in bytes.
     pub line_bytes_max: usize,
-    /// The most that may wait for one peer, in bytes, before its link is dropped.
+    /// The size limit of each peer's send queue, in bytes. A link that exceeds it is dropped.
     pub queue_bytes_max: usize,
-    /// How many connections may be nameless at a time; more push out the oldest.
+    /// The maximum number of unidentified connections. Beyond it, the oldest is closed.
     pub strangers_max: usize,
 }
 
@@ -65,9 +70,9 @@ pub struct LinkSettings {
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "full", derive(utoipa::ToSchema))]
 pub enum PeerState {
-    /// It has a link, and has sent something lately.
+    /// The peer has a link and has sent data recently.
     Alive,
-    /// It has a link, but has been silent for too long.
+    /// The peer has a link but has been silent for too long.
     Suspected,
     Absent,
 }
@@ -75,25 +80,29 @@ pub enum PeerState {
 #[derive(Debug, Default)]
 struct Peer {
     link: Option<ConnId>,
-    /// A newer connection that comes up once `link` has been read to its end.
+    /// A newer connection that comes up once `link` has been drained.
     waiting: Option<ConnId>,
-    /// The dial in progress, until the peer's first line. Never two: each would cause further dials.
+    /// The dial in progress, until the peer's first line arrives. There is never a second one, because each
+    /// would trigger further redials.
     dialling: Option<ConnId>,
     suspected: bool,
-    /// When it last came up, went down, was suspected or was received again.
+    /// When the peer's state last changed.
     changed_at: Time,
-    /// Whether this server introduces itself by host name instead of address. Changes with each failed dial, since the peer may know only one of them.
+    /// Whether this server identifies itself to the peer by host name instead of by address. Alternates with
+    /// each rejected dial, since the peer may know only one form.
     by_name: bool,
-    /// The number of the last link to the peer that came up.
+    /// Counts the links to this peer that have come up.
     epoch: Epoch,
 }
 
-/// What has happened to links, in order. The core takes these events between two inputs, so no agent gets one while its outputs are carried out.
+/// A change in the state of a link. The core processes these in order between inputs, so no agent gets one
+/// while its outputs are being executed.
 #[derive(Debug)]
 pub(super) enum LinkEvent {
-    /// A peer's link came up. `received` are the bytes that arrived before, to be read now.
+    /// A peer's link came up. `received` holds the bytes that arrived earlier and must now be processed.
     Up { peer: ServerId, epoch: Epoch, conn: ConnId, received: Vec<u8> },
-    /// A peer that has a better link opened another connection. `received` are the bytes that arrived on it, to be read now.
+    /// A peer opened a redundant connection, which is being closed. `received` holds the bytes that arrived
+    /// on it and must now be processed.
     Superfluous { conn: ConnId, received: Vec<u8> },
     /// A peer's link is closed.
     Down { peer: ServerId, epoch: Epoch, label: String, why: Why },
@@ -109,19 +118,20 @@ pub struct LinkManager {
     settings: LinkSettings,
     ping: Bytes,
     links: BTreeMap<ConnId, Link>,
-    /// Indexed by number; the own entry stays empty.
+    /// Indexed by server id. This server's own entry is unused.
     peers: Vec<Peer>,
     events: VecDeque<LinkEvent>,
     dialler: Dialler,
     heartbeat: Heartbeat,
-    /// The deadlines of connections that are not up, soonest first. An entry is void if the link has another deadline since.
+    /// The deadlines of connections that are not up, soonest first. An entry is stale if the link's deadline
+    /// has changed since.
     limits: BTreeSet<(Time, ConnId)>,
     links_dropped: u64,
     refusals: u64,
 }
 
 impl LinkManager {
-    /// A link manager that starts to dial at `now`.
+    /// Creates a link manager that starts dialling at `now`.
     pub fn new(settings: LinkSettings, now: Time) -> Self {
         let roster = &settings.roster;
         let mut dialler = Dialler::new(roster.len());
@@ -142,7 +152,7 @@ impl LinkManager {
         }
     }
 
-    /// A connection came in at the link port. The result names it.
+    /// Reports a connection accepted on the link port. Returns its id.
     pub fn accepted(&mut self, now: Time, out: &mut Outputs) -> ConnId {
         let conn = out.new_conn();
         self.make_room_for_stranger(out);
@@ -152,7 +162,7 @@ impl LinkManager {
         conn
     }
 
-    /// A dial has succeeded.
+    /// Reports a successful dial.
     pub fn connected(&mut self, conn: ConnId, now: Time, out: &mut Outputs) {
         let Some(link) = self.links.get_mut(&conn) else { return };
         link.last_received = now;
@@ -161,7 +171,8 @@ impl LinkManager {
         self.greet(conn, out);
     }
 
-    /// Bytes arrived. `true` if they are to be read now, through [`LinkManager::lend_reader`].
+    /// Reports received bytes. Returns `true` if the caller must now process them with
+    /// [`LinkManager::lend_reader`].
     #[must_use]
     pub fn received(&mut self, conn: ConnId, bytes: &[u8], now: Time, out: &mut Outputs) -> bool {
         let Some(link) = self.links.get_mut(&conn) else { return false };
@@ -193,7 +204,8 @@ impl LinkManager {
         false
     }
 
-    /// A connection that is being given up has been read to its end: a newer one replaces it, it came too late, or its queue was full.
+    /// Reports that a closing connection has been drained. It was replaced by a newer one, was redundant, or
+    /// had a full queue.
     pub fn drained(&mut self, conn: ConnId, now: Time, out: &mut Outputs) {
         let Some(link) = self.links.get(&conn) else { return };
         let (why, text) = link.leaving.unwrap_or((Why::Closed, "replaced by a newer connection"));
@@ -201,7 +213,7 @@ impl LinkManager {
         self.closed(conn, why, text, now);
     }
 
-    /// The connection is closed: by the other side, by an error, or because the dial failed.
+    /// Reports that a connection was closed by the peer, broke, or could not be established.
     pub fn closed(&mut self, conn: ConnId, why: Why, text: &str, now: Time) {
         let Some(link) = self.links.remove(&conn) else { return };
         let peer = match (link.peer(), link.direction) {
@@ -245,24 +257,25 @@ impl LinkManager {
         }
     }
 
-    /// The peer and the reader of a link that is identified. [`LinkManager::return_reader`] gives the reader back.
+    /// Lends out the reader of an identified link, along with its peer. Give it back with
+    /// [`LinkManager::return_reader`].
     pub(super) fn lend_reader(&mut self, conn: ConnId) -> Option<(ServerId, Reader)> {
         self.links.get_mut(&conn)?.lend_reader()
     }
 
-    /// Takes a reader back, unless its link is closed.
+    /// Takes a reader back, or drops it if its link has been closed.
     pub(super) fn return_reader(&mut self, conn: ConnId, reader: Reader) {
         if let Some(link) = self.links.get_mut(&conn) {
             link.return_reader(reader);
         }
     }
 
-    /// The next event since the last call.
+    /// Takes the next pending event.
     pub(super) fn next_event(&mut self) -> Option<LinkEvent> {
         self.events.pop_front()
     }
 
-    /// Gives a link up: nothing more is sent, the link is read to its end, then it is closed.
+    /// Starts closing a link: stops sending, drains it, and then closes it.
     pub(super) fn leave(&mut self, conn: ConnId, why: Why, text: &'static str, out: &mut Outputs) {
         if let Some(link) = self.links.get_mut(&conn).filter(|link| link.leaving.is_none()) {
             link.leaving = Some((why, text));
@@ -270,7 +283,7 @@ impl LinkManager {
         }
     }
 
-    /// Closes a link whose stream cannot be read any further.
+    /// Closes a link after a protocol error.
     pub(super) fn give_up(&mut self, conn: ConnId, text: &str, now: Time, out: &mut Outputs) {
         if seldom::should_log(&mut self.refusals) {
             let so_far = self.refusals;
@@ -280,7 +293,7 @@ impl LinkManager {
         self.closed(conn, Why::Broken, text, now);
     }
 
-    /// Does what is due at `now`: heartbeats, suspicion, dials and expired deadlines.
+    /// Handles everything that is due at `now`: heartbeats, suspicion, dials and expired deadlines.
     pub fn timeout(&mut self, now: Time, out: &mut Outputs) {
         self.forgive_own_absence(now);
         if self.heartbeat.tick_due(now) {
@@ -303,13 +316,13 @@ impl LinkManager {
         }
     }
 
-    /// When `timeout` is to be called next, at the latest.
+    /// The latest time at which `timeout` must be called.
     pub fn deadline(&self) -> Time {
         let soonest_limit = self.limits.first().map(|(at, _)| *at);
         [self.dialler.next(), soonest_limit].into_iter().flatten().fold(self.heartbeat.deadline(), Time::min)
     }
 
-    /// What waits to be sent on `conn`.
+    /// The send queue of `conn`.
     pub fn outgoing(&self, conn: ConnId) -> Option<&OutQueue> {
         self.links.get(&conn).map(|link| &link.queue)
     }
@@ -331,7 +344,7 @@ impl LinkManager {
         }
     }
 
-    /// How many bytes wait to be sent to other servers.
+    /// The total number of bytes queued for other servers.
     pub fn queued_bytes(&self) -> usize {
         self.links.values().map(|link| link.queue.bytes()).sum()
     }
@@ -341,7 +354,7 @@ impl LinkManager {
         self.links_dropped
     }
 
-    /// The longest body of a frame, in bytes.
+    /// The maximum size of a frame body, in bytes.
     pub(super) fn frame_bytes_max(&self) -> usize {
         self.settings.line_bytes_max
     }
@@ -377,9 +390,9 @@ impl LinkManager {
         }
     }
 
-    /// Does not count the time during which this process did not run as silence of the peers.
+    /// If this process was stalled, excludes that time from the peers' silence.
     fn forgive_own_absence(&mut self, now: Time) {
-        // Only the heartbeat is always on time. Dials wait for later turns when many are due.
+        // Measure against the heartbeat deadline only. Dials can be late without a stall when many are due.
         let late_by = now.since(self.heartbeat.deadline());
         if late_by < ABSENCE_MIN {
             return;
@@ -395,17 +408,18 @@ impl LinkManager {
         for (conn, link) in &mut self.links {
             let perhaps_deaf = match link.stage {
                 Stage::Up { peer } => self.peers[peer.index()].suspected,
-                // The answer depends on the first line of the other side.
+                // Do not ping yet: the form of the ping depends on the peer's first line.
                 Stage::Unidentified { .. }
                     if link.direction == Direction::Accepted && self.settings.roster.answers_in_kind() =>
                 {
                     continue;
                 }
-                // A frozen server that this one has dialled gets the first line when it runs again.
+                // On a dialled connection, keep pinging: a frozen server reads the first line when it
+                // resumes.
                 Stage::Unidentified { .. } => link.direction == Direction::Accepted,
                 Stage::Connecting | Stage::Waiting { .. } => continue,
             };
-            // Heartbeats that queue up behind others are useless.
+            // A heartbeat that would only queue up behind unsent data is useless.
             let in_vain = link.congested || (perhaps_deaf && !link.queue.is_empty());
             if link.owes_ping() && !in_vain {
                 link.queue.push(self.ping.clone());
@@ -422,7 +436,7 @@ impl LinkManager {
             if at <= now {
                 slot.suspected = true;
                 slot.changed_at = now;
-                let peer = ServerId(u16::try_from(id).expect("as many peers as there are numbers"));
+                let peer = ServerId(u16::try_from(id).expect("peer indexes fit in a server id"));
                 let (name, silent) = (self.settings.roster.name(peer), now.since(link.last_received));
                 warn!("link: suspected peer={name} silent_ms={}", silent.as_millis());
                 self.events.push_back(LinkEvent::Suspected { peer });
@@ -461,5 +475,5 @@ impl LinkManager {
 
 /// How long a dial may take.
 const CONNECT_LIMIT: Duration = Duration::from_secs(3);
-/// A call this much later than the deadline means that the process did not run.
+/// If `timeout` is called this long after its deadline, the process was stalled.
 const ABSENCE_MIN: Duration = Duration::from_millis(200);

@@ -1,8 +1,10 @@
-//! The masters: clients that control this server, over TCP or standard input. Commands arrive as lines, and answers leave in the order of the commands.
+//! The masters: clients that control this server over TCP or standard input. Commands arrive as lines, and
+//! replies are sent in the order of the commands.
 //!
-//! **Invariants.** A master that disconnects, stalls or sends garbage does not affect other masters. Its unread answers are bounded: its commands are not read
-//! while too many answers wait for it. `broadcast` has no answer, not even an error, because a lab's master would take that for the answer to its next command.
-//! Every other line is answered, even one that is too long.
+//! **Invariants.** A master that disconnects, stalls or sends garbage does not affect other masters. Its
+//! unread replies are bounded, because its commands are not read while too many replies are queued.
+//! `broadcast` has no reply, not even an error, because the lab's master would mistake it for the reply to
+//! its next command. Every other line gets a reply, even one that is too long.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,10 +18,10 @@ use super::outputs::{Action, ConnId, Outputs};
 use super::queue::OutQueue;
 use super::settings::{ReplyFraming, Settings};
 
-/// While a master has more unread answers than this, its next command is not handled.
+/// A master is paused while it has more unread reply bytes than this.
 const UNREAD_ANSWER_BYTES_MAX: usize = 256 * 1024;
 
-/// Lines that answer no command are dropped once this much waits to be read by a master.
+/// Unsolicited lines are dropped once a master has this many unread bytes.
 const UNREAD_NEWS_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 #[derive(Debug)]
@@ -27,13 +29,14 @@ struct Master {
     cutter: LineCutter,
     line_bytes_max: usize,
     answers: Answers,
-    /// Received bytes that are handled once the master has read its answers.
+    /// Received commands that are held back until the master has read its replies.
     held: Vec<u8>,
-    /// It will send no more. Its connection is closed once it has all answers.
+    /// The master has closed its sending half. Its connection is closed once all replies are sent.
     ended: bool,
-    /// It is being disconnected: its connection is closed after a last line, and its commands are ignored.
+    /// The master is being evicted. Its commands are ignored, and its connection is closed after a final
+    /// line.
     leaving: bool,
-    /// It is standard input, which has no connection to close.
+    /// The master is standard input, which has no connection to close.
     console: bool,
     last_received: Time,
     bad_lines: u64,
@@ -45,24 +48,25 @@ pub(super) struct Masters {
     framing: ReplyFraming,
     line_bytes_max: usize,
     count_max: usize,
-    /// How many were disconnected because there were too many.
+    /// The number of masters evicted because of the connection limit.
     disconnected: u64,
 }
 
-/// The answers to one master. They are sent in the order of its commands, whatever the order in which they are ready.
+/// The replies to one master. They are sent in command order, even if they become ready in a different order.
 #[derive(Debug)]
 struct Answers {
     queue: OutQueue,
     framing: ReplyFraming,
-    /// Commands without an answer, and answers that wait for the answer to an earlier command.
+    /// One slot per outstanding command: `None` until its reply is ready. A ready reply waits here for all
+    /// earlier ones.
     slots: VecDeque<Option<Vec<Bytes>>>,
-    /// The number of the first of these commands.
+    /// The sequence number of the first slot.
     first: u64,
-    /// The length of the answers that wait for an earlier one.
+    /// The total size of the ready replies in `slots`.
     parked_bytes: usize,
 }
 
-/// The lines of one master that may be handled now, with the means to answer them.
+/// The lines from one master that can be handled now, and the queue for their replies.
 #[derive(Debug)]
 pub(super) struct Batch<'a> {
     conn: ConnId,
@@ -83,13 +87,13 @@ impl Masters {
         }
     }
 
-    /// Disconnects the master that has been idle for longest, if there is no room for another one. Returns its connection.
+    /// If the master limit is reached, evicts the master that has been idle longest. Returns its connection.
     #[must_use]
     pub(super) fn make_room(&mut self, now: Time, out: &mut Outputs) -> Option<ConnId> {
         if self.by_conn.len() < self.count_max {
             return None;
         }
-        // First those that have not even read their last line.
+        // First close the evicted masters that have not even read their final line.
         self.by_conn.retain(|conn, master| {
             if master.leaving {
                 out.act(Action::Close(*conn));
@@ -114,7 +118,7 @@ impl Masters {
         Some(conn)
     }
 
-    /// Adds a master. There has to be room.
+    /// Adds a master. Call `make_room` first.
     pub(super) fn accepted(&mut self, console: bool, now: Time, out: &mut Outputs) -> ConnId {
         let conn = out.new_conn();
         let master = Master {
@@ -132,7 +136,7 @@ impl Masters {
         conn
     }
 
-    /// Bytes arrived. The commands among them are passed to `handle`, a region of lines at a time.
+    /// Handles received bytes. Passes the commands to `handle`, in batches of complete lines.
     pub(super) fn received(
         &mut self,
         conn: ConnId,
@@ -149,14 +153,15 @@ impl Masters {
         }
     }
 
-    /// The host has sent `written` bytes of the master's answers. Commands that waited for that are passed to `handle`.
+    /// Records that the host has sent `written` reply bytes. Passes any commands that this unblocks to
+    /// `handle`.
     pub(super) fn wrote(&mut self, conn: ConnId, written: usize, handle: &mut impl FnMut(&mut Batch<'_>)) {
         let Some(master) = self.by_conn.get_mut(&conn) else { return };
         master.answers.queue.advance(written);
         master.go_on(conn, handle);
     }
 
-    /// Answers a command. Lines that waited for that are passed to `handle`.
+    /// Replies to a command. Passes any commands that this unblocks to `handle`.
     pub(super) fn answer(
         &mut self,
         request: Request,
@@ -170,20 +175,21 @@ impl Masters {
         Some(conn)
     }
 
-    /// Sends a line that answers no command. `false` if it was dropped because the master does not read.
+    /// Sends an unsolicited line. Returns `false` if it was dropped because the master is not reading.
     pub(super) fn say(&mut self, conn: ConnId, line: Bytes) -> bool {
         let Some(master) = self.by_conn.get_mut(&conn) else { return false };
         master.answers.say(line)
     }
 
-    /// The master will send no more, but may still read.
+    /// Records that the master has closed its sending half. It may still read.
     pub(super) fn ended(&mut self, conn: ConnId) {
         if let Some(master) = self.by_conn.get_mut(&conn) {
             master.ended = true;
         }
     }
 
-    /// Removes the master if it has ended and has all its answers. `true` if so: the caller closes its connection.
+    /// Removes the master if it has finished sending and has received all replies. Returns `true` if so; the
+    /// caller must then close the connection.
     pub(super) fn take_served(&mut self, conn: ConnId) -> bool {
         let served = self.by_conn.get(&conn).is_some_and(|master| {
             master.ended
@@ -198,7 +204,7 @@ impl Masters {
         served
     }
 
-    /// The connection is closed. `true` if it was a master's.
+    /// Removes the master of a closed connection. Returns `false` if `conn` was not a master.
     pub(super) fn closed(&mut self, conn: ConnId, why: &str) -> bool {
         let held = self.by_conn.remove(&conn).is_some();
         if held {
@@ -212,7 +218,7 @@ impl Masters {
         self.by_conn.get(&conn).is_some_and(|master| master.held.is_empty() && master.answers.may_go_on())
     }
 
-    /// What waits to be sent to `conn`.
+    /// The send queue of `conn`.
     pub(super) fn outgoing(&self, conn: ConnId) -> Option<&OutQueue> {
         self.by_conn.get(&conn).map(|master| &master.answers.queue)
     }
@@ -224,7 +230,7 @@ impl Masters {
 }
 
 impl Master {
-    /// Sends it a last line in place of all answers that it still waits for.
+    /// Evicts the master, sending a final error line in place of all outstanding replies.
     fn leave(&mut self, count_max: usize) {
         (self.ended, self.leaving) = (true, true);
         self.held = Vec::new();
@@ -234,7 +240,7 @@ impl Master {
         )));
     }
 
-    /// Handles the lines that have waited, if that is possible now.
+    /// Handles the held-back lines, if back-pressure allows it.
     fn go_on(&mut self, conn: ConnId, handle: &mut impl FnMut(&mut Batch<'_>)) {
         if !self.held.is_empty() && self.answers.may_go_on() {
             let held = std::mem::take(&mut self.held);
@@ -270,24 +276,24 @@ impl Answers {
         Self { queue: OutQueue::default(), framing, slots: VecDeque::new(), first: 0, parked_bytes: 0 }
     }
 
-    /// The number of the next command that will be answered.
+    /// The sequence number for the next command that gets a reply.
     fn next_number(&self) -> u64 {
         self.first + self.slots.len() as u64
     }
 
-    /// A command will be answered.
+    /// Reserves a slot for a reply.
     fn expect(&mut self) {
         self.slots.push_back(None);
     }
 
-    /// Answers the command that was read last.
+    /// Replies to the command that was read last.
     fn answer_next(&mut self, line: impl Into<Bytes>) {
         let number = self.next_number();
         self.expect();
         self.answer(number, vec![line.into()]);
     }
 
-    /// Sets the answer to a command. A second answer, or one to an unknown command, is ignored.
+    /// Sets the reply to a command. A duplicate reply, or a reply to an unknown command, is ignored.
     fn answer(&mut self, number: u64, parts: Vec<Bytes>) {
         let index = number.checked_sub(self.first).and_then(|index| usize::try_from(index).ok());
         if let Some(slot @ None) = index.and_then(|index| self.slots.get_mut(index)) {
@@ -302,7 +308,7 @@ impl Answers {
         }
     }
 
-    /// Sends a line that answers no command. `false` if it was dropped.
+    /// Sends an unsolicited line. Returns `false` if it was dropped.
     fn say(&mut self, line: Bytes) -> bool {
         let fits = self.queue.footprint_bytes() + line.len() <= UNREAD_NEWS_BYTES_MAX;
         if fits {
@@ -337,7 +343,8 @@ impl Answers {
         }
     }
 
-    /// Whether the next command may be handled: the master has read most of its answers, and few commands wait for one.
+    /// Whether the next command may be handled: the unread replies and the outstanding commands are both
+    /// within their limits.
     fn may_go_on(&self) -> bool {
         self.queue.footprint_bytes() + self.parked_bytes <= UNREAD_ANSWER_BYTES_MAX
             && self.slots.len() < OWED_ANSWERS_MAX
@@ -350,19 +357,20 @@ impl<'a> Batch<'a> {
         !self.rest.is_empty() && self.answers.may_go_on()
     }
 
-    /// The lines, or only the first one, to be offered to an agent. Follow it with [`Batch::took`].
+    /// Offers an agent the remaining lines, or only the first with `only_one`. Call [`Batch::took`]
+    /// afterwards.
     pub(super) fn offer<'t>(&'t self, taken: &'t Taken, only_one: bool) -> Commands<'t> {
         let first = memchr::memchr(b'\n', self.rest).filter(|_| only_one);
         let region = first.map_or(self.rest, |end| &self.rest[..=end]);
         Commands::new(region, self.utf8, self.next_request(), taken)
     }
 
-    /// The id of the next command that has an answer.
+    /// The id for the next command that gets a reply.
     pub(super) fn next_request(&self) -> Request {
         Request { session: session(self.conn), number: self.answers.next_number() }
     }
 
-    /// Removes the lines that an agent has taken.
+    /// Removes the lines that an agent has consumed.
     pub(super) fn took(&mut self, offered_bytes: usize, taken: &Taken) {
         self.rest = &self.rest[offered_bytes - taken.bytes_left()..];
         if taken.asked() {
@@ -370,34 +378,34 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// The next line, without its newline. It is not taken.
+    /// Peeks at the next line, without its newline.
     pub(super) fn first_line(&self) -> Option<&'a [u8]> {
         memchr::memchr(b'\n', self.rest).map(|end| &self.rest[..end])
     }
 
-    /// Takes the next line. The result has no newline.
+    /// Takes the next line, without its newline.
     pub(super) fn next_line(&mut self) -> Option<&'a [u8]> {
         let line = self.first_line()?;
         self.rest = &self.rest[line.len() + 1..];
         Some(line)
     }
 
-    /// Answers the line just taken.
+    /// Replies to the line just taken.
     pub(super) fn answer(&mut self, line: impl Into<Bytes>) {
         self.answers.answer_next(line);
     }
 
-    /// Answers a command of this master that an agent has taken.
+    /// Replies to a command from this master that an agent has consumed.
     pub(super) fn answer_request(&mut self, number: u64, parts: Vec<Bytes>) {
         self.answers.answer(number, parts);
     }
 
-    /// Sends this master a line that answers no command, unless it does not read.
+    /// Sends this master an unsolicited line, or drops it if the master is not reading.
     pub(super) fn say(&mut self, line: Bytes) {
         self.answers.say(line);
     }
 
-    /// Answers an unknown command with the list of `known` ones. Blank lines are ignored.
+    /// Replies to an unknown command with the list of `known` ones. Empty lines are ignored.
     pub(super) fn answer_unknown(&mut self, line: &[u8], known: &str) {
         if line.trim_ascii().is_empty() {
             return;
@@ -422,16 +430,16 @@ fn length_of(parts: &[Bytes]) -> usize {
     parts.iter().map(Bytes::len).sum()
 }
 
-/// The id by which agents know a master.
+/// The id by which agents refer to a master.
 pub(super) fn session(conn: ConnId) -> Session {
     Session(conn.0 as u64)
 }
 
-/// Answers up to this length are copied into one buffer.
+/// Replies up to this length are copied into one buffer.
 const SHORT_ANSWER_BYTES_MAX: usize = 512;
-/// How much of an unknown command is shown.
+/// How much of an unknown command is quoted in the error.
 const SHOWN_BYTES_MAX: usize = 60;
-/// How many commands of one master may wait for their answers.
+/// The maximum number of outstanding commands per master.
 const OWED_ANSWERS_MAX: usize = 1024;
 
 /// Counts and logs a line that was not understood.
@@ -452,7 +460,7 @@ mod tests {
         answers.expect();
         assert!(answers.may_go_on());
         answers.answer(1, vec![Bytes::from(vec![b'x'; UNREAD_ANSWER_BYTES_MAX])]);
-        assert!(answers.may_go_on(), "as much as may wait");
+        assert!(answers.may_go_on(), "exactly at the limit");
         answers.expect();
         answers.answer(2, vec![Bytes::from_static(b"y")]);
         assert!(!answers.may_go_on());

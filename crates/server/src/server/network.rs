@@ -1,10 +1,12 @@
-//! The connections of agents: with clients, with other servers, and with the neighbours of an overlay. The host has the sockets. This module turns requests of
-//! agents into actions for the host, and the host's reports into events for agents ([`Role::network_event`]).
+//! The agents' connections to clients, other servers and overlay neighbours. The host owns the sockets. This
+//! module turns the agents' requests into actions for the host, and the host's reports into events for the
+//! agents ([`Role::network_event`]).
 //!
 //! **Invariants.**
-//! - An agent gets one event when a connection opens and one when it closes, and no event of the connection after that.
-//! - The queue of each connection and the number of connections are bounded. An agent is notified when it reaches a limit.
-//! - A client that does not read is not read either. Other clients do not wait for it.
+//! - An agent gets one event when a connection opens and one when it closes, and no events for it after that.
+//! - Each connection's queue and the number of connections are bounded. An agent is notified when it hits a
+//!   limit.
+//! - A client that does not read its replies is paused, without delaying other clients.
 
 use std::net::SocketAddr;
 
@@ -21,9 +23,10 @@ use super::core::{Core, Role};
 use super::hosting::{NetworkOutcome, Waiting};
 use super::outputs::{Action, ConnId, ListenerId};
 
-/// Requests of agents.
+/// Requests from agents.
 impl<R: Role> Core<R> {
-    /// An agent wants a connection. The caller lets the host dial; `None` if there is no room.
+    /// Registers an outgoing connection for an agent; the caller then asks the host to dial. Returns `None`
+    /// if the connection limit is reached.
     pub(super) fn connect(
         &mut self,
         agent: Peer,
@@ -43,7 +46,7 @@ impl<R: Role> Core<R> {
         Some(conn)
     }
 
-    /// An agent sends bytes on a connection.
+    /// Queues an agent's bytes on a connection.
     pub(super) fn send_bytes(&mut self, agent: Peer, conn: Conn, bytes: Bytes, now: Time) {
         let pushed = self.connections.push(agent, conn_id(conn), bytes, now, &mut self.outputs);
         if let Pushed::Overloaded(conn) = pushed {
@@ -51,7 +54,7 @@ impl<R: Role> Core<R> {
         }
     }
 
-    /// An agent closes a connection.
+    /// Closes a connection at its agent's request, after flushing its queue.
     pub(super) fn hang_up(&mut self, agent: Peer, conn: Conn, now: Time) {
         let conn = conn_id(conn);
         let theirs = |connection: &&Connection| connection.agent == agent && connection.stage == Stage::Open;
@@ -64,13 +67,14 @@ impl<R: Role> Core<R> {
         }
     }
 
-    /// Everything is sent: the other side may now close the connection.
+    /// Shuts down the sending half of a flushed connection, and waits for the peer to close.
     fn end_connection(&mut self, conn: ConnId, now: Time) {
         self.outputs.act(Action::Finish(conn));
         self.connections.go_on(conn, Stage::Ending, Some(now + ENDING_LIMIT));
     }
 
-    /// Closes a connection whose queue is too long. Its agent gets the event later, since its outputs are being carried out.
+    /// Closes a connection whose queue is too long. The agent's event is queued, because its outputs are
+    /// still being executed.
     fn drop_connection(&mut self, conn: ConnId, why: Why) {
         self.count_overloaded(conn);
         let Some(connection) = self.connections.remove(conn) else { return };
@@ -99,9 +103,10 @@ impl<R: Role> Core<R> {
     }
 }
 
-/// Reports of the host.
+/// Events reported by the host.
 impl<R: Role> Core<R> {
-    /// A connection came in through a port. Returns its id, or `None` if there are too many. With TLS the agent gets its event after the handshake.
+    /// Handles a connection accepted on a port. Returns its id, or `None` if the connection limit is reached.
+    /// With TLS, the agent is notified after the handshake.
     pub(super) fn accepted_for_agent(
         &mut self,
         listener: ListenerId,
@@ -141,7 +146,7 @@ impl<R: Role> Core<R> {
         Some(conn)
     }
 
-    /// A connection that came in is ready.
+    /// Handles an incoming connection that has completed its TLS handshake or needs none.
     pub(super) fn handshake_done(&mut self, conn: ConnId, now: Time) {
         let handshaking = |connection: &&Connection| connection.stage == Stage::Handshaking;
         let Some(connection) = self.connections.get(conn).filter(handshaking) else { return };
@@ -152,7 +157,7 @@ impl<R: Role> Core<R> {
         }
     }
 
-    /// A connection that came in belongs to an agent from now on.
+    /// Hands an incoming connection to its agent.
     fn open_connection(&mut self, conn: ConnId, now: Time) {
         let Some(connection) = self.connections.get(conn) else { return };
         let (agent, peer, Some(port)) = (connection.agent, connection.peer, connection.port) else { return };
@@ -161,7 +166,7 @@ impl<R: Role> Core<R> {
         self.deliver_event(agent, NetworkEvent::Opened { conn: conn_of(conn), by, peer }, now);
     }
 
-    /// A connection that came in where several ports share an address has received bytes. They begin with the name of its port.
+    /// Reads the port name from the first bytes of a connection on a shared listener.
     fn name_port(&mut self, conn: ConnId, bytes: &mut &[u8], now: Time) {
         let Some((listener, name)) =
             self.connections.get_mut(conn).and_then(|connection| connection.naming.as_mut())
@@ -196,7 +201,7 @@ impl<R: Role> Core<R> {
         }
     }
 
-    /// A dial of an agent has succeeded.
+    /// Handles an agent's successful dial.
     pub(super) fn connection_connected(&mut self, conn: ConnId, now: Time) {
         let Some(connection) = self.connections.get(conn) else { return };
         let (agent, peer, Stage::Dialling(token)) = (connection.agent, connection.peer, connection.stage)
@@ -208,7 +213,7 @@ impl<R: Role> Core<R> {
         self.deliver_event(agent, NetworkEvent::Opened { conn: conn_of(conn), by, peer }, now);
     }
 
-    /// A connection has received bytes.
+    /// Delivers bytes received on a connection to its agent.
     pub(super) fn connection_received(&mut self, conn: ConnId, mut bytes: &[u8], now: Time) {
         if self.connections.get(conn).is_some_and(|connection| connection.stage == Stage::Unnamed) {
             self.name_port(conn, &mut bytes, now);
@@ -219,7 +224,7 @@ impl<R: Role> Core<R> {
             return;
         };
         connection.received_at = now;
-        // The cutter is taken out while its frames are handled, since they are borrowed from it.
+        // Take the cutter out of the connection while its frames are handled, since they borrow from it.
         let (agent, Some(mut cutter)) = (connection.agent, connection.cutter.take()) else { return };
         while !bytes.is_empty() && self.connections.is_open(conn) {
             match cutter.cut(&mut bytes) {
@@ -250,7 +255,7 @@ impl<R: Role> Core<R> {
         }
     }
 
-    /// The other side sends no more, which ends the connection. Its queue is still sent.
+    /// Handles the end of the peer's stream, which closes the connection. Queued data is still sent.
     pub(super) fn connection_ended(&mut self, conn: ConnId, now: Time) {
         let Some(connection) = self.connections.get(conn) else { return };
         let (agent, known_to_agent, all_sent) =
@@ -266,7 +271,7 @@ impl<R: Role> Core<R> {
         }
     }
 
-    /// A connection broke, or could not be made. The host has closed it, or is about to.
+    /// Handles a connection that broke or could not be established. The host has closed it or is about to.
     pub(super) fn connection_failed(&mut self, conn: ConnId, why: &str, now: Time) {
         let Some(connection) = self.connections.remove(conn) else { return };
         let event = match connection.stage {
@@ -277,7 +282,7 @@ impl<R: Role> Core<R> {
         self.deliver_event(connection.agent, event, now);
     }
 
-    /// The host has taken `written` bytes from the queue of a connection.
+    /// Records that the host has sent `written` bytes from a connection's queue.
     pub(super) fn connection_wrote(&mut self, conn: ConnId, written: usize, now: Time) {
         let Some(connection) = self.connections.get_mut(conn) else { return };
         connection.advance(written, now);
@@ -308,7 +313,7 @@ impl<R: Role> Core<R> {
         }
     }
 
-    /// Closes the connections whose time limit has passed.
+    /// Closes the connections whose deadline has passed.
     pub(super) fn close_late_connections(&mut self, now: Time) {
         while let Some(conn) = self.connections.next_late(now) {
             self.outputs.act(Action::Close(conn));
@@ -325,7 +330,7 @@ impl<R: Role> Core<R> {
         }
     }
 
-    /// Delivers a result that was found while the agent's outputs were carried out.
+    /// Delivers a result that was queued while the agent's outputs were being executed.
     pub(super) fn deliver_outcome(&mut self, agent: Peer, outcome: NetworkOutcome, now: Time) {
         let event = match outcome {
             NetworkOutcome::Listening { port, at } => NetworkEvent::Listening { port, at },
@@ -345,17 +350,17 @@ impl<R: Role> Core<R> {
     }
 }
 
-/// Stands for the agent of a connection that has not named its port.
+/// The placeholder agent of a connection that has not named its port yet.
 const UNNAMED: Peer = Peer(u32::MAX);
-/// The length of the name of a port that shares its address.
+/// The length of a port name on a shared listener.
 const NAME_BYTES: usize = 8;
 
-/// The id by which agents know a connection.
+/// The id by which agents refer to a connection.
 pub(super) fn conn_of(conn: ConnId) -> Conn {
     Conn(conn.0 as u64)
 }
 
-/// The id by which the host knows a connection. An invalid number belongs to none.
+/// The id by which the host refers to a connection. An out-of-range number maps to an unused id.
 pub(super) fn conn_id(conn: Conn) -> ConnId {
     ConnId(usize::try_from(conn.0).unwrap_or(usize::MAX))
 }

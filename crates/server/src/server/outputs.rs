@@ -1,4 +1,4 @@
-//! The outputs of the server for its host, collected while it handles one event.
+//! The server's outputs for its host, collected while it handles one event.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
@@ -6,108 +6,110 @@ use std::net::{IpAddr, SocketAddr};
 use bytes::Bytes;
 use ovid_agent::{Carries, Exchange, HttpResponse, HttpSettings, Read, Work, Write};
 
-/// The id of a connection. It is never used again, so a late event of a closed connection has no effect.
+/// Identifies a connection. Ids are never reused, so a late event for a closed connection has no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnId(pub usize);
 
-/// The id of one opening of a log. It is never used again, so a late answer has no effect.
+/// Identifies an open log. Reopening a log gives it a new id, so a late response has no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogId(pub u64);
 
-/// The id of one opening of an agent's port. It is never used again, and no connection has the same number.
+/// Identifies a listener for an agent's port. Ids are never reused, and never equal a connection id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ListenerId(pub usize);
 
-/// The id of a computation. It is never used again.
+/// Identifies a computation. Ids are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WorkId(pub u64);
 
-/// An action for the host, to be carried out before the next event.
+/// An action that the host must execute before it reports the next event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Connect to `address`; answer with `connected` or `failed` for `conn`.
+    /// Connect to `address`, then call `connected` or `failed` for `conn`.
     Dial {
-        /// The connection that this becomes.
+        /// The id of the new connection.
         conn: ConnId,
         address: SocketAddr,
     },
-    /// Read what the connection has delivered so far, pass it to `received`, then call `drained`.
+    /// Read everything that has arrived on the connection, pass it to `received`, then call `drained`.
     Drain(ConnId),
-    /// Close the connection. The server has no state for it any more.
+    /// Close the connection. The server has already dropped its state for it.
     Close(ConnId),
-    /// Shut down the sending half of the connection, whose queue is empty. Reading goes on.
+    /// Shut down the sending half of the connection, whose queue is empty. Keep reading.
     Finish(ConnId),
-    /// End the process at once, without closing connections in order: a master has sent `crash`.
+    /// Kill the process without closing connections gracefully. A master has sent `crash`.
     Crash,
-    /// End the process in order: a control session has sent `stop`.
+    /// Shut the process down gracefully. A control session has sent `stop`.
     Stop,
-    /// Open the folder `name`, a relative path, of a log; answer with `store_recovered` or `log_failed`.
+    /// Open a log in the folder `name`, a relative path. Then call `store_recovered` or `log_failed`.
     OpenStore {
-        /// The log that this becomes.
+        /// The id of the opened log.
         log: LogId,
         name: String,
-        /// The file of the log from versions in which a log was one file, a relative path. If it exists, its records are moved into the folder.
+        /// The relative path of the single-file log that older versions wrote. If it exists, its records are
+        /// moved into the folder.
         former: Option<String>,
     },
-    /// Write to a log, in the order of these orders. Answer with `store_stored` when the write is durable, or with `log_failed`. Writes are numbered from 1 after
-    /// each opening.
+    /// Write to a log, preserving the order of these actions. Call `store_stored` when the write is durable,
+    /// or `log_failed`. Writes are numbered from 1 each time the log is opened.
     Write { log: LogId, write: Write },
-    /// Read from a log, after all earlier writes. Answer with `store_found`, unless the request has no answer.
+    /// Read from a log, after all earlier writes. Call `store_found` if the request has a result.
     Read { log: LogId, read: Read },
-    /// Close the log, once everything before has been written; no answer.
+    /// Close the log after all earlier writes. Needs no response.
     CloseLog(LogId),
-    /// Close the log and delete its folder; no answer.
+    /// Close the log and delete its folder. Needs no response.
     DeleteStore(LogId),
-    /// Open a port for an agent; answer with `listening` or `not_listening`.
+    /// Open a port for an agent, then call `listening` or `not_listening`.
     Listen {
-        /// The port that this becomes.
+        /// The id of the new listener.
         listener: ListenerId,
         /// The address. With port number 0 the system chooses a port.
         at: SocketAddr,
-        /// What the port is for.
+        /// The kind of traffic on the port.
         carries: Carries,
     },
-    /// Open a port for HTTP; answer with `listening` or `not_listening`. Report each request that `HttpSettings::admit` allows with `http_request`.
+    /// Open an HTTP port, then call `listening` or `not_listening`. Call `http_request` for each request that
+    /// `HttpSettings::admit` allows.
     Serve {
-        /// The port that this becomes.
+        /// The id of the new listener.
         listener: ListenerId,
         /// The address. With port number 0 the system chooses a port.
         at: SocketAddr,
         http: Box<HttpSettings>,
     },
-    /// Send the response to an HTTP request. If it is open, more of its body follows.
+    /// Send the response to an HTTP request. If the response is marked `open`, more of its body follows.
     Respond { to: Exchange, response: HttpResponse },
-    /// Send the next part of the body of an open response.
+    /// Send the next part of a streaming response's body.
     HttpBody {
         to: Exchange,
         bytes: Bytes,
         /// Whether this is the end of the body.
         last: bool,
     },
-    /// Close an agent's port. Connections that came in through it stay open.
+    /// Close an agent's port. Connections that it has accepted stay open.
     Shut(ListenerId),
-    /// Connect to `address` for an agent; answer with `connected` or `failed` for `conn`.
+    /// Connect to `address` for an agent, then call `connected` or `failed` for `conn`.
     Call {
-        /// The connection that this becomes.
+        /// The id of the new connection.
         conn: ConnId,
         address: SocketAddr,
         /// Whether the connection uses TLS.
         tls: bool,
     },
-    /// Send a datagram from an agent's port, or drop it if that is not possible at once.
+    /// Send a datagram from an agent's port, or drop it if it cannot be sent immediately.
     Datagram {
         /// The port to send from.
         listener: ListenerId,
         to: SocketAddr,
         bytes: Bytes,
     },
-    /// Look up a host name, for which this address stands. Answer with `located`.
+    /// Resolve the host name behind this placeholder address, then call `located`.
     LookUp(IpAddr),
-    /// Do a long computation on another thread. Answer with `computed`.
+    /// Run a long computation on another thread, then call `computed`.
     Compute { id: WorkId, work: Work },
 }
 
-/// Orders, and connections with new bytes to send, each in order.
+/// FIFO queues of the pending actions and of the connections that have new data to send.
 #[derive(Debug, Default)]
 pub struct Outputs {
     actions: VecDeque<Action>,
@@ -117,13 +119,13 @@ pub struct Outputs {
 }
 
 impl Outputs {
-    /// A new id for a connection.
+    /// Allocates a connection id.
     pub fn new_conn(&mut self) -> ConnId {
         self.conns_used += 1;
         ConnId(self.conns_used)
     }
 
-    /// A new id for a port of an agent.
+    /// Allocates a listener id.
     pub fn new_listener(&mut self) -> ListenerId {
         ListenerId(self.new_conn().0)
     }
@@ -133,24 +135,25 @@ impl Outputs {
         self.actions.push_back(action);
     }
 
-    /// Notes that `conn` has new bytes to send.
+    /// Records that `conn` has new data to send.
     pub fn touch(&mut self, conn: ConnId) {
         if self.touched.back() != Some(&conn) {
             self.touched.push_back(conn);
         }
     }
 
-    /// Notes that the connection `conn` of an agent has new bytes to send. To be called once until the host has taken the entry.
+    /// Records that the agent connection `conn` has new data to send. Do not call this again for `conn` until
+    /// the host has taken the entry.
     pub fn touch_outside(&mut self, conn: ConnId) {
         self.touched_outside.push_back(conn);
     }
 
-    /// The next connection of an agent to flush.
+    /// The next agent connection to flush.
     pub fn next_touched_outside(&mut self) -> Option<ConnId> {
         self.touched_outside.pop_front()
     }
 
-    /// How many connections of agents are to be flushed.
+    /// The number of agent connections to flush.
     pub fn touched_outside(&self) -> usize {
         self.touched_outside.len()
     }

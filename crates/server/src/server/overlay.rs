@@ -1,8 +1,12 @@
-//! The role of a member of an overlay: a chatroom whose messages travel along a sparse graph instead of over links to all servers.
+//! The role of an overlay member: a chat room whose messages travel over a sparse graph instead of a full
+//! mesh.
 //!
-//! It hosts the same chatroom as a lab's server, and a node (membership, broadcast, the table of live servers) whose links are connections of an agent. Lines that
-//! the chatroom sends to everyone become a broadcast, and a broadcast that arrives becomes lines for the chatroom. Programs use the node through the master port
-//! (`commands`): they join, list the neighbours, watch and send. Sessions that watch get changes of neighbours and broadcasts in the order in which they happened.
+//! It hosts the same chat room as a lab server, plus an overlay node that provides membership, broadcast and
+//! the table of live servers. The node's links are agent connections. Lines that the chat room sends to
+//! everyone become a broadcast, and a received broadcast becomes lines for the chat room.
+//!
+//! Programs use the node through the master port (`commands`) to join, list neighbours, watch and send.
+//! Watching sessions receive neighbour changes and broadcasts in the order in which they happened.
 
 mod commands;
 mod contacts;
@@ -32,62 +36,64 @@ use super::master::Batch;
 use super::outputs::{ConnId, ListenerId};
 use super::settings::Settings;
 
-/// What a member of an overlay is made from.
+/// Everything needed to create an overlay member.
 #[derive(Clone, Debug)]
 pub struct OverlaySetup {
-    /// Its number, and how many servers there may be.
+    /// The server's id and the size of the grid.
     pub grid: Grid,
-    /// The address at which other servers reach it, which is also its name.
+    /// The address at which other servers reach this one. It also identifies the server.
     pub address: BoxAddress,
-    /// The servers that it asks to let it in, in this order.
+    /// The servers to join through, in order.
     pub contacts: Vec<BoxAddress>,
     /// The parameters of the overlay.
     pub options: Options,
-    /// Larger at each start of this server, for instance the time in milliseconds since 1970.
+    /// Must increase with each start of this server. The Unix time in milliseconds works.
     pub incarnation: u64,
-    /// The seed of its random source.
+    /// The random seed.
     pub seed: u64,
 }
 
-/// The state of a member of an overlay.
+/// The state of an overlay member.
 #[derive(Debug)]
 pub(super) struct OverlayRole {
     grid: Grid,
     address: BoxAddress,
     node: OverlayNode,
-    /// The port for links, which the host has opened.
+    /// The listener for links, which the host has already opened.
     entrance: Option<ListenerId>,
     /// The names of links in traces.
     link_labels: BTreeMap<BoxAddress, String>,
-    /// The contacts that it was started with.
+    /// The contacts given at startup.
     first_contacts: Vec<BoxAddress>,
-    /// How long a request of the node may take.
+    /// The timeout of the node's requests.
     timeout: Duration,
     joins: Joins,
     absent: Absent,
-    /// Contacts that are known by name.
+    /// Contacts given by host name.
     contacts: Contacts,
-    /// Sessions that get the changes of neighbours and direct messages.
+    /// The sessions that receive neighbour changes and direct messages.
     watchers: BTreeSet<ConnId>,
-    /// Sessions among them that also get broadcasts.
+    /// The watchers that also receive broadcasts.
     broadcast_watchers: BTreeSet<ConnId>,
     misunderstood: u64,
     bad_lines: u64,
 }
 
-/// The node as a server hosts it.
+/// The overlay node that a server hosts.
 type OverlayNode = LinkedNode<Service<BoxAddress>>;
 
-/// The number of the node among the agents. No server has it.
+/// The node's agent id. It cannot collide with a server id.
 const NODE: Peer = Peer(u32::MAX - 1);
-/// The name of the overlay of all servers, which keeps other programs away.
+/// The name of the servers' overlay. Programs that use another name cannot join it.
 const OVERLAY: &str = "ovid server";
 
-/// How much longer than a line a broadcast may be: it carries all lines of one read, and the first of them may have begun in the read before.
+/// How much a broadcast may exceed the line limit. It carries all lines from one read, and the first of them
+/// may have begun in the previous read.
 const BATCH_BYTES: usize = 128 << 10;
-/// How much longer than a broadcast a frame may be: neighbours send each other several missed broadcasts at once.
+/// How much a frame may exceed the broadcast limit. Neighbours retransmit several missed broadcasts in one
+/// frame.
 const ANSWER_BYTES: usize = 512 << 10;
-/// The longest message of a server that is no neighbour: some hundred addresses.
+/// The size limit of a message from a server that is not a neighbour. It fits a few hundred addresses.
 const ONE_SHOT_BYTES_MAX: usize = 16 << 10;
 
 impl OverlaySetup {
@@ -169,7 +175,7 @@ impl Role for OverlayRole {
     }
 
     fn carry_out(core: &mut Core<Self>, _: Peer, output: Output<AgentBytes>, now: Time) {
-        // The chatroom has no other outputs.
+        // The chat room has no other outputs.
         if let Output::Lines { to: Audience::Everyone, lines } = output {
             core.broadcast(&lines, now);
         }
@@ -179,7 +185,7 @@ impl Role for OverlayRole {
         match waiting {
             Waiting::Start => core.start_agent(agent, now),
             Waiting::Network(outcome) => core.deliver_outcome(agent, outcome, now),
-            // Nothing else waits for a chatroom and a node.
+            // No other input is ever queued for the chat room or the node.
             _ => {}
         }
     }
@@ -224,7 +230,7 @@ impl Core<OverlayRole> {
         core
     }
 
-    /// Gives the node an input, carries out its requests, and handles the events that it causes.
+    /// Runs `act` on the node, executes the node's requests, and handles its events.
     fn with_node<T>(&mut self, now: Time, act: impl FnOnce(&mut OverlayNode) -> T) -> T {
         let result = self.with_node_alone(now, act);
         while let Some(event) = self.role.node.next_event() {
@@ -233,7 +239,8 @@ impl Core<OverlayRole> {
         result
     }
 
-    /// Gives the node an input, and carries out its requests. Its events are handled after the next input.
+    /// Runs `act` on the node and executes the node's requests. Its events stay queued until after the next
+    /// input.
     fn with_node_alone<T>(&mut self, now: Time, act: impl FnOnce(&mut OverlayNode) -> T) -> T {
         let result = act(&mut self.role.node);
         self.trace_node(now);
@@ -265,7 +272,7 @@ impl Core<OverlayRole> {
         }
     }
 
-    /// Sends a line to the sessions that watch. The line is made only if there are any.
+    /// Sends a line to all watching sessions. `line` is called only if there are any.
     fn notify_watchers(&mut self, line: impl FnOnce() -> String) {
         if !self.role.watchers.is_empty() {
             let line = Bytes::from(line());
@@ -274,7 +281,7 @@ impl Core<OverlayRole> {
         }
     }
 
-    /// A broadcast carries lines of one server for the chatroom.
+    /// Delivers a received broadcast, which contains lines from one server, to the chat room.
     fn received_broadcast(&mut self, lines: &Bytes, now: Time) {
         let role = &mut *self.role;
         let first = lines.split(|byte| *byte == b'\n').next().unwrap_or_default();
@@ -298,7 +305,7 @@ impl Core<OverlayRole> {
         self.role.bad_lines += bad_lines;
     }
 
-    /// The chatroom sends lines to everyone.
+    /// Broadcasts the chat room's lines to all servers.
     fn broadcast(&mut self, lines: &Bytes, now: Time) {
         if !self.role.node.has_broadcasts() {
             return self.role.refuse_broadcast("nodes of gen_hypar talk to their neighbours only");
@@ -311,7 +318,7 @@ impl Core<OverlayRole> {
         }
     }
 
-    /// Leaves the overlay, so that the other servers need not detect the end of this one.
+    /// Leaves the overlay gracefully, so that other servers need not wait for failure detection.
     pub(super) fn leave(&mut self, now: Time) {
         self.with_node(now, |node| {
             node.act(now, |service, sends| service.leave(now, sends));

@@ -1,23 +1,24 @@
-//! The bytes that one connection has still to send. Many queues may share one buffer.
+//! The send queue of one connection. Many queues may share the same buffer.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-/// The most parts of one vectored write. Systems allow 1,024.
+/// The maximum number of slices in one vectored write. Operating systems allow 1,024.
 const SLICES_MAX: usize = 64;
 
-/// How much memory an empty tail may keep.
+/// The capacity that an empty tail buffer may keep.
 const TAIL_BYTES_KEPT: usize = 64 * 1024;
 
-/// The memory of a part besides its bytes: the handle in the queue, and the header and rounding of its buffer.
+/// The memory overhead of a part: its handle in the queue, and the header and padding of its allocation.
 const PART_BYTES: usize = 96;
 
 #[derive(Debug, Default)]
 pub struct OutQueue {
     parts: VecDeque<Bytes>,
-    /// Short parts at the end, copied into one buffer: the answers to one read are one part.
+    /// Short parts at the end of the queue, copied into one buffer, so that the replies to one read form one
+    /// part.
     tail: BytesMut,
     bytes: usize,
 }
@@ -34,7 +35,7 @@ impl OutQueue {
         }
     }
 
-    /// Appends a copy of `part`, which is short: cheaper than a part of its own.
+    /// Appends a copy of `part`. For short parts, this is cheaper than [`OutQueue::push`].
     pub fn push_short(&mut self, part: &[u8]) {
         self.bytes += part.len();
         self.tail.extend_from_slice(part);
@@ -45,7 +46,7 @@ impl OutQueue {
         self.bytes
     }
 
-    /// The most memory that the queue takes, in bytes. Even a short part needs a handle and a share of a buffer.
+    /// An upper bound on the queue's memory usage in bytes, including the overhead of each part.
     pub fn footprint_bytes(&self) -> usize {
         self.bytes + (self.parts.len() + usize::from(!self.tail.is_empty())) * PART_BYTES
     }
@@ -55,7 +56,8 @@ impl OutQueue {
         self.bytes == 0
     }
 
-    /// The only part, if there is one: the usual case, in which a plain write is enough.
+    /// The queue's contents if they consist of exactly one part. This is the usual case, and needs no
+    /// vectored write.
     pub fn only_part(&self) -> Option<&[u8]> {
         match self.parts.len() {
             0 => (!self.tail.is_empty()).then_some(&self.tail),
@@ -64,7 +66,7 @@ impl OutQueue {
         }
     }
 
-    /// The first part, without copying it. The tail of short parts is copied.
+    /// The first part. It is copied only if it is the tail buffer.
     pub fn front(&self) -> Option<Bytes> {
         let tail = || (!self.tail.is_empty()).then(|| Bytes::copy_from_slice(&self.tail));
         self.parts.front().cloned().or_else(tail)
@@ -83,7 +85,7 @@ impl OutQueue {
             let Some(front) = self.parts.front_mut() else {
                 assert!(written <= self.tail.len(), "no more is written than was queued");
                 self.tail.advance(written);
-                // An idle connection does not keep the memory of a burst.
+                // Free the buffer, so that an idle connection does not keep the memory from a burst.
                 if self.tail.is_empty() && self.tail.capacity() > TAIL_BYTES_KEPT {
                     self.tail = BytesMut::new();
                 }

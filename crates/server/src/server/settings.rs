@@ -1,4 +1,4 @@
-//! What a server is configured with when it starts.
+//! The settings with which a server starts.
 
 use std::time::Duration;
 
@@ -6,16 +6,16 @@ use ovid_agent::grid::BoxAddress;
 
 use super::link_manager::{LinkSettings, Roster};
 
-/// The settings of a server, whatever it is for.
+/// The settings common to all server roles.
 #[derive(Debug, Clone)]
 pub struct Settings {
     /// The settings of the links.
     pub links: LinkSettings,
-    /// How answers to masters are framed.
+    /// How replies to masters are framed.
     pub reply_framing: ReplyFraming,
     /// How many masters may be connected at a time.
     pub masters_max: usize,
-    /// How many connections agents may have at a time with clients and servers outside of the grid.
+    /// The maximum number of agent connections to clients and to servers outside the grid.
     pub connections_max: usize,
     /// Whether events are kept for [`Server::next_event`](super::Server::next_event).
     pub tracing: bool,
@@ -38,12 +38,13 @@ impl Settings {
     }
 }
 
-/// How a master tells where an answer ends.
+/// How the end of a reply to a master is marked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReplyFraming {
-    /// A newline ends each answer.
+    /// Each reply ends with a newline.
     #[default]
     Newline,
-    /// Each answer begins with its length in decimal and a dash, and has no newline: `9-alive 0,1` (the lab's 2018 edition).
+    /// Each reply begins with its decimal length and a dash, and has no newline: `9-alive 0,1`. The lab's
+    /// 2018 edition uses this.
     Length,
 }

@@ -1,4 +1,4 @@
-//! The answers to `status`: one line of JSON about one server.
+//! The replies to `status`: one line of JSON about one server.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,105 +12,105 @@ use serde::{Deserialize, Serialize};
 
 use super::link_manager::{LinkManager, PeerState};
 
-/// The state of a lab's server.
+/// The status of a lab server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
     pub id: u16,
-    /// The number of servers of the grid.
+    /// The number of servers in the grid.
     pub n: u16,
-    /// How long it has been running, in milliseconds.
+    /// The uptime in milliseconds.
     pub uptime_ms: u64,
-    /// How many messages its log holds.
+    /// The number of messages in the message log.
     pub messages: u64,
-    /// How many bytes its log holds.
+    /// The size of the message log in bytes.
     pub log_bytes: u64,
-    /// How many broadcasts of its masters were refused because the log is full.
+    /// Broadcasts from masters that were rejected because the log was full.
     pub broadcasts_refused: u64,
-    /// How many messages of other servers were dropped because the log is full.
+    /// Messages from other servers that were dropped because the log was full.
     pub messages_dropped: u64,
-    /// How many bytes wait to be sent to other servers.
+    /// The bytes queued for other servers.
     pub bytes_queued: u64,
-    /// How many links were dropped because too much waited for the peer.
+    /// Links that were dropped because their send queue was full.
     pub links_dropped: u64,
-    /// All other servers, ascending.
+    /// All other servers, in order of id.
     pub peers: Vec<PeerStatus>,
 }
 
-/// The state of another server, as this one knows it.
+/// One server's view of another server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerStatus {
     pub id: u16,
     /// `alive`, `suspected` or `absent`.
     pub state: PeerState,
-    /// For how long it has been silent, in milliseconds; absent where there is no link.
+    /// The time since data was last received, in milliseconds. Omitted if there is no link.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub silent_ms: Option<u64>,
 }
 
-/// The state of a box.
+/// The status of a box.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "full", derive(utoipa::ToSchema))]
 pub struct BoxStatus {
-    /// Its address.
+    /// The address of the box.
     #[serde(rename = "box")]
     pub address: String,
-    /// How long it has been running, in milliseconds.
+    /// The uptime in milliseconds.
     pub uptime_ms: u64,
-    /// Its agents, ascending.
+    /// The box's agents, in order of id.
     pub agents: Vec<AgentStatus>,
     /// All other boxes.
     pub boxes: Vec<NeighbourStatus>,
-    /// How many bytes wait to be sent to other boxes.
+    /// The bytes queued for other boxes.
     pub bytes_queued: u64,
-    /// How many messages of agents were dropped: for lack of a link, of the agent or of room.
+    /// Agent messages that were dropped because of a missing link, a missing agent or a full queue.
     pub frames_dropped: u64,
-    /// How many messages were lost on purpose, by an experiment.
+    /// Messages that were dropped by fault injection.
     pub frames_lost_on_purpose: u64,
-    /// How many connections of clients and other servers were refused because there were too many.
+    /// Connections to clients and other servers that were refused because of the connection limit.
     #[serde(skip_serializing_if = "is_zero", default)]
     pub connections_refused: u64,
-    /// How many connections of agents were closed because too much waited to be sent.
+    /// Agent connections that were closed because their send queue was full.
     #[serde(skip_serializing_if = "is_zero", default)]
     pub connections_overloaded: u64,
-    /// How many connections were closed because they sent something that is no valid frame.
+    /// Connections that were closed because they sent an invalid frame.
     #[serde(skip_serializing_if = "is_zero", default)]
     pub connections_unreadable: u64,
-    /// How many clients sent no TLS handshake in time.
+    /// Clients whose TLS handshake timed out.
     #[serde(skip_serializing_if = "is_zero", default)]
     pub handshakes_failed: u64,
-    /// How many links to other boxes were dropped because too much waited to be sent.
+    /// Links to other boxes that were dropped because their send queue was full.
     #[serde(skip_serializing_if = "is_zero", default)]
     pub links_dropped: u64,
-    /// Whether its configuration allows connections without encryption to other machines.
+    /// Whether the box's settings allow unencrypted connections to other machines.
     #[serde(skip_serializing_if = "is_false", default)]
     pub plain: bool,
 }
 
-/// An agent of a box.
+/// The status of an agent on a box.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "full", derive(utoipa::ToSchema))]
 pub struct AgentStatus {
     pub id: String,
-    /// Its type.
+    /// The agent type.
     #[serde(rename = "type")]
     pub kind: String,
-    /// Whether it has started. An agent with a log waits until the log has been read.
+    /// Whether the agent has started. An agent with a log starts only after the log has been replayed.
     pub started: bool,
-    /// Its counters.
+    /// The agent's counters.
     pub counters: BTreeMap<String, u64>,
-    /// What else it reports about itself.
+    /// A free-form description that the agent provides.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub about: Option<String>,
-    /// The error of its log on disk. Then it can store nothing.
+    /// The error of the agent's log on disk. If set, the agent cannot store anything.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub trouble: Option<String>,
-    /// The replicated log of which it is a member.
+    /// The status of the replicated log that the agent is a member of.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub log: Option<LogStatus>,
-    /// The ports that it has requested for clients and other servers.
+    /// The ports on which the agent listens for clients and other servers.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub ports: Vec<PortStatus>,
-    /// How many of its connections it has dialled.
+    /// The number of the agent's open outgoing connections.
     #[serde(skip_serializing_if = "is_zero", default)]
     pub dialled: u64,
 }
@@ -119,55 +119,55 @@ pub struct AgentStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "full", derive(utoipa::ToSchema))]
 pub struct PortStatus {
-    /// The address at which it is open; absent while it is not.
+    /// The bound address. Omitted until the port is open.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     #[cfg_attr(feature = "full", schema(value_type = Option<String>))]
     pub at: Option<SocketAddr>,
     /// `bytes`, `lines`, `frames`, `http` or `datagrams`, with ` over tls` if connections are encrypted.
     pub carries: String,
-    /// How many connections that came in through it are open.
+    /// The number of open connections accepted on this port.
     pub connections: u64,
 }
 
-/// The state of another box, as this one knows it.
+/// One box's view of another box.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "full", derive(utoipa::ToSchema))]
 pub struct NeighbourStatus {
-    /// Its address.
+    /// The address of the other box.
     pub address: String,
     /// `alive`, `suspected` or `absent`.
     pub state: PeerState,
-    /// For how long it has been silent, in milliseconds; absent where there is no link.
+    /// The time since data was last received, in milliseconds. Omitted if there is no link.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub silent_ms: Option<u64>,
-    /// For how long it has been in this state, in milliseconds.
+    /// How long the box has been in this state, in milliseconds.
     #[serde(default)]
     pub since_ms: u64,
 }
 
-/// The state of a member of an overlay.
+/// The status of an overlay member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OverlayStatus {
     pub id: u16,
-    /// How many servers the grid has.
+    /// The number of servers in the grid.
     pub n: u16,
-    /// Its address.
+    /// The member's address.
     pub address: String,
-    /// How long it has been running, in milliseconds.
+    /// The uptime in milliseconds.
     pub uptime_ms: u64,
-    /// The ids of the servers that it considers alive, itself included.
+    /// The ids of the servers that the member considers alive, including itself.
     pub alive: Vec<u16>,
-    /// How many messages its log holds.
+    /// The number of messages in the message log.
     pub messages: u64,
-    /// The addresses of its neighbours.
+    /// The addresses of the neighbours (the active view).
     pub active: Vec<String>,
-    /// How many other servers it knows as replacements for neighbours.
+    /// The size of the passive view.
     pub passive: usize,
-    /// How many bytes wait to be sent to other servers.
+    /// The bytes queued for other servers.
     pub bytes_queued: u64,
-    /// How many links were dropped because too much waited for the peer.
+    /// Links that were dropped because their send queue was full.
     pub links_dropped: u64,
-    /// The counters of the chatroom, the broadcast and the membership.
+    /// The counters of the chat room, the broadcast protocol and the membership protocol.
     pub counters: BTreeMap<String, u64>,
 }
 
@@ -199,14 +199,14 @@ impl Status {
         }
     }
 
-    /// The line, without its newline.
+    /// The status as one line of JSON, without a newline.
     pub fn line(&self) -> Bytes {
         line_of(self)
     }
 }
 
 impl BoxStatus {
-    /// The line, without its newline.
+    /// The status as one line of JSON, without a newline.
     pub fn line(&self) -> Bytes {
         line_of(self)
     }
@@ -225,20 +225,20 @@ impl NeighbourStatus {
 }
 
 pub(super) fn line_of(status: &impl Serialize) -> Bytes {
-    Bytes::from(serde_json::to_vec(status).expect("numbers and words are always JSON"))
+    Bytes::from(serde_json::to_vec(status).expect("a status is always serializable"))
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde hands over references")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 fn is_false(whether: &bool) -> bool {
     !whether
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde hands over references")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
-/// A duration as `status` shows it.
+/// Converts a duration to whole milliseconds.
 pub(super) fn milliseconds(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).expect("584 years of nanoseconds")
+    u64::try_from(duration.as_millis()).expect("durations are shorter than 584 years")
 }

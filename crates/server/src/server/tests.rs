@@ -1,4 +1,4 @@
-//! Whole servers without sockets: what they send, and when they end.
+//! Tests whole servers without sockets: what they send, and when they stop.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,7 +28,7 @@ fn settings(roster: Roster) -> Settings {
     }
 }
 
-/// The box 127.0.0.1:4000 with the agent `a`. The agent `b` is on 127.0.0.1:4001.
+/// Creates the box 127.0.0.1:4000 with the agent `a`. The agent `b` is on 127.0.0.1:4001.
 fn a_box(masters_max: usize) -> Server {
     let address = "127.0.0.1:4000".parse().expect("valid");
     let registry = Registry::from(ovid::agent::Registry::builtin());
@@ -68,7 +68,7 @@ fn a_control_session_can_stop_a_box_while_a_link_is_congested() {
     assert!(std::iter::from_fn(|| server.next_action()).any(|action| action == Action::Stop));
 }
 
-/// Sends a message before and one after it ends the host.
+/// An agent that sends one message before it stops the host, and one after.
 struct Ending;
 
 impl Agent for Ending {

@@ -1,4 +1,4 @@
-//! The events of a server for its trace. Without a trace each costs only the check of a flag.
+//! Records a server's trace events. If tracing is off, each event costs only a flag check.
 
 use std::collections::VecDeque;
 
@@ -11,13 +11,13 @@ use ovid_trace::{Event, What};
 use super::link_manager::{LinkEvent, LinkManager};
 use super::outputs::ConnId;
 
-/// How much of an answer is kept.
+/// Replies are truncated to this length in the trace.
 const ANSWER_BYTES_MAX: usize = 4096;
 
-/// The events since the host last asked.
+/// The events that the host has not collected yet.
 #[derive(Debug)]
 pub(super) struct Tracing {
-    /// The name of this server; `None` without a trace.
+    /// The name of this server, or `None` if tracing is off.
     name: Option<String>,
     events: VecDeque<Event>,
 }
@@ -27,7 +27,7 @@ impl Tracing {
         Self { name, events: VecDeque::new() }
     }
 
-    /// Adds an event. `what` is called only if there is a trace.
+    /// Adds an event. `what` is called only if tracing is on.
     #[inline]
     pub(super) fn note(&mut self, now: Time, what: impl FnOnce() -> What) {
         if let Some(name) = &self.name {
@@ -36,7 +36,7 @@ impl Tracing {
         }
     }
 
-    /// Ends the trace: no more events are kept.
+    /// Turns tracing off and discards the pending events.
     pub(super) fn end(&mut self) {
         *self = Self::new(None);
     }
@@ -49,7 +49,7 @@ impl Tracing {
         self.events.pop_front()
     }
 
-    /// Lines are sent to one peer, or to all.
+    /// Records lines sent to one peer, or to all peers if `to` is `None`.
     pub(super) fn sent_lines(&mut self, now: Time, links: &LinkManager, to: Option<ServerId>, bytes: &[u8]) {
         if !self.is_on() {
             return;
@@ -72,7 +72,7 @@ impl Tracing {
         }
     }
 
-    /// Lines of a peer arrived.
+    /// Records lines received from a peer.
     pub(super) fn received_lines(
         &mut self,
         now: Time,
@@ -95,7 +95,7 @@ impl Tracing {
         }
     }
 
-    /// An answer to a master, as parts.
+    /// Records a reply to a master, given in parts.
     pub(super) fn answer(&mut self, now: Time, parts: &[Bytes]) {
         if self.is_on() {
             let bytes: Vec<u8> = parts.iter().flatten().take(ANSWER_BYTES_MAX).copied().collect();
@@ -103,12 +103,12 @@ impl Tracing {
         }
     }
 
-    /// An answer to a master.
+    /// Records a reply to a master.
     pub(super) fn answer_text(&mut self, now: Time, text: &str) {
         self.note(now, || What::Answer { text: text.to_owned() });
     }
 
-    /// Something has happened to a link.
+    /// Records a link event.
     pub(super) fn link_event(&mut self, now: Time, links: &LinkManager, event: &LinkEvent) {
         let name = |peer: &ServerId| links.roster().name(*peer);
         self.note(now, || match event {

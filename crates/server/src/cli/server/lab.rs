@@ -1,7 +1,9 @@
-//! `ovid server --lab`: a server of another lab than the chatroom. It is a box with one agent, whose configuration is made here.
+//! `ovid server --lab`: a server for any lab other than the chat room. It is a box with a single agent, and
+//! this module generates its configuration.
 //!
-//! Server i runs the agent `server-<i>`, on link port `--link-base` + i. Each agent has a route to every other server, named after it. In a lab with
-//! clients, client i runs `client-<i>`, on the link ports after those of the servers, and has the same routes.
+//! Server i runs the agent `server-<i>` on link port `--link-base` + i. Each agent has a route to every other
+//! server, named after that server. In a lab with clients, client i runs `client-<i>` and has the same
+//! routes. The clients' link ports follow the servers' ports.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,12 +16,12 @@ use serde_json::{Value, json};
 use crate::config::{AgentId, BoxSettings, Configuration, Entry, LOG_ATTR, LogChoice, RouteTargets};
 use crate::server::{BoxSetup, ExperimentSetup};
 
-/// The types of a lab's agents. `--lab` takes each of them.
+/// The agent types of a lab. `--lab` accepts either of them.
 #[derive(Debug)]
 pub struct Lab {
-    /// The type of the servers, which is the name of the lab.
+    /// The agent type of the servers, which is also the name of the lab.
     pub servers: &'static str,
-    /// The type of the clients, if they are processes that take commands as well.
+    /// The agent type of the clients, if the lab has client processes that also take commands.
     pub clients: Option<&'static str>,
 }
 
@@ -37,7 +39,8 @@ pub(super) struct LabProcess {
 const PORT: Port = Port(1);
 
 impl LabProcess {
-    /// Process `id` of `n` with agents of the type `kind`. An error lists the types that `registry` has.
+    /// Creates process `id` of `n` with the agent type `kind`. If the type is unknown, the error lists the
+    /// labs in `registry`.
     pub(super) fn new(
         kind: &str,
         (id, n): (u16, u16),
@@ -67,7 +70,7 @@ impl LabProcess {
         Ok(Grid::new(id, n, link_base)?)
     }
 
-    /// The address of the box, what it is made from, and the agent that takes the commands.
+    /// Returns the setup of the box and the id of the agent that receives commands.
     pub(super) fn setup(
         &self,
         grid: Grid,
@@ -82,7 +85,7 @@ impl LabProcess {
         }
         let (agent, own) = self.entry(grid.id(), BoxAddress::new(addresses[&grid.id()]));
         check(&agent, &own, registry)?;
-        // Its folder has this name, whatever its address is.
+        // Name the data folder after the process, so that it does not depend on the address.
         let name = Some(format!("{}-{}", own.kind, self.id));
         let settings = BoxSettings { control: None, name, ..BoxSettings::default_of(own.on) };
         configuration.settings.insert(own.on, settings);
@@ -123,7 +126,7 @@ fn name_of(what: &str, id: u16) -> AgentId {
     format!("{what}-{id}").parse().expect("letters and digits")
 }
 
-/// Makes the agent once, to find out whether it accepts its attributes.
+/// Creates a throwaway agent to validate its attributes.
 fn check(id: &AgentId, entry: &Entry, registry: &Registry) -> anyhow::Result<()> {
     let mut attrs = entry.attrs.clone();
     attrs.0.remove(LOG_ATTR);

@@ -1,5 +1,5 @@
-//! The table `jetstream` in the attribute `log`. It names secrets only by their environment variables, since configurations
-//! are shown and sent between boxes.
+//! The `jetstream` table in the `log` attribute. It refers to secrets only through environment variables,
+//! because configurations are displayed and sent between boxes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,12 +13,12 @@ use crate::config::mistakes::Mistakes;
 use crate::config::tree::Node;
 use crate::config::{AgentId, Configuration, Entry, LOG_ATTR};
 
-/// A log on JetStream as an entry describes it.
+/// The configuration of a JetStream log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JetStreamChoice {
-    /// Without the login.
+    /// All settings except the credentials.
     pub settings: Settings,
-    /// The kind of the login, and the variable with its secret.
+    /// The authentication method, and the environment variable that holds its secret.
     login: Option<(LoginKind, String)>,
 }
 
@@ -30,7 +30,8 @@ enum LoginKind {
 }
 
 impl Entry {
-    /// The agent's log, if that is on JetStream. Each shard of a service has a stream of its own.
+    /// The agent's JetStream settings, if its log is on JetStream. Each shard of a service has its own
+    /// stream.
     #[doc(hidden)]
     pub fn jetstream(&self) -> Option<JetStreamChoice> {
         let options = &shared_by(self)?.options;
@@ -97,7 +98,7 @@ impl JetStreamChoice {
         Ok(Some(Self { settings, login: login_of(table)? }))
     }
 
-    /// The login, with its secret from `environment`.
+    /// Builds the credentials, reading the secret from `environment`.
     pub(crate) fn login(&self, environment: impl Fn(&str) -> Option<String>) -> Result<Login, String> {
         let Some((kind, variable)) = &self.login else { return Ok(Login::None) };
         let wrong = |what: &str| format!("cannot log in to NATS: the environment variable {variable} {what}");
@@ -114,7 +115,8 @@ impl JetStreamChoice {
     }
 }
 
-/// Gives a log without `members` all agents that have the same stream, and checks that no other log has that stream.
+/// Fills in a missing `members` with all agents that use the same stream, and checks that no two logs share a
+/// stream.
 pub(super) fn complete(mistakes: &mut Mistakes<'_>, configuration: &mut Configuration, root: &Node) {
     let choices: BTreeMap<AgentId, JetStreamChoice> = configuration
         .agents
@@ -165,7 +167,7 @@ fn login_of(table: &Map<String, Value>) -> Result<Option<(LoginKind, String)>, M
     }
 }
 
-/// A mistake does not repeat the value, which may be a misplaced secret.
+/// Parses and validates an optional field. Errors do not quote the value, which may be a misplaced secret.
 fn field<T: DeserializeOwned>(
     table: &Map<String, Value>,
     name: &str,
@@ -203,7 +205,8 @@ const NAMES: [&str; 10] = [
     "token_env",
     "creds_env",
 ];
-/// Far more than members have in flight, so that the stream drops no message before one of them has read it.
+/// Far more than the members can have in flight, so that the stream never drops a message before a member has
+/// read it.
 const STREAM_BYTES_MIN: i64 = 64 * 1024 * 1024;
 
 #[cfg(test)]

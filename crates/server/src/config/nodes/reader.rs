@@ -1,4 +1,4 @@
-//! Parses a file of nodes: finds fields by any of their names, and reports all mistakes.
+//! Parses a node file, accepting all aliases of each field and reporting all errors.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,27 +8,27 @@ use super::super::finding::{Finding, Places};
 use super::super::tree::{Member, Node, Value};
 use super::{ChatNode, Nodes, TlsSettings};
 
-/// The fields that all nodes share, with the position where each was given first.
+/// The fields that all nodes share, each with the offset of its first occurrence.
 #[derive(Debug, Default)]
 struct Common {
     group_tag: Option<(String, usize)>,
     secret: Option<(String, usize)>,
     discovery_port: Option<(u16, usize)>,
-    /// For nodes without an own one.
+    /// The default for nodes without their own `tls`.
     tls: Option<TlsSettings>,
 }
 
-/// Parses the file and collects all mistakes.
+/// Parses the file and collects all errors.
 pub(super) struct Reader<'a> {
     places: &'a Places<'a>,
     pub(super) findings: Vec<Finding>,
-    /// Unknown names. Other programs keep their own fields in such a file, so these count as mistakes only if there
-    /// are others.
+    /// Unknown fields. Other programs store their own fields in node files, so these are reported as errors
+    /// only if the file has other errors too.
     ignored: Vec<Finding>,
     common: Common,
 }
 
-/// The known names, normalized; the first one of each is documented.
+/// The aliases of each field, normalized. The first is the documented name.
 const GROUP_TAG: [&str; 4] = ["grouptag", "group", "tag", "clustertag"];
 const SECRET: [&str; 2] = ["secret", "secretkey"];
 const CLUSTER_SECRET: [&str; 1] = ["clustersecret"];
@@ -52,8 +52,8 @@ impl<'a> Reader<'a> {
         Self { places, findings: Vec::new(), ignored: Vec::new(), common: Common::default() }
     }
 
-    /// All mistakes, in the order of the text. Unknown names are included only if there are other mistakes; else they
-    /// become a warning.
+    /// Returns all errors in source order, including unknown fields. If unknown fields are the only problem,
+    /// returns a warning instead.
     pub(super) fn mistakes(mut self) -> Result<Option<String>, Vec<Finding>> {
         if self.findings.is_empty() {
             return Ok(self.warning());
@@ -78,7 +78,7 @@ impl<'a> Reader<'a> {
         self.findings.push(self.places.finding(at, field, what));
     }
 
-    /// The contents of the file; not usable if there are mistakes.
+    /// Parses the contents of the file. The result is meaningless if errors were reported.
     pub(super) fn nodes(&mut self, root: &Node) -> Nodes {
         let empty: &[Member] = &[];
         let members = match &root.value {
@@ -150,7 +150,7 @@ impl<'a> Reader<'a> {
         Some(url)
     }
 
-    /// The field `log`, if it names an engine. Other programs may keep something else under that name.
+    /// The `log` field, if it names a log engine. Other programs may use that key for something else.
     pub(super) fn log(&mut self, root: &Node) -> serde_json::Map<String, serde_json::Value> {
         let Some(log) = find(root.members().unwrap_or_default(), &LOG) else { return serde_json::Map::new() };
         if log.node.member("jetstream").is_none() {
@@ -161,7 +161,8 @@ impl<'a> Reader<'a> {
         log.as_object().cloned().unwrap_or_default()
     }
 
-    /// The attribute `backup` of all servers. The log is named after the cluster, so that clusters can share a bucket.
+    /// The `backup` attribute for all servers. The log is named after the cluster, so that clusters can share
+    /// a bucket.
     pub(super) fn backup(&mut self, root: &Node, group_tag: &str) -> Option<serde_json::Value> {
         let member = find(root.members()?, &[BACKUP_ATTR])?;
         let value = member.node.json(self.places, &mut vec![member.name.clone()], &mut self.findings);
@@ -205,7 +206,7 @@ impl<'a> Reader<'a> {
         nodes
     }
 
-    /// Parses the fields that may be given above the nodes or in each of them.
+    /// Parses the fields that may appear at the top level or in each node.
     fn common(&mut self, members: &[Member], path: &[&str]) {
         if let Some(member) = find(members, &GROUP_TAG)
             && let Some(tag) = self.text(path, member)
@@ -230,7 +231,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reports a value that differs from the one of another node.
+    /// Reports a common field whose value differs from its first occurrence.
     fn check_same<T: PartialEq>(
         &mut self,
         path: &[&str],
@@ -324,9 +325,9 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reports servers without encryption beside others with it, since they could not connect.
+    /// Reports servers without TLS in a cluster where others use it, since they could not connect.
     fn encrypted_alike(&mut self, entries: &[Node], nodes: &[ChatNode]) {
-        // Earlier mistakes may be the reason why one has no files.
+        // After an earlier error, a node's TLS settings may be missing only because they were invalid.
         if !self.findings.is_empty() || nodes.iter().all(|node| node.tls.is_none()) {
             return;
         }
@@ -441,7 +442,7 @@ impl<'a> Reader<'a> {
                     let names: Vec<&str> = known.iter().map(|names| names[0]).collect();
                     let what = format!("unknown name; known are {} (case does not matter)", names.join(", "));
                     let finding = self.places.finding(member.at, &field, what);
-                    // In the settings for encryption, an unknown name is always a mistake.
+                    // In the TLS settings, an unknown field is always an error.
                     let is_about_tls = path.iter().any(|name| TLS.contains(&plain(name).as_str()));
                     let to = if is_about_tls { &mut self.findings } else { &mut self.ignored };
                     to.push(finding);
@@ -470,5 +471,5 @@ fn is_host_and_port(text: &str) -> bool {
     text.rsplit_once(':').is_some_and(|(host, number)| !host.is_empty() && port(number))
 }
 
-/// The port on which the class's programs look for a server.
+/// The discovery port that the 2017 class's programs use.
 const DISCOVERY_PORT_DEFAULT: u16 = 8888;

@@ -1,4 +1,5 @@
-//! Changes of running services: which ones would lose data, and what has not happened yet.
+//! Reconfiguration of running services: rejects changes that would lose data, and reports the steps still
+//! pending.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +8,7 @@ use ovid_agent::grid::BoxAddress;
 
 use crate::config::{AgentId, Configuration, Entry, LogChoice, Part};
 
-/// What a running agent reports about itself.
+/// The status that a running agent reports.
 #[derive(Clone, Copy, Debug)]
 pub struct Reported<'a> {
     pub counters: &'a BTreeMap<String, u64>,
@@ -29,8 +30,8 @@ impl Configuration {
         services
     }
 
-    /// Fails if a service would lose sight of its data under the configuration `new`. `log_of` gives the state of a
-    /// running member's log, as far as it is known, and `runs` whether a box is known to run.
+    /// Fails if a service would lose access to its data under the configuration `new`. `log_of` returns the
+    /// log status of a running member, if known. `runs` returns whether a box is known to be running.
     pub fn check_change(
         &self,
         new: &Self,
@@ -45,7 +46,8 @@ impl Configuration {
             if self.has_local_log(&service) {
                 return Err(format!("{service}: {LOCAL_LOG}"));
             }
-            // Members that were written by hand have the names of those of the first shard.
+            // Members that were configured individually, without a service, correspond by name to the first
+            // shard.
             let by_hand = || {
                 let members = after.values().take(1).flatten();
                 Shards::from([(1, members.filter_map(|(id, _)| self.agents.get_key_value(*id)).collect())])
@@ -70,7 +72,7 @@ impl Configuration {
         self.agents.iter().any(|(id, entry)| id.as_str() == agent && entry.log == LogChoice::Local)
     }
 
-    /// One line for each service with shards of which no member is among `reports`.
+    /// Returns one line for each service that has shards without any member in `reports`.
     pub fn unseen_shards(&self, reports: &BTreeMap<&str, Reported<'_>>) -> Vec<String> {
         let is_seen =
             |(id, entry): &(&AgentId, &Entry)| !entry.is_standby(id) && reports.contains_key(id.as_str());
@@ -83,8 +85,8 @@ impl Configuration {
         self.services().into_iter().filter_map(line).collect()
     }
 
-    /// One line for each thing that the running services still have to do until they are as configured. `reports` has
-    /// the agents that could be asked, by id.
+    /// Returns one line for each step that the running services must still complete to match the
+    /// configuration. `reports` holds the reachable agents, by id.
     pub fn pending_moves(&self, reports: &BTreeMap<&str, Reported<'_>>) -> Vec<String> {
         let mut lines = Vec::new();
         for (service, shards) in self.services() {
@@ -127,7 +129,7 @@ fn check_places(before: &[(&AgentId, &Entry)], after: &[(&AgentId, &Entry)]) -> 
     Ok(())
 }
 
-/// Fails unless enough of the members that have the data of a shard keep it.
+/// Fails unless enough of the members that hold a shard's data remain in the new configuration.
 fn check_holders(
     before: &[(&AgentId, &Entry)],
     after: &[(&AgentId, &Entry)],
@@ -144,14 +146,15 @@ fn check_holders(
         (Some(log), Some(_)) if log.leader.is_some() => voters_of(log),
         _ => return Ok(()),
     };
-    // A box with a standby knows only what was configured, and a voter whose box does not run may never have got the log.
+    // A box with a standby knows only the configured voters, and a configured voter whose box is not running
+    // may never have received the log.
     let is_guessed = goal.is_some() && log.is_none() && !is_on_jetstream;
     let box_of = |members: &[(&AgentId, &Entry)], name: &str| {
         members.iter().find(|(id, _)| id.as_str() == name).map(|(_, entry)| entry.on)
     };
-    // This box may have missed a configuration, and then `before` lacks some voters.
+    // If this box missed a configuration, `before` lacks some voters.
     let stays = |name: &&&str| match (box_of(before, name), box_of(after, name)) {
-        // A box that was stopped may have taken its data folder to the new address.
+        // A stopped box may have been moved to the new address together with its data folder.
         (old, Some(new)) => old.is_none_or(|old| old == new || !runs(old)),
         (old, None) => is_guessed && !old.is_some_and(&runs),
     };
@@ -188,7 +191,7 @@ fn pending_voters(members: &[(&AgentId, &Entry)], reports: &BTreeMap<&str, Repor
             goal.voters.join(", ")
         ));
     }
-    // Members on JetStream count before they have read the stream.
+    // JetStream members count as voters even before they have read the stream.
     let is_behind = |log: &LogStatus| ["waiting", "repairing"].contains(&log.role.as_str());
     if let Some((id, _)) = logs.clone().find(|(id, log)| goal.is_voter(id) && is_behind(log)) {
         return Some(format!("{id} does not have the log yet"));

@@ -1,4 +1,4 @@
-//! Replaces the entry of each service by those of its members and fronts.
+//! Replaces each service entry with entries for its members and fronts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,17 +13,17 @@ use crate::config::log::JETSTREAM;
 use crate::config::mistakes::Mistakes;
 use crate::config::tree::{Member, Node, Value};
 
-/// What the expansion of a configuration leaves for its checks.
+/// The results of expansion that validation needs.
 #[derive(Debug, Default)]
 pub(in crate::config) struct Expanded {
-    /// The services with mistakes. They still have their own entries, which are not to be read any further.
+    /// The invalid services. Their entries are not expanded and must not be validated further.
     pub(in crate::config) wrong: BTreeSet<String>,
-    /// The service of each new agent.
+    /// The service that each generated agent came from.
     origins: BTreeMap<String, String>,
 }
 
 impl Expanded {
-    /// Reports a mistake in the entry of a service once, and not for each of its agents.
+    /// Attributes errors in generated agents to their service, and removes the duplicates.
     pub(in crate::config) fn bring_together(&self, findings: &mut Vec<Finding>) {
         if self.origins.is_empty() {
             return;
@@ -38,7 +38,7 @@ impl Expanded {
     }
 }
 
-/// Replaces the services among the entries in `root`.
+/// Expands all service entries in `root`.
 pub(in crate::config) fn expand(
     mistakes: &mut Mistakes<'_>,
     registry: &Registry,
@@ -92,13 +92,13 @@ pub(in crate::config) fn expand(
     expanded
 }
 
-/// The service of a new entry.
+/// The service that a generated entry belongs to.
 fn part_of(entry: &Member) -> Option<String> {
     let part = entry.node.member("attrs")?.node.member(PART_ATTR)?;
     Some(text(&part.node.member("service")?.node)?.to_owned())
 }
 
-/// The boxes with a front of one service, and the ports to which agents send.
+/// The boxes that have a front for one service, and the ports to which agents send.
 struct Fronts {
     boxes: Vec<Option<BoxAddress>>,
     ports: BTreeSet<Port>,
@@ -109,7 +109,7 @@ impl Fronts {
         Self { boxes: boxes.to_vec(), ports: BTreeSet::new() }
     }
 
-    /// The number of the front on the box `on`, counted from 0.
+    /// The zero-based position of the front on the box `on`. Adds a front if the box has none.
     fn place(&mut self, on: BoxAddress) -> usize {
         self.boxes.iter().position(|other| *other == Some(on)).unwrap_or_else(|| {
             self.boxes.push(Some(on));
@@ -118,7 +118,7 @@ impl Fronts {
     }
 }
 
-/// Changes the routes of an entry that lead to services: they lead to the fronts on its own box.
+/// Redirects an entry's routes to services so that they target the fronts on the entry's own box.
 fn lead_to_fronts(
     mistakes: &mut Mistakes<'_>,
     entry: &mut Member,
@@ -147,11 +147,11 @@ fn lead_to_fronts(
             {
                 fronts.ports.insert(Port(port));
             }
-            // An entry without a valid box is a mistake that is reported later.
+            // A missing or invalid box is reported later.
             let place = on.map_or(0, |on| fronts.place(on));
             target.name = front_name(&service.entry.name, place);
         }
-        // The names have changed, and large tables are searched by name.
+        // Rebuild the node: the keys have changed, and large tables are indexed by key.
         route.node = Node::new(route.node.at, std::mem::replace(&mut route.node.value, Value::Null));
     }
 }
@@ -174,15 +174,16 @@ pub(super) fn front_name(service: &str, place: usize) -> String {
 }
 
 impl Service<'_> {
-    /// The name of the member of a shard on a box, both counted from 0.
+    /// The name of a shard's member on the box at position `place`. Both numbers are zero-based.
     fn name(&self, shard: usize, place: usize) -> String {
         member_name(&self.entry.name, shard + 1, place + 1)
     }
 
-    /// The agents of a shard with their boxes: the one that should lead, the other voters, the standbys.
+    /// The agents of a shard and their boxes: first the preferred leader, then the other voters, then the
+    /// standbys.
     fn agents(&self, shard: usize) -> Vec<(String, BoxAddress)> {
         let voters = &self.shards[shard];
-        // Members on JetStream hand nothing over: new ones read the stream.
+        // JetStream needs no standbys for a handover, because new members read the stream.
         let log = self.entry.node.member("attrs").and_then(|attrs| attrs.node.member(LOG_ATTR));
         let has_standbys = self.is_replicated && log.is_none_or(|log| log.node.member(JETSTREAM).is_none());
         let standbys = (0..self.boxes.len()).filter(|place| has_standbys && !voters.contains(place));
@@ -204,7 +205,7 @@ impl Service<'_> {
         entries
     }
 
-    /// The entry of the member `name`, whose log `names` share.
+    /// The entry of the member `name`. `names` lists all members of its log.
     fn member(&self, name: &str, on: BoxAddress, part: &Part, names: &[String]) -> Member {
         let mut entry = Member { name: name.to_owned(), ..self.entry.clone() };
         let Value::Table(fields) = &mut entry.node.value else { return entry };
@@ -269,7 +270,7 @@ impl Service<'_> {
         self.new_member(PART_ATTR, Value::Table(fields))
     }
 
-    /// A value that stands nowhere in the text. Its place is that of the service.
+    /// Creates a generated node, which takes the source position of the service's entry.
     fn new_node(&self, value: Value) -> Node {
         Node::new(self.entry.at, value)
     }

@@ -1,7 +1,7 @@
 //! Expands a service that has its own fronts ([`OwnFronts`]).
 //!
-//! Its addresses for clients can be lists, with one for each box. With several shards, its members have only the log, and
-//! the clients of each box connect to a front there.
+//! Its client addresses can be lists with one address per box. With several shards, the members only keep the
+//! log, and clients connect to a front on each box.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ use crate::config::tree::{Member, Node, Value};
 use crate::config::{BACKUP_ATTR, LOG_ATTR};
 
 impl Service<'_> {
-    /// Checks the addresses for clients.
+    /// Validates the client addresses.
     pub(super) fn check_addresses(&self, mistakes: &mut Mistakes<'_>) {
         let Some(sharding) = self.own_fronts else { return };
         let boxes = self.boxes.len();
@@ -43,7 +43,8 @@ impl Service<'_> {
         }
     }
 
-    /// The entries of the service, given those of its members. Without its own fronts they stay as they are.
+    /// Builds the service's entries from its members' entries. Returns `members` unchanged if the service has
+    /// no fronts of its own.
     pub(super) fn with_own_fronts(&self, members: Vec<Member>) -> Vec<Member> {
         let Some(sharding) = &self.own_fronts else { return members };
         let is_divided = self.shards.len() > 1;
@@ -77,7 +78,7 @@ impl Service<'_> {
         for shard in 0..self.shards.len() {
             let mut of_shard: Vec<&Member> =
                 members.iter().filter(|it| shard_of(it) == Some(shard + 1)).collect();
-            // A voter on the same box comes first: it does not fail without the front.
+            // Prefer a voter on the same box: it can only fail together with the front.
             of_shard.sort_by_key(|member| {
                 self.place_of(member) != Some(place) || !self.shards[shard].contains(&place)
             });
@@ -101,7 +102,7 @@ impl Service<'_> {
         self.new_member(&front_name(&self.entry.name, place), Value::Table(fields))
     }
 
-    /// The place of a member's box in `boxes`.
+    /// The position of a member's box in `boxes`.
     fn place_of(&self, member: &Member) -> Option<usize> {
         let on = text(&member.node.member("box")?.node)?;
         self.boxes.iter().position(|other| other.is_some_and(|other| other.to_string() == on))
@@ -112,12 +113,12 @@ fn attrs(entry: &Member) -> impl Iterator<Item = &Member> {
     entry.node.member("attrs").and_then(|attrs| attrs.node.members()).into_iter().flatten()
 }
 
-/// The shard of a member, counted from 1.
+/// The shard of a member, starting at 1.
 fn shard_of(member: &Member) -> Option<usize> {
     attrs(member).find(|attr| attr.name == PART_ATTR)?.node.member("shard")?.node.word()?.parse().ok()
 }
 
-/// An attribute as the agent on one box has it.
+/// The value of an attribute for the box at position `place`. Picks that box's address from a list.
 fn on_box(sharding: &OwnFronts, attr: &Member, place: usize) -> Member {
     match &attr.node.value {
         Value::List(all) if sharding.addresses.contains(&attr.name.as_str()) => {

@@ -1,18 +1,19 @@
-//! Which boxes the members of each shard are on.
+//! Assigns the members of each shard to boxes.
 //!
-//! Members have data, so a service that grows has to leave them where they are. The boxes of a shard depend on nothing but
-//! its number, `replicas`, and how many boxes there are. With one more box at the end of the list, that box takes the place
-//! of at most one member of each shard, and of about as many members altogether as each of the others has.
+//! Members hold data, so growing a service must move as few of them as possible. A shard's boxes depend only
+//! on the shard number, `replicas` and the number of boxes. A box appended to the list takes over at most one
+//! member of each shard, and ends up with about as many members as every other box.
 
-/// For each shard the places of its boxes in the list, first that of the member that should lead. Boxes lead about as many
-/// shards each. `usable` says for each place whether it may hold data, which at least `replicas` may.
+/// Returns, for each shard, the positions of its boxes in the list, with the preferred leader first. Leaders
+/// are spread about evenly over the boxes. `usable` says which boxes may hold data; at least `replicas` must
+/// be usable.
 pub(super) fn placement(shards: u32, replicas: usize, usable: &[bool]) -> Vec<Vec<usize>> {
     let boxes = usable.len();
     let mut all: Vec<Vec<usize>> = (0..shards as usize).map(|shard| places(shard, replicas, boxes)).collect();
     drain(&mut all, usable);
     let mut leads = vec![0_u32; boxes];
     let shard = |mut places: Vec<usize>| {
-        // Any member can lead, so leaders may change when the service grows.
+        // Any member can lead without moving data, so leaders may change when the service grows.
         let leader = (0..places.len()).min_by_key(|member| leads[places[*member]]).unwrap_or_default();
         places.swap(0, leader);
         leads[places[0]] += 1;
@@ -21,7 +22,7 @@ pub(super) fn placement(shards: u32, replicas: usize, usable: &[bool]) -> Vec<Ve
     all.into_iter().map(shard).collect()
 }
 
-/// Moves the members on boxes that are not usable to the boxes with the fewest members. All others stay.
+/// Moves the members on unusable boxes to the least loaded boxes. All other members stay.
 fn drain(shards: &mut [Vec<usize>], usable: &[bool]) {
     let mut load = vec![0_u32; usable.len()];
     shards.iter().flatten().for_each(|place| load[*place] += 1);
@@ -35,10 +36,10 @@ fn drain(shards: &mut [Vec<usize>], usable: &[bool]) {
     }
 }
 
-/// The boxes of one shard. Each box behind the first ones is added as if the service grew by it.
+/// The boxes of one shard. Starts with the first `replicas` boxes, then adds the others one at a time.
 fn places(shard: usize, replicas: usize, boxes: usize) -> Vec<usize> {
     if replicas == 1 {
-        // A shard with a local log cannot move, and has a box of its own.
+        // A shard with a local log cannot move, so it has its own box.
         return vec![shard % boxes];
     }
     let mut places: Vec<usize> = (0..replicas).collect();

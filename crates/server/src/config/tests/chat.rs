@@ -1,4 +1,4 @@
-//! The entry of a chat on several boxes.
+//! Expansion of a chat service on several boxes.
 
 use super::*;
 

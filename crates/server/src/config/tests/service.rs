@@ -1,4 +1,4 @@
-//! Entries that stand for several agents.
+//! Expansion and reconfiguration of services.
 
 use ovid_agent::grid::BoxAddress;
 use ovid_agent::{LogMember, LogStatus};
@@ -13,7 +13,7 @@ fn entry<'c>(configuration: &'c Configuration, id: &str) -> &'c Entry {
     &configuration.agents[&id.parse().expect("an id")]
 }
 
-/// The members of each shard, the one that should lead first.
+/// The members of each shard, preferred leader first.
 fn shards(configuration: &Configuration) -> Vec<Vec<String>> {
     let mut shards: BTreeMap<u32, Vec<(bool, String)>> = BTreeMap::new();
     for (id, entry) in configuration.agents.iter().filter(|(id, entry)| !entry.is_standby(id)) {
@@ -50,7 +50,7 @@ fn a_service_becomes_members_on_all_boxes_and_fronts() {
     assert_eq!((front.kind.as_str(), front.on.to_string().as_str()), ("kvs/front", "127.0.0.1:4033"));
     let first = RouteTargets([("store-2.s2".parse().expect("an id"), Port(1))].into());
     assert_eq!((front.routes.len(), &front.routes["1/2.1"]), (16, &first));
-    // Running boxes get the agents and know no services.
+    // Running boxes receive the expanded agents, so those must parse back to the same configuration.
     assert_eq!(right(&configuration.to_line(), Format::Json), configuration);
 }
 
@@ -93,7 +93,7 @@ fn routes_to_a_service_lead_to_the_front_on_the_same_box() {
     }
 }
 
-/// The mistakes in a service with these fields.
+/// The errors for a service with these fields.
 fn wrong_service(fields: &str) -> Vec<String> {
     let findings = wrong(&format!("{{\"s\": {{{fields}}}}}"));
     findings.into_iter().map(|finding| finding.split_once(": ").expect("a place").1.to_owned()).collect()
@@ -146,7 +146,7 @@ fn what_cannot_be_is_said_at_its_place() {
         &format!(r#""type": "kvs", "replicas": 2, {boxes}, "drain": "127.0.0.1:2""#),
         "has 1 that are not drained",
     );
-    // Once, though it concerns each of its agents.
+    // The error is reported once, although it affects every agent of the service.
     one(
         &format!(r#""type": "kvs", "replicas": 2, "shards": 9, {boxes}, "attrs": {{"clients": 0}}"#),
         "s.attrs.clients: ",
@@ -165,7 +165,8 @@ fn names_that_are_taken_and_routes_that_lead_nowhere_are_mistakes() {
     assert!(found[0].contains("d.routes.all.log: \"log\" stands for several agents"), "{found:?}");
 }
 
-/// Why a box without members refuses to change the entries `old` to `new`. The boxes `running` answer it.
+/// Why a box that hosts no members rejects the change from `old` to `new`. `running` lists the reachable
+/// boxes.
 fn refusal(old: &str, new: &str, running: &[&str]) -> Option<String> {
     let read = |entries: &str| {
         let text = ["A", "B", "C"].iter().zip(1..).fold(format!("{{{entries}}}"), |text, (name, port)| {

@@ -1,5 +1,4 @@
-//! Large configurations take time in proportion to their size: with quadratic time none of these tests would meet its
-//! limit.
+//! Checks that parsing scales linearly. With quadratic running time, each of these tests would time out.
 
 use ovid_agent::effort::within;
 

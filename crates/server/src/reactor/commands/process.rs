@@ -1,7 +1,8 @@
-//! One process with its input, its output and its time limit.
+//! One child process with its input, output and timeout.
 //!
-//! The thread that serves it waits for three things at once: room for input, output, and the end of the process, which a second thread reports. That one does not
-//! reap the process. So the number of its group cannot belong to other processes when the group is killed.
+//! The serving thread polls for three events: the input becoming writable, output arriving, and the process
+//! exiting. A second thread reports the exit without reaping the process. The process group id therefore
+//! cannot have been reused when the group is killed.
 
 use std::io::{self, ErrorKind, PipeReader, PipeWriter, Read, Write};
 use std::os::fd::AsFd;
@@ -17,9 +18,10 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, wa
 
 use crate::reactor::start_clock;
 
-/// How long the output of a process that is gone is waited for. Processes that it has left in the background may keep it open.
+/// How long to keep reading output after the process has exited. Its background children may hold the pipe
+/// open.
 const LAST_OUTPUT: Duration = Duration::from_secs(1);
-/// One read takes at most this much.
+/// The size of the read buffer.
 const READ_BYTES: usize = 16 * 1024;
 
 /// A started process.
@@ -30,23 +32,23 @@ pub(super) struct Process {
     group: Pid,
     input: Option<ChildStdin>,
     output: Option<PipeReader>,
-    /// Becomes readable at the end of the process.
+    /// Becomes readable when the process exits.
     end: PipeReader,
-    /// The status of the process, once it is gone.
+    /// The exit status, once the process has been reaped.
     status: Option<ExitStatus>,
 }
 
-/// The end of an output.
+/// The last bytes of a process's output.
 #[derive(Debug)]
 struct Tail {
     bytes: Vec<u8>,
     bytes_max: usize,
-    /// All that was written.
+    /// The total number of bytes written, including discarded ones.
     written: u64,
 }
 
 impl Process {
-    /// Starts a command in a process group of its own.
+    /// Starts a command in its own process group.
     pub(super) fn start(command: &HostCommand) -> io::Result<Self> {
         let Some((program, arguments)) = command.words.split_first() else {
             return Err(io::Error::new(ErrorKind::InvalidInput, "there is no command"));
@@ -75,7 +77,7 @@ impl Process {
         Ok(process)
     }
 
-    /// Starts the thread that waits for the end of the process, and writes to `ended` then.
+    /// Starts a thread that writes to `ended` when the process exits.
     fn watch(&self, mut ended: PipeWriter) -> io::Result<()> {
         let pid = self.group;
         let wait = move || {
@@ -86,7 +88,7 @@ impl Process {
         thread::Builder::new().name("command-end".into()).spawn(wait).map(drop)
     }
 
-    /// Feeds the process and reads its output until it has ended or its time is over.
+    /// Writes the process's input and reads its output until it exits or times out.
     pub(super) fn serve(&mut self, command: &HostCommand) -> io::Result<CommandResult> {
         let mut unsent = &command.input[..];
         let mut tail = Tail { bytes: Vec::new(), bytes_max: command.output_bytes_max, written: 0 };
@@ -126,7 +128,8 @@ impl Process {
         Ok(CommandResult { exit, output: tail.into_bytes().into(), output_bytes })
     }
 
-    /// Waits until there is room for input, or output, or the process has ended, for at most `limit`. Returns which of the three it is.
+    /// Waits up to `limit`. Returns whether the input is writable, the output is readable, and the process
+    /// has exited.
     fn wait(&self, limit: Option<Duration>) -> io::Result<[bool; 3]> {
         let sources = [
             self.input.as_ref().map(|input| (input.as_fd(), PollFlags::OUT)),
@@ -140,7 +143,7 @@ impl Process {
             Ok(_) | Err(Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }
-        // An error or a closed end is noticed by reading or writing.
+        // Errors and hang-ups count as ready. The next read or write detects them.
         let mut ready = polled.iter().map(|fd| !fd.revents().is_empty());
         Ok(sources.map(|source| source.is_some() && ready.next().unwrap_or(false)))
     }
@@ -167,15 +170,15 @@ impl Process {
         Ok(())
     }
 
-    /// Kills the process and its children, unless the process has ended before.
+    /// Kills the process group, unless the process has already been reaped.
     pub(super) fn kill(&self) {
         if self.status.is_none() {
-            // It fails if all of them have ended just now.
+            // This fails if the whole group has just exited.
             let _ = kill_process_group(self.group, Signal::KILL);
         }
     }
 
-    /// Waits until the process is gone, which may take long if it waits for a disk.
+    /// Waits for the process to exit, which can take long if it is blocked on a disk.
     pub(super) fn reap(mut self) {
         let _ = self.child.wait();
     }
@@ -185,7 +188,7 @@ impl Tail {
     fn push(&mut self, bytes: &[u8]) {
         self.written += bytes.len() as u64;
         self.bytes.extend_from_slice(bytes);
-        // Not with each read: moving the rest to the front costs as much as it is long.
+        // Trim only occasionally, because trimming copies all remaining bytes.
         if self.bytes.len() > 2 * self.bytes_max + READ_BYTES {
             self.cut();
         }

@@ -1,4 +1,5 @@
-//! The logs of one disk thread. It carries out all requests that wait, and then syncs each log once.
+//! The logs of one disk thread. The thread executes all queued requests and then syncs each log once (group
+//! commit).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -42,7 +43,7 @@ impl Logs {
         }
     }
 
-    /// Carries out requests in order. Each log is synced once, at the end.
+    /// Executes requests in order. Each log is synced once, at the end.
     fn carry_out(&mut self, batch: Vec<Request>) -> Vec<Answer> {
         let mut answers = Vec::new();
         for request in batch {
@@ -68,7 +69,7 @@ impl Logs {
 
     fn delete(&mut self, log: LogId) {
         let Some(path) = self.open.remove(&log).map(|store| store.path().to_owned()) else { return };
-        // The folder is renamed first, so that a crash leaves the whole log or none.
+        // Rename the folder first, so that a crash cannot leave a partially deleted log.
         let aside = path.with_extension("deleted");
         let _ = std::fs::remove_dir_all(&aside);
         if let Err(error) = std::fs::rename(&path, &aside).and_then(|()| std::fs::remove_dir_all(&aside)) {
@@ -88,7 +89,7 @@ impl Logs {
     }
 
     fn write(&mut self, log: LogId, write: &Write, answers: &mut Vec<Answer>) {
-        // A log that could not be opened has been reported.
+        // If the log could not be opened, that failure has already been reported.
         let Some(store) = self.open.get_mut(&log) else { return };
         match store.write(write) {
             Ok(()) => drop(self.unsynced.insert(log)),
@@ -102,13 +103,14 @@ impl Logs {
             Ok(Some(found)) => answers.push(Answer::Found { log, found }),
             Ok(None) if matches!(read, Read::EndRows { .. }) => {}
             Ok(None) => {
-                warn!("disk: request for a part of rows out of order path={}", store.path().display());
+                warn!("disk: snapshot part requested out of order path={}", store.path().display());
             }
             Err(error) => self.fail(log, &error, answers),
         }
     }
 
-    /// The store has failed. It stays open, since its folder is locked until the log is closed.
+    /// Reports a failed store. The store stays open, because its folder must remain locked until the log is
+    /// closed.
     fn fail(&mut self, log: LogId, error: &StoreError, answers: &mut Vec<Answer>) {
         self.unsynced.remove(&log);
         if !matches!(error, StoreError::Failed { .. }) {
@@ -170,7 +172,7 @@ mod tests {
         };
         assert_eq!((recovered.last, *upto), (Index(0), Lsn(2)));
         assert!(matches!(found, Found::Entries { entries, .. } if entries.len() == 1));
-        // An invalid write is the last request with an answer.
+        // After an invalid write, later requests get no response.
         let answers = logs.carry_out(vec![append(7), append(3)]);
         assert!(
             matches!(&answers[..], [Answer::Failed { why, .. }] if why.contains("entry 7")),

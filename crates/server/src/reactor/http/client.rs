@@ -1,4 +1,4 @@
-//! The connection of a client, from the handshake to its end.
+//! The server side of one HTTP connection, from the TLS handshake until it closes.
 
 use std::io;
 use std::net::SocketAddr;
@@ -26,31 +26,32 @@ use crate::reactor::socket::enable_keepalive;
 
 /// How long a client may take for the TLS handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
-/// How long a client may take for the head of a request, counted from the last response. So an idle connection stays open for this long.
+/// How long a client may take to send a request's headers, counted from the last response. This is therefore
+/// also the idle timeout.
 const HEAD_MAX: Duration = Duration::from_secs(30);
-/// A connection with HTTP/2 ends after one to two times this long without a request.
+/// An idle HTTP/2 connection is closed after one to two of these intervals.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// If a client takes no data for this long, either its machine has gone or its program does not read.
+/// A client that accepts no data for this long has either disappeared or stopped reading.
 #[cfg(target_os = "linux")]
 const STALL_MS_MAX: u32 = 60_000;
-/// The longest head of a request, and how much of a response the connection holds besides the body's parts.
+/// The maximum size of a request's headers, and of the connection's own send buffer.
 const BUFFER_BYTES: usize = 64 * 1024;
 
-/// A connection, as its requests know it.
+/// The connection state that its requests share.
 #[derive(Debug)]
 pub(super) struct Client {
     pub(super) port: Arc<Port>,
-    /// The address of this machine to which it was made.
+    /// The local address of the connection.
     pub(super) at: SocketAddr,
     pub(super) peer: SocketAddr,
-    /// How many requests have begun and ended.
+    /// The number of requests started and finished.
     pub(super) begun: AtomicU64,
     pub(super) ended: AtomicU64,
-    /// Whether a part of a request's body was not read.
+    /// Whether part of a request body was left unread.
     pub(super) has_unread: Arc<AtomicBool>,
 }
 
-/// Serves a connection until it ends. It ends in order when the sender of `closing` is dropped.
+/// Serves a connection until it closes. Dropping the sender of `closing` shuts it down gracefully.
 pub(super) async fn serve(
     port: Arc<Port>,
     stream: mio::net::TcpStream,
@@ -70,7 +71,7 @@ pub(super) async fn serve(
     }
 }
 
-/// Passes a connection to the runtime. Returns it with the address of this machine to which it was made.
+/// Configures a socket and hands it to tokio. Also returns its local address.
 fn set_up(stream: mio::net::TcpStream) -> io::Result<(TcpStream, SocketAddr)> {
     stream.set_nodelay(true)?;
     enable_keepalive(&stream)?;
@@ -86,7 +87,7 @@ impl Client {
         Arc::new(Self { port, at, peer, begun, ended, has_unread })
     }
 
-    /// Agrees with the client on how to encrypt, if the port is encrypted, and serves it.
+    /// Performs the TLS handshake if the port uses TLS, then serves the client.
     async fn agree(
         self: Arc<Self>,
         stream: Wire,
@@ -140,13 +141,13 @@ impl Client {
                 _ = check.tick(), if !is_ending => is_ending = self.is_idle_since(&mut seen),
             }
             if is_ending {
-                // The requests that it has are still answered.
+                // Requests in progress are still answered.
                 connection.as_mut().graceful_shutdown();
             }
         }
     }
 
-    /// Whether there is no request now, and there was none since the last call.
+    /// Whether no request is in progress and none has started since the last call.
     fn is_idle_since(&self, seen: &mut u64) -> bool {
         let begun = self.begun.load(Ordering::Relaxed);
         let before = std::mem::replace(seen, begun);

@@ -1,6 +1,7 @@
-//! The body of a response that goes on: the loop appends to it, and the thread sends it.
+//! The body of a streaming response. The event loop appends to it, and the HTTP thread sends it.
 //!
-//! Both hold the lock for a few instructions only, so the loop never waits for the network. A channel would limit the number of parts instead of their bytes.
+//! Both hold the lock for only a few instructions, so the loop never waits for the network. This is not a
+//! channel because a channel would limit the number of parts instead of their total size.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,17 +12,18 @@ use ovid_agent::QUEUE_BYTES_MAX;
 
 use crate::server::OutQueue;
 
-/// Makes an empty body with its two ends.
+/// Creates an empty body and returns its two ends.
 pub(super) fn open() -> (FeedWriter, FeedReader) {
     let feed = Arc::new(Feed::default());
     (FeedWriter(Arc::clone(&feed)), FeedReader(feed))
 }
 
-/// The end of the loop. If it is dropped before the body is complete, the client's connection breaks off, so that the client does not take a part for the whole.
+/// The event loop's end. Dropping it before the body is complete aborts the connection, so that the client
+/// does not mistake a truncated body for a complete one.
 #[derive(Debug)]
 pub(super) struct FeedWriter(Arc<Feed>);
 
-/// The end of the thread.
+/// The HTTP thread's end.
 #[derive(Debug)]
 pub(super) struct FeedReader(Arc<Feed>);
 
@@ -58,7 +60,7 @@ impl Feed {
 }
 
 impl FeedWriter {
-    /// Appends a part. Returns how much memory the queue takes then, or `None` if that would be too much.
+    /// Appends a part. Returns the queue's new memory usage, or `None` if the part would exceed the limit.
     pub(super) fn push(&self, part: Bytes) -> Option<usize> {
         let mut state = self.0.lock();
         if state.queue.footprint_bytes() + part.len() > QUEUE_BYTES_MAX {
@@ -77,12 +79,12 @@ impl FeedWriter {
         Some(held)
     }
 
-    /// How much memory the queue takes.
+    /// The queue's memory usage.
     pub(super) fn held_bytes(&self) -> usize {
         self.0.lock().queue.footprint_bytes()
     }
 
-    /// The body is complete.
+    /// Marks the body as complete.
     pub(super) fn finish(self) {
         self.0.end(End::Complete);
     }
@@ -104,7 +106,7 @@ impl FeedReader {
         }
         match state.end {
             Some(End::Complete) => Poll::Ready(None),
-            Some(End::BrokenOff) => Poll::Ready(Some(Err(io::Error::other("the agent has given up")))),
+            Some(End::BrokenOff) => Poll::Ready(Some(Err(io::Error::other("the agent aborted the response")))),
             None => {
                 state.reader = Some(context.waker().clone());
                 Poll::Pending

@@ -1,6 +1,7 @@
-//! Requests of agents to HTTP servers. The thread of the HTTP ports carries them out.
+//! The agents' outgoing HTTP requests. They run on the HTTP thread.
 //!
-//! **Invariants.** Each request has exactly one result. A bounded number is on its way at a time, and further ones wait; their time begins when they are sent.
+//! **Invariants.** Each request has exactly one result. The number of requests in flight is bounded, and
+//! further ones are queued. A request's timeout starts when it is sent.
 
 use std::error::Error;
 use std::io;
@@ -27,9 +28,9 @@ use tokio::time::{Instant, timeout_at};
 use crate::reactor::tls::AnyCertificate;
 use crate::server::WorkId;
 
-/// How many requests are on their way at a time.
+/// The maximum number of requests in flight.
 const SENT_MAX: usize = 256;
-/// How many have no result yet.
+/// The maximum number of unfinished requests, including queued ones.
 const OPEN_MAX: usize = 8192;
 
 /// The requests of all agents.
@@ -46,12 +47,12 @@ type Fetched = (WorkId, Done);
 
 impl Fetches {
     pub(super) fn new(runtime: Handle, waker: Arc<Waker>) -> Self {
-        // There is room for the results of all open requests, so that the thread never waits.
+        // The channel has room for the results of all open requests, so the HTTP thread never blocks.
         let (results, permits) = (bounded(OPEN_MAX), Arc::new(Semaphore::new(SENT_MAX)));
         Self { runtime, waker, results, open: 0, permits }
     }
 
-    /// Sends a request now or later. Returns the result at once if too many are open already.
+    /// Sends or queues a request. Returns a failure immediately if too many are open.
     pub(in crate::reactor) fn send(&mut self, id: WorkId, request: Fetch) -> Option<Done> {
         if self.open >= OPEN_MAX {
             return Some(Done::Failed("too many requests are open".into()));
@@ -64,14 +65,14 @@ impl Fetches {
             let result = fetch(request).await;
             drop(permit);
             let done = result.map_or_else(|error| Done::Failed(format!("{error:#}")), Done::Fetched);
-            // The loop may have ended meanwhile.
+            // The event loop may have stopped in the meantime.
             let _ = results.send((id, done));
             let _ = waker.wake();
         });
         None
     }
 
-    /// The next result, if there is one now.
+    /// Returns the next result without blocking.
     pub(in crate::reactor) fn next_result(&mut self) -> Option<Fetched> {
         let result = self.results.1.try_recv().ok()?;
         self.open -= 1;
@@ -81,7 +82,7 @@ impl Fetches {
 
 async fn fetch(request: Fetch) -> anyhow::Result<HttpResponse> {
     let (time_max, until) = (request.time_max, Instant::now() + request.time_max);
-    // Requests without encryption do not need the certificates of the system, which may have none.
+    // Plain HTTP must not load the system's root certificates, because there may be none.
     let is_plain = request.url.get(..5).is_some_and(|scheme| scheme.eq_ignore_ascii_case("http:"));
     let certificate = if is_plain { &ServerCertificate::Any } else { &request.certificate };
     let mut connector = HttpConnector::new();
@@ -90,7 +91,7 @@ async fn fetch(request: Fetch) -> anyhow::Result<HttpResponse> {
     let tls = HttpsConnectorBuilder::new().with_tls_config(client_tls(certificate)?).https_or_http();
     let tls = match &request.certificate {
         ServerCertificate::OfName(name) => {
-            let name = name.clone().try_into().with_context(|| format!("{name:?} is no name of a server"))?;
+            let name = name.clone().try_into().with_context(|| format!("{name:?} is not a valid server name"))?;
             tls.with_server_name_resolver(FixedServerNameResolver::new(name))
         }
         ServerCertificate::OfHost | ServerCertificate::Any => tls,
@@ -116,8 +117,9 @@ async fn fetch(request: Fetch) -> anyhow::Result<HttpResponse> {
     Ok(read(response, body_bytes_max, until).await)
 }
 
-/// Reads a response up to the end of its trailers, or as much of its body as is wanted and arrives in time. The status counts, and servers
-/// end connections in many ways.
+/// Reads a response including its trailers. Stops early at `body_bytes_max`, at the deadline or on an error.
+/// A truncated body is not a failure: the status is what matters, and servers close connections in many
+/// different ways.
 async fn read(mut response: Response<Incoming>, body_bytes_max: usize, until: Instant) -> HttpResponse {
     let mut body = BytesMut::new();
     let mut headers = response.headers().clone();
@@ -134,7 +136,7 @@ async fn read(mut response: Response<Incoming>, body_bytes_max: usize, until: In
     HttpResponse { status: response.status().as_u16(), headers, body: Bytes::from(body), open: false }
 }
 
-/// The settings of encrypted connections. They are made once, since that reads the certificates of the system.
+/// The TLS client configuration. It is cached, because building it reads the system's root certificates.
 pub(in crate::reactor) fn client_tls(certificate: &ServerCertificate) -> io::Result<ClientConfig> {
     static TRUSTED: OnceLock<ClientConfig> = OnceLock::new();
     static ANY: OnceLock<ClientConfig> = OnceLock::new();
@@ -154,7 +156,7 @@ pub(in crate::reactor) fn client_tls(certificate: &ServerCertificate) -> io::Res
     Ok(made.get_or_init(|| builder.with_no_client_auth()).clone())
 }
 
-/// The first cause of an error. The others say only which part of the client has failed.
+/// The root cause of an error. The outer errors only say which layer of the client failed.
 fn reason(error: &dyn Error) -> String {
     let mut error = error;
     while let Some(cause) = error.source() {

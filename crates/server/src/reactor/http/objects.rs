@@ -1,4 +1,4 @@
-//! The HTTP client of `object_store`.
+//! The HTTP client for `object_store`.
 
 use std::time::Duration;
 
@@ -17,13 +17,14 @@ use tokio::time::timeout;
 
 use super::client_tls;
 
-/// Makes clients that trust the certificates of the system. They follow no redirects.
+/// Creates clients that trust the system's root certificates and do not follow redirects.
 #[derive(Debug)]
 pub(in crate::reactor) struct ObjectConnector;
 
 impl HttpConnector for ObjectConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        // Set only for an address with `http:`, which needs no certificates. The system may have none.
+        // `AllowHttp` is set only for `http:` endpoints. These need no root certificates, and the system may
+        // have none.
         let is_plain = options.get_config_value(&ClientConfigKey::AllowHttp).as_deref() == Some("true");
         let tls = client_tls(if is_plain { &ServerCertificate::Any } else { &ServerCertificate::OfHost })
             .map_err(|error| object_store::Error::Generic { store: "S3", source: error.into() })?;
@@ -49,7 +50,7 @@ impl HttpService for ObjectClient {
         let late = |_| HttpError::new_boxed(HttpErrorKind::Timeout, "the store does not answer".into());
         let sending = Duration::from_secs(request.body().content_length() as u64 / BYTES_PER_S_MIN);
         let response = timeout(SILENCE_MAX + sending, self.0.request(request)).await.map_err(late)?;
-        // The library repeats a request after this kind of error, and all of ours can be repeated.
+        // The library retries after this kind of error, and all our requests are safe to retry.
         let (head, body) =
             response.map_err(|error| HttpError::new(HttpErrorKind::Request, error))?.into_parts();
         let (mut body, mut bytes) = (Limited::new(body, BODY_BYTES_MAX), Vec::new());
@@ -64,7 +65,7 @@ impl HttpService for ObjectClient {
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 const IDLE_MAX: Duration = Duration::from_secs(15);
 const SILENCE_MAX: Duration = Duration::from_secs(20);
-/// An upload that is slower counts as failed.
+/// A slower upload times out.
 const BYTES_PER_S_MIN: u64 = 32 * 1024;
-/// No longer row can be written to the disk of a log.
+/// A log's storage cannot hold a row larger than this.
 const BODY_BYTES_MAX: usize = 256 << 20;

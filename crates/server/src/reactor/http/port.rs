@@ -1,4 +1,4 @@
-//! An HTTP port, as the thread and its connections know it.
+//! The state of an HTTP port that the event loop and the port's connections share.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,19 +13,20 @@ use tower_http::cors::{AllowHeaders, AllowMethods, AllowOrigin, CorsLayer};
 
 use super::request::Event;
 
-/// The most connections that a port can have, whatever its agent asks for.
+/// The upper bound on a port's connection limit, regardless of the agent's settings.
 const CONNECTIONS_MOST: usize = 65_536;
 
 #[derive(Debug)]
 pub(super) struct Port {
     pub(super) settings: HttpSettings,
     pub(super) tls: Option<Arc<ServerConfig>>,
-    /// What lets browsers show responses to pages of permitted other sites.
+    /// Allows cross-origin requests from the configured origins.
     pub(super) cors: Option<CorsLayer>,
     connections: Arc<Semaphore>,
-    /// Whether the loop waits for a connection to end.
+    /// Whether the event loop is waiting for a free connection slot.
     is_full: AtomicBool,
-    /// A connection with HTTP/2 can have many requests, but all together have at most as many as there can be connections.
+    /// An HTTP/2 connection can carry many requests, so the total number of requests is capped at the
+    /// connection limit too.
     pub(super) requests: Arc<Semaphore>,
     events: Sender<Event>,
     waker: Arc<Waker>,
@@ -53,17 +54,17 @@ impl Port {
         }
     }
 
-    /// How many events can wait for the loop: two for each request.
+    /// The capacity of the event channel: two events per request.
     pub(super) fn events_max(settings: &HttpSettings) -> usize {
         2 * places(settings)
     }
 
-    /// A place for one more connection. If there is none, the loop is woken when one ends.
+    /// Acquires a connection slot. If none is free, the event loop is woken when a connection closes.
     pub(super) fn place(&self) -> Option<OwnedSemaphorePermit> {
         let place = || Arc::clone(&self.connections).try_acquire_owned().ok();
         let found = place().or_else(|| {
             self.is_full.store(true, Ordering::SeqCst);
-            // One may have ended just before.
+            // Try again: a connection may have closed just before the flag was set.
             place()
         });
         if found.is_some() {
@@ -72,12 +73,12 @@ impl Port {
         found
     }
 
-    /// Whether the loop waits for a connection to end.
+    /// Whether the event loop is waiting for a free connection slot.
     pub(super) fn is_full(&self) -> bool {
         self.is_full.load(Ordering::SeqCst)
     }
 
-    /// A connection has ended.
+    /// Releases the slot of a closed connection.
     pub(super) fn release(&self, place: OwnedSemaphorePermit) {
         drop(place);
         if self.is_full.swap(false, Ordering::SeqCst) {
@@ -85,9 +86,9 @@ impl Port {
         }
     }
 
-    /// Sends an event to the loop. `false` if the loop has ended.
+    /// Sends an event to the event loop. Returns `false` if the loop has stopped.
     pub(super) fn report(&self, event: Event) -> bool {
-        // There is room for the events of all requests.
+        // The channel has room for the events of all requests.
         self.events.try_send(event).is_ok() && self.waker.wake().is_ok()
     }
 }

@@ -1,4 +1,4 @@
-//! A response on its way to the client.
+//! Converts an agent's response into an HTTP response, and streams its body.
 
 use std::io;
 use std::pin::Pin;
@@ -18,17 +18,18 @@ use tokio::time::{Instant, Sleep, sleep};
 use super::feed::FeedReader;
 use super::request::{Answer, Call};
 
-/// A stream of events gets a comment after this long without an event, so that proxies keep the connection open.
+/// An idle server-sent event stream gets a comment line at this interval, so that proxies keep the connection
+/// open.
 const COMMENT_EVERY: Duration = Duration::from_secs(15);
 const COMMENT: &[u8] = b":\n";
 
 /// Headers that the host sets itself.
 const OF_THE_CONNECTION: [HeaderName; 4] = [CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING, UPGRADE];
 
-/// How many headers and status codes of agents were invalid.
+/// The number of invalid headers and status codes that agents have produced.
 static INVALID: AtomicU64 = AtomicU64::new(0);
 
-/// Makes the response of an agent one for the network. What is invalid in it is left out.
+/// Builds the HTTP response. Invalid headers are omitted, and an invalid status becomes 500.
 pub(super) fn build(answer: Answer, call: Call) -> Response {
     let Answer { response, rest } = answer;
     let mut headers = HeaderMap::with_capacity(response.headers.len());
@@ -39,7 +40,7 @@ pub(super) fn build(answer: Answer, call: Call) -> Response {
             _ => warn_invalid(&format!("header {name:?}")),
         }
     }
-    // Informational codes are no answer.
+    // A 1xx status is not a final response.
     let status = StatusCode::from_u16(response.status).ok().filter(|status| !status.is_informational());
     let status = status.unwrap_or_else(|| {
         warn_invalid(&format!("status {}", response.status));
@@ -62,14 +63,14 @@ fn warn_invalid(what: &str) {
     }
 }
 
-/// The body of a response. When it is dropped, the request has ended.
+/// The body of a response. Dropping it ends the request.
 #[derive(Debug)]
 struct ResponseBody {
     first: Bytes,
     rest: Option<FeedReader>,
-    /// The time of the next comment, in a stream of events.
+    /// The timer for the next keep-alive comment in an event stream.
     comments: Option<Pin<Box<Sleep>>>,
-    /// A comment within a line would be a part of it.
+    /// A comment may only be inserted at the start of a line, or it would corrupt that line.
     is_at_line_start: bool,
     call: Call,
 }

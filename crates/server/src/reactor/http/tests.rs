@@ -1,4 +1,5 @@
-//! Tests time limits of connections. The test is the loop and the client, and the time passes at once whenever all wait.
+//! Tests connection timeouts. Each test plays both the event loop and the client. Tokio's clock is paused, so
+//! time jumps ahead whenever all tasks are idle.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use super::feed::{self, FeedWriter};
 use super::port::Port;
 use super::request::{Answer, Event, Passed};
 
-/// A connection with its client, and the loop's end of its port.
+/// The client's end of a connection, and the event loop's end of its port.
 struct Connection {
     client: DuplexStream,
     events: Receiver<Event>,
@@ -39,12 +40,12 @@ impl Connection {
         Self { client, events, _closing: closing }
     }
 
-    /// The connection may have ended. Then nothing is received.
+    /// Ignores write errors. If the connection has closed, the test notices when it receives nothing.
     async fn send(&mut self, text: &str) {
         let _ = self.client.write_all(text.as_bytes()).await;
     }
 
-    /// What the client receives until `end`, or until the connection ends.
+    /// Receives text until it ends with `end` or the connection closes.
     async fn receive(&mut self, end: &str) -> String {
         let mut received = Vec::new();
         while !received.ends_with(end.as_bytes()) || end.is_empty() {
@@ -60,13 +61,13 @@ impl Connection {
         loop {
             match self.events.try_recv() {
                 Ok(Event::Request(passed)) => return *passed,
-                Ok(Event::Closed(_)) => panic!("nothing was asked"),
+                Ok(Event::Closed(_)) => panic!("expected a request, got a close event"),
                 Err(_) => sleep(Duration::from_millis(1)).await,
             }
         }
     }
 
-    /// Begins a stream of events.
+    /// Starts a server-sent event stream.
     async fn open_events(&mut self) -> FeedWriter {
         self.send("GET / HTTP/1.1\r\nhost: localhost\r\n\r\n").await;
         let (writer, reader) = feed::open();
@@ -111,7 +112,7 @@ async fn a_stream_of_events_gets_comments_but_never_within_a_line() {
     let mut connection = Connection::open();
     let writer = connection.open_events().await;
     let begun = Instant::now();
-    // Chunks of one line each.
+    // Each chunk holds one comment line.
     assert_eq!(connection.receive(":\n\r\n").await, "2\r\n:\n\r\n");
     assert_eq!(connection.receive(":\n\r\n").await, "2\r\n:\n\r\n");
     assert_eq!(begun.elapsed().as_secs(), 30);
@@ -125,7 +126,7 @@ async fn a_stream_of_events_gets_comments_but_never_within_a_line() {
 #[tokio::test(start_paused = true)]
 async fn a_connection_with_http_2_ends_some_time_after_its_last_request() {
     let (mut connection, begun) = (Connection::open(), Instant::now());
-    // The preface, and empty settings.
+    // The HTTP/2 preface and an empty SETTINGS frame.
     connection.send("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await;
     let mut said_goodbye = false;
     let mut head = [0; 9];

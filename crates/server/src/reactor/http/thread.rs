@@ -1,4 +1,4 @@
-//! The thread that has the connections: a tokio runtime for this thread alone.
+//! The HTTP thread, which serves all HTTP connections on a single-threaded tokio runtime.
 
 use std::io;
 use std::thread::{self, JoinHandle};
@@ -9,17 +9,17 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-/// How long responses may take to leave when the process ends.
+/// How long pending responses may take to be sent at shutdown.
 const FLUSH_MAX: Duration = Duration::from_secs(3);
 
-/// How many names of hosts are looked up at a time.
+/// The maximum number of concurrent DNS lookups.
 const LOOK_UPS_MAX: usize = 16;
 
-/// The loop's end of the thread. Dropping it waits until all connections have ended, or for a short time.
+/// The event loop's handle to the HTTP thread. Dropping it waits briefly for all connections to close.
 #[derive(Debug)]
 pub(super) struct HttpThread {
     runtime: Handle,
-    /// Each connection has a copy, so that the thread knows when the last one has ended.
+    /// Each connection holds a clone, so that the thread can tell when the last one has closed.
     alive: Option<mpsc::Sender<()>>,
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
@@ -32,20 +32,20 @@ impl HttpThread {
             .enable_time()
             .max_blocking_threads(LOOK_UPS_MAX)
             .build();
-        let runtime = runtime.context("no runtime for HTTP")?;
+        let runtime = runtime.context("cannot start the HTTP runtime")?;
         let handle = runtime.handle().clone();
         let (alive, all_ended) = mpsc::channel(1);
         let (stop, stopped) = oneshot::channel();
-        let thread = spawn(runtime, stopped, all_ended).context("no thread for HTTP")?;
+        let thread = spawn(runtime, stopped, all_ended).context("cannot start the HTTP thread")?;
         Ok(Self { runtime: handle, alive: Some(alive), stop: Some(stop), thread: Some(thread) })
     }
 
-    /// Runs what may be given up when the process ends.
+    /// The runtime for tasks that may be cancelled at shutdown.
     pub(super) fn runtime(&self) -> Handle {
         self.runtime.clone()
     }
 
-    /// Serves a connection. This never waits.
+    /// Spawns the task of a connection. Never blocks.
     pub(super) fn spawn(&self, connection: impl Future<Output = ()> + Send + 'static) {
         let alive = self.alive.clone();
         self.runtime.spawn(async move {
@@ -65,7 +65,7 @@ fn spawn(
             let _ = stopped.await;
             let _ = timeout(FLUSH_MAX, all_ended.recv()).await;
         });
-        // Looking up the name of a host may take long.
+        // Do not wait for DNS lookups, which can take long.
         runtime.shutdown_background();
     })
 }

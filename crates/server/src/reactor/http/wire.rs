@@ -1,4 +1,4 @@
-//! The TCP connection of a client, which it can close without losing the last response.
+//! Lingering close: closes a client's TCP connection without losing the last response.
 
 use std::io;
 use std::pin::Pin;
@@ -11,15 +11,16 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep};
 
-/// How long the client may go on sending after the last response.
+/// How long the client may keep sending after the last response.
 const LINGER_MAX: Duration = Duration::from_secs(2);
 
-/// A connection. If a request was refused before its body was read, this reads on for a while after the response, and drops what it reads. Closing a connection with
-/// unread bytes resets it, and then a client that is still sending would not see the response.
+/// A TCP stream with a lingering close. If a request was rejected before its body was read, the stream keeps
+/// reading and discarding data for a while after the response. Closing a socket with unread data resets the
+/// connection, and a client that is still sending would then miss the response.
 #[derive(Debug)]
 pub(super) struct Wire {
     stream: TcpStream,
-    /// Whether a part of a body was not read.
+    /// Whether part of a request body was left unread.
     has_unread: Arc<AtomicBool>,
     lingering: Option<Pin<Box<Sleep>>>,
 }

@@ -1,4 +1,4 @@
-//! Looking up services (SRV records, RFC 2782).
+//! Resolves SRV records (RFC 2782).
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,7 +10,8 @@ use domain::resolv::StubResolver;
 
 use super::LookUp;
 
-/// The hosts of a service with their ports, in the order in which DNS wants them to be tried. `None` if `name` is not that of a service.
+/// Resolves an SRV name to addresses and ports, in the order in which they should be tried. Returns `None` if
+/// `name` is not an SRV name.
 pub(super) fn look_up(name: &str, look_up: LookUp) -> Option<io::Result<Vec<SocketAddr>>> {
     let (service, domain) = split(name)?;
     Some(find(service, domain).map(|hosts| {
@@ -35,7 +36,7 @@ fn find(service: &str, domain: &str) -> io::Result<Vec<(String, u16)>> {
     StubResolver::run(|resolver| async move {
         let found = resolver.lookup_srv(service, domain, 0).await.map_err(io::Error::other)?;
         let Some(found) = found else { return Ok(Vec::new()) };
-        // Without records the answer is the domain itself, with the port given above.
+        // If there are no records, the resolver returns the domain itself with the fallback port 0.
         let records = found.into_srvs().filter(|record| record.port() > 0);
         Ok(records.map(|record| (record.target().to_string(), record.port())).collect())
     })

@@ -26,7 +26,7 @@ fn all_addresses_are_tried_and_changes_are_noticed() {
     assert_eq!(taken, [(1, 80), (2, 81), (1, 80)].map(|(last, port)| Some(SocketAddr::new(ip(last), port))));
     assert!(!host.found(found(&[1, 2])));
     assert!(!host.found(Err(io::Error::other("no answer"))));
-    assert_eq!(host.take(80), Some(SocketAddr::new(ip(2), 80)), "what was known stays known");
+    assert_eq!(host.take(80), Some(SocketAddr::new(ip(2), 80)), "a failed lookup keeps the cached addresses");
     assert!(host.found(found(&[3])));
     assert_eq!(host.take(80), Some(SocketAddr::new(ip(3), 80)));
     assert!(host.found(Ok(vec![SocketAddr::new(ip(3), 7)])));
@@ -46,14 +46,14 @@ fn a_name_is_looked_up_at_growing_intervals_and_soon_again_after_a_pause() {
     now = now + PAUSE_MAX * 3;
     assert!(host.is_due(now) && !host.is_due(now) && host.is_due(now + PAUSE_MIN));
     host.is_looked_up = true;
-    assert!(!host.is_due(now + PAUSE_MAX), "one answer is waited for");
+    assert!(!host.is_due(now + PAUSE_MAX), "a lookup is already in progress");
 }
 
-/// The host names that the test below can look up.
+/// The fake DNS table for the test below.
 static TABLE: Mutex<BTreeMap<String, IpAddr>> = Mutex::new(BTreeMap::new());
 
 fn by_table(name: &str) -> io::Result<Vec<IpAddr>> {
-    let table = TABLE.lock().expect("nobody has panicked");
+    let table = TABLE.lock().expect("not poisoned");
     table.get(name).map(|ip| vec![*ip]).ok_or_else(|| io::Error::other("not in the table"))
 }
 
@@ -61,7 +61,7 @@ fn loopback(last: u8) -> IpAddr {
     [127, 0, 0, last].into()
 }
 
-/// A running box with a host name, at the address `place`.
+/// A running box whose host name resolves to the address `place`.
 struct Running {
     control: SocketAddr,
     thread: thread::JoinHandle<()>,
@@ -71,7 +71,7 @@ impl Running {
     fn start(text: &str, on: &str, place: IpAddr) -> Self {
         TABLE
             .lock()
-            .expect("nobody has panicked")
+            .expect("not poisoned")
             .insert(on.split(':').next().expect("a host").into(), place);
         let address = BoxAddress::read(on).expect("an address");
         let configuration = read(text, Format::Json, &ovid::agent::Registry::builtin()).expect("right");
@@ -131,7 +131,7 @@ impl Running {
 
     fn stop(self) {
         assert_eq!(self.ask("stop"), "stopping\n");
-        self.thread.join().expect("it has ended in order");
+        self.thread.join().expect("a graceful shutdown");
     }
 }
 
@@ -148,7 +148,7 @@ fn a_box_starts_before_others_can_be_looked_up_and_finds_them_when_they_move() {
             "t": {{"type": "box", "box": "{other}", "attrs": {{"control": "127.0.0.1:{}"}}}}}}"#,
         controls[0], controls[1]
     );
-    // The larger address dials: first the box that has to look up the other one, then the other one.
+    // The box with the higher address dials. These addresses make each of the two boxes the dialler in turn.
     let first = Running::start(&text, &one, loopback(9));
     assert!(first.ask("status").contains(&format!(r#""address":"{other}","state":"absent""#)));
     for place in [2, 3, 12] {

@@ -1,4 +1,4 @@
-//! One port for datagrams.
+//! One UDP port.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket as StdUdpSocket};
@@ -9,20 +9,19 @@ use mio::{Interest, Registry, Token};
 use ovid_agent::seldom;
 use socket2::{Domain, InterfaceIndexOrAddress, Protocol, Socket, Type};
 
-/// How many datagrams of one port are received in a turn.
+/// The maximum number of datagrams received per port and turn.
 pub(in crate::reactor) const DATAGRAMS_PER_TURN: usize = 256;
 
-/// A port for datagrams.
 #[derive(Debug)]
 pub(super) struct Datagrams {
     socket: UdpSocket,
-    /// There may be more to read.
+    /// Whether more datagrams may be pending.
     ready: bool,
     /// How many datagrams could not be sent or received.
     failures: u64,
 }
 
-/// A group whose datagrams a port receives, as in [`Carries::Multicast`](ovid_agent::Carries::Multicast).
+/// The multicast group that a port joins. See [`Carries::Multicast`](ovid_agent::Carries::Multicast).
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Group {
     pub(super) address: IpAddr,
@@ -31,7 +30,7 @@ pub(super) struct Group {
 }
 
 impl Datagrams {
-    /// Opens a port, which joins the group if there is one.
+    /// Opens a port and joins the multicast group, if any.
     pub(super) fn open(
         at: SocketAddr,
         group: Option<Group>,
@@ -50,7 +49,7 @@ impl Datagrams {
         self.socket.local_addr()
     }
 
-    /// There is something to read.
+    /// Records that the socket is readable.
     pub(super) fn note_ready(&mut self) {
         self.ready = true;
     }
@@ -62,7 +61,7 @@ impl Datagrams {
 
     /// Reads the next datagram into `buffer`. Returns its length and its sender.
     pub(super) fn receive(&mut self, buffer: &mut [u8]) -> Option<(usize, SocketAddr)> {
-        // Each datagram that was sent to a closed port comes back as an error of this socket.
+        // Skip errors: each datagram that was sent to a closed port comes back as an error on this socket.
         for _ in 0..DATAGRAMS_PER_TURN {
             match self.socket.recv_from(buffer) {
                 Ok(received) => return Some(received),
@@ -76,7 +75,7 @@ impl Datagrams {
         None
     }
 
-    /// Sends a datagram, or drops it if that is not possible now.
+    /// Sends a datagram, or drops it if it cannot be sent immediately.
     pub(super) fn send(&mut self, to: SocketAddr, bytes: &[u8]) {
         if let Err(error) = self.socket.send_to(bytes, to) {
             self.note_failure("send", &error);
@@ -92,7 +91,7 @@ impl Datagrams {
 }
 
 impl Group {
-    /// A socket at `at` that has joined the group.
+    /// Creates a socket bound to `at` that is a member of the group.
     fn join(self, mut at: SocketAddr) -> io::Result<StdUdpSocket> {
         let Self { address, interface, .. } = self;
         self.check(at)?;
@@ -103,7 +102,7 @@ impl Group {
         }
         let socket = Socket::new(Domain::for_address(at), Type::DGRAM, Some(Protocol::UDP))?;
         socket.set_nonblocking(true)?;
-        // All programs that share the port get the datagrams of the group.
+        // Share the port, so that every program bound to it receives the group's datagrams.
         socket.set_reuse_address(true)?;
         socket.set_reuse_port(true)?;
         if at.is_ipv6() {
@@ -118,13 +117,13 @@ impl Group {
         Ok(socket.into())
     }
 
-    /// Refuses a group that a port at `at` would never hear of.
+    /// Fails if a socket bound to `at` could never receive the group's datagrams.
     fn check(self, at: SocketAddr) -> io::Result<()> {
         let group = self.address;
         let why = if !group.is_multicast() {
-            format!("{group} is no multicast address")
+            format!("{group} is not a multicast address")
         } else if group.is_ipv4() != at.is_ipv4() {
-            format!("the group {group} and the address {at} are of different versions of IP")
+            format!("the group {group} and the address {at} use different IP versions")
         } else if !at.ip().is_unspecified() && at.ip() != group {
             let all = if at.is_ipv4() { "0.0.0.0" } else { "[::]" };
             format!(

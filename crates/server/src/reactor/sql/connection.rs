@@ -15,21 +15,22 @@ use crate::config::database::{self, Verification};
 use crate::reactor::Trust;
 use crate::reactor::http::client_tls;
 
-/// A connection to Postgres, which is made when it is needed, and again after an error.
+/// A Postgres connection that is opened lazily and reopened after an error.
 #[derive(Default)]
 pub struct SqlConnection(Option<(Database, Client)>);
 
 impl SqlConnection {
-    /// Carries out a transaction, and returns the rows of all its statements.
+    /// Runs a transaction, and returns the rows of all its statements.
     pub fn run(&mut self, transaction: &SqlTransaction) -> anyhow::Result<Vec<Vec<SqlValue>>> {
         self.try_run(transaction).map_err(|error| {
-            // The details of an error quote rows, which are data of users.
+            // Keep only the main message: the details of a database error quote rows, which contain user
+            // data.
             let refusal = error.downcast_ref().and_then(postgres::Error::as_db_error);
             refusal.map(|refusal| anyhow!("{}", refusal.message())).unwrap_or(error)
         })
     }
 
-    /// An error drops the connection, and with it the transaction.
+    /// On error, the connection is dropped, which rolls the transaction back.
     fn try_run(&mut self, transaction: &SqlTransaction) -> anyhow::Result<Vec<Vec<SqlValue>>> {
         let mut client = self.begin(transaction)?;
         let mut all = Vec::new();
@@ -49,14 +50,14 @@ impl SqlConnection {
     }
 
     fn begin(&mut self, transaction: &SqlTransaction) -> anyhow::Result<Client> {
-        // A server that freezes in a transaction must not keep its locks.
+        // The timeouts ensure that a server that freezes during a transaction does not keep its locks.
         let begin = format!(
             "BEGIN ISOLATION LEVEL READ COMMITTED {}; SET LOCAL statement_timeout = {}; \
              SET LOCAL idle_in_transaction_session_timeout = '5s'; SET LOCAL jit = off",
             if transaction.read_only { "READ ONLY" } else { "READ WRITE" },
             transaction.time_max.as_millis().max(1),
         );
-        // The database may have closed the connection since it was used.
+        // The database may have closed the cached connection since its last use.
         if let Some((database, mut client)) = self.0.take()
             && database == transaction.database
             && client.batch_execute(&begin).is_ok()
@@ -80,7 +81,7 @@ fn connect(database: &Database) -> anyhow::Result<Client> {
     if config.get_connect_timeout().is_none() {
         config.connect_timeout(SILENCE);
     }
-    // Without these a thread would wait for hours for a machine that is gone.
+    // Without keepalives and a TCP timeout, a thread would wait for hours on a dead machine.
     config.keepalives_idle(SILENCE).keepalives_interval(SILENCE).keepalives_retries(3);
     config.tcp_user_timeout(4 * SILENCE).notice_callback(drop);
     let tls = MakeRustlsConnect::new(match verification {
@@ -88,7 +89,7 @@ fn connect(database: &Database) -> anyhow::Result<Client> {
         Verification::System => client_tls(&ServerCertificate::OfHost)?,
         Verification::Authority(file) => Arc::unwrap_or_clone(Trust::load(Path::new(&file))?.config()),
     });
-    // The crate panics if it gets no file descriptors for its runtime.
+    // The `postgres` crate panics if it cannot get file descriptors for its runtime.
     let connected = panic::catch_unwind(panic::AssertUnwindSafe(|| config.connect(tls)));
     Ok(connected.map_err(|_| anyhow!("no resources for a connection to the database"))??)
 }

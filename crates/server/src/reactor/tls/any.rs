@@ -1,11 +1,11 @@
-//! Encryption without a known identity: any certificate is accepted, as the agent wanted.
+//! Encryption without authentication, for agents that opt out of certificate verification.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 
-/// Accepts any certificate whose key the server has.
+/// Accepts any certificate, provided that the server holds its private key.
 #[derive(Debug)]
 pub(in crate::reactor) struct AnyCertificate(WebPkiSupportedAlgorithms);
 

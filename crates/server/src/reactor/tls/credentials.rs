@@ -1,4 +1,4 @@
-//! The certificate of a server and the authority that it trusts. The files are read once, at the start.
+//! A server's certificate and the authority that it trusts. The files are read once, at startup.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -21,20 +21,20 @@ use super::Session;
 use super::names::NameVerifier;
 use crate::config::TlsSettings;
 
-/// A server's certificate with its key, and the authority that has to have signed the certificates of other servers.
+/// A server's certificate and key, and the authority that must have signed other servers' certificates.
 #[derive(Clone, Debug)]
 pub struct Credentials {
-    /// For ports of agents: clients have no certificate.
+    /// For the agents' ports. Clients need no certificate.
     ports: Arc<ServerConfig>,
-    /// For accepted links: the other box has to have a certificate of the authority.
+    /// For incoming links. The other box must present a certificate signed by the authority.
     links_in: Arc<ServerConfig>,
-    /// For all connections that are dialled.
+    /// For all outgoing connections.
     out: Arc<ClientConfig>,
     links: bool,
     own: Own,
 }
 
-/// This server's certificate, with the verifiers that other servers use for it.
+/// This server's certificate, and the verifiers that other servers would apply to it.
 #[derive(Clone, Debug)]
 struct Own {
     path: PathBuf,
@@ -44,7 +44,7 @@ struct Own {
 }
 
 impl Credentials {
-    /// Reads the files that `settings` names, relative to `folder`. An error names the file that is wrong.
+    /// Reads the files named in `settings`, relative to `folder`. An error names the invalid file.
     pub fn load(settings: &TlsSettings, folder: &Path) -> anyhow::Result<Self> {
         let path = folder.join(&settings.certificate);
         let chain = certificates(&path).context("tls.certificate")?;
@@ -86,9 +86,11 @@ impl Credentials {
         })
     }
 
-    /// Checks that other servers will accept this server's certificate now. An error says why not. For links the certificate has to be signed by the authority, which
-    /// both ends share, and has to name `at`, the address that is dialled. Clients may trust another authority and use another name, so for them only the period of
-    /// validity counts.
+    /// Checks that peers will accept this server's certificate at the current time.
+    ///
+    /// For links, the certificate must be signed by the shared authority and be valid for `at`, the address
+    /// that peers dial. Clients may trust a different authority and use a different name, so without
+    /// encrypted links only the validity period is checked.
     pub fn check(&self, at: IpAddr) -> anyhow::Result<()> {
         let Own { path, chain, as_dialled, as_dialling } = &self.own;
         let Some((first, between)) = chain.split_first() else { return Ok(()) };
@@ -116,7 +118,8 @@ impl Credentials {
         bail!("tls.certificate: nobody would believe {}: {why}; {what_to_do}", path.display())
     }
 
-    /// The host `name` is at these addresses now. Servers there may have a certificate for the name.
+    /// Records that the host `name` now resolves to `at`. Servers at those addresses may then present a
+    /// certificate for `name`.
     pub fn learn(&self, name: &str, at: &[IpAddr]) {
         self.own.as_dialled.learn(name, at);
     }
@@ -126,24 +129,25 @@ impl Credentials {
         self.links
     }
 
-    /// A session for a connection that came in at an agent's port.
+    /// Creates a session for an incoming connection to an agent's port.
     pub(in crate::reactor) fn accept(&self) -> io::Result<Session> {
         Session::accept(Arc::clone(&self.ports))
     }
 
-    /// The TLS settings of an HTTP port: those of other ports, with the versions of HTTP to choose from.
+    /// The TLS configuration for an HTTP port: the same as for other ports, plus ALPN for HTTP/2 and
+    /// HTTP/1.1.
     pub(in crate::reactor) fn for_http(&self) -> Arc<ServerConfig> {
         let mut config = ServerConfig::clone(&self.ports);
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Arc::new(config)
     }
 
-    /// A session for a connection that came in at the port for links.
+    /// Creates a session for an incoming link.
     pub(in crate::reactor) fn accept_link(&self) -> io::Result<Session> {
         Session::accept(Arc::clone(&self.links_in))
     }
 
-    /// A session for a connection that is dialled.
+    /// Creates a session for an outgoing connection.
     pub(in crate::reactor) fn dial(&self, peer: IpAddr) -> io::Result<Session> {
         Session::dial(Arc::clone(&self.out), peer)
     }

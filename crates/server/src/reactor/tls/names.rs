@@ -1,4 +1,5 @@
-//! Verifying certificates for host names: a server that is dialled by its address may have a certificate for a name that the configuration gives to that address.
+//! Certificate verification by host name. A server that is dialled by IP address may present a certificate
+//! for any name that the configuration maps to that address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -15,12 +16,12 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 pub(super) struct NameVerifier {
     inner: Arc<WebPkiServerVerifier>,
     names: BTreeMap<IpAddr, Vec<ServerName<'static>>>,
-    /// Hosts that were looked up, with their current addresses.
+    /// Resolved host names and their current addresses.
     looked_up: RwLock<Vec<(ServerName<'static>, Vec<IpAddr>)>>,
 }
 
 impl NameVerifier {
-    /// An error names the invalid host name.
+    /// Fails if one of the host names is invalid.
     pub(super) fn new(
         inner: Arc<WebPkiServerVerifier>,
         names: &BTreeMap<IpAddr, BTreeSet<String>>,
@@ -37,7 +38,8 @@ impl NameVerifier {
         Ok(Self { inner, names: names.collect::<Result<_, _>>()?, looked_up })
     }
 
-    /// The host `name` is at these addresses now. Servers there may have a certificate for the name.
+    /// Records that the host `name` now resolves to `at`. Servers at those addresses may then present a
+    /// certificate for `name`.
     pub(super) fn learn(&self, name: &str, at: &[IpAddr]) {
         if let Ok(name) = ServerName::try_from(name.to_owned()) {
             let mut looked_up = self.looked_up.write().unwrap_or_else(PoisonError::into_inner);
@@ -107,7 +109,7 @@ mod tests {
     use crate::config::TlsSettings;
     use crate::reactor::Credentials;
 
-    /// The result of checking a certificate, which is its own authority, for an address.
+    /// Verifies the self-signed certificate in `folder` for the address `at`.
     fn judged(folder: &Path, names: &[(&str, &str)], at: [u8; 4]) -> Result<(), String> {
         let file = |name: &str| folder.join(name).to_str().expect("UTF-8").to_owned();
         let mut by_address = BTreeMap::<IpAddr, BTreeSet<String>>::new();
@@ -140,10 +142,10 @@ mod tests {
             [("10.0.0.1", "chat.example.org"), ("10.0.0.1", "chat1.example.org"), ("10.0.0.2", "chat2")];
         assert_eq!(judged(good.path(), &names, [10, 0, 0, 1]), Ok(()));
         for at in [[10, 0, 0, 2], [10, 0, 0, 3]] {
-            let why = judged(good.path(), &names, at).expect_err("it names another one");
+            let why = judged(good.path(), &names, at).expect_err("the certificate is for another host");
             assert!(why.contains("not valid for name"), "{why}");
         }
-        let why = judged(old.path(), &names, [10, 0, 0, 1]).expect_err("it is not in force");
+        let why = judged(old.path(), &names, [10, 0, 0, 1]).expect_err("the certificate has expired");
         assert!(why.contains("expired"), "{why}");
         let why = judged(good.path(), &[("10.0.0.1", "no name")], [10, 0, 0, 1]).expect_err("no name");
         assert!(why.contains("tls.names: \"no name\" is not what a machine can be called"), "{why}");

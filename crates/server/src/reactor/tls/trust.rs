@@ -9,12 +9,12 @@ use rustls::{ClientConfig, RootCertStore};
 
 use super::credentials::certificates;
 
-/// The authority that has to have signed the certificates of servers.
+/// The authority that must have signed the servers' certificates.
 #[derive(Clone, Debug)]
 pub struct Trust(Arc<ClientConfig>);
 
 impl Trust {
-    /// Reads the authority's certificate, in PEM form. An error says what is wrong with the file.
+    /// Reads the authority's certificate from a PEM file.
     pub fn load(authority: &Path) -> anyhow::Result<Self> {
         let mut store = RootCertStore::empty();
         for certificate in certificates(authority)? {
@@ -29,7 +29,7 @@ impl Trust {
         Ok(Self(Arc::new(config)))
     }
 
-    /// The TLS settings of clients that trust it.
+    /// The TLS configuration for clients that trust this authority.
     pub fn config(&self) -> Arc<ClientConfig> {
         Arc::clone(&self.0)
     }

@@ -1,5 +1,5 @@
-//! The logs of a box that are backed up. The host uploads them; here it learns how far they are committed, and leaves its
-//! progress for `status`.
+//! The logs of a box that are backed up. The host uploads them. It reads their commit indexes here, and
+//! reports its progress for `status`.
 
 use std::collections::BTreeSet;
 
@@ -15,10 +15,10 @@ use crate::server::{AgentStatus, LogId, Server};
 pub(crate) struct BackedUp {
     pub(crate) log: LogId,
     pub(crate) backup: Backup,
-    /// The type of its agent.
+    /// The agent type.
     pub(crate) kind: String,
     pub(crate) is_replicated: bool,
-    /// Whether its service has other logs, which are restored together with it.
+    /// Whether the log is one shard of a service. Shards are restored together.
     pub(crate) is_shard: bool,
 }
 
@@ -35,18 +35,19 @@ pub(crate) struct LogIndexes {
 /// The progress of an upload.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct BackupStatus {
-    /// The last entry that can be restored, once that is known.
+    /// The index of the last restorable entry, once it is known.
     pub(crate) entry: Option<u64>,
-    /// The number of committed entries behind it, and the age of the first one.
+    /// The number of committed entries that are not backed up yet. `lag_ms` is the age of the oldest.
     pub(crate) lag_entries: u64,
     pub(crate) lag_ms: u64,
     pub(crate) failures: u64,
-    /// Why the last attempt has failed.
+    /// Why the last attempt failed.
     pub(crate) trouble: Option<String>,
 }
 
 impl Server {
-    /// Shows each log that is backed up to `visit`, which returns the progress if this box uploads it.
+    /// Calls `visit` for each log that is backed up. `visit` returns the upload progress if this box uploads
+    /// the log.
     pub(crate) fn visit_backups(
         &mut self,
         mut visit: impl FnMut(&BackedUp, LogIndexes) -> Option<BackupStatus>,
@@ -76,7 +77,7 @@ impl Server {
 }
 
 impl BoxRole {
-    /// Takes the backups from a new configuration.
+    /// Updates the backups after a configuration change.
     pub(super) fn adopt_backups(&mut self) {
         let all = self.configuration.agents.iter().filter_map(|(id, entry)| entry.backup(id));
         let sharded: BTreeSet<String> =
@@ -90,7 +91,7 @@ impl BoxRole {
         self.backups = own.collect();
     }
 
-    /// Adds the progress of the backup to the status of an agent that uploads it.
+    /// Adds the backup progress to an agent's status, if this box uploads its log.
     pub(super) fn with_backup(&self, peer: Peer, mut agent: AgentStatus) -> AgentStatus {
         let Some((_, Some(status))) = self.backups.get(&peer) else { return agent };
         let counters = [

@@ -1,7 +1,9 @@
-//! What a configuration makes of a box: which agents it hosts, which boxes it links to, and which neighbours each agent can reach.
+//! Applies a configuration to a box: which agents it hosts, which boxes it links to, and which neighbours
+//! each agent can reach.
 //!
-//! **Invariants.** Commands that a removed agent has not answered get an error. When an agent moves to another box, its neighbours get a `LinkDown` for the old
-//! place, and a `LinkUp` once they can reach it at the new one. Boxes reload one after the other, so for a moment they may have different configurations.
+//! **Invariants.** Commands that a removed agent has not answered get an error. When an agent moves to
+//! another box, its neighbours get a `LinkDown` for the old location, and a `LinkUp` once they can reach the
+//! new one. Boxes reload one after another, so they may briefly have different configurations.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +31,7 @@ pub(super) struct Changes {
 }
 
 impl Core<BoxRole> {
-    /// Makes this box what `configuration` says it is.
+    /// Applies a configuration, and returns how this box's agents changed.
     pub(super) fn adopt(&mut self, configuration: Configuration, now: Time) -> Changes {
         self.adopt_boxes(&configuration, now);
         let role = &mut *self.role;
@@ -116,7 +118,7 @@ impl Core<BoxRole> {
         changes
     }
 
-    /// Deletes the store of an agent that has asked for it, and starts the agent anew.
+    /// Deletes an agent's store at its own request, and restarts the agent.
     pub(super) fn discard(&mut self, peer: Peer, now: Time) {
         let Some(id) = self.role.directory.id(peer).cloned() else { return };
         let Some(entry) = self.role.configuration.agents.get(&id).cloned() else { return };
@@ -131,7 +133,7 @@ impl Core<BoxRole> {
         self.refresh_links(Some(Why::Closed), now);
     }
 
-    /// Ends an agent of this box. `again` says whether another one takes its place.
+    /// Stops an agent of this box. `again` says whether it is being restarted.
     fn remove_agent(&mut self, peer: Peer, id: &AgentId, again: bool) {
         let why = if again { "was restarted before it answered" } else { "is gone, and has not answered" };
         let answer = Bytes::from(format!("error agent {id} {why}"));
@@ -141,7 +143,7 @@ impl Core<BoxRole> {
         self.connections.forget(peer, &mut self.outputs);
     }
 
-    /// Makes an agent of this box and opens its log. `false` if it cannot be made.
+    /// Creates an agent on this box and opens its log. Returns `false` if it cannot be created.
     fn add_agent(&mut self, peer: Peer, id: &AgentId, entry: &Entry) -> bool {
         let role = &mut *self.role;
         let Some(agent) = role.make(id, entry) else { return false };
@@ -154,7 +156,8 @@ impl Core<BoxRole> {
         true
     }
 
-    /// Notifies every agent of the neighbours that it can now reach, and of those that it can no longer reach; `why` says why not.
+    /// Sends each agent `LinkUp` and `LinkDown` for the neighbours whose reachability has changed. `why` is
+    /// the reason given in `LinkDown`.
     pub(super) fn refresh_links(&mut self, why: Option<Why>, now: Time) {
         let role = &mut *self.role;
         for peer in role.directory.peers() {

@@ -16,18 +16,19 @@ use crate::server::master::Batch;
 use crate::server::outputs::Action;
 use crate::server::status::{AgentStatus, BoxStatus, NeighbourStatus, PortStatus, milliseconds};
 
-/// The commands, as an error lists them.
+/// The list of commands, for error messages.
 const COMMANDS: &str =
     "status, attach <agent>, reload <configuration as one line of JSON>, check <the same>, stop";
 
 impl Core<BoxRole> {
-    /// Answers a command that the session's agent did not take.
+    /// Replies with an error to a command that the session's agent did not consume.
     pub(super) fn refuse_command(&self, batch: &mut Batch<'_>, line: &[u8], agent: Peer) {
         if line.trim_ascii().is_empty() {
             return;
         }
         let name = self.role.agent_name(agent);
-        // A session stays attached when its agent is removed: its lines were never meant for the box.
+        // A session stays attached after its agent is removed, so that its lines are not mistaken for control
+        // commands.
         let why = match self.agents.get(agent) {
             Some(hosted) if hosted.started => "does not understand that",
             Some(_) => "has not started yet",
@@ -36,7 +37,7 @@ impl Core<BoxRole> {
         batch.answer(format!("error agent {name} {why}"));
     }
 
-    /// Carries out a command of a control session.
+    /// Executes a command from a control session.
     pub(super) fn control_command(&mut self, batch: &mut Batch<'_>, line: &[u8], now: Time) {
         let text = String::from_utf8_lossy(line);
         let (verb, rest) = text.trim().split_once(' ').unwrap_or((text.trim(), ""));
@@ -58,7 +59,7 @@ impl Core<BoxRole> {
         info!("control: command conn={} verb={verb}", batch.conn().0);
     }
 
-    /// Reads a new configuration. An error says why this box cannot change to it.
+    /// Parses a new configuration, and checks that this box can switch to it.
     fn check_change(&self, text: &str, now: Time) -> Result<Configuration, String> {
         let configuration = config::read(text, Format::Json, &self.role.registry).map_err(|findings| {
             findings.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ").replace('\n', " ")
@@ -69,7 +70,7 @@ impl Core<BoxRole> {
         Ok(configuration)
     }
 
-    /// Whether `on` is this box, or one that answers it.
+    /// Whether `on` is this box or a box that it considers alive.
     fn is_running(&self, on: BoxAddress, now: Time) -> bool {
         let (roster, name) = (self.links.roster(), on.to_string());
         let is_alive = |peer| self.links.peer_state(peer, now).0 == PeerState::Alive;

@@ -1,4 +1,5 @@
-//! The agents of a configuration, as one box knows them: their numbers, the boxes that host them, and the routes of the agents of this box.
+//! One box's view of the agents in the configuration: their local ids, the boxes that host them, and the
+//! routes of the local agents.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ pub(super) enum Home {
     Here,
     /// On another box.
     Box(ServerId),
-    /// None: the configuration no longer has the agent.
+    /// The agent has been removed from the configuration.
     Nowhere,
 }
 
@@ -23,15 +24,15 @@ pub(super) enum Home {
 struct Known {
     id: AgentId,
     home: Home,
-    /// How often an agent of this name has started on this box. This is the epoch of the links that agents on the same box have to it.
+    /// How often an agent of this name has started on this box. This is the epoch of the local path to it.
     starts: Epoch,
-    /// How messages reach it now: its box, and the epoch of the link to that box.
+    /// The current path to the agent: its box, and the epoch of the link to that box.
     path: Option<(Home, Epoch)>,
-    /// How many such paths there have been. This is the epoch of the links to it, as agents know it.
+    /// The number of paths so far. Other agents see this as the epoch of their link to this agent.
     paths: Epoch,
 }
 
-/// All agents by name and number, and the routes of the agents of this box.
+/// All agents by name and id, and the routes of the local agents.
 #[derive(Debug, Default)]
 pub(super) struct Directory {
     known: Vec<Known>,
@@ -40,9 +41,9 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    /// Sets the box that hosts an agent. Returns the agent's number, which never changes.
+    /// Sets the box that hosts an agent. Returns the agent's id, which never changes.
     pub(super) fn place(&mut self, id: &AgentId, home: Home) -> Peer {
-        let next = Peer(u32::try_from(self.known.len()).expect("fewer agents than numbers"));
+        let next = Peer(u32::try_from(self.known.len()).expect("fewer than 2^32 agents"));
         let peer = *self.by_name.entry(id.to_string()).or_insert(next);
         if peer == next {
             let (starts, path, paths) = (Epoch(0), None, Epoch(0));
@@ -53,12 +54,12 @@ impl Directory {
         peer
     }
 
-    /// An agent starts on this box.
+    /// Records that an agent starts on this box.
     pub(super) fn start(&mut self, peer: Peer) {
         self.known[peer.index()].starts.0 += 1;
     }
 
-    /// Sets the routes of an agent of this box. Unknown targets are left out.
+    /// Sets the routes of a local agent. Unknown targets are skipped.
     pub(super) fn route(&mut self, peer: Peer, entry: &Entry) {
         let lead = |targets: &BTreeMap<AgentId, Port>| {
             targets.iter().filter_map(|(id, port)| Some((self.find(id.as_str())?, *port))).collect()
@@ -67,7 +68,7 @@ impl Directory {
         self.routes.insert(peer, routes);
     }
 
-    /// Removes the routes of an agent of this box.
+    /// Removes the routes of a local agent.
     pub(super) fn unroute(&mut self, peer: Peer) {
         self.routes.remove(&peer);
     }
@@ -95,7 +96,7 @@ impl Directory {
         self.known.get(peer.index()).map_or(Epoch(0), |known| known.starts)
     }
 
-    /// Sets how messages reach an agent.
+    /// Sets the current path to an agent.
     pub(super) fn set_path(&mut self, peer: Peer, path: Option<(Home, Epoch)>) {
         let Some(known) = self.known.get_mut(peer.index()) else { return };
         if path.is_some() && path != known.path {
@@ -104,24 +105,24 @@ impl Directory {
         known.path = path;
     }
 
-    /// The epoch of the link to an agent, if messages can reach it. An agent that has moved to another box has a new epoch, even if the link to its old box is
-    /// still up.
+    /// The epoch of the link to an agent, if it is reachable. An agent that moves to another box gets a new
+    /// epoch, even if the link to its old box is still up.
     pub(super) fn link(&self, peer: Peer) -> Option<Epoch> {
         let known = self.known.get(peer.index())?;
         known.path.map(|_| known.paths)
     }
 
-    /// All agents, ascending by number.
+    /// All agents, in order of id.
     pub(super) fn peers(&self) -> impl Iterator<Item = Peer> + use<> {
         (0..u32::try_from(self.known.len()).unwrap_or(u32::MAX)).map(Peer)
     }
 
-    /// The names of the routes of an agent of this box, ascending.
+    /// The names of a local agent's routes, sorted.
     pub(super) fn route_names(&self, peer: Peer) -> Vec<String> {
         self.routes.get(&peer).map(|routes| routes.keys().cloned().collect()).unwrap_or_default()
     }
 
-    /// The targets of all routes of an agent of this box except itself, each once, ascending.
+    /// The distinct targets of all routes of a local agent, sorted and excluding the agent itself.
     pub(super) fn neighbours(&self, peer: Peer) -> Vec<Peer> {
         let routes = self.routes.get(&peer).into_iter().flat_map(BTreeMap::values);
         let mut neighbours: Vec<Peer> =
@@ -131,7 +132,8 @@ impl Directory {
         neighbours
     }
 
-    /// The receivers of a message that the agent `from` of this box sends to `dest`. `None` if it has no such route.
+    /// The receivers of a message that the local agent `from` sends to `dest`, or `None` if it has no such
+    /// route.
     pub(super) fn resolve(&self, from: Peer, dest: &Dest) -> Option<SmallVec<[(Peer, Port); 2]>> {
         match dest {
             Dest::Peer(peer, port) => Some(smallvec![(*peer, *port)]),

@@ -1,4 +1,4 @@
-//! Losing, duplicating and delaying frames to other boxes on purpose, for experiments.
+//! Fault injection for experiments: drops, duplicates and delays frames to other boxes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,10 +8,10 @@ use ovid_agent::grid::ServerId;
 use ovid_agent::rng::{Probability, Rng};
 use ovid_agent::time::Time;
 
-/// How many bytes of frames may be delayed at a time. Further frames are lost.
+/// The maximum total size of delayed frames. Further frames are dropped.
 const DELAYED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// The faults of an experiment. The real network may add its own.
+/// The injected faults. The real network may add its own.
 #[derive(Debug)]
 pub(super) struct Experiment {
     loss: Probability,
@@ -38,12 +38,13 @@ impl Experiment {
         }
     }
 
-    /// Sets the faults from now on.
+    /// Changes the fault settings for subsequent frames.
     pub(super) fn set(&mut self, loss: Probability, duplicate: Probability, delay: Duration) {
         (self.loss, self.duplicate, self.delay) = (loss, duplicate, delay);
     }
 
-    /// How often a frame is to be sent at once. Delayed copies follow from [`Experiment::next_due`].
+    /// Returns how many copies of the frame to send immediately. Delayed copies come from
+    /// [`Experiment::next_due`].
     pub(super) fn admit(&mut self, to: ServerId, frame: &Bytes, now: Time) -> u32 {
         if self.loss == Probability::NEVER && self.duplicate == Probability::NEVER && self.delay.is_zero() {
             return 1;
@@ -78,7 +79,7 @@ impl Experiment {
         self.delayed.first_key_value().map(|((at, _), _)| *at)
     }
 
-    /// How many frames the experiment has lost.
+    /// The number of frames dropped by fault injection.
     pub(super) fn lost(&self) -> u64 {
         self.lost
     }

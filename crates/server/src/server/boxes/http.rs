@@ -1,6 +1,8 @@
-//! HTTP requests to the agents of a box. The host has the connections: it parses and checks requests, and sends the responses.
+//! HTTP requests to the agents of a box. The host owns the connections: it parses and validates requests, and
+//! sends the responses.
 //!
-//! **Invariant.** An agent can answer each request once. Later answers, and answers to requests that a client has given up, are dropped.
+//! **Invariant.** An agent can respond to each request once. Further responses, and responses to requests
+//! that the client has abandoned, are dropped.
 
 use bytes::Bytes;
 use ovid_agent::time::Time;
@@ -12,7 +14,7 @@ use crate::server::core::Core;
 use crate::server::outputs::{Action, ListenerId};
 
 impl Core<BoxRole> {
-    /// An agent answers a request.
+    /// Sends an agent's response to a request.
     pub(super) fn respond(&mut self, agent: Peer, to: Exchange, response: HttpResponse) {
         if self.connections.owes(agent, to) {
             if !response.open {
@@ -22,7 +24,7 @@ impl Core<BoxRole> {
         }
     }
 
-    /// An agent continues an open response.
+    /// Sends more of an agent's streaming response.
     pub(super) fn continue_response(&mut self, agent: Peer, to: Exchange, bytes: Bytes, last: bool) {
         if self.connections.owes(agent, to) {
             if last {
@@ -32,7 +34,7 @@ impl Core<BoxRole> {
         }
     }
 
-    /// A port has received a request. Returns its number, or `None` if the port is closed.
+    /// Delivers a request that a port has received. Returns its id, or `None` if the port is closed.
     pub(in crate::server) fn http_request(
         &mut self,
         listener: ListenerId,
@@ -49,7 +51,7 @@ impl Core<BoxRole> {
         Some(exchange)
     }
 
-    /// The client of a request has gone, or has waited for too long.
+    /// Handles a client that has disconnected or timed out.
     pub(in crate::server) fn http_closed(&mut self, exchange: Exchange, now: Time) {
         if !self.role.status_port.forget(exchange)
             && let Some(agent) = self.connections.finish_exchange(exchange)

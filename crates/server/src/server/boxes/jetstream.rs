@@ -1,4 +1,4 @@
-//! Making the member of a log on JetStream.
+//! Creates the member of a JetStream log.
 
 use ovid_log::jetstream::JetStream;
 use sha2::{Digest, Sha256};
@@ -8,11 +8,12 @@ use super::making::secret_of;
 use crate::config::{AgentId, Entry, SharedLog};
 
 impl BoxRole {
-    /// `None` if the entry's log is not on JetStream.
+    /// Returns `None` if the entry's log is not on JetStream.
     pub(super) fn jetstream(&mut self, id: &AgentId, entry: &Entry, log: &SharedLog) -> Option<JetStream> {
         let mut choice = entry.jetstream()?;
         let login = choice.login(|name| std::env::var(name).ok()).map(|login| choice.settings.login = login);
-        // The seeds repeat at each start if the box has a `seed` in its settings. Its secret does not.
+        // Mix in the box's secret, which is new at each start. The seeds alone repeat if the box has a `seed`
+        // setting.
         let chance = self.secret.as_ref().map(|secret| Sha256::digest(secret_of(secret, id)));
         let chance = chance.and_then(|bytes| bytes.first_chunk().copied()).map_or(0, u64::from_be_bytes);
         let members = log.members.iter().map(AgentId::to_string).collect();

@@ -1,4 +1,5 @@
-//! The masters of a lab's server. They need not attach to its agent: whatever they send is for the agent, except `crash`.
+//! The masters of a lab server. They need not attach to its agent: every command except `crash` goes to the
+//! agent.
 
 use std::collections::VecDeque;
 
@@ -11,21 +12,22 @@ use crate::config::AgentId;
 use crate::server::core::{Core, SessionOutput};
 use crate::server::outputs::ConnId;
 
-/// The command that ends the process at once. The agent never sees it.
+/// The command that kills the process. The agent never sees it.
 pub(super) const CRASH: &[u8] = b"crash";
-/// How many lines wait for a master. More push out the oldest.
+/// The maximum number of lines buffered for the next master. The oldest are dropped first.
 const UNHEARD_MAX: usize = 1000;
 
-/// What a box keeps for the masters of its lab.
+/// The state that a box keeps for the masters of its lab.
 #[derive(Debug)]
 pub(super) struct LabMasters {
     agent: Peer,
-    /// What the agent has said while no master was connected. Masters connect seconds after the server has started.
+    /// The lines that the agent printed while no master was connected. Masters connect seconds after the
+    /// server has started.
     unheard: VecDeque<Bytes>,
 }
 
 impl LabMasters {
-    /// Keeps a line for the next master.
+    /// Buffers a line for the next master.
     pub(super) fn keep(&mut self, line: &Bytes) {
         if self.unheard.len() == UNHEARD_MAX {
             self.unheard.pop_front();
@@ -41,7 +43,7 @@ impl Core<BoxRole> {
         self.role.lab = agent.map(|agent| LabMasters { agent, unheard: VecDeque::new() });
     }
 
-    /// Attaches a new master to the agent of the lab, if this is a lab's server.
+    /// Attaches a new master to the lab's agent, if this is a lab server.
     pub(super) fn attach_to_lab(&mut self, conn: ConnId) {
         let Some(lab) = &mut self.role.lab else { return };
         info!("master: connected conn={}", conn.0);
@@ -49,7 +51,7 @@ impl Core<BoxRole> {
         self.session_outputs.extend(lab.unheard.drain(..).map(|line| SessionOutput::Line(conn, line)));
     }
 
-    /// Whether the agent of the lab still reads its log. Its masters wait until it has started.
+    /// Whether the lab's agent is still reading its log. Its masters are paused until it has started.
     pub(super) fn lab_is_starting(&self) -> bool {
         let agent = self.role.lab.as_ref().and_then(|lab| self.agents.get(lab.agent));
         agent.is_some_and(|hosted| !hosted.started)

@@ -1,13 +1,17 @@
-//! The log of one agent in a folder of this box. It is read in parts before the agent starts, and written afterwards. Before that the store
-//! has read it once, to check it.
+//! An agent's unreplicated log in a folder of this box. The store verifies the log when it opens it. The log
+//! is then replayed to the agent in parts, and after that the agent starts and may append to it.
 //!
-//! **State.** How much of the log has been read; the proposed records that are not durable; the last record that the agent's rows cover, if it keeps rows.
+//! **State.** The replay position; the proposed records that are not yet durable; and, if the agent keeps
+//! rows (the key-value pairs of its snapshot), the last record that they cover.
 //!
 //! **Invariants.**
-//! - The agent gets its rows first, then the later records, each once and in order. It starts when it has all of them. Until then it cannot propose records.
-//! - The agent gets a new record once this record and all earlier ones are durable.
-//! - Rows cover exactly the records that the agent has got. Once the rows are durable, these records may be removed from the log.
-//! - Damaged records are skipped. If records are missing from both the log and the rows, the log does not open.
+//! - The agent receives its rows first, then the later records, each once and in order. It starts when it has
+//!   received all of them, and cannot propose records before that.
+//! - The agent receives a new record once that record and all earlier ones are durable.
+//! - Rows cover exactly the records that the agent had received when they were taken. Once the rows are
+//!   durable, those records may be compacted away.
+//! - Damaged records are skipped. If records are missing from both the log and the rows, the log fails to
+//!   open.
 
 use std::collections::VecDeque;
 
@@ -29,50 +33,51 @@ pub(super) struct LocalLog {
     next: Index,
     /// Ranges of records that cannot be read.
     damaged: Vec<(Index, Index)>,
-    /// The proposed records that are not durable, and their length.
+    /// The proposed records that are not yet durable.
     pending: VecDeque<(Lsn, Index, Bytes)>,
     pending_bytes: usize,
-    /// The state of the agent's rows, if it keeps any.
+    /// The snapshot state, if the agent keeps rows.
     rows: Option<Rows>,
 }
 
 #[derive(Debug)]
 enum Stage {
-    /// The host opens the folder.
+    /// The host is opening the folder.
     Opening,
-    /// The host reads this part of the rows.
+    /// The host is reading this part of the rows.
     Restoring { part: u64 },
-    /// The host reads the records from this one on.
+    /// The host is reading the records starting at `from`.
     Reading { from: Index },
     /// The agent can propose records.
     Open,
-    /// The disk has failed. `unread` if that happened before everything was read, so that the state of the agent is incomplete.
+    /// The disk has failed. `unread` means that it failed during replay, so the agent's state is incomplete.
     Failed { why: String, unread: bool },
 }
 
 #[derive(Debug, Default)]
 struct Rows {
-    /// The last record that the agent has got, and the bytes of records since its rows were last taken.
+    /// The last record delivered to the agent. `delivered_bytes` counts the records since rows were last
+    /// written.
     delivered: Index,
     delivered_bytes: usize,
-    /// The write of rows that is not durable yet, and the last record that they cover.
+    /// The write of rows in progress, and the last record that they cover.
     writing: Option<(Lsn, Index)>,
 }
 
-/// An input for the agent before it starts.
+/// An input for the agent during replay.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum StartInput {
-    /// A part of its rows.
+    /// One part of the agent's rows.
     Rows { rows: Vec<Row>, first: bool, last: Option<Index> },
-    /// A record after those that the rows cover.
+    /// A record that the rows do not cover.
     Record { index: Index, record: Bytes },
-    /// Everything has been read: the agent can start.
+    /// Replay is complete, so the agent can start.
     Start,
 }
 
-/// Opening and reading.
+/// Opening and replay.
 impl LocalLog {
-    /// Tells the host to open the folder, or the single file that older versions have written.
+    /// Asks the host to open the folder, importing the single-file log of older versions if there is one.
     pub(super) fn open(id: LogId, name: &str, out: &mut Outputs) -> Self {
         let (folder, former) = (format!("{name}.local"), Some(format!("{name}.log")));
         out.act(Action::OpenStore { log: id, name: folder, former });
@@ -81,13 +86,13 @@ impl LocalLog {
         Self { id, stage, written, next, damaged, pending, pending_bytes, rows }
     }
 
-    /// The id by which the host knows it.
+    /// The id by which the host refers to the log.
     pub(super) fn id(&self) -> LogId {
         self.id
     }
 
-    /// The host has opened the folder. `true` if there is nothing to read, so that the agent can start. An error means that records are missing, so that the
-    /// state of the agent would be incomplete.
+    /// Begins the replay after the host has opened the folder. Returns `true` if there is nothing to replay,
+    /// so the agent can start. Fails if records are missing, which would leave the agent's state incomplete.
     pub(super) fn recovered(
         &mut self,
         recovered: &Recovered,
@@ -123,7 +128,8 @@ impl LocalLog {
         Ok(self.read_on(from, out))
     }
 
-    /// The host has read a part. Returns the inputs for the agent, in order. An error means that records have disappeared from the disk.
+    /// Handles a part that the host has read. Returns the inputs for the agent, in order. Fails if records
+    /// have disappeared from the disk.
     pub(super) fn found(&mut self, found: Found, out: &mut Outputs) -> Result<Vec<StartInput>, String> {
         match (found, &self.stage) {
             (Found::Rows { part, applied, rows, last, .. }, Stage::Restoring { part: wanted })
@@ -162,7 +168,7 @@ impl LocalLog {
         out.act(Action::Read { log: self.id, read });
     }
 
-    /// Requests the records from this one on. `true` if there are none, so that the agent can start.
+    /// Requests the records starting at `from`. Returns `true` if there are none, so the agent can start.
     fn read_on(&mut self, mut from: Index, out: &mut Outputs) -> bool {
         while let Some((_, last)) = self.damaged.iter().find(|(first, last)| (first..=last).contains(&&from))
         {
@@ -181,7 +187,7 @@ impl LocalLog {
 
 /// Writing.
 impl LocalLog {
-    /// The agent proposes a record. An error returns the record with the reason of the refusal.
+    /// Appends a record that the agent proposes. On failure, returns the record and the reason.
     pub(super) fn propose(&mut self, record: Bytes, out: &mut Outputs) -> Result<(), (Bytes, Refusal)> {
         let fits = self.pending_bytes + record.len() <= PENDING_BYTES_MAX;
         let why = match &self.stage {
@@ -205,7 +211,8 @@ impl LocalLog {
         Err((record, why))
     }
 
-    /// All writes up to this one are durable. Returns the records that have become durable, as inputs for the agent.
+    /// Records that all writes up to `upto` are durable. Returns the newly committed records as inputs for
+    /// the agent.
     pub(super) fn stored(&mut self, upto: Lsn, out: &mut Outputs) -> Vec<Waiting> {
         let mut committed = Vec::new();
         while self.pending.front().is_some_and(|(lsn, ..)| *lsn <= upto)
@@ -222,7 +229,8 @@ impl LocalLog {
         committed
     }
 
-    /// The log has failed. Returns the inputs for the agent, which also refuse the records that are not durable.
+    /// Marks the log as failed. Returns the inputs for the agent, including a rejection of each pending
+    /// record.
     pub(super) fn fail(&mut self, why: &str) -> Vec<Waiting> {
         let unread = self.is_unread();
         self.stage = Stage::Failed { why: why.to_owned(), unread };
@@ -231,7 +239,7 @@ impl LocalLog {
         unread.then(|| Waiting::StoreFailed { why: why.to_owned() }).into_iter().chain(refused).collect()
     }
 
-    /// The last record that is durable, while the log is open.
+    /// The index of the last durable record, or `None` unless the log is open.
     pub(super) fn committed(&self) -> Option<u64> {
         let next = self.pending.front().map_or(self.next, |(_, index, _)| *index);
         matches!(self.stage, Stage::Open).then(|| next.0 - 1)
@@ -245,7 +253,7 @@ impl LocalLog {
         }
     }
 
-    /// Whether the agent has not got all records of the log.
+    /// Whether the replay is incomplete.
     pub(super) fn is_unread(&self) -> bool {
         match self.stage {
             Stage::Opening | Stage::Restoring { .. } | Stage::Reading { .. } => true,
@@ -263,7 +271,7 @@ impl LocalLog {
 
 /// Rows.
 impl LocalLog {
-    /// The agent has got a record. `true` if its changed rows are to be written now.
+    /// Records a delivery to the agent. Returns `true` if its changed rows should be written now.
     pub(super) fn delivered(&mut self, index: Index, bytes: usize) -> bool {
         let Some(rows) = &mut self.rows else { return false };
         rows.delivered = index;
@@ -272,7 +280,7 @@ impl LocalLog {
         !failed && rows.delivered_bytes >= ROWS_AFTER_BYTES && rows.writing.is_none()
     }
 
-    /// Writes the agent's changed rows. They cover exactly the records that it has got.
+    /// Writes the agent's changed rows. They cover exactly the records delivered so far.
     pub(super) fn keep(&mut self, changed: Vec<Row>, out: &mut Outputs) {
         let Some(rows) = &mut self.rows else { return };
         rows.delivered_bytes = 0;
@@ -284,12 +292,12 @@ impl LocalLog {
         }
     }
 
-    /// The agent scans its rows. `false` if the log keeps none.
+    /// Starts a range scan of the agent's rows. Returns `false` if the log stores no rows.
     pub(super) fn scan(&self, scan: RangeScan, out: &mut Outputs) -> bool {
         if self.rows.is_none() {
             return false;
         }
-        // After a disk failure there is no answer: an empty one would say that there are no such rows.
+        // After a disk failure, do not reply: an empty result would wrongly say that no such rows exist.
         if matches!(self.stage, Stage::Open) {
             out.act(Action::Read { log: self.id, read: Read::Look(scan) });
         }
@@ -297,22 +305,24 @@ impl LocalLog {
     }
 }
 
-/// The most proposed records of one log that are not durable, in bytes and in number.
+/// The limits on one log's pending records, in bytes and in number.
 const PENDING_BYTES_MAX: usize = 16 * 1024 * 1024;
 const PENDING_RECORDS_MAX: usize = 65_536;
-/// How many bytes are read at a time: few enough that the loop soon returns to its sockets, and enough that the switch to the disk thread costs little.
+/// The size of one replay read: small enough for the event loop to return to its sockets soon, and large
+/// enough to amortize the round trip to the disk thread.
 const READ_BYTES: usize = 4 * 1024 * 1024;
-/// Rows are written after records of this many bytes, including a fixed cost for each. So at most about this much is read again after a crash.
+/// Rows are written after this many bytes of records, including a fixed cost per record. This roughly bounds
+/// the replay after a crash.
 const ROWS_AFTER_BYTES: usize = 4 * 1024 * 1024;
 const RECORD_COST_BYTES: usize = 16;
-/// The token of the only reader of rows.
+/// The token of the log's only row reader.
 const ROWS_TOKEN: u64 = 0;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// A log with a disk that answers only when the test says so.
+    /// A log with a fake disk that responds only when the test says so.
     struct Fixture {
         log: LocalLog,
         out: Outputs,
@@ -468,7 +478,7 @@ mod tests {
         let mut fixture = Fixture::opened(4, false);
         assert!(
             fixture.log.fail("no space").is_empty() && !fixture.log.is_unread(),
-            "the agent has got everything"
+            "the replay was complete"
         );
     }
 

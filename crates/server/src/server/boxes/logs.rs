@@ -1,5 +1,6 @@
-//! The logs of a box's agents. A service keeps its records in a log in memory or on disk. An agent that is a log itself (a member of a replicated log) reads and
-//! writes its own store. The host reads and writes files; this module requests this and tracks which writes are not durable yet.
+//! The logs of a box's agents. An ordinary service has a log in memory or on disk. A member of a replicated
+//! log instead reads and writes its own store directly. The host does the file I/O; this module requests it
+//! and tracks the writes that are not yet durable.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,19 +11,20 @@ use super::local_log::LocalLog;
 use crate::server::hosting::Waiting;
 use crate::server::outputs::{Action, LogId, Outputs};
 
-/// How many bytes of writes that are not durable an agent with its own store may have. Such agents have a limit of their own, far below this one.
+/// The limit on pending writes for an agent with its own store. Such agents enforce a much lower limit
+/// themselves.
 const STORE_PENDING_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// The kind of log that the configuration gives to an agent.
+/// The kind of log that the configuration gives an agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LogKind {
-    /// None: the agent cannot propose records.
+    /// No log: the agent cannot propose records.
     None,
-    /// In memory: it lasts as long as the process.
+    /// In memory, lost when the process exits.
     Memory,
     /// On disk, in a folder of this box.
     Local,
-    /// The agent is a log itself, and has its own store in a folder of this box.
+    /// The agent is a member of a replicated log, and has its own store in a folder of this box.
     Own,
 }
 
@@ -35,7 +37,7 @@ enum Log {
 }
 
 impl Log {
-    /// The id by which the host knows it.
+    /// The id by which the host refers to the log.
     fn id(&self) -> Option<LogId> {
         match self {
             Self::Memory { .. } => None,
@@ -53,7 +55,8 @@ pub(super) struct Logs {
 }
 
 impl Logs {
-    /// Opens the log of a new agent. `true` if the agent can start at once, `false` if the log has to be read first.
+    /// Opens the log of a new agent. Returns `true` if the agent can start immediately, and `false` if the
+    /// log must be read first.
     pub(super) fn open(&mut self, peer: Peer, kind: LogKind, name: &str, out: &mut Outputs) -> bool {
         match kind {
             LogKind::None => true,
@@ -85,17 +88,17 @@ impl Logs {
         }
     }
 
-    /// The agent that has this log; `None` if it was removed.
+    /// The agent that owns this log, or `None` if it was removed.
     pub(super) fn agent_of(&self, log: LogId) -> Option<Peer> {
         self.by_agent.iter().find(|(_, state)| state.id() == Some(log)).map(|(peer, _)| *peer)
     }
 
-    /// The id by which the host knows the log of an agent.
+    /// The id by which the host refers to an agent's log.
     pub(super) fn id_of(&self, peer: Peer) -> Option<LogId> {
         self.by_agent.get(&peer)?.id()
     }
 
-    /// The log on disk of an agent that is no log itself.
+    /// The agent's log, if it is a local log on disk.
     pub(super) fn local(&mut self, peer: Peer) -> Option<&mut LocalLog> {
         match self.by_agent.get_mut(&peer) {
             Some(Log::Local(log)) => Some(log),
@@ -103,12 +106,12 @@ impl Logs {
         }
     }
 
-    /// Whether an agent has not got all records of its log, so that its state is incomplete.
+    /// Whether the replay of an agent's log is incomplete, and with it the agent's state.
     pub(super) fn is_unread(&self, peer: Peer) -> bool {
         matches!(self.by_agent.get(&peer), Some(Log::Local(log)) if log.is_unread())
     }
 
-    /// The error of an agent's log on disk, for `status`.
+    /// The error of an agent's local log, for `status`.
     pub(super) fn trouble(&self, peer: Peer) -> Option<String> {
         match self.by_agent.get(&peer) {
             Some(Log::Local(log)) => log.trouble().map(|why| why.to_string()),
@@ -116,7 +119,7 @@ impl Logs {
         }
     }
 
-    /// The log can no longer be written. Returns the inputs for its agent.
+    /// Marks an agent's log as failed. Returns the resulting inputs for the agent.
     pub(super) fn failed(&mut self, peer: Peer, why: &str) -> Vec<Waiting> {
         match self.by_agent.get_mut(&peer) {
             Some(Log::Local(log)) => log.fail(why),
@@ -130,7 +133,7 @@ impl Logs {
         }
     }
 
-    /// An agent proposes a record. Returns an input for it, if the result is known at once.
+    /// Proposes a record for an agent. Returns an input for the agent if the result is known immediately.
     pub(super) fn propose(&mut self, peer: Peer, record: Bytes, out: &mut Outputs) -> Option<Waiting> {
         let (record, why) = match self.by_agent.get_mut(&peer) {
             None | Some(Log::Own { .. } | Log::OwnFailed { .. }) => (record, Refusal::NoLog),
@@ -149,19 +152,20 @@ impl Logs {
     }
 }
 
-/// The stores of agents that are a log themselves.
+/// The stores of replicated log members.
 impl Logs {
-    /// Whether an agent has such a store.
+    /// Whether an agent has its own store.
     pub(super) fn is_own(&self, peer: Peer) -> bool {
         matches!(self.by_agent.get(&peer), Some(Log::Own { .. } | Log::OwnFailed { .. }))
     }
 
-    /// The store of such an agent.
+    /// The id of an agent's own store.
     pub(super) fn own(&self, peer: Peer) -> Option<LogId> {
         self.id_of(peer).filter(|_| self.is_own(peer))
     }
 
-    /// Such an agent writes to its store. Returns an input for it if too many writes wait.
+    /// Writes to an agent's own store. If too many writes are pending, the store fails and the input that
+    /// reports this is returned.
     pub(super) fn write(&mut self, peer: Peer, write: Write, out: &mut Outputs) -> Option<Waiting> {
         let Some(Log::Own { id, last, pending, pending_bytes }) = self.by_agent.get_mut(&peer) else {
             return None;
@@ -179,14 +183,14 @@ impl Logs {
         None
     }
 
-    /// Such an agent reads from its store.
+    /// Reads from an agent's own store.
     pub(super) fn read(&mut self, peer: Peer, read: Read, out: &mut Outputs) {
         if let Some(Log::Own { id, .. }) = self.by_agent.get(&peer) {
             out.act(Action::Read { log: *id, read });
         }
     }
 
-    /// The writes up to `upto` are durable. `false` if the store has failed before.
+    /// Records that the writes up to `upto` are durable. Returns `false` if the store has already failed.
     pub(super) fn store_stored(&mut self, peer: Peer, upto: Lsn) -> bool {
         let Some(Log::Own { pending, pending_bytes, .. }) = self.by_agent.get_mut(&peer) else {
             return false;
@@ -200,7 +204,7 @@ impl Logs {
     }
 }
 
-/// The approximate memory of a write, in bytes.
+/// The approximate memory usage of a write, in bytes.
 fn footprint_bytes(write: &Write) -> usize {
     const WRITE_BYTES: usize = 64;
     let of_rows = |rows: &[Row]| -> usize {

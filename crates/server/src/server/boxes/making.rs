@@ -1,4 +1,4 @@
-//! Making agents from their entries in the configuration, each with the log that its entry chooses.
+//! Creates agents from their configuration entries, each with the log that its entry selects.
 
 use std::net::SocketAddr;
 
@@ -19,10 +19,10 @@ use crate::config::{
 };
 
 impl BoxRole {
-    /// Makes an agent of this box.
+    /// Creates an agent for this box.
     pub(super) fn make(&mut self, id: &AgentId, entry: &Entry) -> Option<Box<dyn ErasedAgent>> {
         let is_own = |name: &&String| !(entry.is_replicated() && **name == LOG_ROUTE);
-        // Reading the configuration has checked it.
+        // This was validated when the configuration was parsed.
         let overlay = OverlayChoice::of(&entry.attrs).ok().flatten();
         let of_overlay = overlay.iter().flat_map(|choice| choice.routes.keys());
         let mut routes: Vec<String> = entry.routes.keys().filter(is_own).chain(of_overlay).cloned().collect();
@@ -42,15 +42,15 @@ impl BoxRole {
             Some(part) => setup.with_shard(part.index()),
             None => setup,
         };
-        // Reading the configuration has made the agent once already, to check its attributes.
+        // This should not fail: validating the configuration has already created the agent once.
         let agent = match make_any(&self.registry, &entry.kind, &mut setup) {
             Some(Ok(agent)) => agent,
             Some(Err(mistake)) => {
-                warn!("server: cannot make agent={id} why=\"{mistake}\"");
+                warn!("server: cannot create agent={id} why=\"{mistake}\"");
                 return None;
             }
             None => {
-                warn!("server: cannot make agent={id} why=\"no type {:?}\"", entry.kind);
+                warn!("server: cannot create agent={id} why=\"no type {:?}\"", entry.kind);
                 return None;
             }
         };
@@ -67,7 +67,8 @@ impl BoxRole {
         })
     }
 
-    /// Replaces the host name of this box in an attribute by its address: an agent that listens there cannot look up names.
+    /// Replaces this box's host name in an attribute with its IP address, because an agent that listens there
+    /// cannot resolve names.
     fn put_place(&self, value: &mut Value) {
         let Value::String(text) = value else { return };
         if self.place == self.address {
@@ -80,7 +81,7 @@ impl BoxRole {
         }
     }
 
-    /// Puts a service on a replicated log.
+    /// Wraps a service in a member of a replicated log.
     fn replicated(
         &mut self,
         id: &AgentId,
@@ -112,7 +113,7 @@ fn member(
     })
 }
 
-/// Derives the secret of one agent from that of its box, so that no agent can compute the secret of another one.
+/// Derives an agent's secret from the box's secret, so that no agent can compute another agent's secret.
 pub(super) fn secret_of(Secret(secret): &Secret, id: &AgentId) -> [u8; 32] {
     let mut mac = Hmac::<Sha256>::new_from_slice(secret).expect("a key of any length will do");
     mac.update(b"ovid agent secret 1");
@@ -120,7 +121,8 @@ pub(super) fn secret_of(Secret(secret): &Secret, id: &AgentId) -> [u8; 32] {
     mac.finalize().into_bytes().into()
 }
 
-/// The kind of an agent's log, and the path of its folder below the data folder, without the extension. `folder` is that of the box.
+/// The kind of an agent's log, and its path relative to the data folder, without the extension. `folder` is
+/// the box's folder.
 pub(super) fn log_of(folder: &str, id: &AgentId, entry: &Entry) -> (LogKind, String) {
     let kind = match entry.log {
         LogChoice::Local => LogKind::Local,

@@ -1,6 +1,7 @@
-//! Messages between agents: to an agent of this box through its inbox, to an agent of another box as a frame over the link.
+//! Messages between agents. A message to a local agent goes through the inbox, and one to another box is sent
+//! as a frame over the link.
 //!
-//! A received frame is dropped unless the configuration puts its sender on the box that it came from.
+//! A received frame is dropped unless the configuration places its sender on the box that it came from.
 
 use std::time::Duration;
 
@@ -17,11 +18,11 @@ use crate::server::core::Core;
 use crate::server::hosting::Waiting;
 use crate::server::outputs::ConnId;
 
-/// For so long after the start of a box, a missing link is no cause for a warning.
+/// The grace period after a box starts, during which a missing link causes no warning.
 const LINKING_TIME: Duration = Duration::from_secs(2);
 
 impl Core<BoxRole> {
-    /// An agent of this box sends a message.
+    /// Sends a message from a local agent.
     pub(super) fn send_message(&mut self, from: Peer, to: &Dest, message: &AgentBytes, now: Time) {
         let role = &mut *self.role;
         let Some(targets) = role.directory.resolve(from, to) else {
@@ -47,7 +48,7 @@ impl Core<BoxRole> {
         }
     }
 
-    /// Drops a message of an agent of this box to another one that has not started.
+    /// Drops a message to a local agent that has not started yet.
     pub(super) fn drop_early(&mut self, from: Peer, to: Peer) {
         let role = &mut *self.role;
         let (from, to) = role.names(from, to);
@@ -77,13 +78,13 @@ impl Core<BoxRole> {
         }
     }
 
-    /// Sends a frame. `false` if there is no link. `kind` is empty if it is unknown.
+    /// Sends a frame. Returns `false` if there is no link. `kind` is empty if unknown.
     fn put_on_link(&mut self, number: ServerId, kind: &str, bytes: Bytes, now: Time) -> bool {
         self.trace_frame_sent(number, kind, &bytes, now);
         self.links.send_to(number, bytes, now, &mut self.outputs)
     }
 
-    /// Sends the frames that an experiment has delayed until now.
+    /// Sends the frames whose injected delay has elapsed.
     pub(super) fn send_delayed(&mut self, now: Time) {
         while let Some((number, bytes)) = self.role.experiment.next_due(now) {
             if !self.put_on_link(number, "", bytes, now) {
@@ -93,10 +94,11 @@ impl Core<BoxRole> {
         }
     }
 
-    /// A link has received a frame of another box.
+    /// Delivers a frame received from another box.
     pub(super) fn received_frame(&mut self, conn: ConnId, from: ServerId, frame: Frame<'_>, now: Time) {
         let ends = self.ends_of(from, &frame);
-        // A trace matches the n-th frame sent with the n-th frame received, so it also needs the frames that are dropped.
+        // A trace matches the n-th frame sent with the n-th frame received, so dropped frames must be traced
+        // too.
         self.trace_frame_received(conn, from, &frame, now);
         match ends {
             Ok((sender, agent)) => {
@@ -111,7 +113,7 @@ impl Core<BoxRole> {
         }
     }
 
-    /// The sender and the receiver of a frame from the box `from`. An error says why the frame is dropped.
+    /// The sender and receiver of a frame from the box `from`, or the reason for dropping the frame.
     fn ends_of(&self, from: ServerId, frame: &Frame<'_>) -> Result<(Peer, Peer), &'static str> {
         let role = &*self.role;
         let lives = |name, home| role.directory.find(name).filter(|peer| role.directory.home(*peer) == home);

@@ -1,6 +1,6 @@
-//! The status of a box as metrics.
+//! The status of a box as Prometheus metrics.
 //!
-//! The counters of agents have names and meanings of their own. Some of them can fall, so their type is `untyped`.
+//! Agents define their own counters. Some of these can decrease, so they all have the type `untyped`.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use ovid_agent::text::metrics::{Kind, Labels, Page};
 use crate::server::link_manager::PeerState;
 use crate::server::status::{AgentStatus, BoxStatus};
 
-/// The metrics of a box.
+/// Renders the metrics of a box.
 pub(super) fn of(status: &BoxStatus) -> String {
     let mut page = Page::default();
     boxes(&mut page, status);
@@ -37,7 +37,7 @@ fn boxes(page: &mut Page, status: &BoxStatus) {
     page.family(
         "ovid_peer_state",
         Gauge,
-        "1 for the state in which another box is, 0 for the others.",
+        "1 for the current state of another box, 0 for the other states.",
         state,
     );
     let silence = status
@@ -47,25 +47,25 @@ fn boxes(page: &mut Page, status: &BoxStatus) {
     page.family(
         "ovid_peer_silence_seconds",
         Gauge,
-        "How long another box has sent nothing on its link.",
+        "Time since data was last received from another box.",
         silence,
     );
     page.family(
         "ovid_link_queue_bytes",
         Gauge,
-        "How much waits to be sent to other boxes.",
+        "Bytes queued for other boxes.",
         [(vec![], status.bytes_queued)],
     );
     for (name, help, value) in [
         (
             "ovid_links_dropped_total",
-            "Links to other boxes that were closed because too much waited.",
+            "Links to other boxes that were closed because their send queue was full.",
             status.links_dropped,
         ),
         ("ovid_messages_dropped_total", "Messages of agents that were dropped.", status.frames_dropped),
         (
             "ovid_messages_lost_on_purpose_total",
-            "Messages of agents that were lost because the configuration asks for it.",
+            "Messages of agents that were dropped by fault injection.",
             status.frames_lost_on_purpose,
         ),
     ] {
@@ -138,20 +138,20 @@ fn logs(page: &mut Page, agents: &[AgentStatus]) {
             behind.extend(member.stored.map(|stored| (labels, log.last.saturating_sub(stored))));
         }
     }
-    let help = "Whether messages of another member arrive.";
+    let help = "Whether messages from another member are arriving.";
     page.family("ovid_log_member_reachable", Kind::Gauge, help, reachable);
-    let help = "How many entries a member lacks on its disk. Only the leader knows this of others.";
+    let help = "Entries that a member has not stored yet. Only the leader knows this for others.";
     page.family("ovid_log_member_behind_entries", Kind::Gauge, help, behind);
 }
 
-/// The counters of agents, one family for each name.
+/// Renders the agents' counters, with one metric family per name.
 fn counters(page: &mut Page, agents: &[AgentStatus]) {
     let mut families: BTreeMap<String, Vec<(&str, Labels<'_>, u64)>> = BTreeMap::new();
     for agent in agents {
         for (name, value) in &agent.counters {
             let mut family =
                 format!("ovid_agent_{}", name.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_"));
-            // Two names may differ only in characters that are not allowed here.
+            // Two different names may collide after their invalid characters are replaced.
             while families
                 .get(&family)
                 .and_then(|samples| samples.first())
@@ -163,7 +163,7 @@ fn counters(page: &mut Page, agents: &[AgentStatus]) {
         }
     }
     for (family, samples) in families {
-        let help = format!("{:?}, as agents count it.", samples[0].0);
+        let help = format!("The agent counter {:?}.", samples[0].0);
         page.family(
             &family,
             Kind::Untyped,
@@ -177,7 +177,7 @@ fn labels(agent: &AgentStatus) -> Labels<'_> {
     vec![("agent", &agent.id), ("type", &agent.kind)]
 }
 
-/// Milliseconds as seconds.
+/// Formats milliseconds as seconds.
 fn seconds(ms: u64) -> String {
     format!("{}.{:03}", ms / 1000, ms % 1000)
 }

@@ -1,4 +1,5 @@
-//! The network of a box's agents besides connections: ports, datagrams, HTTP; and their long computations.
+//! The ports, datagrams, HTTP requests and background computations of a box's agents. Their connections are
+//! handled by `server::network`.
 //!
 //! **Invariant.** The ports and connections of a removed agent are closed.
 
@@ -14,9 +15,9 @@ use crate::server::core::{Core, Role};
 use crate::server::hosting::{NetworkOutcome, Waiting};
 use crate::server::outputs::{Action, ConnId, ListenerId, WorkId};
 
-/// Requests of agents.
+/// Requests from agents.
 impl Core<BoxRole> {
-    /// Carries out a network request of an agent.
+    /// Executes an agent's network request.
     pub(super) fn network_request(&mut self, agent: Peer, request: NetworkRequest, now: Time) {
         let (connections, outputs) = (&mut self.connections, &mut self.outputs);
         match request {
@@ -48,7 +49,7 @@ impl Core<BoxRole> {
         }
     }
 
-    /// Answers a request for a port, unless the host has to open it first.
+    /// Tells the agent the result of its request to listen, unless the host has yet to open the port.
     fn answer_asked(&mut self, agent: Peer, port: PortId, asked: Asked) {
         let outcome = match asked {
             Asked::New(_) | Asked::Pending => return,
@@ -75,14 +76,14 @@ impl Core<BoxRole> {
         }
     }
 
-    /// Starts a long computation for an agent.
+    /// Starts a background computation for an agent.
     pub(super) fn compute(&mut self, agent: Peer, token: u64, work: Work) {
         let id = self.connections.start_work(agent, token);
         self.outputs.act(Action::Compute { id, work });
     }
 }
 
-/// Reports of the host.
+/// Events reported by the host.
 impl Core<BoxRole> {
     pub(in crate::server) fn listening(&mut self, listener: ListenerId, at: SocketAddr, now: Time) {
         if self.role.status_port.is(listener) {
@@ -106,7 +107,7 @@ impl Core<BoxRole> {
         }
     }
 
-    /// A port cannot be opened.
+    /// Handles a port that cannot be opened.
     pub(in crate::server) fn not_listening(&mut self, listener: ListenerId, why: &str, now: Time) {
         if self.role.status_port.is(listener) {
             return self.status_port_not_opened(why, now);
@@ -117,7 +118,7 @@ impl Core<BoxRole> {
         }
     }
 
-    /// A port has received a datagram.
+    /// Delivers a datagram to the agent that owns the port.
     pub(in crate::server) fn datagram(
         &mut self,
         listener: ListenerId,
@@ -130,19 +131,19 @@ impl Core<BoxRole> {
         }
     }
 
-    /// A computation has finished or failed.
+    /// Delivers the result of a computation.
     pub(in crate::server) fn computed(&mut self, id: WorkId, done: Done, now: Time) {
         if let Some((agent, token)) = self.connections.finish_work(id).filter(|_| !self.ending) {
             self.deliver(agent, Input::Computed { token, done }, now);
         }
     }
 
-    /// Whether links and agents can keep up with what clients send.
+    /// Whether the links and agents can keep up with the clients.
     pub(in crate::server) fn keeps_up(&self, now: Time) -> bool {
         !self.links.congested(now) && !self.agents.is_crowded()
     }
 
-    /// Whether the host may read from the connection of an agent now.
+    /// Whether the host may read from an agent's connection now.
     pub(in crate::server) fn may_read_client(&self, conn: ConnId, now: Time) -> bool {
         self.connections.may_read(conn) && self.keeps_up(now)
     }

@@ -1,4 +1,4 @@
-//! The description of a box's HTTP port, for programs, as `OpenAPI` defines it.
+//! The `OpenAPI` description of a box's HTTP port.
 
 use utoipa::OpenApi;
 
@@ -11,33 +11,33 @@ pub(super) fn document() -> String {
 
 #[derive(OpenApi)]
 #[openapi(
-    info(title = "The status of a box of ovid", version = env!("CARGO_PKG_VERSION"), license(name = "MIT", identifier = "MIT")),
+    info(title = "The status of an ovid box", version = env!("CARGO_PKG_VERSION"), license(name = "MIT", identifier = "MIT")),
     paths(status, metrics, events)
 )]
 struct Port;
 
 /// The state of this box, of its agents and of its links to other boxes.
-#[utoipa::path(get, path = "/status", responses((status = 200, description = "The state now", body = BoxStatus)))]
+#[utoipa::path(get, path = "/status", responses((status = 200, description = "The current state", body = BoxStatus)))]
 #[expect(dead_code, reason = "only its description is used")]
 fn status() {}
 
-/// The same numbers in the text format of Prometheus.
+/// The same data in the Prometheus text format.
 #[utoipa::path(
     get,
     path = "/metrics",
-    responses((status = 200, description = "The metrics now", body = String, content_type = "text/plain"))
+    responses((status = 200, description = "The current metrics", body = String, content_type = "text/plain"))
 )]
 #[expect(dead_code, reason = "only its description is used")]
 fn metrics() {}
 
-/// A stream of events (Server-Sent Events): `status` each second, with the same JSON as `/status`, and `grid` with what the
-/// configuration says about the boxes, at first and after each change.
+/// Server-sent events. `status` is sent every second, with the same JSON as `/status`. `grid` lists the
+/// configured boxes, and is sent initially and after each reload.
 #[utoipa::path(
     get,
     path = "/events",
     responses(
         (status = 200, description = "The stream", body = String, content_type = "text/event-stream"),
-        (status = 503, description = "Too many clients listen already")
+        (status = 503, description = "Too many clients are already subscribed")
     )
 )]
 #[expect(dead_code, reason = "only its description is used")]

@@ -1,8 +1,9 @@
-//! The HTTP port of a box itself: its status as a page, as JSON and as metrics. The setting `http` of the box opens it.
+//! A box's own HTTP port, which serves its status as a page, as JSON and as metrics. The box's `http` setting
+//! enables it.
 //!
 //! **Invariants.**
-//! - Requests to this port reach no agent.
-//! - The box sets a deadline for this port only while a client listens to `/events`, or while the port cannot be opened.
+//! - Requests to this port never reach an agent.
+//! - The port has a deadline only while a client is subscribed to `/events`, or while it is retrying to open.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -20,30 +21,29 @@ use crate::config::HttpPort;
 use crate::server::core::Core;
 use crate::server::outputs::{Action, ListenerId, Outputs};
 
-/// How many clients may listen to `/events` at a time.
+/// The maximum number of subscribers to `/events`.
 const WATCHERS_MAX: usize = 64;
-/// The time between two events.
+/// The interval between status events.
 const EVENT_PERIOD: Duration = Duration::from_secs(1);
-/// The time after which a port that could not be opened is tried again.
+/// The delay before retrying a port that could not be opened.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
-/// The state of the port.
 #[derive(Debug, Default)]
 pub(super) struct StatusPort {
     wanted: Option<HttpPort>,
-    /// Requested from the host, and perhaps not open yet.
+    /// The listener requested from the host. It may not be open yet.
     listener: Option<ListenerId>,
-    /// When the port is requested again.
+    /// When to retry opening the port.
     retry_at: Option<Time>,
     /// How often the port could not be opened.
     not_opened: u64,
-    /// The clients of `/events`.
+    /// The subscribers to `/events`.
     watchers: BTreeSet<Exchange>,
-    /// When they get the next status.
+    /// When the next status event is due.
     event_at: Option<Time>,
 }
 
-/// What the configuration says about the grid, for the page.
+/// The configured boxes of the grid, for the status page.
 #[derive(Debug, Serialize)]
 struct Grid<'a> {
     /// The version of this program.
@@ -55,23 +55,23 @@ struct Grid<'a> {
 struct GridBox<'a> {
     address: String,
     agents: Vec<&'a str>,
-    /// The address of its status page.
+    /// The URL of the box's status page.
     #[serde(skip_serializing_if = "Option::is_none")]
     page: Option<String>,
 }
 
 impl StatusPort {
-    /// Whether the host knows this port by the id `listener`.
+    /// Whether `listener` is the status port.
     pub(super) fn is(&self, listener: ListenerId) -> bool {
         self.listener == Some(listener)
     }
 
-    /// When [`Core::status_port_timeout`] is to be called.
+    /// When [`Core::status_port_timeout`] must be called.
     pub(super) fn deadline(&self) -> Option<Time> {
         [self.retry_at, self.event_at].into_iter().flatten().min()
     }
 
-    /// The client of a request has gone. `false` if the request was for an agent.
+    /// Removes a subscriber that has disconnected. Returns `false` if the request was not a subscription.
     pub(super) fn forget(&mut self, exchange: Exchange) -> bool {
         let was_watching = self.watchers.remove(&exchange);
         if self.watchers.is_empty() {
@@ -90,13 +90,14 @@ impl StatusPort {
         (self.retry_at, self.event_at) = (None, None);
     }
 
-    /// Requests the port from the host. `own` is the address of the box, and `place` where that is if it is a name.
+    /// Asks the host to open the port. `own` is the box's address, and `place` is its resolved address if
+    /// `own` stands for a host name.
     fn open(&mut self, own: IpAddr, place: IpAddr, out: &mut Outputs) {
         let Some(HttpPort { at, tls, access }) = self.wanted.clone() else { return };
         let mut http = HttpSettings { tls, access, ..HttpSettings::default() };
         let ip = if at.ip() == own { place } else { at.ip() };
         if ip != at.ip() {
-            // Otherwise a name that leads to a loopback address is refused.
+            // Allow the box's own host name, which would otherwise be rejected if it resolves to loopback.
             http.access.origins.push(format!("http{}://{}", if tls { "s" } else { "" }, hosts::shown(at)));
         }
         let listener = out.new_listener();
@@ -113,7 +114,7 @@ impl StatusPort {
 
 /// Opening and closing the port.
 impl Core<BoxRole> {
-    /// Opens, moves or closes the port as a new configuration says.
+    /// Opens, moves or closes the port to match a new configuration.
     pub(super) fn adopt_status_port(&mut self) {
         let wanted = self.role.configuration.settings_of(self.role.address).http;
         let (role, outputs) = (&mut *self.role, &mut self.outputs);
@@ -128,7 +129,7 @@ impl Core<BoxRole> {
         role.status_port.open(role.address.ip(), role.place.ip(), outputs);
     }
 
-    /// The port is open.
+    /// Logs that the port is open, and warns if it is insecure.
     pub(super) fn status_port_opened(&self, at: SocketAddr) {
         let Some(HttpPort { tls, access, .. }) = &self.role.status_port.wanted else { return };
         if !at.ip().is_loopback() {
@@ -147,7 +148,7 @@ impl Core<BoxRole> {
         info!("server: status page at={at}");
     }
 
-    /// The port cannot be opened. It is tried again.
+    /// Schedules a retry after the port could not be opened.
     pub(super) fn status_port_not_opened(&mut self, why: &str, now: Time) {
         let port = &mut self.role.status_port;
         port.listener = None;
@@ -160,7 +161,7 @@ impl Core<BoxRole> {
         }
     }
 
-    /// Sends the status to the clients of `/events`, or tries to open the port again.
+    /// Sends the status to the subscribers of `/events` and retries opening the port, whichever is due.
     pub(super) fn status_port_timeout(&mut self, now: Time) {
         let is_due = |at: Option<Time>| at.is_some_and(|at| at <= now);
         if is_due(self.role.status_port.event_at) {
@@ -209,7 +210,7 @@ impl Core<BoxRole> {
                     .with_header("cache-control", "no-store")
             },
             "/events" if self.role.status_port.watchers.len() < WATCHERS_MAX => {
-                // Only the headers are wanted.
+                // This is not a GET, so only the headers are needed.
                 &|| HttpResponse { open: false, ..HttpResponse::events() }
             }
             "/events" => &|| {
@@ -238,7 +239,7 @@ impl Core<BoxRole> {
 }
 
 impl BoxRole {
-    /// The event that tells the page what the configuration says.
+    /// The `grid` event, which tells the page about the configured boxes.
     fn grid_event(&self) -> Bytes {
         let boxes = self.configuration.agents_by_box().into_iter().map(|(on, agents)| GridBox {
             address: on.to_string(),

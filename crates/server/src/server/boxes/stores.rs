@@ -1,4 +1,5 @@
-//! Logs on disk: the requests of agents, and the answers of the host. `logs` and `local_log` have the state.
+//! Connects agents to their logs on disk: passes on their requests, and delivers the host's responses. The
+//! state is in `logs` and `local_log`.
 
 use bytes::Bytes;
 use log::warn;
@@ -12,25 +13,26 @@ use crate::server::hosting::Waiting;
 use crate::server::outputs::LogId;
 
 impl Core<BoxRole> {
-    /// An agent proposes a record for its log.
+    /// Proposes an agent's record to its log.
     pub(super) fn propose(&mut self, agent: Peer, record: Vec<u8>) {
         if let Some(waiting) = self.role.logs.propose(agent, Bytes::from(record), &mut self.outputs) {
             self.agents.post(agent, waiting);
         }
     }
 
-    /// An agent that is a log itself writes to its store.
+    /// Writes to the store of a replicated log member.
     pub(super) fn write_to_store(&mut self, agent: Peer, write: Write) {
         if !self.role.logs.is_own(agent) {
             return self.role.refuse(agent, "this agent has no disk of its own");
         }
         if let Some(waiting) = self.role.logs.write(agent, write, &mut self.outputs) {
-            warn!("server: too many writes wait for the disk agent={}", self.role.agent_name(agent));
+            warn!("server: too many writes are waiting for the disk agent={}", self.role.agent_name(agent));
             self.agents.post(agent, waiting);
         }
     }
 
-    /// The host has opened the folder of a log. An agent that is a log itself starts at once, other agents once they have got their records.
+    /// Handles a log that the host has opened. A replicated log member starts immediately. Other agents start
+    /// after their records have been replayed.
     pub(in crate::server) fn store_recovered(&mut self, log: LogId, recovered: &Recovered, now: Time) {
         let Some(agent) = self.role.logs.agent_of(log).filter(|_| !self.ending) else { return };
         let keeps_rows = self.agents.get(agent).is_some_and(|hosted| hosted.agent.keeps_rows());
@@ -46,7 +48,7 @@ impl Core<BoxRole> {
         }
     }
 
-    /// Writes to a log are durable.
+    /// Handles writes that have become durable.
     pub(in crate::server) fn store_stored(&mut self, log: LogId, upto: Lsn, now: Time) {
         let Some(agent) = self.role.logs.agent_of(log).filter(|_| !self.ending) else { return };
         if let Some(local) = self.role.logs.local(agent) {
@@ -58,7 +60,7 @@ impl Core<BoxRole> {
         }
     }
 
-    /// The host has read from a log.
+    /// Handles the result of a read.
     pub(in crate::server) fn store_found(&mut self, log: LogId, found: Found, now: Time) {
         let Some(agent) = self.role.logs.agent_of(log).filter(|_| !self.ending) else { return };
         let Some(local) = self.role.logs.local(agent) else {
@@ -85,7 +87,7 @@ impl Core<BoxRole> {
         }
     }
 
-    /// Delivers a record to an agent, and writes the agent's rows if that is due.
+    /// Delivers a record to an agent, and writes the agent's rows if a snapshot is due.
     pub(super) fn deliver_record(&mut self, agent: Peer, index: Index, record: &Bytes, now: Time) {
         self.deliver(agent, Input::Committed { index, record }, now);
         if self.role.logs.local(agent).is_some_and(|local| local.delivered(index, record.len())) {
@@ -96,7 +98,7 @@ impl Core<BoxRole> {
         }
     }
 
-    /// An agent that is no log itself scans its rows.
+    /// Runs a range scan over the rows in an agent's local log.
     pub(super) fn scan_rows(&mut self, agent: Peer, scan: RangeScan) {
         let token = scan.token;
         if self.role.logs.local(agent).is_some_and(|local| local.scan(scan, &mut self.outputs)) {
@@ -110,14 +112,14 @@ impl Core<BoxRole> {
         self.agents.post(agent, Waiting::Rows { looked });
     }
 
-    /// A log can no longer be read or written.
+    /// Handles a log that can no longer be read or written.
     pub(in crate::server) fn log_failed(&mut self, log: LogId, why: &str) {
         let Some(agent) = self.role.logs.agent_of(log) else { return };
         warn!("server: a log has failed agent={} why=\"{why}\"", self.role.agent_name(agent));
         for waiting in self.role.logs.failed(agent, why) {
             self.agents.post(agent, waiting);
         }
-        // Without its log the agent can still answer that it has none.
+        // Start the agent anyway, so that it can report the failure in its replies.
         if self.agents.get(agent).is_some_and(|hosted| !hosted.started) {
             self.agents.post(agent, Waiting::Start);
         }

@@ -1,7 +1,7 @@
-//! The ports that agents have asked for, and the *entrances* that the host opens for them.
+//! The ports that agents have requested, and the listeners that the host opens for them.
 //!
-//! Usually a port has an entrance of its own. Ports of overlays share one if they ask for the same address
-//! ([`Carries::Shared`]). Then each connection names the port that it is for.
+//! Usually each port has its own listener. Overlay ports that request the same address share one
+//! ([`Carries::Shared`]), and each incoming connection then starts with the name of its port.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,12 +16,12 @@ pub(in crate::server) struct Port {
     pub(in crate::server) agent: Peer,
     pub(in crate::server) id: PortId,
     pub(in crate::server) carries: Traffic,
-    /// The address at which the host has opened it.
+    /// The bound address, once the host has opened the listener.
     pub(in crate::server) at: Option<SocketAddr>,
     entrance: ListenerId,
 }
 
-/// What a port is for.
+/// The kind of traffic on a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::server) enum Traffic {
     Connections(Stream),
@@ -32,7 +32,7 @@ pub(in crate::server) enum Traffic {
     },
 }
 
-/// All ports and entrances.
+/// All ports and their listeners.
 #[derive(Debug, Default)]
 pub(in crate::server) struct Ports {
     ports: BTreeMap<(Peer, PortId), Port>,
@@ -41,7 +41,7 @@ pub(in crate::server) struct Ports {
 
 #[derive(Debug)]
 struct Entrance {
-    /// The address that was asked for, and the one at which it is open.
+    /// The requested address. `at` is the bound address, once the listener is open.
     asked: SocketAddr,
     at: Option<SocketAddr>,
     leads_to: LeadsTo,
@@ -50,32 +50,32 @@ struct Entrance {
 #[derive(Debug)]
 enum LeadsTo {
     Port(Peer, PortId),
-    /// The port that each name stands for.
+    /// The listener is shared by several named ports.
     Shared {
         tls: bool,
         names: BTreeMap<u64, (Peer, PortId)>,
     },
 }
 
-/// What happens to an agent's request for a port.
+/// The outcome of an agent's request to listen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::server) enum Asked {
-    /// The host has to open this entrance.
+    /// The host must open this listener.
     New(ListenerId),
-    /// The host has been asked for the entrance.
+    /// The host is already opening the listener.
     Pending,
-    /// The entrance is open at this address.
+    /// The listener is already open at this address.
     Open(SocketAddr),
-    /// The port cannot be opened, and why.
+    /// The port cannot be opened, for this reason.
     Refused(&'static str),
 }
 
-/// Where a connection leads that has come in.
+/// The destination of an incoming connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::server) enum Arriving {
-    /// To this port.
+    /// This port.
     At(Port),
-    /// To one of several ports.
+    /// One of several ports that share the listener.
     AtShared {
         /// Whether connections use TLS.
         tls: bool,
@@ -98,7 +98,7 @@ impl Ports {
         }
     }
 
-    /// Adds a port with an entrance of its own.
+    /// Adds a port with its own listener.
     pub(in crate::server) fn add_alone(
         &mut self,
         (agent, id): (Peer, PortId),
@@ -128,7 +128,7 @@ impl Ports {
         }
         let carries = Traffic::Connections(stream);
         let shared = self.entrances.iter_mut().find_map(|(entrance, known)| match &mut known.leads_to {
-            // With port number 0 each port gets a number of its own.
+            // Port number 0 is never shared: each request gets its own ephemeral port.
             LeadsTo::Shared { tls, names } if known.asked == asked && asked.port() != 0 => {
                 Some((*entrance, known.at, *tls, names))
             }
@@ -153,7 +153,7 @@ impl Ports {
         at.map_or(Asked::Pending, Asked::Open)
     }
 
-    /// Removes a port. Returns its entrance if no other port needs that.
+    /// Removes a port. Returns its listener if no other port uses it.
     pub(in crate::server) fn remove(&mut self, agent: Peer, id: PortId) -> Option<ListenerId> {
         let port = self.ports.remove(&(agent, id))?;
         let entrance = self.entrances.get_mut(&port.entrance)?;
@@ -167,7 +167,7 @@ impl Ports {
         Some(port.entrance)
     }
 
-    /// The host has opened an entrance. Returns its ports.
+    /// Records that the host has opened a listener. Returns the listener's ports.
     pub(in crate::server) fn opened(&mut self, entrance: ListenerId, at: SocketAddr) -> Vec<Port> {
         if let Some(known) = self.entrances.get_mut(&entrance) {
             known.at = Some(at);
@@ -181,7 +181,7 @@ impl Ports {
             .collect()
     }
 
-    /// The host cannot open an entrance. Returns its ports, which are removed.
+    /// Removes a listener that the host could not open, and returns its ports.
     pub(in crate::server) fn not_opened(&mut self, entrance: ListenerId) -> Vec<Port> {
         self.entrances.remove(&entrance);
         let theirs: Vec<Port> =
@@ -192,7 +192,7 @@ impl Ports {
         theirs
     }
 
-    /// Where a connection leads that comes in through an entrance.
+    /// The destination of connections accepted on a listener.
     pub(in crate::server) fn arriving(&self, entrance: ListenerId) -> Option<Arriving> {
         match &self.entrances.get(&entrance)?.leads_to {
             LeadsTo::Port(agent, id) => self.ports.get(&(*agent, *id)).copied().map(Arriving::At),
@@ -200,23 +200,23 @@ impl Ports {
         }
     }
 
-    /// The port of this name behind a shared entrance.
+    /// The port with this name on a shared listener.
     pub(in crate::server) fn named(&self, entrance: ListenerId, name: u64) -> Option<Port> {
         let LeadsTo::Shared { names, .. } = &self.entrances.get(&entrance)?.leads_to else { return None };
         self.ports.get(names.get(&name)?).copied()
     }
 
-    /// The entrance of an open port.
+    /// The listener of an open port.
     pub(in crate::server) fn entrance(&self, agent: Peer, id: PortId) -> Option<ListenerId> {
         self.ports.get(&(agent, id)).filter(|port| port.at.is_some()).map(|port| port.entrance)
     }
 
-    /// The ports of one agent, ascending by the agent's names for them.
+    /// The ports of one agent, in order of port id.
     pub(in crate::server) fn of(&self, agent: Peer) -> impl Iterator<Item = Port> {
         self.ports.range((agent, PortId(0))..=(agent, PortId(u32::MAX))).map(|(_, port)| *port)
     }
 
-    /// Whether an agent has a port for HTTP.
+    /// Whether any agent has an HTTP port.
     pub(in crate::server) fn has_http(&self) -> bool {
         self.ports.values().any(|port| matches!(port.carries, Traffic::Http { .. }))
     }
@@ -245,7 +245,7 @@ mod tests {
     fn ports_of_several_agents_share_an_entrance_until_the_last_is_gone() {
         let (mut ports, mut out) = (Ports::default(), Outputs::default());
         let Asked::New(entrance) = ports.add(A, at(7), shared(1, false), &mut out) else {
-            panic!("a new one")
+            panic!("expected a new listener")
         };
         assert_eq!(ports.add(B, at(7), shared(2, false), &mut out), Asked::Pending);
         assert_eq!(ports.opened(entrance, at(7)).len(), 2);
@@ -274,7 +274,7 @@ mod tests {
     fn all_ports_of_an_entrance_that_cannot_be_opened_are_free_again() {
         let (mut ports, mut out) = (Ports::default(), Outputs::default());
         let Asked::New(entrance) = ports.add(A, at(7), shared(1, false), &mut out) else {
-            panic!("a new one")
+            panic!("expected a new listener")
         };
         ports.add(B, at(7), shared(2, false), &mut out);
         assert_eq!(ports.not_opened(entrance).len(), 2);

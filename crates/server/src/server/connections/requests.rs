@@ -1,4 +1,4 @@
-//! What agents are waiting for, and what they owe: long computations, and answers to HTTP requests.
+//! The agents' pending work: computations that they wait for, and HTTP requests that they have to answer.
 
 use ovid_agent::{Exchange, HttpResponse, Peer};
 
@@ -6,13 +6,13 @@ use super::Connections;
 use crate::server::outputs::{Action, Outputs, WorkId};
 
 impl Connections {
-    /// HTTP requests are numbered from here, which has to be random: agents store these numbers in logs, where they meet those of other servers and earlier
-    /// starts.
+    /// Sets the starting point for HTTP request ids. It must be random, because agents store the ids in logs,
+    /// where they could collide with ids from other servers or earlier runs.
     pub(in crate::server) fn number_exchanges_from(&mut self, first: u64) {
         self.last_exchange = Exchange(first);
     }
 
-    /// Adds a long computation of an agent.
+    /// Registers an agent's background computation.
     pub(in crate::server) fn start_work(&mut self, agent: Peer, token: u64) -> WorkId {
         self.works_used += 1;
         let id = WorkId(self.works_used);
@@ -25,20 +25,20 @@ impl Connections {
         self.works.remove(&id)
     }
 
-    /// Adds an HTTP request to an agent.
+    /// Registers an HTTP request for an agent.
     pub(in crate::server) fn start_exchange(&mut self, agent: Peer) -> Exchange {
         let exchange = self.new_exchange();
         self.exchanges.insert(exchange, agent);
         exchange
     }
 
-    /// A new number for an HTTP request.
+    /// Allocates an id for an HTTP request.
     pub(in crate::server) fn new_exchange(&mut self) -> Exchange {
         self.last_exchange = Exchange(self.last_exchange.0.wrapping_add(1));
         self.last_exchange
     }
 
-    /// Whether an agent has still to answer this HTTP request.
+    /// Whether the agent has yet to answer this HTTP request.
     pub(in crate::server) fn owes(&self, agent: Peer, exchange: Exchange) -> bool {
         self.exchanges.get(&exchange) == Some(&agent)
     }
@@ -48,7 +48,7 @@ impl Connections {
         self.exchanges.remove(&exchange)
     }
 
-    /// Forgets the computations of a removed agent, and answers its HTTP requests.
+    /// Forgets a removed agent's computations, and answers its HTTP requests with 503.
     pub(super) fn forget_requests(&mut self, agent: Peer, out: &mut Outputs) {
         self.works.retain(|_, (whose, _)| *whose != agent);
         let theirs = |(_, whose): &(&Exchange, &Peer)| **whose == agent;

@@ -1,4 +1,4 @@
-//! When each peer is dialled: soon after a failure, and less and less often after many.
+//! Schedules dials to peers, with exponential backoff after failures.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,26 +6,26 @@ use std::time::Duration;
 use ovid_agent::grid::ServerId;
 use ovid_agent::time::Time;
 
-/// The first wait after a dial that failed or a link that was lost.
+/// The initial backoff after a failed dial or a lost link.
 const WAIT_MIN: Duration = Duration::from_millis(10);
-/// The longest wait in a small grid: a server that starts gets its links within this time.
+/// The maximum backoff in a small grid, so that a starting server gets its links within this time.
 const WAIT_MAX: Duration = Duration::from_millis(50);
-/// With many absent servers the waits grow, so that two dials are this far apart on average.
+/// With many absent servers, the maximum backoff grows so that dials are this far apart on average.
 const SPACING: Duration = Duration::from_micros(350);
-/// How many dials are started at a time. The rest follows in the host's next turns.
+/// The maximum number of dials started per turn. The rest follow in later turns.
 const DIALS_PER_TURN: usize = 64;
 /// A link that was up for this long counts as stable.
 const HELD_MIN: Duration = Duration::from_secs(1);
-/// The wait after another server than the dialled one has answered. That is an error of the configuration, which takes time to correct.
+/// The delay after the wrong server answered a dial. That is a configuration error, which takes time to fix.
 const WAIT_AFTER_REFUSAL: Duration = Duration::from_secs(1);
 
-/// The dials to come.
+/// The scheduled dials.
 #[derive(Debug)]
 pub(super) struct Dialler {
     queue: BTreeSet<(Time, ServerId)>,
-    /// The same entries by peer.
+    /// The same entries, ordered by peer.
     by_peer: BTreeSet<(ServerId, Time)>,
-    /// The last wait of each peer, indexed by id; zero while there was no failure.
+    /// Each peer's current backoff, indexed by id. Zero until the first failure.
     waits: Vec<Duration>,
 }
 
@@ -38,14 +38,14 @@ impl Dialler {
         self.waits.push(Duration::ZERO);
     }
 
-    /// Dials `peer` at `at`.
+    /// Schedules a dial to `peer` at time `at`.
     pub(super) fn dial_at(&mut self, peer: ServerId, at: Time) {
         self.queue.insert((at, peer));
         self.by_peer.insert((peer, at));
     }
 
-    /// A dial to `peer` has failed, or its link went down after `up`. It is dialled again after the returned wait, which is short after a stable link and grows
-    /// with each failure.
+    /// Schedules a redial after a dial to `peer` failed, or after its link went down having been up for `up`.
+    /// Returns the backoff, which doubles with each failure and is reset by a stable link.
     pub(super) fn failed(&mut self, peer: ServerId, up: Option<Duration>, now: Time) -> Duration {
         let absent = u32::try_from(self.queue.len() + 1).unwrap_or(u32::MAX);
         let longest = match up {
@@ -62,12 +62,12 @@ impl Dialler {
         wait
     }
 
-    /// Another server has answered in place of `peer`.
+    /// Schedules a redial after the wrong server answered in place of `peer`.
     pub(super) fn refused(&mut self, peer: ServerId, now: Time) {
         self.dial_at(peer, now + WAIT_AFTER_REFUSAL);
     }
 
-    /// The link to `peer` is up. Its waits stay as they are until the link has proved stable.
+    /// Cancels the scheduled dials to `peer`. Its backoff is kept until the link has proved stable.
     pub(super) fn stop(&mut self, peer: ServerId) {
         while let Some((_, at)) =
             self.by_peer.range((peer, Time::ZERO)..).next().copied().filter(|(of, _)| *of == peer)
@@ -77,7 +77,7 @@ impl Dialler {
         }
     }
 
-    /// Takes the peers that are to be dialled now.
+    /// Takes the peers whose dial is due.
     pub(super) fn due(&mut self, now: Time) -> Vec<ServerId> {
         let mut due = Vec::new();
         while due.len() < DIALS_PER_TURN
@@ -144,7 +144,7 @@ mod tests {
             }
             now = now + Duration::from_millis(1);
         }
-        // The first rounds come faster; after them 2,900 dials a second, 86,000 in all.
+        // The first rounds are faster. After them, 2,900 dials per second make about 86,000 in total.
         assert!((40_000..140_000).contains(&dials), "{dials} dials in 30 s");
     }
 

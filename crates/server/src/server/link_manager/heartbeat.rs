@@ -1,14 +1,15 @@
 //! The timers for sending heartbeats and for detecting silent peers.
 //!
-//! A tick sends the pings once a period. When something else wakes the host, the tick may come up to a fifth of a period early. In an idle grid most wake-ups
-//! are pings, so the ticks of all servers synchronise, and one wake-up handles the pings of many. The check for silent peers needs a wake-up of its own only
-//! if a peer's time could run out before the next tick. In an idle grid that never happens.
+//! A tick sends the pings once per period. If something else wakes the host, the tick may fire up to a fifth
+//! of a period early. In an idle grid most wake-ups are caused by pings, so the ticks of all servers
+//! synchronise, and one wake-up handles many pings. The check for silent peers needs its own wake-up only if
+//! a peer could time out before the next tick, which never happens in an idle grid.
 
 use std::time::Duration;
 
 use ovid_agent::time::Time;
 
-/// The timers of heartbeats and of suspicion.
+/// The heartbeat and suspicion timers.
 #[derive(Debug)]
 pub(super) struct Heartbeat {
     period: Duration,
@@ -21,7 +22,7 @@ impl Heartbeat {
         Self { period, next_tick: now + period, next_check: now + silence_max }
     }
 
-    /// Whether a tick is due. The next one is scheduled then.
+    /// Whether a tick is due. If so, schedules the next one.
     pub(super) fn tick_due(&mut self, now: Time) -> bool {
         if now + self.period / 5 < self.next_tick {
             return false;
@@ -31,17 +32,18 @@ impl Heartbeat {
         true
     }
 
-    /// Whether to check for silent peers now. Follow it with [`Heartbeat::check_at`].
+    /// Whether to check for silent peers now. Call [`Heartbeat::check_at`] after the check.
     pub(super) fn check_due(&self, now: Time) -> bool {
         now >= self.next_check
     }
 
-    /// Schedules the next check: `soonest` is when the first peer will have been silent for too long. The next tick checks, too.
+    /// Schedules the next check for `soonest`, when the first peer would time out, or for the next tick if
+    /// that is earlier.
     pub(super) fn check_at(&mut self, soonest: Option<Time>) {
         self.next_check = soonest.unwrap_or(self.next_tick).min(self.next_tick);
     }
 
-    /// When the next of the two is due, at the latest.
+    /// When the next tick or check is due.
     pub(super) fn deadline(&self) -> Time {
         self.next_tick.min(self.next_check)
     }

@@ -1,4 +1,5 @@
-//! What happens to a connection once its first line has arrived, and to connections that never send one.
+//! The link handshake: decides what to do with a connection once its first line has arrived, and limits the
+//! connections that have not sent one.
 
 use log::{debug, info, warn};
 use ovid_agent::grid::ServerId;
@@ -9,13 +10,13 @@ use super::{LinkEvent, LinkManager};
 use crate::server::link::{Direction, Link, Stage};
 use crate::server::outputs::{Action, ConnId, Outputs};
 
-/// What happens to a connection whose peer is known.
+/// What to do with a newly identified connection.
 enum Verdict {
-    /// It becomes the peer's link.
+    /// Make it the peer's link.
     Up,
-    /// It becomes the peer's link once this older one has been read to its end.
+    /// Make it the peer's link once this older connection has been drained.
     After(ConnId),
-    /// The peer has a better link. This one is read to its end, then closed.
+    /// The peer already has a preferred link, so drain and close this one.
     Superfluous,
     Refused(String),
 }
@@ -61,9 +62,10 @@ impl LinkManager {
         let slot = &self.peers[peer.index()];
         match slot.link {
             None => Verdict::Up,
-            // A third connection while two already change places: the peer will dial again.
+            // Reject a third connection while one is already replacing another. The peer will redial.
             Some(_) if slot.waiting.is_some() => Verdict::Superfluous,
-            // Connection ids only increase. So of two canonical connections the one with the smaller id was opened first, even if its first line came later.
+            // Connection ids only increase, so of two canonical connections the one with the smaller id is
+            // older, even if its first line arrived later.
             Some(old) if self.is_canonical(old, peer) && (!self.is_canonical(conn, peer) || conn < old) => {
                 Verdict::Superfluous
             }
@@ -71,7 +73,7 @@ impl LinkManager {
         }
     }
 
-    /// Whether the connection was dialled by the larger id.
+    /// Whether the server with the larger id dialled the connection.
     fn is_canonical(&self, conn: ConnId, peer: ServerId) -> bool {
         self.is_dialled(conn) == self.settings.roster.dials(peer)
     }
@@ -115,7 +117,8 @@ impl LinkManager {
         let is_stranger = |link: &Link| {
             link.direction == Direction::Accepted && matches!(link.stage, Stage::Unidentified { .. })
         };
-        // Connection ids only increase, so the first one is the oldest. Their number is bounded, so this loop is, too.
+        // Connection ids only increase, so the first match is the oldest. The number of connections is
+        // bounded, which bounds this scan.
         if self.links.len() >= strangers_max
             && self.links.values().filter(|link| is_stranger(link)).count() >= strangers_max
             && let Some(oldest) = self.links.iter().find(|(_, link)| is_stranger(link)).map(|(conn, _)| *conn)

@@ -13,7 +13,7 @@ use crate::server::outputs::{Action, ConnId, Outputs};
 
 /// Adding and removing boxes.
 impl LinkManager {
-    /// Adds a box and starts to dial it. Returns its number, or `None` if there are too many boxes.
+    /// Adds a box and starts dialling it. Returns its id, or `None` if there are too many boxes.
     pub(in crate::server) fn admit(&mut self, address: BoxAddress, now: Time) -> Option<ServerId> {
         let peer = self.settings.roster.admit(address)?;
         self.make_slot(peer);
@@ -31,12 +31,12 @@ impl LinkManager {
         Some(peer)
     }
 
-    /// A host name was looked up: the host for which the address `host` stands is at these addresses now.
+    /// Records that the name behind the placeholder address `host` now resolves to `at`.
     pub(in crate::server) fn locate(&mut self, host: IpAddr, at: &[IpAddr]) {
         self.settings.roster.locate(host, at);
     }
 
-    /// Adds an entry for a number that is used for the first time.
+    /// Extends the peer table if `peer` is a new id.
     pub(super) fn make_slot(&mut self, peer: ServerId) {
         if peer.index() == self.peers.len() {
             self.peers.push(Peer::default());
@@ -61,7 +61,7 @@ impl LinkManager {
 
 /// Which members have a link.
 impl LinkManager {
-    /// All servers that are alive, this one included, ascending.
+    /// All live servers including this one, in order of id.
     pub fn alive(&self) -> impl Iterator<Item = ServerId> {
         let count = u16::try_from(self.peers.len()).unwrap_or(u16::MAX);
         (0..count).map(ServerId).filter(|id| {
@@ -70,7 +70,7 @@ impl LinkManager {
         })
     }
 
-    /// The peers whose links are up, with the label of each link, ascending.
+    /// The peers whose links are up, each with its link's label, in order of id.
     pub(in crate::server) fn up(&self) -> impl Iterator<Item = (ServerId, &str)> {
         let count = u16::try_from(self.peers.len()).unwrap_or(u16::MAX);
         (0..count).map(ServerId).filter_map(|id| {
@@ -79,7 +79,7 @@ impl LinkManager {
         })
     }
 
-    /// The links that are up, ascending by peer, each with its connection.
+    /// The peers whose links are up, each with its connection, in order of id.
     pub(in crate::server) fn connections_up(&self) -> impl Iterator<Item = (ServerId, ConnId)> {
         (0..=u16::MAX)
             .map(ServerId)
@@ -96,7 +96,7 @@ impl LinkManager {
         now.since(self.peers[peer.index()].changed_at)
     }
 
-    /// The epoch of the link of `peer` that is up.
+    /// The epoch of the peer's link, if it is up.
     pub(in crate::server) fn epoch(&self, peer: ServerId) -> Option<Epoch> {
         let slot = self.peers.get(peer.index())?;
         slot.link.map(|_| slot.epoch)

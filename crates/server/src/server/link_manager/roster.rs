@@ -1,6 +1,8 @@
-//! The members of the grid: their numbers, their names on the wire, their addresses, and which server of a pair dials.
+//! The members of the grid: their ids, their names on the wire, their addresses, and which server of a pair
+//! dials.
 //!
-//! The numbers of boxes never leave the process. So boxes need not agree on an order, and a reload can add and remove any of them.
+//! Box ids never leave the process, so boxes need not agree on an order, and a reload can add or remove any
+//! box.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -10,24 +12,25 @@ use bytes::Bytes;
 use ovid_agent::grid::{BoxAddress, Grid, ServerId};
 use ovid_agent::wire::{PeerLine, box_of_first_line, box_ping_line, ping_line};
 
-/// All servers of a grid, as one of them knows them. Each has a number, which only this server uses; in a lab it is the server's id.
+/// One server's view of all servers in the grid. In a lab, ids are the lab's server ids. For boxes, they are
+/// local to this process.
 #[derive(Clone, Debug)]
 pub struct Roster {
     own: ServerId,
     members: Members,
-    /// The results of looking up host names: the address that stands for each name, and the host's real addresses.
+    /// The resolved addresses of each host name, keyed by the name's placeholder address.
     places: BTreeMap<IpAddr, Vec<IpAddr>>,
 }
 
 #[derive(Clone, Debug)]
 enum Members {
-    /// Lab servers know each other by number.
+    /// Lab servers identify each other by id.
     Lab { grid: Grid, addresses: BTreeMap<ServerId, SocketAddr> },
-    /// Boxes know each other by canonical address. A removed box keeps its number.
+    /// Boxes identify each other by canonical address. A removed box keeps its id.
     Boxes { names: Vec<BoxAddress>, numbers: BTreeMap<BoxAddress, ServerId>, removed: Vec<bool> },
 }
 
-/// How long a box waits for the other one to dial, if host names decide which of them dials.
+/// How long a box waits for its peer to dial before dialling itself, when host names are involved.
 const DIAL_WAIT: Duration = Duration::from_secs(1);
 
 impl Roster {
@@ -37,7 +40,7 @@ impl Roster {
         Self { own: grid.id(), members, places: BTreeMap::new() }
     }
 
-    /// A box by itself; others are added by [`Roster::admit`].
+    /// Creates a roster with only this box. Add others with [`Roster::admit`].
     pub fn of_box(own: BoxAddress) -> Self {
         let own_number = ServerId(0);
         let numbers = BTreeMap::from([(own, own_number)]);
@@ -45,25 +48,26 @@ impl Roster {
         Self { own: own_number, members, places: BTreeMap::new() }
     }
 
-    /// Adds the result of looking up a host name: the host for which the address `host` stands is at these addresses.
+    /// Adds a lookup result: the name behind the placeholder address `host` resolves to `at`.
     #[must_use]
     pub fn with_place(mut self, host: IpAddr, at: &[IpAddr]) -> Self {
         self.locate(host, at);
         self
     }
 
-    /// A host name was looked up: the host for which the address `host` stands is at these addresses now.
+    /// Records that the name behind the placeholder address `host` now resolves to `at`.
     pub(in crate::server) fn locate(&mut self, host: IpAddr, at: &[IpAddr]) {
         self.places.insert(host, at.to_vec());
     }
 
-    /// The real address of a box, if its host name has been looked up; else its name.
+    /// The resolved address of a box, or `name` itself if there is no lookup result for it.
     pub(in crate::server) fn place_of(&self, name: BoxAddress) -> BoxAddress {
         let at = self.places.get(&name.ip()).and_then(|at| at.first());
         at.map_or(name, |ip| BoxAddress::new(SocketAddr::new(*ip, name.port())))
     }
 
-    /// Adds a box and returns its number, the same as before if it was a member already. `None` if there are too many.
+    /// Adds a box and returns its id. A former member gets its old id back. Returns `None` if there are too
+    /// many boxes.
     pub(in crate::server) fn admit(&mut self, address: BoxAddress) -> Option<ServerId> {
         let (boxes, boxes_by_name, removed) = match &mut self.members {
             Members::Lab { .. } => return None,
@@ -87,12 +91,12 @@ impl Roster {
         }
     }
 
-    /// This server's own number.
+    /// This server's own id.
     pub fn own(&self) -> ServerId {
         self.own
     }
 
-    /// How many numbers have been given out, from 0 on.
+    /// The number of ids allocated so far. Ids start at 0.
     pub fn len(&self) -> usize {
         match &self.members {
             Members::Lab { grid, .. } => usize::from(grid.n()),
@@ -100,12 +104,12 @@ impl Roster {
         }
     }
 
-    /// Always `false`: this server is a member.
+    /// Always `false`, because this server is a member.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Whether a member has this number.
+    /// Whether `id` is a current member.
     pub fn holds(&self, id: ServerId) -> bool {
         match &self.members {
             Members::Lab { grid, .. } => grid.holds(id),
@@ -113,13 +117,13 @@ impl Roster {
         }
     }
 
-    /// The numbers of all servers but this one, ascending.
+    /// The ids of all other servers, in ascending order.
     pub fn others(&self) -> impl Iterator<Item = ServerId> {
         let count = u16::try_from(self.len()).unwrap_or(u16::MAX);
         (0..count).map(ServerId).filter(|id| *id != self.own && self.holds(*id))
     }
 
-    /// Whether this server dials `peer`, and not the other way round: the one with the larger id, or address, dials.
+    /// Whether this server is the one that dials `peer`. The server with the larger id or address dials.
     pub fn dials(&self, peer: ServerId) -> bool {
         match &self.members {
             Members::Lab { grid, .. } => grid.dials(peer),
@@ -129,8 +133,10 @@ impl Roster {
         }
     }
 
-    /// How long to wait before dialling `peer`, if it has no link; `None` if only the peer dials. Boxes with host names may see each other at different addresses,
-    /// and then each may expect the other one to dial. So the one that does not have to dial does so, too, a little later.
+    /// How long to wait before dialling `peer` when there is no link, or `None` if only the peer dials.
+    ///
+    /// Boxes may resolve host names to different addresses, and each may then expect the other to dial. So
+    /// with host names, the passive side also dials, after a delay.
     pub(super) fn dial_wait(&self, peer: ServerId) -> Option<Duration> {
         if self.dials(peer) {
             return Some(Duration::ZERO);
@@ -143,8 +149,9 @@ impl Roster {
         (own.is_named() || peer.is_named()).then_some(DIAL_WAIT)
     }
 
-    /// Whether this server is a box with a host name. Such a box introduces itself by its address, as released versions do, and by its name to peers that do not know
-    /// the address. It answers in the form that the peer has used.
+    /// Whether this server is a box with a host name. For compatibility with released versions, such a box
+    /// identifies itself by address, and falls back to its name for peers that do not know the address. On
+    /// incoming connections it replies in the form that the peer used.
     pub(super) fn answers_in_kind(&self) -> bool {
         matches!(&self.members, Members::Boxes { names, .. } if names[self.own.index()].is_named())
     }
@@ -167,12 +174,12 @@ impl Roster {
         }
     }
 
-    /// Whether the links carry the lab's lines, and not frames.
+    /// Whether the links carry the lab's line protocol instead of frames.
     pub fn speaks_lines(&self) -> bool {
         matches!(self.members, Members::Lab { .. })
     }
 
-    /// The heartbeat of this server, newline included, which is also the first line of a link.
+    /// This server's heartbeat line, including the newline. It is also the first line on a link.
     pub(super) fn ping(&self) -> Bytes {
         match &self.members {
             Members::Lab { .. } => ping_line(self.own),
@@ -180,7 +187,7 @@ impl Roster {
         }
     }
 
-    /// The same with this server's host name instead of its address.
+    /// The heartbeat line with this server's host name instead of its address.
     pub(super) fn ping_by_name(&self) -> Bytes {
         match &self.members {
             Members::Boxes { names, .. } => box_ping_line(names[self.own.index()]),
@@ -188,7 +195,7 @@ impl Roster {
         }
     }
 
-    /// The server that sends this first line, given without its newline. An error means that it is no member.
+    /// Identifies the sender of a first line, given without its newline. Fails if the sender is not a member.
     pub(in crate::server) fn introduced(&self, line: &[u8]) -> Result<ServerId, String> {
         match &self.members {
             Members::Lab { grid, .. } => {
@@ -224,7 +231,7 @@ impl Roster {
     }
 }
 
-/// The number of the first box for which `is_it` holds.
+/// The id of the first box that satisfies `is_it`.
 fn number_where(names: &[BoxAddress], is_it: impl Fn(&BoxAddress) -> bool) -> Option<ServerId> {
     names.iter().position(is_it).and_then(|index| u16::try_from(index).ok()).map(ServerId)
 }
@@ -264,7 +271,7 @@ mod tests {
         );
         let link = Ok(ServerId(1));
         assert_eq!(roster.introduced(b"ping a.example:4000"), link);
-        assert!(roster.introduced(b"ping 10.0.0.1:4000").is_err(), "nobody knows where it is");
+        assert!(roster.introduced(b"ping 10.0.0.1:4000").is_err(), "its name is not resolved yet");
         assert_eq!(roster.dial_wait(ServerId(1)), Some(Duration::ZERO), "it has to be looked up");
         roster.locate(peer.ip(), &at(1));
         assert_eq!(roster.introduced(b"ping 10.0.0.1:4000"), link);
@@ -272,7 +279,7 @@ mod tests {
             roster.introduced(b"ping 10.0.0.1:4001").is_err()
                 && roster.introduced(b"ping c.example:4000").is_err()
         );
-        assert!(roster.dials(ServerId(1)), "as where addresses are written");
+        assert!(roster.dials(ServerId(1)), "the larger resolved address dials");
         roster.locate(peer.ip(), &at(3));
         assert_eq!((roster.dials(ServerId(1)), roster.dial_wait(ServerId(1))), (false, Some(DIAL_WAIT)));
         assert!(roster.introduced(b"ping 10.0.0.1:4000").is_err(), "it has moved");

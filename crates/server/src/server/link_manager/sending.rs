@@ -1,4 +1,4 @@
-//! Sending on links, and congestion: when so many bytes are queued that masters have to wait.
+//! Sending on links, and back-pressure on masters when a link is congested.
 
 use std::time::Duration;
 
@@ -11,15 +11,15 @@ use ovid_agent::time::Time;
 use super::LinkManager;
 use crate::server::outputs::{ConnId, Outputs};
 
-/// Above this many queued bytes a link is congested, and masters wait.
+/// The high-water mark: above this many queued bytes, a link is congested and masters are paused.
 const CONGESTED_BYTES: usize = 4 * 1024 * 1024;
-/// At this many or fewer it is no longer congested.
+/// The low-water mark, at which a link stops being congested.
 const DRAINED_BYTES: usize = 1024 * 1024;
-/// A congested link that has sent nothing for this long no longer holds back masters.
+/// A congested link that has made no progress for this long no longer pauses masters.
 const PROGRESS_LIMIT: Duration = Duration::from_secs(2);
 
 impl LinkManager {
-    /// The host has taken `written` bytes of the connection's queue.
+    /// Reports that the host has sent `written` bytes from the connection's queue.
     pub fn wrote(&mut self, conn: ConnId, written: usize, now: Time) {
         let Some(link) = self.links.get_mut(&conn) else { return };
         link.queue.advance(written);
@@ -31,7 +31,8 @@ impl LinkManager {
         }
     }
 
-    /// Sends `bytes`, whole lines, to every peer whose link is up. They share the one buffer.
+    /// Sends `bytes`, which must be whole lines, to every peer whose link is up. All queues share the same
+    /// buffer.
     pub fn send_to_all(&mut self, bytes: &Bytes, now: Time, out: &mut Outputs) {
         for index in 0..self.peers.len() {
             if let Some(conn) = self.peers[index].link {
@@ -40,13 +41,14 @@ impl LinkManager {
         }
     }
 
-    /// Sends `bytes`, whole lines or a whole frame, to one peer. `false` if it has no link, or the link's queue is full.
+    /// Sends `bytes`, which must be whole lines or a whole frame, to one peer. Returns `false` if the peer
+    /// has no link or its queue is full.
     pub fn send_to(&mut self, peer: ServerId, bytes: Bytes, now: Time, out: &mut Outputs) -> bool {
         let conn = self.peers.get(peer.index()).and_then(|slot| slot.link);
         conn.is_some_and(|conn| self.send_on(conn, bytes, now, out))
     }
 
-    /// Adds `bytes` to the queue of a link. `false` if the queue is full.
+    /// Adds `bytes` to a link's queue. Returns `false` if the queue is full or the link is closing.
     fn send_on(&mut self, conn: ConnId, bytes: Bytes, now: Time, out: &mut Outputs) -> bool {
         let Some(link) = self.links.get_mut(&conn) else { return false };
         if link.leaving.is_some() {
@@ -68,7 +70,7 @@ impl LinkManager {
         true
     }
 
-    /// Whether masters have to wait: the link of a live peer is congested, and the peer still takes bytes.
+    /// Whether masters must be paused: a live peer's link is congested but still making progress.
     pub fn congested(&self, now: Time) -> bool {
         self.peers.iter().filter(|peer| !peer.suspected).filter_map(|peer| peer.link).any(|conn| {
             self.links

@@ -1,4 +1,4 @@
-//! The commands of masters to a member of an overlay: those of a lab's server, and those of the node.
+//! The master commands of an overlay member: the lab server's commands, plus commands for the overlay node.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -13,12 +13,12 @@ use crate::server::master::Batch;
 use crate::server::outputs::{Action, ConnId};
 use crate::server::status::{OverlayStatus, line_of, milliseconds};
 
-/// Why a command to the node failed: one word for programs, and a text for people.
+/// Why a node command failed: a one-word code for programs, and a human-readable message.
 #[derive(Debug, PartialEq, Eq)]
 struct Error(&'static str, String);
 
 impl Core<OverlayRole> {
-    /// Carries out a master's command that is not the chatroom's.
+    /// Executes a master's command that the chat room did not consume.
     pub(super) fn overlay_command(&mut self, batch: &mut Batch<'_>, line: &[u8], now: Time) {
         let text = String::from_utf8_lossy(line.trim_ascii());
         let (verb, rest) = text.split_once(' ').unwrap_or((&text, ""));
@@ -46,7 +46,7 @@ impl Core<OverlayRole> {
         batch.answer(answer);
     }
 
-    /// `join <host:port>`: answered at once. Sessions that watch get the result.
+    /// `join <host:port>`: replies immediately. Watching sessions receive the result later.
     fn join(&mut self, contact: &str, now: Time) -> Result<String, Error> {
         let contact =
             BoxAddress::read(contact.trim()).map_err(|error| Error("address", error.to_string()))?;
@@ -64,7 +64,7 @@ impl Core<OverlayRole> {
         Ok(format!("joining {contact}"))
     }
 
-    /// `peers`: the neighbours, ascending.
+    /// `peers`: lists the neighbours in ascending order.
     fn peers(&self) -> String {
         let host = &*self.role;
         let mut peers: Vec<BoxAddress> = host.node.membership().active().collect();
@@ -73,8 +73,8 @@ impl Core<OverlayRole> {
         format!("peers {}", peers.join(","))
     }
 
-    /// `watch`: from now on this master gets the changes of neighbours and their messages. `watch broadcasts`: also each line that a broadcast of another
-    /// server brings, as it came.
+    /// `watch`: subscribes this master to neighbour changes and direct messages. `watch broadcasts` also
+    /// subscribes it to the raw lines of other servers' broadcasts.
     fn watch(&mut self, conn: ConnId, what: &str) -> Result<String, Error> {
         let host = &mut *self.role;
         match what.trim() {
@@ -88,7 +88,7 @@ impl Core<OverlayRole> {
         Ok("watching".to_owned())
     }
 
-    /// `send <peer> <base64>`: a message to one neighbour.
+    /// `send <peer> <base64>`: sends a message to one neighbour.
     fn send_direct(&mut self, rest: &str, now: Time) -> Result<String, Error> {
         let (peer, text) =
             rest.split_once(' ').ok_or_else(|| Error("usage", "expected send <peer> <base64>".to_owned()))?;
@@ -106,7 +106,7 @@ impl Core<OverlayRole> {
         }
     }
 
-    /// The answer to `status`.
+    /// The reply to `status`.
     fn overlay_status(&self, now: Time) -> OverlayStatus {
         let OverlayRole { node, grid, address, misunderstood, bad_lines, .. } = &*self.role;
         let counted: Vec<_> = self.chatroom_counters().into_iter().chain(node.counters()).collect();

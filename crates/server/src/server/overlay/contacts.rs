@@ -1,5 +1,5 @@
-//! Contacts that are known by host name. The membership knows addresses only, so names are looked up first. They are looked up again as long as this server has no
-//! neighbours, since the contacts may have moved.
+//! Contacts given by host name. The membership protocol uses only IP addresses, so names are resolved first.
+//! They are resolved again while this server has no neighbours, since a contact's address may have changed.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -8,20 +8,20 @@ use std::time::Duration;
 use ovid_agent::grid::BoxAddress;
 use ovid_agent::time::Time;
 
-/// The first pause between two look-ups of one name, and the longest.
+/// The initial and maximum backoff between two lookups of the same name.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// All contacts that are known by name.
+/// All contacts given by host name.
 #[derive(Debug, Default)]
 pub(super) struct Contacts(BTreeMap<BoxAddress, Contact>);
 
 #[derive(Clone, Copy, Debug)]
 struct Contact {
-    /// When its name is looked up next.
+    /// When the next lookup is due.
     at: Time,
     pause: Duration,
-    /// It has not been found yet. Then it is asked even if this server has neighbours.
+    /// Whether the name has never been resolved. Such a contact is joined even if this server has neighbours.
     is_new: bool,
 }
 
@@ -30,12 +30,12 @@ impl Contacts {
         self.0.insert(contact, Contact { at: now, pause: PAUSE_MIN, is_new: true });
     }
 
-    /// When the next look-up is due.
+    /// When the next lookup is due.
     pub(super) fn deadline(&self) -> Option<Time> {
         self.0.values().map(|contact| contact.at).min()
     }
 
-    /// The hosts that are to be looked up now.
+    /// The hosts whose lookup is due.
     pub(super) fn due(&mut self, now: Time, is_alone: bool) -> Vec<IpAddr> {
         let mut hosts = Vec::new();
         for (name, contact) in self.0.iter_mut().filter(|(_, contact)| contact.at <= now) {
@@ -50,7 +50,7 @@ impl Contacts {
         hosts
     }
 
-    /// The contacts on a host that was found, if they are to be asked.
+    /// The contacts to join now that `host` has been resolved.
     pub(super) fn found(&mut self, host: IpAddr, is_alone: bool) -> Vec<BoxAddress> {
         let there = self.0.iter_mut().filter(|(name, _)| name.ip() == host);
         there
@@ -72,7 +72,7 @@ mod tests {
         assert!(contacts.due(now, false).is_empty());
         assert_eq!(contacts.due(now + PAUSE_MIN, false), [contact.ip()]);
         assert_eq!(contacts.found(contact.ip(), false), [contact]);
-        assert!(contacts.found(contact.ip(), false).is_empty(), "it has been asked");
+        assert!(contacts.found(contact.ip(), false).is_empty(), "already joined through this contact");
         let later = now + PAUSE_MAX;
         assert!(contacts.due(later, false).is_empty(), "there are neighbours");
         assert_eq!(contacts.deadline(), Some(later + PAUSE_MAX));

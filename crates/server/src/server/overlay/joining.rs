@@ -1,4 +1,4 @@
-//! Joining an overlay: through the contacts that the server was started with, and through those that masters name in `join`.
+//! Joining an overlay, through the contacts given at startup or through a master's `join` command.
 
 use std::net::IpAddr;
 
@@ -10,7 +10,7 @@ use crate::server::core::Core;
 use crate::server::outputs::Action;
 
 impl Core<OverlayRole> {
-    /// Asks a server to let this one in: at once, or as soon as its name is looked up.
+    /// Sends a join request to a contact, after resolving its host name if it has one.
     pub(super) fn ask_contact(&mut self, contact: BoxAddress, now: Time) {
         if contact.is_named() {
             self.role.contacts.add(contact, now);
@@ -20,7 +20,7 @@ impl Core<OverlayRole> {
         }
     }
 
-    /// Requests the look-ups that are due.
+    /// Requests the lookups that are due.
     pub(super) fn look_up_contacts(&mut self, now: Time) {
         let is_alone = self.role.is_alone();
         for host in self.role.contacts.due(now, is_alone) {
@@ -28,7 +28,7 @@ impl Core<OverlayRole> {
         }
     }
 
-    /// A host was looked up: its servers are asked at each of its addresses.
+    /// Joins through the contacts on a newly resolved host, at each of its addresses.
     pub(in crate::server) fn contact_located(&mut self, host: IpAddr, at: &[IpAddr], now: Time) {
         let is_alone = self.role.is_alone();
         let (contacts, own) = (self.role.contacts.found(host, is_alone), self.role.address);
@@ -43,21 +43,22 @@ impl Core<OverlayRole> {
         }
     }
 
-    /// A master wants this server to join the overlay that `contact` is in. `false` if too many joins wait.
+    /// Queues a master's request to join through `contact`. Returns `false` if the queue is full.
     pub(super) fn ask_to_join(&mut self, contact: BoxAddress, now: Time) -> bool {
         let fits = self.role.joins.ask(contact);
         self.carry_out_joins(now);
         fits
     }
 
-    /// Starts the joins that are due and reports those that got no answer in time.
+    /// Starts the joins that are due, and reports those that timed out.
     pub(super) fn carry_out_joins(&mut self, now: Time) {
         loop {
             let role = &mut *self.role;
             let is_alone = role.is_alone();
             let Some(contact) = role.joins.next(is_alone, now) else { break };
             if !role.node.membership().is_active(contact) {
-                // Time for the dial and the request, and for both again if the contact changes links meanwhile.
+                // Allow time for the dial and the request, and for a second attempt if the contact switches
+                // links meanwhile.
                 role.joins.asked.insert(contact, now + role.timeout * 2);
                 self.with_node(now, |node| node.join(now, contact));
             }
@@ -67,20 +68,20 @@ impl Core<OverlayRole> {
         }
     }
 
-    /// A server has become a neighbour.
+    /// Records that a server has become a neighbour.
     pub(super) fn note_joined(&mut self, peer: BoxAddress) {
         self.role.joins.asked.remove(&peer);
         self.role.absent.forget(peer);
     }
 
-    /// A server could not be reached.
+    /// Fails any pending join through a server that turned out to be unreachable.
     pub(super) fn note_unreachable(&mut self, peer: BoxAddress) {
         if self.role.joins.asked.remove(&peer).is_some() {
             self.notify_watchers(|| format!("join_failed {peer} unreachable"));
         }
     }
 
-    /// A server's machine refused the connection. To be called before the failed dial is handled.
+    /// Records that a server's machine refused a connection. Call this before handling the failed dial.
     pub(in crate::server) fn dial_refused(&mut self, peer: BoxAddress, now: Time) {
         let role = &mut *self.role;
         if role.absent.note(peer, now) {

@@ -1,11 +1,13 @@
-//! The `join` commands of masters, and servers that have been absent for so long that the node forgets them.
+//! Rate-limits the masters' `join` commands, and tracks absent servers so that the node eventually forgets
+//! them.
 //!
-//! **Problem.** A contact always accepts a new neighbour, and drops another one for it. If a program answered each `link_down` with a `join` on every server, the
-//! servers would replace neighbours all the time.
+//! **Problem.** A contact always accepts a new neighbour, and drops another one to make room. If a program on
+//! every server reacted to each `link_down` with a `join`, the overlay would churn forever.
 //!
-//! **Invariants.** The first `join` is carried out at once, further ones at growing intervals. A server without neighbours never waits. For each `join`, the
-//! sessions that watch get `link_up` or `join_failed`. A server whose address has refused connections for a long time is no longer dialled, unless this server
-//! was started with it as a contact.
+//! **Invariants.** The first `join` runs immediately, and further ones back off exponentially. A server
+//! without neighbours never waits. For each `join`, watching sessions receive `link_up` or `join_failed`. A
+//! server that has refused connections for a long time is no longer dialled, unless it was given as a contact
+//! at startup.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -13,27 +15,27 @@ use std::time::Duration;
 use ovid_agent::grid::BoxAddress;
 use ovid_agent::time::Time;
 
-/// The joins that masters have asked for.
+/// The joins that masters have requested.
 #[derive(Debug, Default)]
 pub(super) struct Joins {
-    /// Joins that wait, each contact once.
+    /// The queued joins, without duplicates.
     waiting: VecDeque<BoxAddress>,
-    /// When the next join may start, and the interval after it.
+    /// The earliest time for the next join.
     next_at: Time,
     pause: Duration,
-    /// Contacts that have been asked, and when each join will have failed.
+    /// The joins in progress, each with its deadline.
     pub(super) asked: BTreeMap<BoxAddress, Time>,
 }
 
-/// Since when each address has refused connections.
+/// The time since which each address has refused connections.
 #[derive(Debug, Default)]
 pub(super) struct Absent(BTreeMap<BoxAddress, Time>);
 
-/// The first interval between two joins. Each interval is twice as long as the one before.
+/// The initial backoff between two joins. It doubles with each join.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
-/// The longest interval. After this long without a join the intervals start again at the shortest.
+/// The maximum backoff. The backoff is reset after this long without a join.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// How many joins may wait.
+/// The maximum number of queued joins.
 const WAITING_MAX: usize = 1024;
 /// How long a server may refuse connections before it is forgotten. A restart takes much less.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
@@ -41,7 +43,7 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
 const ABSENT_MAX: usize = 1024;
 
 impl Joins {
-    /// Adds a join. `false` if too many wait.
+    /// Queues a join. Returns `false` if the queue is full.
     pub(super) fn ask(&mut self, contact: BoxAddress) -> bool {
         if self.waiting.contains(&contact) {
             return true;
@@ -53,7 +55,8 @@ impl Joins {
         fits
     }
 
-    /// Takes the next contact to be asked now. There is no interval if the server is `alone`.
+    /// Takes the next contact to join through, if one is due. The backoff does not apply if the server is
+    /// `alone`.
     pub(super) fn next(&mut self, alone: bool, now: Time) -> Option<BoxAddress> {
         if now < self.next_at && !alone {
             return None;
@@ -65,14 +68,14 @@ impl Joins {
         Some(contact)
     }
 
-    /// Takes a contact that has not answered in time.
+    /// Takes a contact whose join has timed out.
     pub(super) fn next_late(&mut self, now: Time) -> Option<BoxAddress> {
         let late = self.asked.iter().find(|(_, at)| **at <= now).map(|(contact, _)| *contact)?;
         self.asked.remove(&late);
         Some(late)
     }
 
-    /// When the next join starts or fails.
+    /// When the next join starts or times out.
     pub(super) fn deadline(&self) -> Option<Time> {
         let next = (!self.waiting.is_empty()).then_some(self.next_at);
         self.asked.values().copied().chain(next).min()
@@ -80,12 +83,12 @@ impl Joins {
 }
 
 impl Absent {
-    /// The server has become a neighbour.
+    /// Removes a server that has become a neighbour.
     pub(super) fn forget(&mut self, address: BoxAddress) {
         self.0.remove(&address);
     }
 
-    /// An address has refused a connection. `true` if it has done so for a long time.
+    /// Records a refused connection. Returns `true` if the address has been refusing for `FORGOTTEN_AFTER`.
     pub(super) fn note(&mut self, address: BoxAddress, now: Time) -> bool {
         if self.0.len() >= ABSENT_MAX && !self.0.contains_key(&address) {
             let latest = self.0.iter().max_by_key(|(_, since)| **since).map(|(address, _)| *address);
@@ -129,7 +132,7 @@ mod tests {
         let mut joins = Joins::default();
         let taken = (1..3_000).filter(|port| joins.ask(address(*port))).count();
         assert_eq!(taken, WAITING_MAX);
-        assert!(joins.ask(address(1)), "it waits already");
+        assert!(joins.ask(address(1)), "a join that is already queued is accepted");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The links of the node, which are connections of an agent: accepting and dialling them, and what a trace shows of them.
+//! Accepts, dials and traces the overlay node's links, which are agent connections.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -13,11 +13,11 @@ use crate::server::core::Core;
 use crate::server::network::conn_id;
 use crate::server::outputs::{Action, ConnId};
 
-/// The host reports no address for connections at the port for other servers.
+/// A placeholder, because the host reports no peer address for connections on the link port.
 const UNKNOWN: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
 impl Core<OverlayRole> {
-    /// A connection came in. It is closed at once if there is no room.
+    /// Handles an incoming connection. Closes it immediately if the connection limit is reached.
     pub(super) fn accept_neighbour(&mut self, now: Time) -> ConnId {
         let accepted =
             self.role.entrance.and_then(|entrance| self.accepted_for_agent(entrance, UNKNOWN, now));
@@ -28,7 +28,8 @@ impl Core<OverlayRole> {
         })
     }
 
-    /// Carries out a request of the node. Its port is open from the start, and it sends no datagrams.
+    /// Executes a request from the node. Other kinds of request do not occur: the node's port is open from
+    /// the start, and it sends no datagrams.
     pub(super) fn carry_out_for_node(&mut self, request: NetworkRequest, now: Time) {
         match request {
             NetworkRequest::Connect { token, to, stream } => {
@@ -42,7 +43,8 @@ impl Core<OverlayRole> {
         }
     }
 
-    /// Gives up the neighbours that have taken nothing for a long time, if nothing else would show that they are dead.
+    /// Drops neighbours that have stopped reading for a long time, if the node has no other way to detect
+    /// their failure.
     pub(super) fn give_up_the_stuck(&mut self, now: Time) {
         let Some(limit) = self.role.node.stuck_after() else { return };
         for conn in self.connections.stuck(now, limit) {
@@ -51,7 +53,7 @@ impl Core<OverlayRole> {
         }
     }
 
-    /// The links that are up. The numbers only distinguish them.
+    /// The links that are up. Their ids are arbitrary and only distinguish them.
     pub(in crate::server) fn links_of_overlay(&self) -> Vec<(ServerId, ConnId)> {
         let number = |conn: Conn| ServerId(u16::try_from(conn.0 % (1 << 16)).expect("16 bits"));
         let mut links: Vec<_> = self.role.node.links_up().map(|conn| (number(conn), conn_id(conn))).collect();
@@ -59,7 +61,7 @@ impl Core<OverlayRole> {
         links
     }
 
-    /// Writes what the node has recorded into the trace.
+    /// Moves the node's recorded events into the trace.
     pub(super) fn trace_node(&mut self, now: Time) {
         if !self.tracing.is_on() {
             return self.role.node.trace(false);

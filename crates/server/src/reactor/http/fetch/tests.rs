@@ -1,4 +1,4 @@
-//! Requests to servers of this process, by every kind of connection.
+//! Sends requests to in-process servers over each kind of connection.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::*;
 
-/// Starts a server that answers with the version of HTTP and the method. Returns its port.
+/// Starts a server that responds with the request's HTTP version and method. Returns its port.
 async fn serve(tls: Option<TlsAcceptor>) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("some port is free");
     let port = listener.local_addr().expect("bound").port();
@@ -29,7 +29,7 @@ async fn serve(tls: Option<TlsAcceptor>) -> u16 {
             tokio::spawn(async move {
                 let service = hyper_util::service::TowerToHyperService::new(router);
                 let server = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
-                // Clients that refuse the certificate, or read a part, end the connection.
+                // Errors are expected: clients disconnect when they reject the certificate or stop reading.
                 match tls {
                     None => {
                         let stream = hyper_util::rt::TokioIo::new(stream);
@@ -57,7 +57,7 @@ fn self_signed() -> TlsAcceptor {
         .expect("usual versions")
         .with_no_client_auth()
         .with_single_cert(vec![certificate], key.into())
-        .expect("they fit");
+        .expect("the key matches the certificate");
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Arc::new(config).into()
 }
@@ -87,7 +87,7 @@ async fn only_the_wanted_part_of_a_long_body_is_read() {
     assert_eq!((response.status, response.body.len()), (200, 1000));
 }
 
-/// A body that begins, and does not end.
+/// A body that sends one frame and never ends.
 struct Endless(bool);
 
 impl http_body::Body for Endless {

@@ -1,32 +1,33 @@
-//! Logical clocks, computed after the run. They answer which event could have caused which.
+//! Logical clocks, computed after the run. They tell which events could have caused which.
 //!
-//! The order is Lamport's happened-before (CACM 1978, "Time, Clocks, and the Ordering of Events in a Distributed
-//! System"). An event happened before another one if it came earlier at the same server, if it is the send of the
-//! message that the other one received, or by a chain of such steps. A crash does not end a server's sequence: events
-//! after the restart follow those before it.
+//! The order is Lamport's happened-before (CACM 1978, "Time, Clocks, and the Ordering of Events in a
+//! Distributed System"). Event a happened before event b if a came earlier on the same server, if a sent the
+//! message that b received, or if a chain of such steps connects them. A crash does not end a server's
+//! sequence: events after the restart follow those before it.
 //!
-//! Vector clocks (Fidge 1988, Mattern 1989) of all events would take as many numbers as servers times events. So only
-//! Lamport clocks are stored. The vector clock of one event is computed on demand, by a walk back over the receives
-//! in its past. Those of all events are computed in one pass that holds one sparse vector a server and one a message
-//! in flight.
+//! Storing a vector clock (Fidge 1988, Mattern 1989) for every event would take servers times events numbers,
+//! so only Lamport clocks are stored. The vector clock of a single event is computed on demand, by walking
+//! back over the receives in its past. The vector clocks of all events can be computed in one pass, which
+//! keeps one sparse vector per server and one per message in flight.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Messages, Trace};
 
-/// For each server, a number of its events. As a vector clock: how many events of that server an event knows of.
-/// Servers are named by their index in [`Trace::servers`].
+/// A sparse vector clock: for each server, the number of its events that an event knows of. Keys are indexes
+/// into [`Trace::servers`].
 pub type Vector = BTreeMap<usize, u32>;
 
-/// The clocks of a trace. Events are named by their index in [`Trace::events`], servers by theirs in [`Trace::servers`].
+/// The logical clocks of a trace. Events are identified by their index in [`Trace::events`], and servers by
+/// their index in [`Trace::servers`].
 #[derive(Clone, Debug)]
 pub struct Clocks {
-    /// Each event's server and its position there, counted from 1; `None` for network events.
+    /// Each event's server and its position on that server, starting at 1. `None` for network events.
     places: Vec<Option<Place>>,
     /// The events of each server, in order.
     lines: Vec<Vec<usize>>,
     lamport: Vec<u32>,
-    /// All events that have a place, causes before effects.
+    /// All events except network events, in causal order.
     order: Vec<usize>,
     messages: Messages,
     in_circle: Vec<usize>,
@@ -39,8 +40,8 @@ struct Place {
 }
 
 impl Clocks {
-    /// Computes the clocks. A wrong trace can contain a cycle of events that cause each other. Then receives are
-    /// detached from their sends until no cycle is left: see [`Self::in_circle`].
+    /// Computes the clocks. A corrupt trace can contain a causal cycle. Receives are then detached from their
+    /// sends until no cycle is left: see [`Self::in_circle`].
     pub fn of(trace: &Trace, messages: Messages) -> Self {
         let servers: BTreeMap<&str, usize> =
             trace.servers.iter().enumerate().map(|(index, name)| (name.as_str(), index)).collect();
@@ -66,13 +67,14 @@ impl Clocks {
         self.places[event].map(|place| place.server)
     }
 
-    /// An event's position among those of its server, counted from 1: its own entry in its vector clock. `None` for a
-    /// network event.
+    /// An event's position on its server, starting at 1. This is the server's own entry in the event's vector
+    /// clock. `None` for a network event.
     pub fn number_of(&self, event: usize) -> Option<u32> {
         self.places[event].map(|place| place.number)
     }
 
-    /// The Lamport clock: greater than that of every event that happened before; 0 for a network event.
+    /// The event's Lamport clock, which exceeds the clock of every event that happened before it. 0 for a
+    /// network event.
     pub fn lamport(&self, event: usize) -> u32 {
         self.lamport[event]
     }
@@ -82,18 +84,18 @@ impl Clocks {
         &self.messages
     }
 
-    /// Receives that were detached from their sends because a wrong trace had them in a causal cycle.
+    /// The receives that were detached from their sends to break causal cycles.
     pub fn in_circle(&self) -> &[usize] {
         &self.in_circle
     }
 
-    /// All events of servers, causes before effects, otherwise by time.
+    /// All events except network events, in causal order. Concurrent events are ordered by time.
     pub fn in_causal_order(&self) -> &[usize] {
         &self.order
     }
 
-    /// The vector clock of an event: for each server, how many of its events the event could know of, itself
-    /// included. Takes time in proportion to the receives in its past.
+    /// The vector clock of an event: for each server, how many of its events are in the event's causal past,
+    /// including the event itself. The running time is proportional to the receives in that past.
     pub fn vector(&self, event: usize) -> Vector {
         let mut known = Vector::new();
         let mut waiting: Vec<Place> = self.places[event].into_iter().collect();
@@ -110,7 +112,7 @@ impl Clocks {
         known
     }
 
-    /// Whether `cause` happened before `effect`; an event did not happen before itself.
+    /// Whether `cause` happened before `effect`. The relation is irreflexive.
     pub fn happened_before(&self, cause: usize, effect: usize) -> bool {
         let Some(place) = self.places[cause] else { return false };
         cause != effect
@@ -118,7 +120,7 @@ impl Clocks {
             && self.vector(effect).get(&place.server).is_some_and(|&number| number >= place.number)
     }
 
-    /// All events that happened before this one, ascending, without itself.
+    /// The indexes of all events that happened before `event`, in ascending order.
     pub fn past(&self, event: usize) -> Vec<usize> {
         let known = self.vector(event);
         let first = |(server, number): (&usize, &u32)| self.lines[*server][..*number as usize].iter();
@@ -128,9 +130,9 @@ impl Clocks {
         past
     }
 
-    /// All events that this one happened before, ascending, without itself.
+    /// The indexes of all events that `event` happened before, in ascending order.
     pub fn future(&self, event: usize) -> Vec<usize> {
-        // Of each server, the number of the first event in the future.
+        // For each server, the position of its first event in the causal future.
         let mut reached = Vector::new();
         let mut waiting: Vec<Place> = self.places[event].into_iter().collect();
         while let Some(place) = waiting.pop() {
@@ -151,7 +153,7 @@ impl Clocks {
         future
     }
 
-    /// Calls `take` with the vector clock of each event, causes before effects.
+    /// Calls `take` with the vector clock of each event, in causal order.
     pub fn each_vector<E>(&self, mut take: impl FnMut(usize, &Vector) -> Result<(), E>) -> Result<(), E> {
         let mut current = vec![Vector::new(); self.lines.len()];
         let mut in_flight: BTreeMap<usize, (Vector, usize)> = BTreeMap::new();
@@ -180,12 +182,13 @@ impl Clocks {
         Ok(())
     }
 
-    /// Fills `order`. The next event is always the earliest one whose cause is already in it.
+    /// Fills `order` by a topological sort that always picks the earliest event whose causes are already
+    /// sorted.
     fn sort_causally(&mut self) {
         let mut heads = vec![0; self.lines.len()];
         let mut done = vec![false; self.places.len()];
         let mut waiting_for: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
-        // The next event of each server that does not wait for a send.
+        // The next event of each server, unless that event is waiting for its send.
         let mut ready = BTreeSet::new();
         let mut to_check: Vec<usize> = (0..self.lines.len()).collect();
         loop {
@@ -204,7 +207,7 @@ impl Clocks {
                 to_check.extend(waiting_for.remove(&event).into_iter().flatten());
                 continue;
             }
-            // Every server that still waits is in a cycle or behind one.
+            // Every server that is still waiting is in a cycle or blocked by one.
             let stuck =
                 self.lines.iter().zip(&heads).filter_map(|(line, &head)| line.get(head).copied()).min();
             let Some(receive) = stuck else { break };
@@ -220,7 +223,7 @@ impl Clocks {
     fn count_lamport(&mut self) {
         let mut latest = vec![0u32; self.lines.len()];
         for &event in &self.order {
-            let place = self.places[event].expect("all in the order have a place");
+            let place = self.places[event].expect("the order contains no network events");
             let sent = self.messages.send_of(event).map_or(0, |send| self.lamport[send]);
             let time = latest[place.server].max(sent) + 1;
             latest[place.server] = time;
@@ -230,7 +233,7 @@ impl Clocks {
 }
 
 fn count(len: usize) -> u32 {
-    u32::try_from(len).expect("a trace that fits into memory has fewer events at one server")
+    u32::try_from(len).expect("fewer than 2^32 events per server")
 }
 
 #[cfg(test)]
@@ -244,7 +247,8 @@ mod tests {
         Clocks::of(trace, Messages::of(&trace.events))
     }
 
-    /// Which event happened before which, by nothing but the definition: single steps, and chains of them.
+    /// The happened-before relation computed directly from its definition, as the transitive closure of
+    /// single steps.
     fn closure(trace: &Trace, clocks: &Clocks) -> Vec<Vec<bool>> {
         let mut steps = vec![Vec::new(); trace.events.len()];
         for effect in 0..trace.events.len() {
@@ -270,7 +274,7 @@ mod tests {
         (0..steps.len()).map(reached_from).collect()
     }
 
-    /// V(e) is below V(f): nowhere more, somewhere less.
+    /// The strict vector clock order: no entry of `one` is greater, and at least one is smaller.
     fn is_below(one: &Vector, other: &Vector) -> bool {
         one != other
             && one.iter().all(|(server, number)| other.get(server).is_some_and(|known| known >= number))
@@ -314,7 +318,7 @@ mod tests {
 
     #[test]
     fn a_clock_that_runs_late_changes_no_cause() {
-        // By its own clock the receiver was earlier than the sender.
+        // Because of clock skew, the receive has an earlier timestamp than the send.
         let trace = Trace::new(vec![
             received(1, "b", "a", Some(1)),
             sent(2, "b", "a", Some(2)),
@@ -329,7 +333,7 @@ mod tests {
 
     #[test]
     fn cycles_of_a_wrong_trace_are_broken_and_reported() {
-        // Each has received what the other one sends only afterwards.
+        // Each server receives a message that the other sends only afterwards.
         let trace = Trace::new(vec![
             received(1, "a", "b", Some(1)),
             received(2, "b", "a", Some(2)),

@@ -4,19 +4,19 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// An event at one server (a box, or a single agent of the simulated world).
+/// An event on one server (a box, or a single agent of the simulated world).
 ///
-/// A send and a receive belong together if both name the same `id`. Without ids, the n-th send of a kind from one
-/// server to another over one `link` belongs to the n-th receive of that kind there. A send without a receive was
+/// A send matches a receive if both have the same `id`. Without ids, the n-th send of a given kind from one
+/// server to another over one `link` matches the n-th such receive. A send without a matching receive was
 /// lost.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
     /// Nanoseconds since the beginning of the run.
     pub at_ns: u64,
-    /// The server where it happened. It has no meaning for [`What::Partition`] and [`What::Heal`], which concern the
-    /// whole network.
+    /// The server on which the event happened. Meaningless for [`What::Partition`] and [`What::Heal`], which
+    /// concern the whole network.
     pub server: String,
-    /// What happened there.
+    /// What happened.
     #[serde(flatten)]
     pub what: What,
 }
@@ -25,15 +25,15 @@ pub struct Event {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum What {
-    /// The first event in the trace of a real server: the calendar time at which its clock began. With it the traces
-    /// of several processes can be merged.
+    /// The first event in the trace of a real server: the wall-clock time at which its clock started. It
+    /// allows the traces of several processes to be merged.
     Origin {
-        /// Nanoseconds since 1970, UTC.
+        /// Nanoseconds since the Unix epoch.
         unix_ns: u64,
     },
     /// The server started, or restarted after a crash.
     Start,
-    /// The server ended without a clean shutdown.
+    /// The server stopped without a clean shutdown.
     Crash,
     /// The server shut down cleanly.
     Stop,
@@ -54,21 +54,21 @@ pub enum What {
         peer: String,
         /// The link, as in [`What::Up`].
         link: String,
-        /// The reason, as text for the reader of the trace.
+        /// The reason, as human-readable text.
         why: String,
     },
     /// A message was sent.
     Send {
         /// The receiver.
         to: String,
-        /// The link; empty if there are none.
+        /// The link. Empty if the transport has no links.
         #[serde(default, skip_serializing_if = "String::is_empty")]
         link: String,
         /// The kind of message.
         kind: String,
         /// The contents, as text.
         text: String,
-        /// Identifies the message, where the carrier may lose, repeat or reorder.
+        /// Identifies the message on transports that may lose, duplicate or reorder messages.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         id: Option<u64>,
     },
@@ -76,7 +76,7 @@ pub enum What {
     Receive {
         /// The sender.
         from: String,
-        /// The link; empty if there are none.
+        /// The link. Empty if the transport has no links.
         #[serde(default, skip_serializing_if = "String::is_empty")]
         link: String,
         /// The kind of message.
@@ -87,14 +87,14 @@ pub enum What {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         id: Option<u64>,
     },
-    /// A message that was sent here will not arrive.
+    /// A message sent by this server will not arrive.
     Drop {
         /// The receiver.
         to: String,
         /// The same id as in the send.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         id: Option<u64>,
-        /// The reason, as text for the reader of the trace.
+        /// The reason, as human-readable text.
         why: String,
     },
     /// A partition began: messages from any of `from` no longer reach any of `to`.
@@ -111,19 +111,19 @@ pub enum What {
         /// The id of the partition.
         id: u64,
     },
-    /// The server was given a command.
+    /// The server received a command.
     Command {
         /// The command.
         text: String,
     },
-    /// The server answered a command.
+    /// The server replied to a command.
     Answer {
-        /// The answer.
+        /// The reply.
         text: String,
     },
-    /// A remark of an agent about its own state.
+    /// An agent's note about its own state.
     Note {
-        /// The remark.
+        /// The text of the note.
         text: String,
     },
 }
@@ -151,7 +151,7 @@ impl What {
         }
     }
 
-    /// Whether it happens in the network, between servers. No server knows of it, so it has no place in the
+    /// Whether this is a network event. No server observes such an event, so it is not part of the
     /// happened-before order.
     pub fn is_of_network(&self) -> bool {
         matches!(self, Self::Drop { .. } | Self::Partition { .. } | Self::Heal { .. })
@@ -172,7 +172,7 @@ impl What {
     }
 }
 
-/// The event in words: `sends msg to 1: hello`.
+/// Describes the event, for example `sends msg to 1: hello`.
 impl fmt::Display for What {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

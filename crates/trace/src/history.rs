@@ -1,36 +1,36 @@
-//! A trace with its messages, clocks and contradictions.
+//! A trace together with its matched messages, logical clocks and inconsistencies.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
 use super::{Clocks, Event, Messages, Trace, What};
 
-/// A trace and everything that can be concluded from it.
+/// A trace and everything derived from it.
 #[derive(Clone, Debug)]
 pub struct History {
     /// The events.
     pub trace: Trace,
     /// The happened-before order, and the matched sends and receives.
     pub clocks: Clocks,
-    /// The contradictions in the trace, in the order of its events.
+    /// The inconsistencies in the trace, in event order.
     pub oddities: Vec<Oddity>,
 }
 
-/// A contradiction in a trace. It is shown, not hidden.
+/// An inconsistency in a trace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Oddity {
-    /// The event with the contradiction: an index into [`Trace::events`].
+    /// The inconsistent event, as an index into [`Trace::events`].
     pub event: usize,
-    /// The kind of contradiction.
+    /// The kind of inconsistency.
     pub what: Odd,
 }
 
-/// The kinds of contradictions.
+/// The kinds of inconsistencies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Odd {
-    /// Received before it was sent: the clocks of the two servers differ, by this much at least.
+    /// The message was received before it was sent, which means that the two servers' clocks are skewed.
     ClocksApart {
-        /// By how many nanoseconds the receive is earlier than the send.
+        /// How much earlier the receive is than the send, in nanoseconds. This is a lower bound on the skew.
         by_ns: u64,
     },
     /// The sender has a trace, but it does not contain the send.
@@ -38,9 +38,9 @@ pub enum Odd {
         /// The server that the receive names as its sender.
         from: String,
     },
-    /// The send and the receive that belong together have different contents.
+    /// The matching send and receive have different contents.
     OtherContents,
-    /// It was received before something that caused it.
+    /// The receive is part of a causal cycle.
     Circle,
 }
 
@@ -65,7 +65,7 @@ impl fmt::Display for Odd {
 }
 
 impl History {
-    /// Matches the messages, computes the clocks and looks for contradictions.
+    /// Matches the messages, computes the clocks and looks for inconsistencies.
     pub fn of(trace: Trace) -> Self {
         let clocks = Clocks::of(&trace, Messages::of(&trace.events));
         let oddities = oddities(&trace, &clocks);
@@ -74,7 +74,7 @@ impl History {
 }
 
 fn oddities(trace: &Trace, clocks: &Clocks) -> Vec<Oddity> {
-    // Of a server without any trace every message would be a contradiction.
+    // Ignore senders that have no trace at all, or each of their messages would be reported.
     let traced: BTreeSet<&str> =
         clocks.in_causal_order().iter().map(|&event| trace.events[event].server.as_str()).collect();
     let in_circle: BTreeSet<usize> = clocks.in_circle().iter().copied().collect();
@@ -130,7 +130,7 @@ mod tests {
 
         let events = vec![note(0, "a", "here"), received(1, "b", "a", None), received(2, "b", "c", None)];
         let what = "received, but the trace of a does not say that it was sent";
-        assert_eq!(odd(events), [(1, what.to_owned())], "and c's trace is not at hand");
+        assert_eq!(odd(events), [(1, what.to_owned())], "c has no trace, so its message is not reported");
 
         let mut other = received(2, "b", "a", None);
         if let What::Receive { text, .. } = &mut other.what {

@@ -1,14 +1,15 @@
-//! The kinds of messages between boxes. Only the sending agent knows the kind of a frame, so the reader of a trace
-//! copies it from the send to the receive.
+//! The kinds of messages between boxes. Only the sending agent knows a frame's kind, so it is copied from the
+//! send to the receive when the trace is read.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::{Event, What};
 
-/// The kind that a box records if it does not know the real one.
+/// The placeholder that a box records if it does not know a message's kind.
 pub const FRAME: &str = "frame";
 
-/// Gives each received [`FRAME`] the kind of the send at the same position of its link, if their contents agree.
+/// Gives each received [`FRAME`] the kind of the send at the same position on its link, if their contents
+/// match.
 pub(super) fn name_received_frames(events: &mut [Event]) {
     let mut sends: BTreeMap<_, VecDeque<(&str, &str)>> = BTreeMap::new();
     for event in &*events {

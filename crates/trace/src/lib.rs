@@ -1,5 +1,5 @@
-//! Traces: the events of a real or simulated run, one JSON object per line, and the tools that order and draw them.
-//! Logical clocks are computed afterwards, since the lab's messages have no room for them.
+//! Traces: the events of a real or simulated run, one JSON object per line, and the tools that order and draw
+//! them. Logical clocks are computed afterwards, since the lab's messages have no room for them.
 
 #![warn(missing_docs)]
 mod clocks;

@@ -1,19 +1,19 @@
 //! Matches sends with receives.
 //!
-//! They are matched by the `id` that both name. Without ids, the n-th send of a kind from one server to another over
-//! one link belongs to the n-th receive of that kind there. That is right because a link keeps the order and loses
-//! messages only at its end.
+//! A send and a receive match if they have the same `id`. Without ids, the n-th send of a given kind from one
+//! server to another over one link matches the n-th such receive. This is correct because a link preserves
+//! order and loses messages only when it goes down.
 
 use std::collections::BTreeMap;
 
 use super::{Event, What};
 
-/// The messages of a trace. Events are named by their index in [`super::Trace::events`].
+/// The matched messages of a trace. Events are identified by their index in [`super::Trace::events`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Messages {
     send_of: Vec<Option<usize>>,
     drop_of: Vec<Option<usize>>,
-    /// Sends and their receives, ascending.
+    /// Sorted pairs of send and receive.
     deliveries: Vec<(usize, usize)>,
 }
 
@@ -48,14 +48,14 @@ impl Messages {
         messages
     }
 
-    /// The send of the message that event `receive` received; `None` if it is not a receive, or if the trace does not
-    /// hold the send.
+    /// The send that matches the event `receive`. `None` if that event is not a receive, or if its send is
+    /// not in the trace.
     pub fn send_of(&self, receive: usize) -> Option<usize> {
         self.send_of[receive]
     }
 
-    /// The receives of the message that event `send` sent: usually one; none if it is not a send or was lost; several
-    /// if it was repeated.
+    /// The receives that match the event `send`. There is usually one, none if the message was lost or the
+    /// event is not a send, and several if the message was duplicated.
     pub fn receives_of(&self, send: usize) -> impl Iterator<Item = usize> {
         let first = self.deliveries.partition_point(|&(other, _)| other < send);
         self.deliveries[first..]
@@ -64,7 +64,7 @@ impl Messages {
             .map(|&(_, receive)| receive)
     }
 
-    /// The drop event of the message that event `send` sent, if the trace has one.
+    /// The drop event that matches the event `send`, if any.
     pub fn drop_of(&self, send: usize) -> Option<usize> {
         self.drop_of[send]
     }
@@ -76,8 +76,8 @@ impl Messages {
         }
     }
 
-    /// A drop with an id names its send. A drop without one belongs to the latest undelivered message between the two
-    /// servers, since a carrier reports a loss at once.
+    /// Matches drops with sends, by id if there is one. A drop without an id matches the latest undelivered
+    /// message between the two servers, because a transport reports a loss immediately.
     fn find_drops(&mut self, events: &[Event]) {
         let mut by_id: BTreeMap<(&str, &str, u64), usize> = BTreeMap::new();
         let mut lost: BTreeMap<(&str, &str), Vec<usize>> = BTreeMap::new();
@@ -104,14 +104,15 @@ impl Messages {
     }
 }
 
-/// The fields that a send and its receive have in common. The n-th send of a key belongs to its n-th receive.
+/// The fields that a send and its receive have in common. The n-th send with a key matches the n-th receive
+/// with that key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Key<'a> {
     Id { from: &'a str, to: &'a str, id: u64 },
     Link { from: &'a str, to: &'a str, link: &'a str, kind: &'a str },
 }
 
-/// The key of a send (true) or a receive (false).
+/// The key of a send or receive, and whether the event is a send.
 fn key_of(event: &Event) -> Option<(Key<'_>, bool)> {
     let (from, to, link, kind, id, is_send) = match &event.what {
         What::Send { to, link, kind, id, .. } => (&event.server, to, link, kind, id, true),
@@ -151,10 +152,10 @@ mod tests {
             link(sent(2, "a", "b", None), "1", "msg"),
             link(received(3, "b", "a", None), "1", "ping"),
             link(received(4, "b", "a", None), "1", "msg"),
-            // The link broke, and a new one has messages of its own.
+            // The link broke. Messages on the new link are counted separately.
             link(sent(5, "a", "b", None), "2", "msg"),
             link(received(6, "b", "a", None), "2", "msg"),
-            // The other direction is another way.
+            // The opposite direction is counted separately too.
             link(sent(7, "b", "a", None), "2", "msg"),
             link(received(8, "a", "b", None), "2", "msg"),
             link(received(9, "a", "b", None), "2", "msg"),
@@ -195,7 +196,7 @@ mod tests {
             dropped(2, "a", "b", None),
             received(3, "b", "a", None),
         ];
-        // The first send belongs to the first receive; the second one is what was dropped.
+        // The first send matches the first receive, so the second send is the dropped one.
         let messages = Messages::of(&events);
         assert_eq!((messages.send_of(4), messages.drop_of(0), messages.drop_of(2)), (Some(0), None, Some(3)));
     }

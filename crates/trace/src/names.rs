@@ -1,8 +1,9 @@
-//! The order in which servers are listed.
+//! Natural sort order for server names.
 
 use std::cmp::Ordering;
 
-/// Compares names part by part, numbers as numbers: `2` comes before `10`, `127.0.0.1:4002` before `127.0.0.1:4010`.
+/// Compares names part by part, numbers as numbers: `2` comes before `10`, `127.0.0.1:4002` before
+/// `127.0.0.1:4010`.
 pub(super) fn natural_order(a: &str, b: &str) -> Ordering {
     let (mut left, mut right) = (a, b);
     while !left.is_empty() && !right.is_empty() {
@@ -23,7 +24,7 @@ pub(super) fn natural_order(a: &str, b: &str) -> Ordering {
     left.len().cmp(&right.len()).then_with(|| a.cmp(b))
 }
 
-/// The longest prefix of `text` that is all digits, or all other characters.
+/// The longest prefix of `text` that consists only of digits or only of non-digits.
 fn first_part(text: &str) -> &str {
     let digit = is_number(text);
     let end = text.find(|letter: char| letter.is_ascii_digit() != digit).unwrap_or(text.len());

@@ -1,9 +1,11 @@
-//! A history as one web page: a space-time diagram with all data in it, so it needs no network.
+//! Renders a history as a self-contained web page with a space-time diagram. The page needs no network.
 //!
-//! The parts of the page are in `page/`: its frame, its style and its scripts. They are put together here, with what
-//! all pages share (`web`). A trace is untrusted, so it is embedded as JSON in which no tag can begin, and the scripts
-//! show it as text only. Browsers run no other script in the page, since its policy has the hash of this one. The
-//! scripts draw and search; messages are matched and Lamport clocks computed here.
+//! Its HTML template, styles and scripts are in `page/`. This module assembles them, together with the parts
+//! that all pages share (`web`). Messages are matched and Lamport clocks are computed in Rust; the scripts
+//! draw and search.
+//!
+//! A trace is untrusted input. It is embedded as JSON with `<` escaped, and the scripts display it only as
+//! text. The page's Content Security Policy allows only the hash of its own script.
 
 #[cfg(feature = "full")]
 pub mod steps;
@@ -24,7 +26,7 @@ pub fn write(history: &History, title: &str, out: impl Write) -> io::Result<()> 
     write_parts(&Data::of(history, title), STYLES, SCRIPTS, out)
 }
 
-/// Writes the page of a simulated run through which people step.
+/// Writes the interactive page for stepping through a simulated run.
 #[cfg(feature = "full")]
 pub fn write_steps(history: &History, title: &str, steps: &steps::Steps, out: impl Write) -> io::Result<()> {
     let steps = serde_json::to_value(steps).expect("only plain fields");
@@ -44,7 +46,7 @@ fn write_parts(data: &Data<'_>, styles: &[&str], scripts: &[&str], mut out: impl
         ("/*data*/", &[data.as_str()][..]),
         ("/*script*/", scripts),
     ] {
-        let (before, after) = frame.split_once(mark).expect("the frame has a place for each part");
+        let (before, after) = frame.split_once(mark).expect("the template has a placeholder for each part");
         out.write_all(before.as_bytes())?;
         for part in parts {
             out.write_all(part.as_bytes())?;
@@ -57,7 +59,7 @@ fn write_parts(data: &Data<'_>, styles: &[&str], scripts: &[&str], mut out: impl
 
 const FRAME: &str = include_str!("page/page.html");
 const STYLES: &[&str] = &[web::STYLE, include_str!("page/page.css")];
-/// In the order of their dependencies.
+/// In dependency order.
 const SCRIPTS: &[&str] = &[
     web::SCRIPT,
     include_str!("page/model.js"),
@@ -65,33 +67,33 @@ const SCRIPTS: &[&str] = &[
     include_str!("page/view.js"),
     include_str!("page/draw.js"),
     include_str!("page/marks.js"),
-    include_str!("page/words.js"),
+    include_str!("page/labels.js"),
     include_str!("page/overview.js"),
     include_str!("page/panel.js"),
     include_str!("page/main.js"),
 ];
-/// The most characters of one event's text. The rest is left out, and the length of the whole is shown.
+/// An event's text is truncated to this many characters, and its full length is shown.
 const TEXT_CHARS_MAX: usize = 4000;
 
-/// The hash by which the page's policy permits a style or a script.
+/// The Content Security Policy hash of a style or script.
 fn hash_of(parts: &[&str]) -> String {
     let hash = parts.iter().fold(Sha256::new(), Digest::chain_update);
     format!("sha256-{}", STANDARD.encode(hash.finalize()))
 }
 
-/// JSON in which no tag, and no end of a script, can begin. In JSON `<` occurs in strings only, where it may be
-/// escaped.
+/// Escapes `<`, so that the JSON cannot open a tag or close its script element. In JSON, `<` occurs only in
+/// strings, where the escape is valid.
 fn as_script_text(json: &str) -> String {
     json.replace('<', "\\u003c")
 }
 
-/// The trace as the scripts read it: one array a field, events by index; -1 is none.
+/// The trace in columnar form for the scripts: one array per field, indexed by event. -1 means none.
 #[derive(Debug, Serialize)]
 struct Data<'a> {
     title: &'a str,
     servers: &'a [String],
     remarks: &'a [String],
-    /// The names that `kind`, `link` and `type` are indexes of.
+    /// The string tables that `kind`, `link` and `type` index into.
     kinds: Vec<&'a str>,
     links: Vec<&'a str>,
     types: Vec<&'static str>,
@@ -104,18 +106,18 @@ struct Data<'a> {
     kind: Vec<i64>,
     link: Vec<i64>,
     text: Vec<String>,
-    /// As text, since a number in a script cannot hold all 64 bits.
+    /// Strings, because JavaScript numbers cannot hold all 64 bits.
     id: Vec<String>,
     /// For a receive: its send.
     cause: Vec<i64>,
     /// For a send: the drop event with the reason for its loss.
     dropped: Vec<i64>,
     lamport: Vec<u32>,
-    /// All events, causes before effects.
+    /// All events, in causal order.
     order: Vec<usize>,
     partitions: Vec<Partition>,
     oddities: Vec<(usize, String)>,
-    /// Only in the page of a simulated run through which people step.
+    /// Present only on the page for stepping through a simulated run.
     #[serde(skip_serializing_if = "Option::is_none")]
     steps: Option<serde_json::Value>,
 }
@@ -123,7 +125,7 @@ struct Data<'a> {
 #[derive(Debug, PartialEq, Eq, Serialize)]
 struct Partition {
     event: usize,
-    /// The event that ended it, or -1.
+    /// The event that healed the partition, or -1.
     heal: i64,
     from: Vec<i64>,
     to: Vec<i64>,
@@ -184,7 +186,7 @@ impl<'a> Data<'a> {
 }
 
 fn as_number(index: usize) -> i64 {
-    i64::try_from(index).expect("fewer events than that fit into memory")
+    i64::try_from(index).expect("an index fits in an i64")
 }
 
 fn numbers<'a>(names: impl Iterator<Item = &'a str>) -> BTreeMap<&'a str, i64> {
@@ -239,7 +241,7 @@ fn text_of(what: &What) -> String {
     }
 }
 
-/// All events, causes before effects; network events by their time.
+/// All events in causal order, with network events merged in by time.
 fn with_network(history: &History) -> Vec<usize> {
     let mut network =
         (0..history.trace.events.len()).filter(|&event| history.clocks.server_of(event).is_none()).peekable();
@@ -261,7 +263,7 @@ fn partitions(events: &[Event], servers: &BTreeMap<&str, i64>) -> Vec<Partition>
     for (event, Event { what, .. }) in events.iter().enumerate() {
         match what {
             What::Partition { id, from, to } => {
-                // One id may stand for both directions.
+                // The two directions of a partition may share one id.
                 open.entry(*id).or_default().push(partitions.len());
                 partitions.push(Partition { event, heal: -1, from: all(from), to: all(to) });
             }
@@ -284,7 +286,7 @@ mod tests {
 
     fn page(events: Vec<Event>, title: &str) -> String {
         let mut page = Vec::new();
-        write(&History::of(Trace::new(events)), title, &mut page).expect("a vector takes everything");
+        write(&History::of(Trace::new(events)), title, &mut page).expect("writing to a Vec cannot fail");
         String::from_utf8(page).expect("text")
     }
 
@@ -295,7 +297,7 @@ mod tests {
         let harmless = page(vec![note(1, "a", "hello")], "title");
         let attacked = page(vec![note(1, "a", attack)], attack);
         assert_eq!(tags(&harmless), tags(&attacked));
-        // It is all there, as text.
+        // The input is preserved, as text.
         let data = attacked
             .split_once("id=\"trace\">")
             .and_then(|(_, rest)| rest.split_once("</script>"))

@@ -1,4 +1,4 @@
-//! Reads traces: JSON lines, from one file or from those of several processes, merged.
+//! Reads traces from JSON lines, merging the files of several processes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -15,16 +15,15 @@ use super::{Event, What};
 /// The events of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Trace {
-    /// Sorted by time; those of one server in the order in which they happened there. [`What::Origin`] events are
-    /// left out.
+    /// Sorted by time, preserving the order of each server's events. [`What::Origin`] events are omitted.
     pub events: Vec<Event>,
-    /// The names of all servers, numbers in them sorted as numbers.
+    /// The names of all servers, in natural order (`2` before `10`).
     pub servers: Vec<String>,
-    /// Problems with the files, for people.
+    /// Human-readable warnings about the files.
     pub remarks: Vec<String>,
 }
 
-/// Why a trace cannot be read. Each error names the place.
+/// Why a trace cannot be read. Each error includes its location.
 #[derive(Debug, Error)]
 pub enum ReadError {
     /// The file cannot be read at all.
@@ -32,7 +31,7 @@ pub enum ReadError {
     File {
         /// The file.
         path: PathBuf,
-        /// The error of the system.
+        /// The I/O error.
         error: io::Error,
     },
     /// A line is not an event.
@@ -40,12 +39,12 @@ pub enum ReadError {
     Line {
         /// The file.
         path: PathBuf,
-        /// The line, counted from 1.
+        /// The line, starting at 1.
         line: u64,
         /// What is wrong with it.
         why: String,
     },
-    /// Several traces were given, and one does not say when it began, so it cannot be merged.
+    /// Several traces were given, but one has no start time and so cannot be merged.
     #[error(
         "{}: it does not begin with an origin event, so its start time is unknown; read this trace alone",
         path.display()
@@ -60,8 +59,8 @@ pub enum ReadError {
 }
 
 impl Trace {
-    /// Builds a trace from events. Those of one server have to be in the order in which they happened. A time that
-    /// runs backwards there is replaced by the latest one before.
+    /// Builds a trace from events. Each server's events must be in the order in which they happened. If a
+    /// server's time runs backwards, it is clamped to that server's latest earlier timestamp.
     pub fn new(mut events: Vec<Event>) -> Self {
         let mut latest = Latest::default();
         for event in &mut events {
@@ -87,10 +86,10 @@ impl Trace {
         Self { events, servers, remarks: Vec::new() }
     }
 
-    /// Reads files, and all `*.jsonl` of folders, as one trace.
+    /// Reads the given files, and all `*.jsonl` files in the given folders, as one trace.
     ///
-    /// Several traces are merged by their [`What::Origin`] events. A crash can leave an incomplete last line; it is
-    /// skipped with a remark. Every other line that is not an event is an error.
+    /// Several traces are aligned by their [`What::Origin`] events. An incomplete last line, which a crash
+    /// can leave behind, is skipped with a remark. Any other line that is not an event is an error.
     pub fn read(paths: &[PathBuf]) -> Result<Self, ReadError> {
         let mut sections = Vec::new();
         let mut remarks = Vec::new();
@@ -110,12 +109,13 @@ impl Trace {
     }
 }
 
-/// The latest time so far at each server.
+/// The latest timestamp seen so far for each server.
 #[derive(Default)]
 struct Latest(BTreeMap<String, u64>);
 
 impl Latest {
-    /// Raises an event's time to that of the event before it, if it is earlier. Returns whether it was.
+    /// Clamps an event's time so that it is not before the server's previous event. Returns whether the time
+    /// changed.
     fn raise(&mut self, event: &mut Event) -> bool {
         let Some(latest) = self.0.get_mut(&event.server) else {
             self.0.insert(event.server.clone(), event.at_ns);
@@ -128,14 +128,14 @@ impl Latest {
     }
 }
 
-/// The events that one process wrote: its clock has one origin.
+/// The events that one process wrote, which share one clock origin.
 struct Section {
     path: PathBuf,
     unix_ns: Option<u64>,
     events: Vec<Event>,
 }
 
-/// Replaces folders by the traces in them.
+/// Expands folders into the trace files that they contain.
 fn files(paths: &[PathBuf]) -> Result<Vec<PathBuf>, ReadError> {
     let mut files = Vec::new();
     for path in paths {
@@ -180,7 +180,7 @@ fn read_sections(
         if lines.read_until(b'\n', &mut line).map_err(|error| file_error(path, error))? == 0 {
             break;
         }
-        // Joined files keep their byte order marks, which then stand in the middle.
+        // Concatenated files can have byte order marks in the middle.
         let event = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&line);
         if event.trim_ascii().is_empty() {
             continue;
@@ -217,7 +217,8 @@ fn read_sections(
     Ok(remarks)
 }
 
-/// What is wrong with a line, without the line number 1 that its own parser reports.
+/// Describes a parse error. Removes serde's line number, which is always 1 because lines are parsed one by
+/// one.
 fn describe_error(line: &[u8], error: &serde_json::Error) -> String {
     match text::plain(line) {
         Err(not_text) => format!("it has {}", not_text.what),
@@ -225,9 +226,9 @@ fn describe_error(line: &[u8], error: &serde_json::Error) -> String {
     }
 }
 
-/// Merges the events of all sections on one time scale, which begins with the earliest origin. Returns them with
-/// remarks. Events of the same time stay in the order of their sections, so that those of a restarted server follow
-/// the earlier ones.
+/// Merges all sections onto one time scale that starts at the earliest origin. Returns the events and any
+/// remarks. Events with equal times stay in section order, so a restarted server's events follow its earlier
+/// ones.
 fn merge(mut sections: Vec<Section>) -> Result<(Vec<Event>, Vec<String>), ReadError> {
     if sections.len() > 1
         && let Some(lost) = sections.iter().find(|section| section.unix_ns.is_none())
@@ -246,8 +247,8 @@ fn merge(mut sections: Vec<Section>) -> Result<(Vec<Event>, Vec<String>), ReadEr
     Ok((sections.into_iter().flat_map(|section| section.events).collect(), remarks))
 }
 
-/// A killed process cannot record its own end. If a trace ends without a stop or crash, and other servers lost their
-/// links to that server or it started again, a crash is added at the time when this was noticed.
+/// Adds the crash events that killed processes could not record. If a trace ends without a stop or crash, and
+/// the server later restarted or its peers lost their links to it, a crash is added at the first such time.
 fn add_missed_crashes(sections: &mut [Section]) -> Vec<String> {
     let mut remarks = Vec::new();
     for number in 0..sections.len() {
@@ -317,7 +318,7 @@ mod tests {
         let trace = read(&[&late, early]).expect("readable");
         assert_eq!(times(&trace), [(50, "2"), (67, "10"), (90, "2")]);
         assert_eq!(trace.servers, ["2", "10"]);
-        // The same, if the files were joined.
+        // Concatenating the files gives the same result.
         assert_eq!(times(&read(&[&(late + early)]).expect("readable")), times(&trace));
     }
 
@@ -343,11 +344,11 @@ mod tests {
             crashes
         };
         assert_eq!(crashes(&[&killed, &noticed]), [(9, "1".to_owned())]);
-        // Nobody noticed, but it began again.
+        // No peer noticed, but the server restarted.
         let again = origin("1", 12) + &event("1", 3, "\"start\"");
         assert_eq!(crashes(&[&killed, &again]), [(15, "1".to_owned())]);
         assert_eq!(crashes(&[&killed, &again, &noticed]), [(9, "1".to_owned())]);
-        // It may still run, or it ended in order.
+        // No crash is added if the server may still be running or has stopped cleanly.
         assert_eq!(crashes(&[&killed]), []);
         let stopped = killed.clone() + &event("1", 6, "\"stop\"");
         assert_eq!(crashes(&[&stopped, &noticed]), []);
@@ -367,7 +368,7 @@ mod tests {
             assert_eq!(times(&trace), [(7, "10")]);
             assert_eq!(trace.remarks, ["0.jsonl:2: the last line is cut off; it was left out"]);
         }
-        // Only its newline is missing: it is whole.
+        // A last line that lacks only its newline is complete.
         assert_eq!(read(&[&format!("{START}{}", START.trim_end())]).expect("readable").events.len(), 2);
     }
 
@@ -392,7 +393,7 @@ mod tests {
             assert!(error.starts_with("1.jsonl:3: this is no event of a trace: "), "{error}");
             assert!(!error.contains("line 1"), "{error}");
         }
-        // It is whole, though no newline follows.
+        // An invalid last line is an error even without a newline, because it is not a truncated event.
         let error = read(&[&format!("{START}hello")]).expect_err("a bad line");
         assert!(error.starts_with("0.jsonl:2: this is no event of a trace: "), "{error}");
         assert_eq!(read(&["\n"]).expect_err("nothing there"), "no event in 0.jsonl");

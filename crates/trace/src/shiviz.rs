@@ -1,14 +1,14 @@
-//! Histories as logs for `ShiViz` (Beschastnikh, Wang, Brun and Ernst, "Debugging Distributed Systems", CACM 2016),
-//! which draws them as space-time diagrams and searches them for patterns.
+//! Exports histories as logs for `ShiViz` (Beschastnikh, Wang, Brun and Ernst, "Debugging Distributed
+//! Systems", CACM 2016), which draws them as space-time diagrams and searches them for patterns.
 //!
-//! The first line of the log is the regular expression with which `ShiViz` parses it. The second line, which could
-//! separate several executions, is empty. Each event takes two lines: its text, and the server with its vector clock
-//! as JSON. Causes come before effects. Network events have no clock and are left out.
+//! The first line of the log is the regular expression with which `ShiViz` parses it. The second line, the
+//! delimiter between executions, is empty. Each event takes two lines: its text, and then its server and
+//! vector clock as JSON. Events are in causal order. Network events have no clock and are omitted.
 //!
-//! `ShiViz` draws an arrow to an event from each event whose number is new in its clock (`js/model/modelGraph.js`,
-//! `initParentChild`). It computes all other entries itself and does not check them. So each clock is written with
-//! the event's own entry and, for a receive, that of its send. All entries of all clocks would be as many as servers
-//! times events.
+//! `ShiViz` draws an arrow to an event from each event that newly appears in its clock
+//! (`js/model/modelGraph.js`, `initParentChild`). It computes all other entries itself and does not check
+//! them. So each clock is written with only the event's own entry and, for a receive, the entry of its send.
+//! Full clocks would take servers times events entries.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -26,14 +26,15 @@ pub fn write(history: &History, out: impl Write) -> io::Result<()> {
     let mut log = Log::begin(history, out)?;
     for &event in clocks.in_causal_order() {
         let send = clocks.messages().send_of(event);
-        // A server that sends to itself has one entry: the later one.
+        // If a server sends to itself, the receive's entry overwrites the send's.
         let causes = send.into_iter().chain([event]);
         log.event(event, &causes.filter_map(|cause| entry(clocks, cause)).collect())?;
     }
     log.out.flush()
 }
 
-/// Writes the log with whole vector clocks, for programs that compare them. With many servers it is very long.
+/// Writes the log with full vector clocks, for programs that compare them. With many servers the log is very
+/// long.
 pub fn write_whole_clocks(history: &History, out: impl Write) -> io::Result<()> {
     let mut log = Log::begin(history, out)?;
     history.clocks.each_vector(|event, vector| log.event(event, vector))?;
@@ -65,9 +66,9 @@ impl<'a, W: Write> Log<'a, W> {
     }
 }
 
-/// The event as one line, since a dot in the regular expression matches no newline. One word followed by text in
-/// braces would be taken for a server and its clock. Two blanks between them prevent that, and a browser shows them
-/// as one.
+/// Formats an event as one line, since `.` in the regular expression does not match a newline. A word
+/// followed by text in braces would be parsed as a server and its clock, so the space between them is
+/// doubled. A browser displays two spaces as one.
 fn text(what: &str) -> String {
     let line = printable(what, "");
     match line.split_once(' ') {
@@ -76,7 +77,7 @@ fn text(what: &str) -> String {
     }
 }
 
-/// A name without blanks for each server, since a blank ends the name in the log.
+/// A unique name without whitespace for each server, since whitespace ends the name in the log.
 fn hosts(servers: &[String]) -> Vec<String> {
     let mut taken: BTreeMap<String, usize> = BTreeMap::new();
     let host = |name: &String| {
@@ -101,7 +102,7 @@ mod tests {
 
     fn log(trace: Trace) -> String {
         let mut log = Vec::new();
-        write(&History::of(trace), &mut log).expect("a vector takes everything");
+        write(&History::of(trace), &mut log).expect("writing to a Vec cannot fail");
         String::from_utf8(log).expect("text")
     }
 
@@ -136,7 +137,7 @@ mod tests {
 
     #[test]
     fn a_clock_has_its_own_entry_and_that_of_its_cause() {
-        // From a by b to c, which then notes something; and a sends itself a message.
+        // A message goes from a via b to c, which then adds a note. Finally, a sends a message to itself.
         let events = vec![
             sent(1, "a", "b", Some(1)),
             received(2, "b", "a", Some(1)),
@@ -148,8 +149,8 @@ mod tests {
         ];
         let history = History::of(Trace::new(events));
         let (mut short, mut whole) = (Vec::new(), Vec::new());
-        write(&history, &mut short).expect("a vector takes everything");
-        write_whole_clocks(&history, &mut whole).expect("a vector takes everything");
+        write(&history, &mut short).expect("writing to a Vec cannot fail");
+        write_whole_clocks(&history, &mut whole).expect("writing to a Vec cannot fail");
         let expected = [
             r#"a {"a":1}"#,
             r#"b {"a":1,"b":1}"#,

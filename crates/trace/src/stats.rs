@@ -1,4 +1,4 @@
-//! The counts of a history, as a table for people.
+//! Summary statistics of a history, printed as a table.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -8,20 +8,20 @@ use ovid_agent::text::printable;
 
 use super::{History, What};
 
-/// The counts of a history.
+/// Summary statistics of a history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// From the first event to the last one, in nanoseconds.
+    /// The time from the first event to the last, in nanoseconds.
     pub spans_ns: u64,
-    /// How many events there are.
+    /// The number of events.
     pub events: usize,
-    /// How many partitions there were.
+    /// The number of partitions.
     pub partitions: usize,
-    /// The servers, in the trace's order.
+    /// The counts per server, in the trace's order.
     pub servers: Vec<(String, Counts)>,
-    /// The kinds of messages.
+    /// The counts per message kind.
     pub kinds: BTreeMap<String, Counts>,
-    /// The contradictions in the trace, for people.
+    /// Human-readable descriptions of the trace's inconsistencies.
     pub oddities: Vec<String>,
 }
 
@@ -32,7 +32,7 @@ pub struct Counts {
     pub events: usize,
     /// Messages sent.
     pub sent: usize,
-    /// Messages received; a repeated one counts each time.
+    /// Messages received. Duplicates count each time.
     pub received: usize,
     /// Messages sent that were not received by the end of the trace.
     pub lost: usize,

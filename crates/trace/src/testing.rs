@@ -1,4 +1,4 @@
-//! Helpers for the tests of this module.
+//! Helpers for the tests of this crate.
 
 use proptest::prelude::*;
 
@@ -29,8 +29,8 @@ pub(super) fn note(at_ns: u64, server: &str, text: &str) -> Event {
     Event { at_ns, server: server.into(), what: What::Note { text: text.into() } }
 }
 
-/// Small runs: messages with and without ids, which may be lost, repeated or reordered; network events; and servers
-/// with different clocks, so that a receive may seem to be earlier than its send.
+/// Generates small runs with lost, duplicated and reordered messages, network events, and clock skew,
+/// so that a receive may seem to be earlier than its send.
 pub(super) fn runs() -> impl Strategy<Value = Trace> {
     let step = (0u64..4, 0u64..4, 0u32..8, any::<prop::sample::Index>());
     (prop::collection::vec(step, 0..40), prop::array::uniform4(0u64..30)).prop_map(
@@ -49,7 +49,7 @@ pub(super) fn runs() -> impl Strategy<Value = Trace> {
                         let index = choice.index(in_flight.len());
                         let (from, to, id) = in_flight[index];
                         events.push(received(at_ns(to), &to.to_string(), &from.to_string(), Some(id)));
-                        // Otherwise it is repeated, perhaps.
+                        // Otherwise the message stays in flight and may be delivered again.
                         if act < 5 {
                             in_flight.swap_remove(index);
                         }

@@ -4,10 +4,11 @@ use std::io::{self, Write};
 
 use super::{Event, What};
 
-/// Writes events as lines of JSON, whole lines at a time: a killed process leaves at most one incomplete line.
+/// Writes events as lines of JSON, whole lines at a time: a killed process leaves at most one incomplete
+/// line.
 ///
-/// Tracing must never be the reason why a server stops. After the first error nothing more is written, and the error
-/// is returned once.
+/// Tracing must never be the reason why a server stops. After the first error nothing more is written, and
+/// the error is returned once.
 #[derive(Debug)]
 pub struct Writer<W: Write> {
     inner: W,
@@ -25,7 +26,8 @@ enum State {
 }
 
 impl<W: Write> Writer<W> {
-    /// Writes a trace of at most about `bytes_max` bytes to `inner`. If it reaches the limit, its last line says so.
+    /// Writes a trace of at most about `bytes_max` bytes to `inner`. If it reaches the limit, its last line
+    /// says so.
     pub fn new(inner: W, bytes_max: u64) -> Self {
         Self {
             inner,
@@ -54,9 +56,9 @@ impl<W: Write> Writer<W> {
         }
     }
 
-    /// Writes out all events so far. Call it at the end of each turn of the event loop, before the messages of that
-    /// turn leave. Then the trace holds the send of every message that was received, even if this process is killed
-    /// next.
+    /// Writes out all events so far. Call it at the end of each turn of the event loop, before the messages
+    /// of that turn are sent. The trace then contains the send of every message that was received, even if
+    /// this process is killed next.
     pub fn end_turn(&mut self) -> io::Result<()> {
         self.write_out();
         match std::mem::replace(&mut self.state, State::Ended) {
@@ -68,13 +70,13 @@ impl<W: Write> Writer<W> {
         }
     }
 
-    /// Ends the last turn, and returns what was written to.
+    /// Flushes the last turn, and returns the underlying writer.
     pub fn into_inner(mut self) -> io::Result<W> {
         self.end_turn()?;
         Ok(self.inner)
     }
 
-    /// Ends the trace with a line that says that the limit is reached.
+    /// Ends the trace with a note that the size limit was reached.
     fn end_at(&mut self, event: &Event) {
         let text = "the trace has reached its limit and ends here".to_owned();
         self.append(&Event { at_ns: event.at_ns, server: event.server.clone(), what: What::Note { text } });
@@ -86,7 +88,7 @@ impl<W: Write> Writer<W> {
 
     fn append(&mut self, event: &Event) {
         serde_json::to_writer(&mut self.buffer, event)
-            .expect("an event has only plain fields, and a vector takes them");
+            .expect("serializing an event to a Vec cannot fail");
         self.buffer.push(b'\n');
     }
 
@@ -157,7 +159,7 @@ mod tests {
         for at_ns in 0..10 {
             writer.write(&note(at_ns));
         }
-        let text = String::from_utf8(writer.into_inner().expect("a vector takes everything")).expect("JSON");
+        let text = String::from_utf8(writer.into_inner().expect("writing to a Vec cannot fail")).expect("JSON");
         assert_eq!(text.lines().count(), 3, "{text}");
         assert!(text.ends_with("ends here\"}\n"), "{text}");
     }

@@ -1,26 +1,26 @@
-// Draws the diagram onto its canvas: bands and lines here, arrows and marks in marks.js, text and the axis in words.js. Only what
-// is in the window is drawn, and items of the same style are drawn in one path.
+// Draws the diagram on its canvas. Bands and lines are drawn here, arrows and marks in marks.js, and text and
+// the axis in labels.js. Only visible items are drawn, and items with the same style share one path.
 
 const canvas = document.getElementById("diagram");
 const FONT = "12px system-ui, -apple-system, 'Segoe UI', Roboto, sans-serif";
 const BOLD = FONT.replace("12px", "600 12px");
 const SMALL = FONT.replace("12px", "11px");
-/** With more events than this in the window, marks are strokes and arrows have no heads. */
+/** With more visible events than this, marks are drawn as dashes and arrows have no heads. */
 const DETAILED_MAX = 1500;
-/** With more events than this in the window, no text is written beside them. */
+/** With more visible events than this, they get no labels. */
 const WORDS_MAX = 400;
 
 /** The colours of the page's style sheet, by name. */
 let colours = {};
-/** Functions that draw over the diagram, for parts of the page that only some pages have. */
+/** Extra drawing functions that optional parts of the page register. */
 const overlays = [];
-/** Counts of the last drawing, for tests and measurements. */
+/** Statistics of the last frame, for tests and benchmarks. */
 const drawn = { events: 0, arrows: 0, times: 0, milliseconds: 0 };
 
 function readColours() {
   const names = ["ground", "panel", "ink", "soft", "line", "edge", "accent", "lost", "crash", "pause", "cut", "cut-other", "past", "future"];
   const more = ["match", "kind-0", "kind-1", "kind-2", "kind-3", "kind-4", "kind-5", "kind-quiet"];
-  // The variables depend on the theme. Only the style of an element has the colour that results.
+  // The variables depend on the theme, so resolve them through an element's computed style.
   const sample = document.body.appendChild(make("i", { hidden: true }));
   const read = (name) => {
     sample.style.color = `var(--${name})`;
@@ -30,7 +30,10 @@ function readColours() {
   sample.remove();
 }
 
-/** The name of each message kind's colour: quiet kinds share one, the others take turns. */
+/**
+ * The colour name of each message kind. Heartbeats share one colour, and other kinds cycle through the
+ * palette.
+ */
 const kindColours = (() => {
   let next = 0;
   return model.kinds.map((kind) => (QUIET_KINDS.includes(kind) ? "kind-quiet" : `kind-${next++ % 6}`));
@@ -85,7 +88,7 @@ function drawDiagram() {
   Object.assign(drawn, { events: count, arrows: arrows.length, times: drawn.times + 1, milliseconds: performance.now() - began });
 }
 
-/** The width of the column of server names, from the longest name. */
+/** Sizes the column of server names to fit the longest name. */
 function fitGutter(pen) {
   pen.font = BOLD;
   const widest = Math.max(0, ...shown.rows.slice(0, 500).map((server) => pen.measureText(serverName(server)).width));
@@ -104,9 +107,9 @@ function isInSight(arrow) {
   return Math.max(from, to) >= AXIS_PX && Math.min(from, to) <= state.height;
 }
 
-// Behind the lines
+// Background
 
-/** Partitions: servers of one colour can reach each other. */
+/** Draws the partitions. Servers with the same tint can reach each other. */
 function drawPartitions(pen) {
   for (const cut of model.partitions) {
     if (state.hiddenGroups.has("network")) return;
@@ -144,7 +147,7 @@ function tintRows(pen, servers, left, right, colour) {
   pen.globalAlpha = 1;
 }
 
-/** The line of a server, drawn where it runs. */
+/** Draws a server's timeline for the periods in which it was running. */
 function drawLine(pen, row) {
   const y = yOfRow(row);
   pen.strokeStyle = colours.line;
@@ -168,7 +171,7 @@ const SPAN_LOOKS = {
   absent: { colour: "soft", alpha: 0, word: "" },
 };
 
-/** Bands where a server did not run. */
+/** Draws bands for the periods in which a server was not running. */
 function drawSpans(pen) {
   for (const span of model.spans) {
     const row = shown.rowOf[span.server];
@@ -203,7 +206,7 @@ function drawSpan(pen, look, left, right, y) {
   }
 }
 
-/** How far the past and the future of the selected event reach on each line. */
+/** Highlights the causal past and future of the selected event on each timeline. */
 function drawCone(pen, rows) {
   if (!state.relations) return;
   for (const row of rows) {
@@ -225,9 +228,12 @@ function thickLine(pen, row, left, right, colour) {
   pen.stroke();
 }
 
-// What the mouse points at
+// Hit testing
 
-/** The event at a point: the nearest one within reach, else the send of the nearest arrow; -1 is none. */
+/**
+ * The event at a point: the nearest mark within reach, or else the send of the nearest arrow. -1 if there is
+ * none.
+ */
 function whatIsAt(x, y) {
   const reach = 9;
   const row = Math.floor((y - AXIS_PX + state.scroll) / state.rowHeight);

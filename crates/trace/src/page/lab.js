@@ -1,4 +1,5 @@
-// Traces that the lab's master wrote: its row, and notes whose first word is a topic (docs/build/traces.md).
+// Support for traces written by the lab's master. They have a row for the master, and notes whose first word
+// is a topic (docs/build/traces.md).
 
 const TOPICS = {
   stderr: { headline: "writes to standard error" },
@@ -7,9 +8,9 @@ const TOPICS = {
   omitted: { headline: "omits part of the run", mark: "…", look: "calm", label: "" },
   failed: { headline: "The test fails here", mark: "✗", look: "failed", label: "The test fails at " },
 };
-/** Standard error that belongs in the list of what went wrong. */
+/** Matches stack traces on standard error, which are listed under "What went wrong". */
 const STACK_TRACE = /^(Traceback |Exception in thread |panic: |fatal error: |thread .* panicked )/m;
-/** With more link events than this, they are hidden at first. */
+/** With more link events than this, they are initially hidden. */
 const LINK_EVENTS_SHOWN_MAX = 200;
 
 /** The master's row; -1 in other traces. */
@@ -24,7 +25,7 @@ if (master >= 0) {
     model.text[event] = text.slice(topic.length + 2);
   });
 }
-/** The event at which the page opens; -1 if no test failed. */
+/** The event that is selected when the page opens, or -1 if no test failed. */
 const failure = [...topicOf].find(([, topic]) => topic === "failed")?.[0] ?? -1;
 
 /** The headline of an event with a topic or in the master's row; undefined for all others. */
@@ -34,7 +35,7 @@ function labHeadline(event) {
   return { command: "runs a line of the script", answer: "prints" }[model.type[event]];
 }
 
-/** Adds faults, problems and stack traces to the list of what went wrong. */
+/** Adds faults, problems and stack traces to the "What went wrong" list. */
 function addLabEntries(add) {
   for (const [event, topic] of topicOf) {
     const text = model.text[event];
@@ -42,13 +43,16 @@ function addLabEntries(add) {
     if (topic === "stderr") {
       if (STACK_TRACE.test(text)) add(event, "!", "odd", `${serverWord(model.server[event])} prints a stack trace`);
     } else if (topic !== "fault" || !/^(partition|pause|resume)\b/.test(text)) {
-      // Partitions and pauses have entries of their own.
+      // Partitions and pauses already have their own entries.
       add(event, mark, look, label + shorten(text, 200));
     }
   }
 }
 
-/** Heartbeats under another name: kinds that are sent throughout the run, mostly with the same contents. */
+/**
+ * Detects heartbeats that have unusual names: message kinds that are sent throughout the run, mostly with the
+ * same contents.
+ */
 function periodicKinds() {
   if (master < 0) return [];
   const slices = 20;

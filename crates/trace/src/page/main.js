@@ -1,10 +1,10 @@
 // The entry point: handles mouse, keyboard and buttons, and schedules drawing.
 
 let isDrawingDue = false;
-/** Called with each event that is selected, for parts of the page that only some pages have. */
+/** Selection listeners that optional parts of the page register. */
 const followers = [];
 
-/** Draws once before the next frame, however often it is called. */
+/** Schedules a redraw for the next frame. Repeated calls are coalesced. */
 function redraw() {
   if (isDrawingDue) return;
   isDrawingDue = true;
@@ -15,7 +15,7 @@ function redraw() {
   });
 }
 
-/** Selects an event (-1: none) and shows it everywhere; `near` zooms in on it. */
+/** Selects an event, or nothing for -1, and updates all views. `near` zooms in on it. */
 function choose(event, near = false) {
   select(event);
   if (event >= 0) reveal(event, near);
@@ -114,7 +114,7 @@ function onPointerMove(event) {
   redraw();
 }
 
-/** Two fingers zoom around the one that rests. */
+/** Pinch zoom, centred on the finger that did not move. */
 function pinch(moving, before, here) {
   const [, resting] = [...pointers].find(([id]) => id !== moving);
   const [was, is] = [Math.abs(before.x - resting.x), Math.abs(here.x - resting.x)];
@@ -232,7 +232,7 @@ function connect() {
 }
 
 function start() {
-  // Heartbeats would hide the other messages, so they are hidden, unless there is nothing else.
+  // Hide heartbeats by default because they clutter the diagram, unless there are no other messages.
   const isLoud = model.kinds.some((kind) => !QUIET_KINDS.includes(kind));
   for (const kind of model.kinds) if (isLoud && QUIET_KINDS.includes(kind)) state.hiddenGroups.add(`kind:${kind}`);
   const linkEvents = groupOf.filter((group) => group === "link").length;
@@ -270,7 +270,7 @@ window.ovid = {
   toggleList,
   goToMatch,
   drawNow: () => { drawDiagram(); drawOverview(); },
-  /** Where an event stands in the window, in pixels. */
+  /** An event's position in the browser window, in pixels. */
   placeOf: (event) => {
     const { left, top } = canvas.getBoundingClientRect();
     return { x: left + xOf(shown.position[event]), y: top + yOf(event) };

@@ -1,4 +1,4 @@
-// Arrows and marks, in few strokes: all of the same style are one path.
+// Draws arrows and marks. For speed, all items with the same style share one path.
 
 // Arrows
 
@@ -9,7 +9,7 @@ function relationOfArrow(arrow) {
   for (const side of [PAST, FUTURE]) {
     if (ends.every((relation) => relation === side || relation === SELF)) return side;
   }
-  // A lost message has no receive, even in the past or future.
+  // A lost message has no receive, so its send alone decides.
   if (arrow.receive < 0 && ends[0] !== UNRELATED) return ends[0] === PAST ? PAST : FUTURE;
   return UNRELATED;
 }
@@ -55,12 +55,12 @@ function drawBucket(pen, key, arrows, isDetailed) {
   pen.globalAlpha = 1;
 }
 
-/** The more arrows there are, the paler they are drawn; lost ones stay visible. */
+/** The opacity of arrows, which decreases with their number. Lost messages stay visible. */
 function paleness(count, colour) {
   return colour === "lost" ? Math.min(Math.max(0.35, 600 / count), 0.9) : Math.min(Math.max(0.08, 600 / count), 0.9);
 }
 
-/** Where an arrow begins and ends. A lost one ends between the two lines. */
+/** The end points of an arrow. A lost message's arrow ends between the two timelines. */
 function pointsOf(arrow) {
   const x1 = xOf(arrow.from);
   const y1 = yOf(arrow.send);
@@ -68,7 +68,7 @@ function pointsOf(arrow) {
   if (arrow.receive >= 0) return { x1, y1, x2: xOf(arrow.to), y2: target };
   const far = arrow.to > arrow.from ? xOf(arrow.to) - x1 : 0;
   const reach = Math.min(Math.max(far, 14), 60);
-  // Its length depends on the distance, so that messages sent together to several servers can be distinguished.
+  // Scale the length with the distance, so that simultaneous messages to several servers can be told apart.
   const rows = Math.abs(target - y1) / state.rowHeight;
   const away = Math.sign(target - y1) * Math.min(state.rowHeight * 0.45, 60) * (1 + 0.3 * (rows - 1));
   return { x1, y1, x2: x1 + reach, y2: y1 + away };
@@ -161,7 +161,7 @@ const SHAPES = {
   cross: { add: (path, x, y) => addCross(path, x, y, 6) },
 };
 
-/** Rings around matches, the selected event and the one under the mouse. */
+/** Draws rings around search matches, the selected event and the hovered event. */
 function drawRings(pen, events) {
   const ring = (event, radius, colour, width) => {
     pen.strokeStyle = colours[colour];

@@ -1,6 +1,7 @@
-// The trace, its messages and the happened-before order, and events as text. Nothing here knows how it is drawn.
+// The data model: the trace, its messages, the happened-before order, and descriptions of events. It does no
+// drawing.
 
-/** Events are named by their index, servers by theirs; -1 is none. */
+/** Events and servers are identified by index. -1 means none. */
 const model = buildModel(JSON.parse(document.getElementById("trace").textContent));
 
 function buildModel(data) {
@@ -14,13 +15,16 @@ function buildModel(data) {
     kind: Int32Array.from(data.kind),
     cause: Int32Array.from(data.cause),
     dropped: Int32Array.from(data.dropped),
-    /** The events of each server, in order, and each event's position there, counted from 1 (0 for network events). */
+    /**
+     * Each server's events in order, and each event's position among them, starting at 1 (0 for network
+     * events).
+     */
     lines: data.servers.map(() => []),
     place: new Int32Array(count),
     /** The receives of each send that arrived. */
     receives: new Map(),
     oddity: new Map(data.oddities),
-    /** Notes that stand for inputs of a simulated server. */
+    /** The notes that represent inputs to a simulated server. */
     inputs: new Set(data.steps?.inputs),
     first: count ? data.at[0] : 0,
     last: count ? data.at[count - 1] : 0,
@@ -32,7 +36,7 @@ function buildModel(data) {
     const send = built.cause[event];
     if (send >= 0) built.receives.set(send, [...(built.receives.get(send) ?? []), event]);
   }
-  /** Drops that belong to a send: the arrow of the send shows them. */
+  /** Drops that match a send. They are shown by that send's arrow. */
   built.isShownBySend = new Uint8Array(count);
   for (const drop of built.dropped) if (drop >= 0) built.isShownBySend[drop] = 1;
   built.partitions = joinPartitions(built);
@@ -40,7 +44,7 @@ function buildModel(data) {
   return built;
 }
 
-/** Joins two one-way partitions in opposite directions, at the same time, into one that cuts both ways. */
+/** Merges two simultaneous one-way partitions in opposite directions into one symmetric partition. */
 function joinPartitions(built) {
   const joined = [];
   const same = (some, others) => some.length === others.length && some.every((server) => others.includes(server));
@@ -61,7 +65,10 @@ function joinPartitions(built) {
   return joined;
 }
 
-/** When a server was not running: {server, what, from, to}, where -1 is the beginning or the end of the trace. */
+/**
+ * The periods in which a server was not running, as {server, what, from, to}. -1 is the start or end of the
+ * trace.
+ */
 function findSpans(built) {
   const spans = [];
   built.lines.forEach((line, server) => {
@@ -81,12 +88,15 @@ function findSpans(built) {
   return spans;
 }
 
-/** Whether the event is a send that nobody received. */
+/** Whether the event is a send without a matching receive. */
 function isLost(event) {
   return model.type[event] === "send" && !model.receives.has(event);
 }
 
-/** The event's vector clock: how many events of each server it knows of. Walks back over the receives in its past. */
+/**
+ * The event's vector clock: how many events of each server it knows of. Walks back over the receives in its
+ * past.
+ */
 function vectorOf(event) {
   const known = new Map();
   const waiting = model.place[event] ? [event] : [];
@@ -104,7 +114,10 @@ function vectorOf(event) {
   return known;
 }
 
-/** For each server, the position of the first event that `event` could have caused. The same walk, forward. */
+/**
+ * For each server, the position of the first event that `event` could have caused. Like `vectorOf`, but walks
+ * forward.
+ */
 function futureOf(event) {
   const reachedPlaces = new Map();
   const waiting = model.place[event] ? [event] : [];
@@ -146,13 +159,15 @@ function partnerOf(event) {
   return model.type[event] === "send" ? (model.receives.get(event)?.[0] ?? -1) : model.cause[event];
 }
 
-// Words
+// Descriptions
 
 function serverName(server) {
   return server >= 0 ? model.servers[server] : "the network";
 }
 
-/** A server's name in a sentence: a bare number could be taken for a count. */
+/**
+ * A server's name for use in a sentence. A bare number gets a prefix, so that it does not read as a count.
+ */
 function serverWord(server) {
   return /^\d+$/.test(serverName(server)) ? `server ${serverName(server)}` : serverName(server);
 }
@@ -210,7 +225,7 @@ function timeText(ns, finest = 3) {
   return `${seconds.toFixed(finest)} s`;
 }
 
-/** A duration with about three digits. */
+/** Formats a duration with about three significant digits. */
 function durationText(ns) {
   const size = Math.abs(ns);
   if (size < 1e3) return `${ns} ns`;
@@ -219,7 +234,7 @@ function durationText(ns) {
   return `${(ns / 1e9).toPrecision(3)} s`;
 }
 
-/** A vector clock in one line, cut if it is long. */
+/** Formats a vector clock as one line, truncated if it is long. */
 function vectorText(vector, most = 12) {
   const entries = [...vector].sort(([one], [other]) => one - other);
   const shown = entries.slice(0, most).map(([server, count]) => `${serverName(server)}:${count}`);

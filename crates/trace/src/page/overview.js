@@ -1,4 +1,4 @@
-// The whole run in one strip: where events are dense, where something went wrong, and which part the diagram shows.
+// The minimap of the whole run. It shows event density, failures, and the part that the diagram displays.
 
 const overviewCanvas = document.getElementById("overview");
 const OVERVIEW_STEP_PX = 2;
@@ -26,7 +26,7 @@ function drawOverview() {
   pen.strokeRect(from + 0.75, 0.75, Math.max(to - from - 1.5, 3), height - 1.5);
 }
 
-/** Each server's line in small: darker where there are more events. */
+/** Draws a miniature timeline for each server, darker where there are more events. */
 function drawDensity(pen, width, height) {
   const top = 14;
   const tall = Math.min((height - top - 4) / Math.max(shown.rows.length, 1), 8);
@@ -41,7 +41,7 @@ function drawDensity(pen, width, height) {
 
 function drawDensityRow(pen, counts, y, tall) {
   pen.fillStyle = colours.ink;
-  // The square root, so that one burst does not make all the rest pale.
+  // Scale by the square root, so that one burst does not make everything else pale.
   const most = Math.sqrt(counts.reduce((one, other) => Math.max(one, other), 1));
   counts.forEach((count, column) => {
     if (!count) return;
@@ -50,7 +50,7 @@ function drawDensityRow(pen, counts, y, tall) {
   });
 }
 
-/** Ticks at the top for crashes and pauses, and for search matches. */
+/** Draws ticks for crashes, pauses, lost messages and search matches. */
 function drawTroubles(pen, height) {
   for (const span of model.spans) {
     if (span.what !== "crashed" && span.what !== "paused") continue;

@@ -1,4 +1,5 @@
-// Everything beside the canvas: summary, filters, story, details, tooltip, list. The contents of a trace are only ever set as text.
+// Everything outside the canvas: the summary, filters, "What went wrong" list, details, tooltip and event
+// list. Trace contents are only ever inserted as text.
 
 const PAGE_ROWS = 100;
 const STORY_MAX = 80;
@@ -50,7 +51,7 @@ function fillServers(onChange) {
   });
 }
 
-/** Shows on the chips and boxes which filters are set. */
+/** Updates the chips and checkboxes to match the active filters. */
 function showFilters() {
   for (const chip of byId("types").children) {
     const isOn = !state.hiddenGroups.has(chip.dataset.group);
@@ -76,7 +77,7 @@ function showSearch() {
   byId("search-next").disabled = !matches.length;
 }
 
-// The story: what went wrong, in the order in which it did
+// The story: the "What went wrong" list, in chronological order
 
 /** Entries as {event, mark, look, text}. */
 function storyEntries() {
@@ -170,7 +171,7 @@ function showDetails(onSelect) {
   byId("side").scrollTop = 0;
 }
 
-/** Names and values. */
+/** The details of an event, as pairs of name and value. */
 function factsOf(event) {
   const facts = [["time", timeText(model.at[event], 6)]];
   const partner = partnerOf(event);
@@ -231,7 +232,7 @@ function showTooltip(event, x, y) {
 
 // The list
 
-/** Fills the list with the events that the filters show or, during a search, with its matches. */
+/** Fills the list with the events that pass the filters, or with the matches during a search. */
 function fillList(onSelect) {
   listing.events = state.query ? state.matches : shown.sorted;
   const pages = Math.max(Math.ceil(listing.events.length / PAGE_ROWS), 1);
@@ -256,7 +257,7 @@ function rowOfList(event, onSelect) {
   return row;
 }
 
-/** Turns the list to the page of the selected event. */
+/** Moves the list to the page that contains the selected event. */
 function turnListToSelected() {
   const number = listing.events.indexOf(state.selected);
   if (number >= 0) listing.page = Math.floor(number / PAGE_ROWS);

@@ -1,11 +1,16 @@
-// The page of a simulated run through which one steps. The selected event is the present: what follows it is pale, and the table
-// below the diagram has the state of each server at that moment. steps/fates.js has the messages under way.
+// The page for stepping through a simulated run. The selected event marks the current step. Later events are
+// faded, and the table below the diagram shows each server's state at that step. steps/fates.js handles the
+// messages in flight.
 //
-// A change of a message's fate loads the page of the changed run (`rerun`). Its address has the whole plan, so it can be shared.
+// Dropping or delaying a message loads the page of the modified run (`rerun`). Its URL contains all
+// parameters and edits, so it can be shared.
 
 const stepping = model.steps;
 
-/** A step is an input of a server with everything that the server does at once: {event, end}, both inclusive. */
+/**
+ * The steps as {event, end}, both inclusive. A step is one input to a server and everything that it causes
+ * there immediately.
+ */
 const steps = findSteps();
 
 function findSteps() {
@@ -13,7 +18,7 @@ function findSteps() {
   const isOfNetwork = ["crash", "stop", "pause", "resume", "partition", "heal"];
   const begins = (event) => {
     if (inputs.has(event) || isOfNetwork.includes(model.type[event])) return true;
-    // Of whole servers the inputs are not known. What one does at one time is a step there.
+    // For whole servers the inputs are unknown, so a step is everything that one server does at one instant.
     return !inputs.size && (!event || model.at[event] !== model.at[event - 1] || model.server[event] !== model.server[event - 1]);
   };
   const found = [];
@@ -30,12 +35,12 @@ function stepOf(event) {
   return event < 0 ? -1 : firstWhere(steps, (step) => step.event > event) - 1;
 }
 
-/** The last event that has happened by now. */
+/** The last event of the current step. */
 function present() {
   return steps[stepOf(state.selected)]?.end ?? -1;
 }
 
-/** The next step in this direction that the filters show; -1 is none. */
+/** The next step in this direction that passes the filters, or -1. */
 function nextStep(direction) {
   let number = stepOf(state.selected) + direction;
   while (steps[number] && !shown.event[steps[number].event]) number += direction;
@@ -50,7 +55,7 @@ function go(direction) {
 const goToFirst = () => choose(steps.find((step) => shown.event[step.event])?.event ?? -1);
 const goToLast = () => choose(steps.findLast((step) => shown.event[step.event])?.event ?? -1);
 
-// Around the diagram
+// Controls
 
 function buildStepper() {
   const button = (id, word, title, onclick) => make("button", { type: "button", id, title, onclick }, word);
@@ -91,7 +96,7 @@ function showWhere() {
   byId("step-next").disabled = byId("step-last").disabled = nextStep(1) < 0;
 }
 
-/** Draws a line after the present, and makes what follows pale. */
+/** Draws a line after the current step, and fades everything after it. */
 function drawPresent(pen) {
   const event = present();
   if (event < 0) return;
@@ -108,7 +113,7 @@ function drawPresent(pen) {
 
 // States
 
-/** The changes of each server's state, in order: {event, rows}, where rows are a Map from names to values. */
+/** Each server's state changes in order, as {event, rows}. `rows` is a Map from names to values. */
 const stateChanges = model.servers.map(() => []);
 for (const { event, server, rows } of stepping.states) {
   const entries = rows.map(([row, value]) => [stepping.words[row], stepping.words[value]]);
@@ -122,7 +127,7 @@ function showStates() {
   model.servers.forEach((_, server) => {
     const changes = stateChanges[server];
     if (!changes.length || shown.rowOf[server] < 0) return;
-    // Servers of different kinds have different rows, and so different tables.
+    // Different kinds of servers have different state fields, so each kind gets its own table.
     const names = [...changes.find((change) => change.rows.size)?.rows.keys() ?? []];
     const next = firstWhere(changes, (change) => change.event > now);
     const [before, current] = [changes[firstWhere(changes, (change) => change.event >= begin) - 1], changes[next - 1]];
@@ -150,9 +155,9 @@ function stateCell(name, { current, before }) {
   return make("td", { className: hasChanged ? "changed" : "" }, value);
 }
 
-// Addresses, and what a page leaves to the next one
+// URLs, and view state that survives a reload
 
-/** Opens the same run with other edits, or another run, at this event. */
+/** Loads the run with these edits and parameters, and selects `event`. */
 function rerun(edits, event, plan = Object.fromEntries(stepping.plan)) {
   const query = new URLSearchParams(plan);
   if (edits.length) query.set("edits", edits.map((edit) => `${edit.id}:${edit.delay_ms ?? "drop"}`).join(","));
@@ -162,7 +167,7 @@ function rerun(edits, event, plan = Object.fromEntries(stepping.plan)) {
   window.location.assign(`/${encodeURIComponent(stepping.scenario)}?${text}${event >= 0 ? `#${event}` : ""}`);
 }
 
-/** How many events are in the window at first. */
+/** The number of events that are visible initially. */
 const STEPS_AT_FIRST = 60;
 const VIEW_KEY = `ovid-steps-${stepping.scenario}`;
 
@@ -179,7 +184,7 @@ function keepView() {
   try {
     sessionStorage.setItem(VIEW_KEY, JSON.stringify(view));
   } catch {
-    // The next page begins with the usual view.
+    // Without storage, the next page starts with the default view.
   }
 }
 
@@ -188,11 +193,11 @@ function restoreView() {
   try {
     view = JSON.parse(sessionStorage.getItem(VIEW_KEY));
   } catch {
-    // As if there were none.
+    // Treat an unreadable saved view as missing.
   }
   state.showsRelations = view?.showsRelations ?? false;
   byId("causes").checked = state.showsRelations;
-  // Not more than one can read.
+  // Zoom in on a long run, so that it is readable.
   if (shown.sorted.length > 1.5 * STEPS_AT_FIRST) setWindow(state.start, state.start + STEPS_AT_FIRST);
   if (!view) return;
   if (view.theme && view.theme !== document.documentElement.dataset.theme) {
@@ -208,7 +213,7 @@ function restoreView() {
   else setWindow(...view.window);
 }
 
-/** The event in the address, or the first step. */
+/** Selects the event in the URL's fragment, or else the first step. */
 function openAddress() {
   const event = Number.parseInt(window.location.hash.slice(1), 10);
   if (event >= 0) choose(Math.min(event, model.count - 1));
@@ -222,7 +227,7 @@ function follow(event) {
   try {
     window.history.replaceState(null, "", event >= 0 ? `#${event}` : window.location.pathname + window.location.search);
   } catch {
-    // Browsers limit how often this may happen. The address is right again after the next step.
+    // Browsers rate-limit this call. A later step updates the URL again.
   }
 }
 

@@ -1,29 +1,29 @@
-//! What the page of a simulated run shows besides its trace: `steps.js` reads it.
+//! The data that the page of a simulated run shows in addition to its trace. `steps.js` reads it.
 
 #![expect(missing_docs, reason = "not in the supported interface")]
 
 use serde::Serialize;
 
-/// A run through which people step. Events are named by their index in the trace.
+/// A simulated run that the user can step through. Events are identified by their index in the trace.
 #[derive(Debug, Default, Serialize)]
 pub struct Steps {
     /// The scenario, which is also the path of the page.
     pub scenario: String,
-    /// The plan, as names and values of the page's address.
+    /// The parameters of the run, as the query parameters of the page's URL.
     pub plan: Vec<(&'static str, String)>,
-    /// The edits of this run.
+    /// The user's edits to this run.
     pub edits: Vec<Edit>,
-    /// The events that are inputs of agents. None if the scenario runs whole servers.
+    /// The events that are inputs to agents. Empty if the scenario runs whole servers.
     pub inputs: Vec<usize>,
-    /// The strings that `states` names by their index.
+    /// The string table that `states` indexes into.
     pub words: Vec<String>,
     pub states: Vec<State>,
     /// The ids of the messages that can be edited.
     pub messages: Vec<u64>,
     pub can_drop: bool,
-    /// By how much a message can be delayed; 0 if it cannot.
+    /// The maximum delay of a message, or 0 if messages cannot be delayed.
     pub delay_ms_max: u64,
-    /// What people should know about edits of this run.
+    /// Notes for the user about editing this run.
     pub remarks: Vec<String>,
     pub verdict: Verdict,
 }
@@ -33,25 +33,25 @@ pub struct Steps {
 pub struct State {
     pub event: usize,
     pub server: String,
-    /// Names and values, as numbers of words.
+    /// Pairs of name and value, as indexes into `words`.
     pub rows: Vec<(usize, usize)>,
 }
 
-/// A message whose fate people have chosen.
+/// A message that the user has dropped or delayed.
 #[derive(Debug, Serialize)]
 pub struct Edit {
     pub id: u64,
-    /// By how much it is delayed; absent if it is dropped.
+    /// The delay, or `None` if the message is dropped.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delay_ms: Option<u64>,
-    /// Whether there was such a message, and it was about to arrive.
+    /// Whether the message was sent in this run and would otherwise have arrived.
     pub had_effect: bool,
 }
 
 /// The result of the run.
 #[derive(Debug, Default, Serialize)]
 pub struct Verdict {
-    /// `good`, `bad`, or `warn` if not everything could be judged.
+    /// The CSS class: `good`, `bad`, or `warn` if some checks were inconclusive.
     #[doc(hidden)]
     pub look: &'static str,
     #[doc(hidden)]

@@ -1,6 +1,6 @@
-// What is shown of the trace: filters, scale, window and selection, and the resulting position of each event.
+// The view state: filters, scale, visible window and selection, and the resulting position of each event.
 
-/** Types of events that are filtered together. Each kind of message is a group of its own: `kind:msg`. */
+/** Event types that are filtered together. Each message kind is its own group, such as `kind:msg`. */
 const GROUPS = [
   { name: "driver", label: "commands", types: ["command", "answer"] },
   { name: "note", label: "notes", types: ["note"] },
@@ -21,7 +21,7 @@ const state = {
   /** The visible part of the scale: from, to. */
   from: 0,
   to: 1,
-  /** The scale itself, with some room at both ends. */
+  /** The full extent of the scale, including a margin at both ends. */
   start: 0,
   end: 1,
   scroll: 0,
@@ -36,7 +36,7 @@ const state = {
   isMatch: null,
   selected: -1,
   hovered: -1,
-  /** Whether the past and the future of the selected event stand out. */
+  /** Whether the causal past and future of the selected event are highlighted. */
   showsRelations: true,
   relations: null,
 };
@@ -50,10 +50,13 @@ const shown = {
   rowOf: new Int32Array(model.servers.length),
   /** The position of each event on the scale, shown or not. */
   position: new Float64Array(model.count),
-  /** The events that are shown, from left to right; all of them, and those of each row. */
+  /** The shown events from left to right: `sorted` has all of them, and `byRow` has them per row. */
   sorted: [],
   byRow: [],
-  /** Messages as {send, receive (-1: lost), left, right}, by their left ends; and how far right the ones so far reach. */
+  /**
+   * Messages as {send, receive, left, right}, sorted by `left`. `receive` is -1 if lost. `reach` is the
+   * running maximum of `right`.
+   */
   arrows: [],
   reach: new Float64Array(0),
 };
@@ -64,7 +67,7 @@ const groupOf = model.type.map((type, event) => {
   return GROUPS.find((group) => group.types.includes(type)).name;
 });
 
-/** Computes `shown` again, after filters or scale have changed. */
+/** Recomputes `shown` after the filters or the scale have changed. */
 function refresh() {
   shown.rows = model.servers.map((_, server) => server).filter((server) => !state.hiddenServers.has(server));
   shown.rowOf.fill(-1);
@@ -100,7 +103,7 @@ function placeEvents() {
   setScale(0, Math.max(step - 1, 0));
 }
 
-/** The scale reaches a little beyond the first and the last event. */
+/** Sets the extent of the scale, with a margin around the first and last event. */
 function setScale(first, last) {
   const margin = Math.max((last - first) * 0.03, state.scale === "order" ? 1 : 1000);
   state.start = first - margin;
@@ -132,7 +135,10 @@ function arrowOf(send, receive) {
   return { send, receive, from, to, left: Math.min(from, to), right: Math.max(from, to) };
 }
 
-/** The number of the first entry of `list` for which `isFar` holds; it holds for all that follow. */
+/**
+ * Binary search: the index of the first entry for which `isFar` holds. It must hold for all later entries
+ * too.
+ */
 function firstWhere(list, isFar) {
   let low = 0;
   let high = list.length;
@@ -144,7 +150,7 @@ function firstWhere(list, isFar) {
   return low;
 }
 
-/** The arrows that reach into the window; `margin` is in units of the scale. */
+/** The arrows that overlap the visible window. `margin` is in units of the scale. */
 function arrowsInWindow(margin) {
   const left = state.from - margin;
   const found = [];
@@ -156,7 +162,7 @@ function arrowsInWindow(margin) {
   return found;
 }
 
-/** The part of a list of events, sorted by position, that lies in the window. */
+/** The visible part of a list of events that is sorted by position. */
 function eventsInWindow(events, margin) {
   const begin = firstWhere(events, (event) => shown.position[event] >= state.from - margin);
   const end = firstWhere(events, (event) => shown.position[event] > state.to + margin);
@@ -238,7 +244,7 @@ function reveal(event, near = false) {
   if (y > state.height - state.rowHeight / 2) scrollTo(state.scroll + y - state.height + state.rowHeight / 2);
 }
 
-/** Changes filters or scale by `change`, and keeps the event in the middle in view. */
+/** Applies `change` to the filters or scale, keeping the central event in view. */
 function rearrange(change) {
   const wasWhole = state.to - state.from >= (state.end - state.start) * 0.999;
   const middle = nearestTo((state.from + state.to) / 2);
@@ -268,7 +274,7 @@ function select(event) {
   if (hasRelations) for (const own of model.lines[master] ?? []) state.relations[own] = SELF;
 }
 
-/** The lower-case texts that a search goes through; built at the first search. */
+/** The lower-case text of each event, built on the first search. */
 let haystacks = null;
 
 function search(query) {
@@ -280,7 +286,7 @@ function search(query) {
   for (const event of state.matches) state.isMatch[event] = 1;
 }
 
-/** The next or previous match, seen from the selected event. */
+/** The next or previous match, relative to the selected event. */
 function nextMatch(direction) {
   if (!state.matches.length) return -1;
   const here = state.selected >= 0 ? shown.position[state.selected] : direction > 0 ? -Infinity : Infinity;
@@ -289,7 +295,7 @@ function nextMatch(direction) {
   return inOrder.find(ahead) ?? inOrder[0];
 }
 
-/** The event to which an arrow key leads from the selected one. */
+/** The event that an arrow key moves the selection to. */
 function neighbour(key) {
   if (state.selected < 0) return nearestTo(state.from + (state.to - state.from) / 2);
   const row = shown.rowOf[model.server[state.selected]] ?? 0;

@@ -1,11 +1,11 @@
-// The messages under way at the present, and what one has decided about them.
+// The messages in flight at the current step, and the user's edits that drop or delay them.
 
 const UNDER_WAY_MAX = 30;
 const editable = new Set(stepping.messages.map(String));
 const DELAYS_MS = [10, 50, 200, 1000].filter((delay) => delay <= stepping.delay_ms_max);
 const delayText = (ms) => (ms < 1000 ? `${ms} ms` : `${ms / 1000} s`);
 
-/** The messages under way, as {send, arrival (-1: the run ends before)}; the next one to arrive comes first. */
+/** The messages in flight as {send, arrival}, in order of arrival. `arrival` is -1 if the run ends first. */
 function underWay() {
   const now = present();
   const found = [];
@@ -23,7 +23,7 @@ const editOf = (send) => stepping.edits.find((edit) => String(edit.id) === model
 /** Whether a message can still be dropped or delayed. */
 const canDrop = (send) => stepping.can_drop && editable.has(model.id[send]) && delayOf(send) < Infinity;
 const canDelay = (send) => editable.has(model.id[send]) && delayOf(send) < stepping.delay_ms_max;
-/** By how much it is delayed already; without end if it is to be lost. */
+/** The delay already added to a message. Infinite if it is dropped. */
 function delayOf(send) {
   const edit = editOf(send);
   return edit ? (edit.delay_ms ?? Infinity) : 0;
@@ -31,7 +31,10 @@ function delayOf(send) {
 
 const without = (edit) => stepping.edits.filter((other) => other !== edit);
 
-/** Gives a message another fate. It has not arrived yet, so all that has happened by now happens again. */
+/**
+ * Delays a message, or drops it if `delayMs` is omitted. It has not arrived yet, so the rerun is identical up
+ * to the current step.
+ */
 function decide(send, delayMs) {
   const before = editOf(send);
   const delay = delayMs && { delay_ms: Math.min(delayMs + (before?.delay_ms ?? 0), stepping.delay_ms_max) };
@@ -40,11 +43,11 @@ function decide(send, delayMs) {
 
 const sendOf = (edit) => model.id.findIndex((id, event) => id === String(edit.id) && model.type[event] === "send");
 
-/** Takes an edit back. If it has had an effect by now, the present moves to where the message is sent. */
+/** Undoes an edit. If it has already had an effect, the current step moves back to the message's send. */
 function undo(edit) {
   const send = sendOf(edit);
   const arrival = send >= 0 ? (model.receives.get(send)?.[0] ?? model.dropped[send]) : -1;
-  // Without the delay it arrives at this time, or later.
+  // The earliest time at which the message would arrive without the delay.
   const usual = arrival >= 0 ? model.at[arrival] - (edit.delay_ms ?? 0) * 1e6 : -Infinity;
   const isOver = send >= 0 && send <= present() && model.at[present()] >= usual;
   rerun(without(edit), isOver ? send : state.selected);
@@ -116,7 +119,10 @@ function editItem(edit) {
   return make("li", {}, make("span", {}, fate, make("small", {}, note)), show, back);
 }
 
-/** Chooses another plan. Edits name messages of one run, so they are left behind. */
+/**
+ * The form for starting a run with other parameters. Edits refer to the messages of one run, so they are
+ * discarded.
+ */
 function planForm() {
   const plan = Object.fromEntries(stepping.plan);
   const field = (name) => make("label", {}, name, make("input", { name, type: "number", min: name === "seed" ? 0 : 1, value: plan[name], required: true }));

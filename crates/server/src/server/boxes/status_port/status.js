@@ -1,31 +1,32 @@
-// The status page of a box. The box sends its status each second (/events); what is wrong is worked out here.
+// The status page of a box. The box sends its status every second (/events), and this script derives the
+// problems from it.
 
-/** Rates are averages over this time. */
+/** The window over which rates are averaged. */
 const RATE_MS = 10_000;
 /** Drops and refusals count as a problem for this long. */
 const RECENT_MS = 60_000;
-/** A member of a log that lacks more entries than this is a problem. */
+/** A log member that lags by more entries than this is reported. */
 const BEHIND_MAX = 1000;
-/** More waiting bytes than this are a problem. */
+/** Send queues larger than this are reported. */
 const QUEUED_BYTES_MAX = 16 * 1024 * 1024;
-/** A box that has just started is still looking for the others. */
+/** The grace period after startup, while a box is still connecting to the others. */
 const START_MS = 5000;
 
-/** What the configuration says about the boxes, by address. */
+/** The configured boxes, by address. */
 let boxes = new Map();
 /** The statuses of the last minute, oldest first. */
 let past = [];
 
 function remember(status) {
-  // A box that was restarted counts from 0.
+  // Counters start at 0 again after a restart.
   if (past.length && status.uptime_ms < past.at(-1).uptime_ms) past = [];
   past.push(status);
   while (past[0].uptime_ms < status.uptime_ms - RECENT_MS) past.shift();
 }
 
-// Numbers over time
+// Rates
 
-/** How much a number has grown in the last `ms`; 0 if it has fallen. `find` takes it from a status. */
+/** The increase of a counter in the last `ms`, or 0 if it decreased. `find` extracts it from a status. */
 function growth(find, ms) {
   const now = past.at(-1);
   const before = past.find((status) => status.uptime_ms >= now.uptime_ms - ms) ?? now;
@@ -33,7 +34,7 @@ function growth(find, ms) {
   return { grown: Math.max(grown, 0), seconds: (now.uptime_ms - before.uptime_ms) / 1000 };
 }
 
-/** The growth a second as text; empty if there is none. */
+/** The increase per second as text. Empty if there was no increase. */
 function rateText(find, asText = (number) => number.toLocaleString("en", { maximumSignificantDigits: 3 })) {
   const { grown, seconds } = growth(find, RATE_MS);
   return grown > 0 && seconds > 0 ? ` +${asText(grown / seconds)}/s` : "";
@@ -45,13 +46,15 @@ function bytes(count) {
   return `${(count / 1000 ** power).toLocaleString("en", { maximumSignificantDigits: 3 })} ${units[power]}`;
 }
 
-// What is wrong
+// Problems
 
-/** All problems, the worst first: {level, what, why, key}. The key stays the same for as long as the problem lasts. */
+/**
+ * All problems, worst first, as {level, what, why, key}. A problem's key is stable for as long as it lasts.
+ */
 function findProblems(status) {
   const found = [];
   const add = (level, what, why, key = what) => found.push({ level, what, why, key });
-  // What no longer works comes before its causes.
+  // List symptoms before their causes.
   status.agents.forEach((agent) => checkAgent(agent, status, add));
   status.boxes.forEach((box) => checkBox(box, status, add));
   checkTraffic(status, add);
@@ -105,13 +108,13 @@ function checkLog(agent, log, status, add) {
   }
 }
 
-/** The state of the box on which an agent is, if that is another box. */
+/** The state of the box that hosts an agent, unless that is this box. */
 function boxOf(agent, status) {
   const address = placeOf(agent);
   return status.boxes.find((box) => box.address === address);
 }
 
-/** Whether a member of a log can take part now. A member on a frozen box still has its link. */
+/** Whether a log member is responsive. A link alone is not enough, because a frozen box keeps its link. */
 function answers(member, status) {
   return member.reachable && boxOf(member.name, status)?.state !== "suspected";
 }
@@ -141,7 +144,7 @@ const REFUSALS = [
   ["handshakes_failed", "closed: no TLS handshake"],
   ["links_dropped", "links dropped: too much waited"],
 ];
-/** The first two are always shown, the others if there are any. */
+/** The first two counters are always shown, the others only if they are not zero. */
 const TRAFFIC = [
   ["bytes_queued", "waits for other boxes", bytes],
   ["frames_dropped", "messages dropped"],
@@ -166,7 +169,7 @@ function show(status) {
   fill(byId("agents"), status.agents, (agent) => agent.id, makeAgent, showAgent);
 }
 
-/** The problems that were last said to screen readers. */
+/** The problems last announced to screen readers. */
 let spoken = null;
 
 function showProblems(problems, status) {
@@ -183,7 +186,7 @@ function showProblems(problems, status) {
   });
   document.title = problems.length ? `(${problems.length}) ${status.box}` : status.box;
   setIcon(level);
-  // Only when something has changed: the page itself changes each second.
+  // Announce only changes in the problems, because the page itself updates every second.
   const keys = problems.map((problem) => problem.key).join(". ");
   if (keys !== spoken) setText(byId("spoken"), keys ? `${title}: ${keys}` : title);
   spoken = keys;
@@ -207,7 +210,7 @@ function nameOfLog(log) {
   return log.members.map((member) => member.name).sort(byName((name) => name)).join(", ");
 }
 
-/** The address of the box on which an agent is. */
+/** The address of the box that hosts an agent. */
 function placeOf(agent) {
   return [...boxes.values()].find((box) => box.agents.includes(agent))?.address;
 }
@@ -238,7 +241,7 @@ function showMember(row, member, log) {
   const role = member.name === log.leader ? "leader" : member.votes ? "voter" : "no vote";
   const isHere = answers(member, past.at(-1));
   setState(state.firstChild, isHere ? "good" : "bad", isHere ? role : "no answer");
-  // Only the leader knows how far the others are.
+  // Only the leader knows the other members' progress.
   const missing = log.last - member.stored;
   setText(behind, member.stored === undefined ? "" : missing > 0 ? plural(missing, "entry", "entries") : "up to date");
 }
@@ -288,7 +291,7 @@ function showAgent(element, agent) {
   zeros.hidden = !idle.length;
 }
 
-/** Shows `text`, as a link if there is an address, and `more` behind it. */
+/** Shows `text`, as a link if there is an address, followed by `more`. */
 function setLink(element, text, address, more = "") {
   const now = `${text} ${address} ${more}`;
   if (element.dataset.shown === now) return;

@@ -1,11 +1,11 @@
-// Text in the diagram and around it.
+// Labels in the diagram, the axis and the column of server names.
 
 const MESSAGE_WORDS_MAX = 80;
 
 /** Writes the text of commands, answers and notes beside their marks, where there is room. */
 function writeWords(pen, row, events, taken) {
   pen.textAlign = "left";
-  // The failure comes first, so that no other text takes its place.
+  // Label the failure first, so that no other label takes its space.
   for (const event of events.includes(failure) ? [failure, ...events] : events) {
     const type = model.type[event];
     if (!["command", "answer", "note"].includes(type) || state.rowHeight < 40) continue;
@@ -14,7 +14,7 @@ function writeWords(pen, row, events, taken) {
     pen.font = type === "command" || event === failure ? BOLD : SMALL;
     const width = pen.measureText(text).width;
     const left = xOf(shown.position[event]) - 4;
-    // The failure is often the last event, and its text must not leave the diagram.
+    // The failure is often the last event, so keep its label inside the diagram.
     const x = event === failure && left < state.width ? Math.min(left, state.width - width - 8) : left;
     const y = yOfRow(row) + (isBelow ? 19 : -11) + (event === failure ? 14 : 0);
     if (!takePlace(taken, x, y, width)) continue;
@@ -36,7 +36,7 @@ function writeMessages(pen, arrows, taken) {
     const text = shorten(contents.startsWith(kind) ? contents : `${kind} ${contents}`.trim(), 24);
     const width = pen.measureText(text).width;
     const [x, y] = [(x1 + x2) / 2, (y1 + y2) / 2];
-    // Steep text cannot be read.
+    // Skip arrows that are too short or too steep for a readable label.
     if (Math.hypot(x2 - x1, y2 - y1) < width + 24 || Math.abs(y2 - y1) > 1.7 * Math.abs(x2 - x1)) continue;
     if (!takePlace(taken, x - width / 2, y, width)) continue;
     written += 1;
@@ -48,7 +48,7 @@ function writeMessages(pen, arrows, taken) {
   }
 }
 
-/** Reserves a place on a coarse grid; false if it is taken. */
+/** Reserves space for a label on a coarse grid. Returns false if it is occupied. */
 function takePlace(taken, x, y, width) {
   const cells = [];
   for (let column = Math.floor(x / 20); column <= Math.floor((x + width + 8) / 20); column += 1) {
@@ -75,7 +75,7 @@ function shorten(text, most) {
   return line.length > most ? `${line.slice(0, most - 1)}…` : line;
 }
 
-// Around
+// Axis and gutter
 
 function drawAxis(pen) {
   pen.fillStyle = colours.panel;
@@ -98,7 +98,10 @@ function drawAxis(pen) {
   writeCaptions(pen);
 }
 
-/** The positions and labels of the axis. On the scale of steps a label is the time of the event there. */
+/**
+ * The positions and labels of the axis ticks. On the step scale, a label is the time of the event at that
+ * step.
+ */
 function ticks() {
   const room = (state.width - state.gutter) / 110;
   if (state.scale === "time") {
@@ -118,7 +121,7 @@ function range(first, last) {
   return Array.from({ length: Math.max(last - first + 1, 0) }, (_, number) => first + number);
 }
 
-/** 1, 2 or 5 times a power of ten, and not less than `least`. */
+/** Rounds `least` up to 1, 2 or 5 times a power of ten. */
 function roundStep(least) {
   const power = 10 ** Math.floor(Math.log10(Math.max(least, 1)));
   return [1, 2, 5, 10].map((times) => times * power).find((step) => step >= least);
@@ -174,7 +177,7 @@ function drawGutter(pen, rows) {
   pen.fillText("server", state.gutter - 12, AXIS_PX - 10);
 }
 
-/** If there are more rows than fit: shows which part of them is visible. */
+/** Draws a scrollbar if not all rows fit. */
 function drawScrollbar(pen) {
   const room = state.height - AXIS_PX;
   const whole = shown.rows.length * state.rowHeight;

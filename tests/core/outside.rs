@@ -169,7 +169,7 @@ fn a_port_that_cannot_be_opened_is_reported_and_can_be_retried() {
     let again = host.asked_to_listen();
     assert_eq!(again.len(), 1);
     host.command("again");
-    assert_eq!(host.output(), ["not listening 1 this agent has a port of that number already"]);
+    assert_eq!(host.output(), ["not listening 1 this agent already has a port with that id"]);
     host.command("shut");
     assert_eq!(host.take_actions(), [Action::Shut(again[0])]);
     host.server.listening(again[0], address(4000), host.now);

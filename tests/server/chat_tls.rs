@@ -102,11 +102,11 @@ fn both_sides_report_missing_encryption_and_untrusted_certificates() {
     let error = solo.connect(None).and_then(ask).expect_err("the client does not encrypt");
     assert!(format!("{error:#}").contains("what comes is TLS"), "{error:#}");
     wait_until("the server says so, too", || {
-        solo.log().contains("what comes is not TLS") && solo.log().contains("speak without it?")
+        solo.log().contains("the received data is not TLS") && solo.log().contains("using plaintext?")
     });
     let error = solo.connect(Some(&trust(others.path()))).expect_err("the client trusts another authority");
     assert!(format!("{error:#}").contains("UnknownIssuer"), "{error:#}");
-    wait_until("the server says so, too", || solo.log().contains("the other side has refused"));
+    wait_until("the server says so, too", || solo.log().contains("the peer rejected the TLS connection"));
     solo.register(Some(&trusting));
 
     let mut plain = Solo::new("127.0.0.1", "");
@@ -130,12 +130,12 @@ fn servers_with_an_invalid_certificate_do_not_start() {
     ] {
         fs::create_dir_all(solo.path("tls")).expect("made");
         self_signed(&solo.path("tls"), name, until);
-        solo.refuses(&[], &["tls.certificate: nobody would believe", expected]);
+        solo.refuses(&[], &["tls.certificate: peers would reject", expected]);
     }
     let others = certificates();
     self_signed(&solo.path("tls"), "127.0.0.1", 4000);
     fs::copy(others.path().join("authority.pem"), solo.path("tls/authority.pem")).expect("copied");
-    solo.refuses(&[], &["tls.authority has to be the one that it comes from"]);
+    solo.refuses(&[], &["tls.authority must be the authority that signed it"]);
     fs::copy(others.path().join("key.pem"), solo.path("tls/key.pem")).expect("copied");
     solo.refuses(&[], &["tls.certificate and tls.key"]);
 }

@@ -63,7 +63,7 @@ fn what_precedes_the_end_of_a_process_leaves() {
 #[test]
 fn mistakes_in_the_command_line_are_explained() {
     let error = |flags: &[&str]| TestGrid::new(1, flags).command(0).run().stderr;
-    assert!(error(&["--lab", "comit"]).contains("there is no such lab; known are "));
+    assert!(error(&["--lab", "comit"]).contains("there is no such lab; expected one of "));
     assert!(error(&["--lab", "commit", "--mistake", "none"]).starts_with("ovid: --mistake: "));
     assert!(error(&["--mistake", "none"]).contains("--mistake needs --lab"));
 }

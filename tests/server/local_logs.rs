@@ -125,5 +125,5 @@ fn records_covered_by_rows_are_deleted_and_can_still_be_read() {
     boxes.write(1, &ledger(""));
     boxes.start(0, &[]);
     let answer = boxes.attach(0, "l").ask("append more");
-    assert!(answer.contains("which this agent was not told to keep"), "{answer}");
+    assert!(answer.contains("this agent is not configured to keep rows"), "{answer}");
 }

@@ -96,8 +96,8 @@ fn groups_of_ipv6_can_be_joined() {
 #[test]
 fn a_group_that_does_not_fit_is_refused_with_the_reason() {
     for (at, group, expected) in [
-        ("0.0.0.0:0", "10.1.2.3", "10.1.2.3 is no multicast address"),
-        ("[::]:0", "239.1.2.3", "different versions of IP"),
+        ("0.0.0.0:0", "10.1.2.3", "10.1.2.3 is not a multicast address"),
+        ("[::]:0", "239.1.2.3", "different IP versions"),
         ("127.0.0.1:0", "239.1.2.3", "has to listen at 0.0.0.0"),
     ] {
         let agents = members(&[("one", at.to_owned(), group)]);

@@ -73,13 +73,13 @@ fn mistakes_are_reported_with_their_position() {
     let line = whole.lines().count();
     assert_eq!(
         stats.stderr,
-        format!("ovid: ./server-1.jsonl:{line}: the last line is cut off; it was left out\n")
+        format!("ovid: ./server-1.jsonl:{line}: the last line is truncated and was skipped\n")
     );
 
     std::fs::write(&cut, "hello\n").expect("written");
     let html = trace(folder.path(), &["html", ".", "-o", "run.html"]);
     assert_eq!(html.code, Some(2));
-    assert!(html.stderr.starts_with("ovid: ./server-1.jsonl:1: this is no event of a trace: "), "{html:?}");
+    assert!(html.stderr.starts_with("ovid: ./server-1.jsonl:1: invalid trace event: "), "{html:?}");
     assert!(!folder.path().join("run.html").exists(), "nothing half done is left");
 
     let html = trace(folder.path(), &["html", "server-0.jsonl", "-o", "no/such/folder.html"]);

@@ -57,8 +57,10 @@ where
                 log::error!("embed: the agent has ended why=\"{error:#}\"");
             }
         };
-        let thread =
-            thread::Builder::new().name("ovid".into()).spawn(run).context("cannot start the agent's thread")?;
+        let thread = thread::Builder::new()
+            .name("ovid".into())
+            .spawn(run)
+            .context("cannot start the agent's thread")?;
         Ok(Self { calls, handle, thread: Some(thread) })
     }
 

@@ -213,7 +213,8 @@ impl Reactor {
     pub fn open_console(&mut self, server: &mut Server) -> anyhow::Result<ConnId> {
         let waker = self.waker()?;
         let conn = server.accepted(PortKind::Console, self.now());
-        self.console = Some(Console::open(conn, waker).context("cannot start the thread for standard input")?);
+        self.console =
+            Some(Console::open(conn, waker).context("cannot start the thread for standard input")?);
         Ok(conn)
     }
 
@@ -295,7 +296,8 @@ impl Reactor {
     /// The waker for other threads, created on first use.
     fn waker(&mut self) -> anyhow::Result<Arc<Waker>> {
         if self.waker.is_none() {
-            self.waker = Some(Arc::new(Waker::new(self.poll.registry(), WAKER).context("cannot create a waker")?));
+            self.waker =
+                Some(Arc::new(Waker::new(self.poll.registry(), WAKER).context("cannot create a waker")?));
         }
         self.waker.clone().context("cannot create a waker")
     }

@@ -52,14 +52,14 @@ impl fmt::Display for Odd {
                 let part = by_ns % 1_000_000;
                 write!(
                     f,
-                    "received {whole}.{part:06} ms before it was sent: the two servers' clocks are apart"
+                    "received {whole}.{part:06} ms before it was sent: the two servers' clocks are skewed"
                 )
             }
             Self::NeverSent { from } => {
-                write!(f, "received, but the trace of {from} does not say that it was sent")
+                write!(f, "received, but the trace of {from} has no matching send")
             }
-            Self::OtherContents => f.write_str("received with other contents than it was sent with"),
-            Self::Circle => f.write_str("received before its own cause; it counts as received from nowhere"),
+            Self::OtherContents => f.write_str("received with contents that differ from those sent"),
+            Self::Circle => f.write_str("part of a causal cycle, so this receive is not linked to its send"),
         }
     }
 }
@@ -125,18 +125,18 @@ mod tests {
     #[test]
     fn contradictions_are_reported() {
         let late = odd(vec![received(1, "b", "a", None), sent(1_500_001, "a", "b", None)]);
-        let what = "received 1.500000 ms before it was sent: the two servers' clocks are apart";
+        let what = "received 1.500000 ms before it was sent: the two servers' clocks are skewed";
         assert_eq!(late, [(0, what.to_owned())]);
 
         let events = vec![note(0, "a", "here"), received(1, "b", "a", None), received(2, "b", "c", None)];
-        let what = "received, but the trace of a does not say that it was sent";
+        let what = "received, but the trace of a has no matching send";
         assert_eq!(odd(events), [(1, what.to_owned())], "c has no trace, so its message is not reported");
 
         let mut other = received(2, "b", "a", None);
         if let What::Receive { text, .. } = &mut other.what {
             *text = "goodbye".into();
         }
-        let what = "received with other contents than it was sent with";
+        let what = "received with contents that differ from those sent";
         assert_eq!(odd(vec![sent(1, "a", "b", None), other]), [(1, what.to_owned())]);
 
         let events = vec![
@@ -147,7 +147,7 @@ mod tests {
         ];
         assert_eq!(
             odd(events)[0],
-            (0, "received before its own cause; it counts as received from nowhere".to_owned())
+            (0, "part of a causal cycle, so this receive is not linked to its send".to_owned())
         );
     }
 }

@@ -236,7 +236,7 @@ fn text_of(what: &What) -> String {
         _ => String::new(),
     };
     match text.char_indices().nth(TEXT_CHARS_MAX) {
-        Some((end, _)) => format!("{} … ({} bytes in all)", &text[..end], text.len()),
+        Some((end, _)) => format!("{} … ({} bytes in total)", &text[..end], text.len()),
         None => text,
     }
 }
@@ -349,6 +349,6 @@ mod tests {
     #[test]
     fn long_texts_are_cut_and_counted() {
         let long = What::Note { text: "é".repeat(TEXT_CHARS_MAX + 1) };
-        assert!(text_of(&long).ends_with("é … (8002 bytes in all)"));
+        assert!(text_of(&long).ends_with("é … (8002 bytes in total)"));
     }
 }

@@ -189,11 +189,11 @@ fn read_sections(
             Ok(event) => event,
             Err(why) if why.is_eof() && line.last() != Some(&b'\n') => {
                 remarks
-                    .push(format!("{}:{number}: the last line is cut off; it was left out", path.display()));
+                    .push(format!("{}:{number}: the last line is truncated and was skipped", path.display()));
                 break;
             }
             Err(why) => {
-                let why = format!("this is no event of a trace: {}", describe_error(event, &why));
+                let why = format!("invalid trace event: {}", describe_error(event, &why));
                 return Err(ReadError::Line { path: path.to_owned(), line: number, why });
             }
         };
@@ -212,7 +212,7 @@ fn read_sections(
     sections.extend(section);
     remarks.extend(backwards.map(|(first, count)| {
         let place = path.display();
-        format!("{place}:{first}: here a server's time runs backwards, and {count} times in all; it is taken for the latest time before")
+        format!("{place}:{first}: a server's time runs backwards ({count} in total); the previous timestamp is used instead")
     }));
     Ok(remarks)
 }
@@ -366,7 +366,7 @@ mod tests {
         for cut in 1..START.len() - 1 {
             let trace = read(&[&format!("{START}{}", &START[..cut])]).expect("readable");
             assert_eq!(times(&trace), [(7, "10")]);
-            assert_eq!(trace.remarks, ["0.jsonl:2: the last line is cut off; it was left out"]);
+            assert_eq!(trace.remarks, ["0.jsonl:2: the last line is truncated and was skipped"]);
         }
         // A last line that lacks only its newline is complete.
         assert_eq!(read(&[&format!("{START}{}", START.trim_end())]).expect("readable").events.len(), 2);
@@ -377,7 +377,8 @@ mod tests {
         let at = |at_ns: &str| START.replace('7', at_ns);
         let trace = read(&[&(at("7") + &at("6") + &at("5") + &at("9"))]).expect("readable");
         assert_eq!(times(&trace), [(7, "10"), (7, "10"), (7, "10"), (9, "10")]);
-        let remark = "0.jsonl:2: here a server's time runs backwards, and 2 times in all; it is taken for the latest time before";
+        let remark =
+            "0.jsonl:2: a server's time runs backwards (2 in total); the previous timestamp is used instead";
         assert_eq!(trace.remarks, [remark]);
     }
 
@@ -390,12 +391,12 @@ mod tests {
             "\u{fffd}\n",
         ] {
             let error = read(&[START, &format!("{START}\n{bad}{START}")]).expect_err("a bad line");
-            assert!(error.starts_with("1.jsonl:3: this is no event of a trace: "), "{error}");
+            assert!(error.starts_with("1.jsonl:3: invalid trace event: "), "{error}");
             assert!(!error.contains("line 1"), "{error}");
         }
         // An invalid last line is an error even without a newline, because it is not a truncated event.
         let error = read(&[&format!("{START}hello")]).expect_err("a bad line");
-        assert!(error.starts_with("0.jsonl:2: this is no event of a trace: "), "{error}");
+        assert!(error.starts_with("0.jsonl:2: invalid trace event: "), "{error}");
         assert_eq!(read(&["\n"]).expect_err("nothing there"), "no event in 0.jsonl");
     }
 }

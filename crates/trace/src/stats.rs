@@ -97,7 +97,7 @@ impl fmt::Display for Stats {
         let Counts { sent, received, lost, crashes, .. } = self.total();
         let (whole, part) = (self.spans_ns / 1_000_000_000, self.spans_ns % 1_000_000_000 / 1_000_000);
         writeln!(f, "{} events at {} servers in {whole}.{part:03} s", self.events, self.servers.len())?;
-        writeln!(f, "{sent} messages sent, {received} received, {lost} lost or on their way at the end")?;
+        writeln!(f, "{sent} messages sent, {received} received, {lost} lost or still in flight at the end")?;
         writeln!(f, "crashes: {crashes}; partitions: {}", self.partitions)?;
         let servers = self.servers.iter().map(|(name, counts)| (printable(name, ""), counts));
         let kinds = self.kinds.iter().map(|(name, counts)| (printable(name, ""), counts));

@@ -87,8 +87,7 @@ impl<W: Write> Writer<W> {
     }
 
     fn append(&mut self, event: &Event) {
-        serde_json::to_writer(&mut self.buffer, event)
-            .expect("serializing an event to a Vec cannot fail");
+        serde_json::to_writer(&mut self.buffer, event).expect("serializing an event to a Vec cannot fail");
         self.buffer.push(b'\n');
     }
 
@@ -159,7 +158,8 @@ mod tests {
         for at_ns in 0..10 {
             writer.write(&note(at_ns));
         }
-        let text = String::from_utf8(writer.into_inner().expect("writing to a Vec cannot fail")).expect("JSON");
+        let text =
+            String::from_utf8(writer.into_inner().expect("writing to a Vec cannot fail")).expect("JSON");
         assert_eq!(text.lines().count(), 3, "{text}");
         assert!(text.ends_with("ends here\"}\n"), "{text}");
     }

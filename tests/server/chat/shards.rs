@@ -65,7 +65,7 @@ fn a_chat_gets_shards_loses_a_box_and_is_exported_whole() {
     }
     grown.write(r#""shards": 2"#);
     let refused = grown.boxes.ovid("grid reload grid.json");
-    assert!(refused.stdout.contains("has 3 shards, and cannot have fewer"), "{refused:?}");
+    assert!(refused.stdout.contains("has 3 shards and cannot have fewer"), "{refused:?}");
     grown.write(r#""shards": 3"#);
     let boxes = &mut grown.boxes;
     boxes.wait_for_all_members(4);

@@ -119,7 +119,7 @@ mod tests {
             );
         }
         fs::write(&path, "{\n 1}").expect("written");
-        let place = format!("\n{}:2:2: no JSON: ", path.display());
+        let place = format!("\n{}:2:2: invalid JSON: ", path.display());
         assert!(error(&path).contains(&place), "{}", error(&path));
     }
 }

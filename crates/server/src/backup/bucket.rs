@@ -69,7 +69,10 @@ impl Bucket {
     pub(super) fn of(store: Arc<dyn ObjectStore>) -> anyhow::Result<Self> {
         Ok(Self {
             store,
-            runtime: Builder::new_current_thread().enable_all().build().context("cannot start the backup runtime")?,
+            runtime: Builder::new_current_thread()
+                .enable_all()
+                .build()
+                .context("cannot start the backup runtime")?,
             is_sorted: false,
             secrets: Vec::new(),
             #[cfg(test)]
@@ -186,8 +189,8 @@ pub(super) fn s3_builder(variable: impl Fn(&str) -> Option<String>) -> anyhow::R
     let region = REGIONS.into_iter().find_map(&variable);
     let endpoint = ENDPOINTS.into_iter().find_map(&variable);
     let endpoint = endpoint.or_else(|| Some(format!("https://s3.{}.amazonaws.com", region.as_ref()?)));
-    let endpoint =
-        endpoint.context("no store is named: set AWS_ENDPOINT_URL, or AWS_REGION for Amazon S3")?;
+    let endpoint = endpoint
+        .context("no S3 endpoint is configured: set AWS_ENDPOINT_URL, or AWS_REGION for Amazon S3")?;
     let is_address = endpoint.parse::<http::Uri>().is_ok_and(|uri| {
         let has_host = uri
             .authority()

@@ -11,7 +11,7 @@ use super::{Bucket, History, LogType, Moment};
 
 /// Selects the history that was being written at time `at`, or else the last one before that time.
 pub fn choose(histories: &[History], at: Moment) -> anyhow::Result<&History> {
-    let first = histories.iter().filter_map(History::from).min().context("it has no complete backup")?;
+    let first = histories.iter().filter_map(History::from).min().context("the log has no complete backup")?;
     let begun = || histories.iter().filter(|history| history.from().is_some_and(|from| from <= at));
     let chosen = begun().max_by_key(|history| (history.until().min(at), history.id));
     let chosen = chosen.with_context(|| format!("its backup begins at {first}, after {at}"))?;
@@ -97,7 +97,9 @@ impl Restore<'_> {
             let sound = history.chunks.iter().rfind(|chunk| chunk.last <= last.index.0);
             let before = sound.map(|chunk| Moment(chunk.at.0.saturating_sub(1)));
             let before = before.filter(|before| history.from() <= Some(*before));
-            before.map(|before| format!("; --at {before} restores what is before")).unwrap_or_default()
+            before
+                .map(|before| format!("; --at {before} restores the state before the damage"))
+                .unwrap_or_default()
         };
         for ((chunk, name), object) in chunks.iter().zip(&names).zip(bucket.get_all(&names)) {
             let entries = match objects::decode(name, object?) {

@@ -237,7 +237,11 @@ fn a_damaged_or_missing_object_is_bypassed_or_reported() {
     bucket.delete(chunks.last().map(|chunk| id.chunk(chunk))).unwrap();
     assert!(History::all(&bucket).unwrap()[0].has_gaps());
     log.upload(&mut log.lead(), &bucket);
-    assert_eq!(restore(&bucket, Moment::END).unwrap(), log.records_at(Moment::END), "a new leader repairs the gap");
+    assert_eq!(
+        restore(&bucket, Moment::END).unwrap(),
+        log.records_at(Moment::END),
+        "a new leader repairs the gap"
+    );
 }
 
 #[test]
@@ -290,7 +294,7 @@ fn keys_and_an_address_have_to_be_given() {
         ("AWS_ACCESS_KEY_ID", None, "no credentials"),
         ("AWS_SECRET_ACCESS_KEY", None, "no credentials"),
         ("AWS_SESSION_TOKEN", Some("sesame\r"), "line break"),
-        ("AWS_ENDPOINT_URL", None, "no store is named"),
+        ("AWS_ENDPOINT_URL", None, "no S3 endpoint"),
         ("AWS_ENDPOINT_URL", Some("127.0.0.1:1"), "expected https"),
         ("AWS_ENDPOINT_URL", Some("http://127.0.0.1:99999"), "expected https"),
         ("AWS_ENDPOINT_URL", Some("http://k:sesame@127.0.0.1:1"), "expected https"),

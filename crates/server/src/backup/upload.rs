@@ -272,7 +272,9 @@ impl Upload {
         let part = self.copying.as_ref().map_or(0, |copying| copying.snapshot.parts);
         let bytes_max = self.settings.object_bytes;
         let found = source.on_disk(move |disk| Ok(disk.rows_for_backup(ROWS_TOKEN, part, bytes_max)))??;
-        let Some(Found::Rows { applied, rows, last, .. }) = found else { bail!("the snapshot reader was closed") };
+        let Some(Found::Rows { applied, rows, last, .. }) = found else {
+            bail!("the snapshot reader was closed")
+        };
         let index = applied.index.0;
         let copying = self.copying.get_or_insert_with(|| {
             let at = source.time_of(index.max(self.inherited)).unwrap_or_else(|| source.position().now);

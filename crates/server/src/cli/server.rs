@@ -256,11 +256,11 @@ fn advertised(args: &ServerArgs, given: Option<SocketAddr>, grid: Grid) -> anyho
         if own.ip().is_unspecified() || own.port() == 0 {
             bail!("other servers cannot reach this server at {own}");
         }
-        info!("overlay: advertises {own} to other servers");
+        info!("overlay: advertising {own} to other servers");
         return Ok(own);
     }
     if !args.bind.is_unspecified() {
-        info!("overlay: advertises {}:{port} to other servers", args.bind);
+        info!("overlay: advertising {}:{port} to other servers", args.bind);
         return Ok(SocketAddr::new(args.bind, port));
     }
     let contacts: Vec<SocketAddr> =
@@ -277,10 +277,10 @@ fn advertised(args: &ServerArgs, given: Option<SocketAddr>, grid: Grid) -> anyho
     let own = SocketAddr::new(ip, port);
     if ip.is_loopback() {
         warn!(
-            "overlay: advertises {own} to other servers, which only this machine can reach; --advertise HOST sets another address"
+            "overlay: advertising {own} to other servers, which only this machine can reach; --advertise HOST sets another address"
         );
     } else {
-        warn!("overlay: advertises {own} to other servers; --advertise HOST sets another address");
+        warn!("overlay: advertising {own} to other servers; --advertise HOST sets another address");
     }
     Ok(own)
 }

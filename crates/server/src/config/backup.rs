@@ -49,8 +49,8 @@ impl FromStr for BackupPlace {
                 if rest.split('/').any(|part| matches!(part, "" | "." | "..") || !part.chars().all(is_plain))
                 {
                     return Err(
-                        "expected s3://BUCKET/PREFIX with letters, digits and \"-_.=\"; keys and the \
-                                address of the store belong in the AWS variables of the environment"
+                        "expected s3://BUCKET/PREFIX with letters, digits and \"-_.=\"; credentials and the \
+                                S3 endpoint belong in the AWS environment variables"
                             .to_owned(),
                     );
                 }
@@ -78,19 +78,19 @@ impl Backup {
     pub(super) fn read(value: &Value, name: &str) -> Result<Self, String> {
         let mut fields = value.as_object().into_iter().flat_map(serde_json::Map::keys);
         if let Some(field) = fields.find(|field| !FIELDS.contains(&field.as_str())) {
-            return Err(format!("unknown field {field:?}; known are {}", FIELDS.join(", ")));
+            return Err(format!("unknown field {field:?}; expected one of {}", FIELDS.join(", ")));
         }
         let to = value.get("to").unwrap_or(value).as_str();
-        let to = to.ok_or_else(|| format!("{EXPECTED}, alone or as \"to\" of an object"))?.parse()?;
+        let to = to.ok_or_else(|| format!("{EXPECTED}, either directly or in the field \"to\""))?.parse()?;
         let number = |field: &str, usual: u64, max: u64| {
             let number = value.get(field).map_or(Some(usual), Value::as_u64);
             let number = number.filter(|number| (1..=max).contains(number));
-            number.ok_or_else(|| format!("expected a whole number from 1 to {max} as {field:?}"))
+            number.ok_or_else(|| format!("{field:?} must be a whole number from 1 to {max}"))
         };
         let name = value.get("name").map_or(Some(name), Value::as_str).filter(|name| !name.is_empty());
         Ok(Self {
             to,
-            name: name.ok_or("expected a string that is not empty as \"name\"")?.to_owned(),
+            name: name.ok_or("\"name\" must be a non-empty string")?.to_owned(),
             shard: 1,
             every: Duration::from_millis(number("every_ms", 1000, 3_600_000)?),
             keep: Duration::from_secs(number("keep_days", 7, 36_500)? * 86_400),
@@ -114,7 +114,8 @@ impl Entry {
     #[doc(hidden)]
     pub fn read_backup(&self, id: &AgentId, value: &Value) -> Result<Backup, String> {
         if self.is_on_jetstream() {
-            return Err("a log on JetStream is kept by NATS: back up its streams there".to_owned());
+            return Err("a JetStream log is stored by NATS; back up its streams with the NATS tools instead"
+                .to_owned());
         }
         let name = match &self.log {
             LogChoice::Local => id.as_str(),
@@ -123,7 +124,7 @@ impl Entry {
                 let first = self.first_member(id).as_str();
                 first.rsplit_once('-').map(|(stem, _)| stem).filter(|stem| !stem.is_empty()).unwrap_or(first)
             }
-            _ => return Err("needs a log on the disks of boxes: \"log\": \"local\", or replicas".to_owned()),
+            _ => return Err("needs a log on disk; set \"log\": \"local\" or use replicas".to_owned()),
         };
         let part = self.part();
         let backup = Backup::read(value, part.as_ref().map_or(name, |part| &part.service))?;
@@ -145,10 +146,14 @@ pub(super) fn check(mistakes: &mut Mistakes<'_>, configuration: &Configuration, 
             configuration.agents.get(first).is_some_and(|first| first.attrs.0.get(BACKUP_ATTR) != value);
         let what = match value.map(|value| entry.read_backup(id, value)) {
             Some(Err(what)) => what,
-            _ if differs => format!("{first} has another \"backup\": all members of a log have the same"),
+            _ if differs => {
+                format!("{first} has a different \"backup\"; it must be the same for all members of a log")
+            }
             Some(Ok(backup)) => match *owners.entry((backup.log(), backup.to)).or_insert(first) {
                 owner if owner == first => continue,
-                owner => format!("the log of {owner} has the same name there; give one of them a \"name\""),
+                owner => format!(
+                    "the log of {owner} is backed up to the same place under the same name; give one of them a different \"name\""
+                ),
             },
             None => continue,
         };
@@ -196,13 +201,13 @@ mod tests {
         let local = |backup: Value| agent(&json!("local"), &backup);
         let member = |to: &str| agent(&json!({"members": ["a", "b"]}), &json!(to));
         for (entries, expected) in [
-            (json!({"a": local(json!("s3://key:sesame@bucket"))}), "AWS variables"),
+            (json!({"a": local(json!("s3://key:sesame@bucket"))}), "AWS environment variables"),
             (json!({"a": local(json!("https://key:sesame@host"))}), "s3://BUCKET"),
             (json!({"a": local(json!("s3:/bucket"))}), "s3://BUCKET"),
             (json!({"a": local(json!({"to": "x", "keep_days": 0}))}), "from 1 to"),
             (json!({"a": local(json!({"to": "x", "key": "sesame"}))}), "unknown field"),
             (json!({"a": agent(&json!("memory"), &json!("x"))}), "needs a log"),
-            (json!({"a": member("x"), "b": member("y")}), "a has another"),
+            (json!({"a": member("x"), "b": member("y")}), "a has a different"),
             (json!({"a": local(json!("x")), "b": local(json!({"to": "x", "name": "a"}))}), "same name"),
         ] {
             let mistake = logs(&entries).unwrap_err();

@@ -38,12 +38,14 @@ pub(super) fn clashes(configuration: &Configuration, boxes: impl Iterator<Item =
         for (setting, at) in [("control", settings.control_of(on)), ("http", http)] {
             let Some(at) = at else { continue };
             let Some(other) = taken.get(&at) else {
-                taken.insert(at, format!("the {setting} of box {on}"));
+                taken.insert(at, format!("the {setting} port of box {on}"));
                 continue;
             };
             let way_out = match setting {
-                "control" => "set another with \"control\" in an entry of type \"box\", or none with false",
-                _ => "choose another",
+                "control" => {
+                    "in an entry of type \"box\", set \"control\" to another address, or to false to disable it"
+                }
+                _ => "choose another port",
             };
             let at = hosts::shown(at);
             let what = format!("the {setting} port {at} of box {on} is taken by {other}; {way_out}");

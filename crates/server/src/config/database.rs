@@ -38,7 +38,7 @@ pub(crate) fn settings(database: &Database) -> Result<(Config, Verification), &'
     }
     base.parse::<Config>().map_err(|_| FORM)?;
     let config = format!("{base}?{}", others.join("&")).parse::<Config>();
-    let mut config = config.map_err(|_| "a parameter behind ? is not supported, or has a wrong value")?;
+    let mut config = config.map_err(|_| "a query parameter is unsupported or has an invalid value")?;
     if config.get_hosts().is_empty() {
         return Err(FORM);
     }

@@ -74,7 +74,10 @@ impl<'a> Places<'a> {
         let end = self.lines.get(line).copied().unwrap_or(self.text.len());
         let Some(found) = look_alike(&self.text[self.lines[line - 1]..end]) else { return String::new() };
         let seen = if found.is_whitespace() { String::new() } else { format!(" ({found})") };
-        format!("; the line has U+{:04X}{seen}: is a plain character meant?", u32::from(found))
+        format!(
+            "; the line has U+{:04X}{seen}, which looks like an ASCII character but is not",
+            u32::from(found)
+        )
     }
 
     /// The offset of byte `column` in line `line`, both starting at 1.

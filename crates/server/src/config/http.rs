@@ -108,7 +108,7 @@ fn address(node: &Node, on: BoxAddress) -> Result<SocketAddr, String> {
     let Value::Text(text) = &node.value else { return Err(format!("{EXPECTED}, found {}", node.sort())) };
     let at = hosts::socket_of(text).ok_or_else(|| format!("{EXPECTED}, not {text:?}"))?;
     if at.port() == 0 {
-        return Err(format!("nobody can find port 0 in {text:?}; {EXPECTED}"));
+        return Err(format!("port 0 is not allowed in {text:?}; {EXPECTED}"));
     }
     let ip: IpAddr = match hosts::name_of(at.ip()) {
         None => at.ip().to_canonical(),
@@ -126,7 +126,9 @@ fn users(node: &Node) -> Result<BTreeMap<String, String>, String> {
     let user = |member: &super::tree::Member| {
         let name = &member.name;
         if name.is_empty() || name.contains(|letter: char| letter == ':' || letter.is_control()) {
-            return Err(format!("{name:?} is no name of a user: it is empty, or has a colon"));
+            return Err(format!(
+                "{name:?} is not a valid user name: it is empty or contains a colon or a control character"
+            ));
         }
         match &member.node.value {
             Value::Text(password) if !password.is_empty() => Ok((name.clone(), password.clone())),
@@ -145,7 +147,7 @@ fn list(node: &Node, is_valid: fn(&str) -> bool, expected: &str) -> Result<Vec<S
     };
     let read = |node: &&Node| match &node.value {
         Value::Text(text) if is_valid(text) => Ok(text.clone()),
-        _ => Err(format!("expected {expected}, or a list of such")),
+        _ => Err(format!("expected {expected}, or a list of them")),
     };
     entries.iter().map(read).collect()
 }
@@ -205,11 +207,15 @@ mod tests {
         for (http, field, what) in [
             ("true", "", "expected an address and a port such as \"127.0.0.1:8080\", found true or false"),
             (r#""127.0.0.1""#, "", "expected an address"),
-            (r#""127.0.0.1:0""#, "", "nobody can find port 0"),
+            (r#""127.0.0.1:0""#, "", "port 0 is not allowed"),
             (r#""other.example:80""#, "", "\"other.example\" is not the name of this box"),
             (r#"{"tls": false}"#, ".at", "is missing"),
             (r#"{"at": "127.0.0.1:80", "user": {}}"#, ".user", "unknown field (do you mean \"users\"?)"),
-            (r#"{"at": "127.0.0.1:80", "users": {"a:b": "hush"}}"#, ".users", "\"a:b\" is no name of a user"),
+            (
+                r#"{"at": "127.0.0.1:80", "users": {"a:b": "hush"}}"#,
+                ".users",
+                "\"a:b\" is not a valid user name",
+            ),
             (r#"{"at": "127.0.0.1:80", "users": ["hush"]}"#, ".users", "expected names with passwords"),
             (
                 r#"{"at": "127.0.0.1:80", "tokens": ["hush hush"]}"#,
@@ -230,6 +236,6 @@ mod tests {
     fn the_port_must_be_free() {
         let taken = |http: &str| read_one("127.0.0.1:1", &format!(r#""http": "{http}""#)).expect_err("taken");
         assert!(taken("127.0.0.1:1")[0].contains("is taken by the box 127.0.0.1:1 itself"));
-        assert!(taken("0.0.0.0:10001")[0].contains("is taken by the control of box 127.0.0.1:1"));
+        assert!(taken("0.0.0.0:10001")[0].contains("is taken by the control port of box 127.0.0.1:1"));
     }
 }

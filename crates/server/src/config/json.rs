@@ -15,7 +15,9 @@ pub(super) fn parse(text: &str, places: &Places<'_>) -> Result<Node, Finding> {
     match parsed.map(|parsed| parsed.value) {
         Ok(Some(value)) => Ok(node(&value)),
         Ok(None) => Err(places.finding(text.len(), &[], "expected an object, found nothing")),
-        Err(error) => Err(places.finding(error.range().start, &[], format!("no JSON: {}", error.kind()))),
+        Err(error) => {
+            Err(places.finding(error.range().start, &[], format!("invalid JSON: {}", error.kind())))
+        }
     }
 }
 
@@ -24,7 +26,7 @@ fn syntax(error: &serde_json::Error, places: &Places<'_>) -> Finding {
     let at = places.at(error.line(), error.column());
     let what = error.to_string();
     let what = what.rsplit_once(" at line ").map_or(what.as_str(), |(what, _)| what);
-    places.finding(at, &[], format!("no JSON: {what}{}", places.look_alike(at)))
+    places.finding(at, &[], format!("invalid JSON: {what}{}", places.look_alike(at)))
 }
 
 /// Replaces comments (`//`, `#` and `/* */`) and trailing commas with spaces, so that all other text keeps
@@ -154,7 +156,7 @@ mod tests {
             ("{\"a\": 'x'}", "1:7"),
         ] {
             let error = json(text).expect_err(text).to_string();
-            assert!(error.starts_with(place) && error.contains("no JSON: "), "{text}: {error}");
+            assert!(error.starts_with(place) && error.contains("invalid JSON: "), "{text}: {error}");
         }
         let deep = "[".repeat(100_000);
         assert!(json(&deep).expect_err("deep").what.contains("recursion limit"));
@@ -172,9 +174,12 @@ mod tests {
 
     #[test]
     fn characters_of_word_processors_are_named() {
-        let error = json("{\n\u{201c}a\u{201d}: 1}").expect_err("no JSON").to_string();
-        assert!(error.starts_with("2:1: no JSON: "), "{error}");
-        assert!(error.ends_with("; the line has U+201C (“): is a plain character meant?"), "{error}");
+        let error = json("{\n\u{201c}a\u{201d}: 1}").expect_err("invalid JSON").to_string();
+        assert!(error.starts_with("2:1: invalid JSON: "), "{error}");
+        assert!(
+            error.ends_with("; the line has U+201C (“), which looks like an ASCII character but is not"),
+            "{error}"
+        );
     }
 
     /// Texts that are almost JSON.

@@ -122,24 +122,24 @@ const NAMES: [&str; 8] = [
 /// Parses the object form of the `log` attribute.
 fn shared(log: &Map<String, Value>) -> Result<SharedLog, Mistake> {
     if let Some(name) = log.keys().find(|name| !NAMES.contains(&name.as_str())) {
-        return Err(in_log(name, format!("unknown field; known are {}", NAMES.join(", "))));
+        return Err(in_log(name, format!("unknown field; expected one of {}", NAMES.join(", "))));
     }
     #[cfg(feature = "full")]
     jetstream::JetStreamChoice::of(log)?;
     if log.contains_key(JETSTREAM) && !cfg!(feature = "full") {
-        return Err(in_log(JETSTREAM, "needs a program that is built with the feature `full`"));
+        return Err(in_log(JETSTREAM, "is not available in this build; it needs the feature `full`"));
     }
     // For a JetStream log, `members` may be omitted. They are inferred once all entries are read.
     let members = ids(log, "members")?.or_else(|| log.contains_key(JETSTREAM).then(BTreeSet::new));
-    let members = members.ok_or_else(|| in_log("members", "is needed and missing"))?;
+    let members = members.ok_or_else(|| in_log("members", "is required"))?;
     let voters = ids(log, "voters")?.unwrap_or_else(|| members.clone());
     if let Some(stray) = voters.difference(&members).next() {
-        return Err(in_log("voters", format!("{stray} has a vote and is none of the members")));
+        return Err(in_log("voters", format!("{stray} is a voter but is not listed in \"members\"")));
     }
     let mut numbers = BTreeMap::new();
     for id in &members {
         if let Some(other) = numbers.insert(MemberId::of(id.as_str()), id) {
-            let what = format!("{other} and {id} would have one number; give one of them another id");
+            let what = format!("{other} and {id} hash to the same member id; rename one of them");
             return Err(in_log("members", what));
         }
     }
@@ -164,16 +164,16 @@ fn in_log(name: &str, what: impl Into<String>) -> Mistake {
 
 fn ids(log: &Map<String, Value>, name: &str) -> Result<Option<BTreeSet<AgentId>>, Mistake> {
     let Some(value) = log.get(name) else { return Ok(None) };
-    let wrong = || in_log(name, format!("expected a list of the ids of agents, found {value}"));
+    let wrong = || in_log(name, format!("expected a list of agent ids, found {value}"));
     let list = value.as_array().ok_or_else(wrong)?;
     if list.is_empty() {
-        return Err(in_log(name, "names nobody; name the agents that belong to the log"));
+        return Err(in_log(name, "is empty; list the agents that belong to the log"));
     }
     let mut ids = BTreeSet::new();
     for id in list {
         let id: AgentId = id.as_str().ok_or_else(wrong)?.parse().map_err(|_| wrong())?;
         if let Some(twice) = ids.replace(id) {
-            return Err(in_log(name, format!("names {twice} twice")));
+            return Err(in_log(name, format!("lists {twice} twice")));
         }
     }
     Ok(Some(ids))
@@ -252,7 +252,7 @@ fn shared_by(entry: &Entry) -> Option<&SharedLog> {
 /// Reports an explicit route that has the name of the implicit route between members.
 fn check_route(mistakes: &mut Mistakes<'_>, member: &Member, id: &AgentId) {
     if let Some(route) = member.node.member("routes").and_then(|routes| routes.node.member(LOG_ROUTE)) {
-        let what = "is made of the members of the replicated log; take it away";
+        let what = "is generated automatically for the members of a replicated log; remove it";
         mistakes.report(route.at, &[id.as_str(), "routes", LOG_ROUTE], what);
     }
 }
@@ -273,7 +273,7 @@ fn check_members(
     };
     let kind = configuration.agents.get(id).map(|entry| entry.kind.clone()).unwrap_or_default();
     if !log.members.contains(id) {
-        report(mistakes, format!("an agent belongs to its own log, and {id} is not among these"));
+        report(mistakes, format!("must include {id} itself"));
     }
     for other in log.members.iter().filter(|other| *other != id) {
         let Some(entry) = configuration.agents.get(other) else {
@@ -286,12 +286,15 @@ fn check_members(
         };
         if entry.kind != kind {
             let what = format!(
-                "{other} is of type {:?}, and all members of a log are of one type, here {kind:?}",
+                "{other} is of type {:?}, but all members of a log must have the same type, here {kind:?}",
                 entry.kind
             );
             report(mistakes, what);
         } else if alike.binary_search_by_key(&other, |(id, _)| id).is_err() {
-            report(mistakes, format!("{other} has another \"log\": all members of a log have the same"));
+            report(
+                mistakes,
+                format!("{other} has a different \"log\"; it must be the same for all members of a log"),
+            );
         }
     }
 }

@@ -54,7 +54,11 @@ impl<'a> Mistakes<'a> {
         for member in members.iter().filter(|member| !known.contains(&member.name.as_str())) {
             let near = self.near(&member.name, known.iter().copied());
             let field: Vec<&str> = field.iter().copied().chain([member.name.as_str()]).collect();
-            self.report(member.at, &field, format!("unknown field{near}; known are {}", known.join(", ")));
+            self.report(
+                member.at,
+                &field,
+                format!("unknown field{near}; expected one of {}", known.join(", ")),
+            );
         }
     }
 

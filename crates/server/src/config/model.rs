@@ -24,7 +24,7 @@ pub struct AgentId(Arc<str>);
 
 /// A string that is not a valid agent id.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("an agent's id has 1 to {ID_BYTES_MAX} letters, digits or characters of \"-_.@/\"; {0:?} has not")]
+#[error("invalid agent id {0:?}: expected 1 to {ID_BYTES_MAX} letters, digits or characters from \"-_.@/\"")]
 pub struct IdError(pub String);
 
 impl AgentId {

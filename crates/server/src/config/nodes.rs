@@ -361,14 +361,13 @@ mod tests {
         assert_eq!(
             with(r#"{"certificate": "", "authority": "a", "links": true}"#),
             [
-                "1:9: tls.key: is missing; expected the name of a file in PEM form",
-                "1:25: tls.certificate: expected a text that is not empty, found a string",
-                "1:47: tls.links: unknown name; known are certificate, key, authority (case does not matter)"
+                "1:9: tls.key: is missing; expected the path of a PEM file",
+                "1:25: tls.certificate: expected a non-empty string, found a string",
+                "1:47: tls.links: unknown field; expected one of certificate, key, authority (case does not matter)"
             ]
         );
         let one = EAST.replace("4201}", "4201, \"tls\": \"here\"}");
-        let what =
-            "5:13: nodes.1.tls: is missing; other servers have one, and all of a cluster encrypt, or none";
+        let what = "5:13: nodes.1.tls: is missing; other servers use TLS, and a cluster must use it on all servers or none";
         assert_eq!(mistakes(&one), [what]);
     }
 
@@ -402,7 +401,9 @@ mod tests {
         ]"#;
         assert_eq!(
             mistakes(list),
-            ["3:99: nodes.1.secret: is another one than in line 2; all servers of a cluster have the same"]
+            [
+                "3:99: nodes.1.secret: differs from the value in line 2; it must be the same for all servers of a cluster"
+            ]
         );
         let nodes = read_nodes(&list.replace("\"t\"", "\"s\""), Format::Json).expect("right");
         assert_eq!((nodes.group_tag.as_str(), nodes.secret.as_deref()), ("g", Some("s")));
@@ -429,7 +430,7 @@ mod tests {
         reader.nodes(&json::parse(text, &places).expect("JSON"));
         let warning = reader.mistakes().expect("no mistakes").expect("a warning");
         let names = "routing (line 2), internalNode (line 4), heartbeatDt (line 4), mongoPort (line 5), monitorConnections (line 5)";
-        assert_eq!(warning, format!("names that are not known are passed over: {names}"));
+        assert_eq!(warning, format!("ignoring {names}"));
     }
 
     #[test]
@@ -459,13 +460,13 @@ mod tests {
         let found = mistakes(text);
         let expected = [
             "1:1: groupTag: is missing",
-            "1:1: secret: is missing; other clusters have to know one",
+            "1:1: secret: is missing; connecting to other clusters requires a shared secret",
             "3:17: nodes.0.clientPort: is missing",
             "3:56: nodes.0.internalPort: expected a port, a whole number from 1 to 65535, found 70000",
-            "4:35: nodes.1.host: expected a text that is not empty, found a string",
-            "4:75: nodes.1.colour: unknown name; known are id, host,",
+            "4:35: nodes.1.host: expected a non-empty string, found a string",
+            "4:75: nodes.1.colour: unknown field; expected one of id, host,",
             "5:17: nodes.2: expected an object with id, host, internalPort and clientPort, found a number",
-            "7:35: clusters.west: expected a text such as \"127.0.0.1:4201\"",
+            "7:35: clusters.west: expected a string such as \"127.0.0.1:4201\"",
         ];
         assert_eq!(found.len(), expected.len(), "{found:#?}");
         for (found, expected) in found.iter().zip(expected) {
@@ -476,9 +477,13 @@ mod tests {
                 .contains(&"1:11: nodes: is empty; expected an object for each server".to_owned())
         );
         let twice = EAST.replace("4202", "4102").replace("\"two\"", "1");
-        assert!(mistakes(&twice).iter().any(|what| what.contains("nodes.1.id: \"1\" is another server's")));
-        assert!(mistakes(&twice).iter().any(|what| what.contains("somebody else listens at localhost:4102")));
-        assert!(mistakes("{").iter().any(|what| what.contains("no JSON")));
+        assert!(
+            mistakes(&twice)
+                .iter()
+                .any(|what| what.contains("nodes.1.id: \"1\" is already the id of another server"))
+        );
+        assert!(mistakes(&twice).iter().any(|what| what.contains("localhost:4102 is used more than once")));
+        assert!(mistakes("{").iter().any(|what| what.contains("invalid JSON")));
     }
 
     proptest! {

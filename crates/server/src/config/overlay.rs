@@ -69,7 +69,7 @@ impl OverlayChoice {
                 format!("expected {{\"at\": \"<ip>:<port>\", \"routes\": {{...}}, ...}}, found {value}");
             return Err(Mistake::in_attr(OVERLAY_ATTR, what));
         };
-        let missing = |name| wrong(name, "is needed and missing");
+        let missing = |name| wrong(name, "is required");
         let at: SocketAddr = field("at", fields.get("at").ok_or_else(|| missing("at"))?)?;
         let (mut settings, mut routes) = (MemberSettings::new(at), BTreeMap::new());
         for (name, value) in fields {
@@ -107,14 +107,17 @@ impl OverlayChoice {
                 "keep_alive_ms" => *keep_alive = ms(name, value)?,
                 "timeout_ms" => *timeout = ms(name, value)?,
                 "optimise_period_ms" => *optimise_period = ms(name, value)?,
-                _ => return Err(wrong(name, format!("unknown field; known are {NAMES}"))),
+                _ => return Err(wrong(name, format!("unknown field; expected one of {NAMES}"))),
             }
         }
         if routes.is_empty() {
             return Err(missing("routes"));
         }
         if let Some((name, _)) = routes.iter().find(|(_, port)| **port == Port::LOG) {
-            return Err(wrong("routes", format!("{name}: port {} is for replicated logs", Port::LOG)));
+            return Err(wrong(
+                "routes",
+                format!("{name}: port {} is reserved for replicated logs", Port::LOG),
+            ));
         }
         settings.check().map_err(|what| Mistake::in_attr(OVERLAY_ATTR, what))?;
         Ok(Some(Self { settings, routes }))
@@ -158,8 +161,8 @@ mod tests {
     fn mistakes_name_their_field() {
         for (json, field) in [
             (r#"{"overlay": 1}"#, "attrs.overlay: expected"),
-            (r#"{"overlay": {"routes": {"peers": 1}}}"#, "attrs.overlay.at: is needed"),
-            (r#"{"overlay": {"at": "127.0.0.1:1"}}"#, "attrs.overlay.routes: is needed"),
+            (r#"{"overlay": {"routes": {"peers": 1}}}"#, "attrs.overlay.at: is required"),
+            (r#"{"overlay": {"at": "127.0.0.1:1"}}"#, "attrs.overlay.routes: is required"),
             (
                 r#"{"overlay": {"at": "127.0.0.1:1", "routes": {"a": 1}, "jion": []}}"#,
                 "attrs.overlay.jion: unknown",

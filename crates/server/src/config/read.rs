@@ -140,7 +140,7 @@ impl<'a> Reader<'a> {
         let id = member.name.as_str();
         self.mistakes.unknown_names(member.node.members().unwrap_or_default(), &[id], &FIELDS);
         if let Some(routes) = member.node.member("routes") {
-            self.mistakes.report(routes.at, &[id, "routes"], "the settings of a box have no routes");
+            self.mistakes.report(routes.at, &[id, "routes"], "an entry of type \"box\" cannot have routes");
         }
         let Some(on) = self.address(member) else { return };
         let defaults = BoxSettings::default_of(on);
@@ -149,7 +149,7 @@ impl<'a> Reader<'a> {
             _ => defaults,
         };
         if let Some(before) = settings_of.get(&on) {
-            let what = format!("{on} has its settings in {before:?} already; bring the two together");
+            let what = format!("{on} already has settings in {before:?}; merge the two entries");
             return self.mistakes.report(member.at, &[id], what);
         }
         for (name, places) in [("control", &mut self.boxes), ("http", &mut self.http)] {
@@ -211,7 +211,7 @@ impl<'a> Reader<'a> {
     /// Lists the known types, for error messages.
     fn types(&self) -> String {
         let names: Vec<&str> = self.registry.current_names().collect();
-        format!("types of agents are {}, and {BOX_TYPE:?} for the settings of a box", names.join(", "))
+        format!("the agent types are {}, and {BOX_TYPE:?} for the settings of a box", names.join(", "))
     }
 
     /// Reads the box of an entry.
@@ -221,7 +221,7 @@ impl<'a> Reader<'a> {
             self.mistakes.report(
                 member.at,
                 &field,
-                "is missing; name the box on which this is, such as \"127.0.0.1:4000\"",
+                "is missing; expected the address of a box, such as \"127.0.0.1:4000\"",
             );
             return None;
         };
@@ -279,7 +279,7 @@ impl<'a> Reader<'a> {
                 self.mistakes.report(
                     route.at,
                     &field,
-                    "the name of a route has 1 to 64 letters, digits or \"-_.@/\"",
+                    "invalid route name: expected 1 to 64 letters, digits or characters from \"-_.@/\"",
                 );
             }
             routes.insert(route.name.clone(), self.targets(route, &field, agents));
@@ -300,7 +300,7 @@ impl<'a> Reader<'a> {
             self.mistakes.report(
                 route.node.at,
                 field,
-                "leads to nobody; name an agent and its port, or take the route away",
+                "has no targets; add an agent and its port, or remove the route",
             );
         }
         for target in members {
@@ -312,7 +312,7 @@ impl<'a> Reader<'a> {
                     self.mistakes.report(
                         target.at,
                         &field,
-                        format!("{name:?} holds the settings of a box and is no agent"),
+                        format!("{name:?} is not an agent; it holds the settings of a box"),
                     );
                 }
                 None => {
@@ -325,7 +325,7 @@ impl<'a> Reader<'a> {
             let port = target.node.word().filter(|_| matches!(target.node.value, Value::Number(_)));
             match (name.parse(), port.and_then(|port| port.parse().ok())) {
                 (Ok(_), Some(port)) if Port(port) == Port::LOG => {
-                    let what = format!("port {port} is for the members of replicated logs; choose another");
+                    let what = format!("port {port} is reserved for replicated logs; choose another port");
                     self.mistakes.report(target.node.at, &field, what);
                 }
                 (Ok(id), Some(port)) => {
@@ -368,7 +368,7 @@ impl<'a> Reader<'a> {
         let of_overlay: Vec<String> =
             overlay.into_iter().flat_map(|choice| choice.routes.into_keys()).collect();
         if let Some(name) = of_overlay.iter().find(|name| routes.contains_key(*name)) {
-            let what = format!("route {name:?} is one of the agent's own routes as well");
+            let what = format!("route {name:?} is also defined in the agent's \"routes\"");
             self.mistakes.report_in(member, &Mistake::in_attr(OVERLAY_ATTR, what), true);
         }
         let mut names: Vec<String> = routes.keys().cloned().chain(of_overlay).collect();

@@ -173,14 +173,14 @@ fn read<'a>(mistakes: &mut Mistakes<'_>, registry: &Registry, entry: &'a Member)
     if let Some((at, count)) = replicas.filter(|(_, count)| *count as usize > usable_count) {
         let which = if usable_count < boxes.len() { " that are not drained or gone" } else { "" };
         let what = format!(
-            "{count} replicas need as many boxes, and \"boxes\" has {usable_count}{which}: if two were on one, both would be lost with it"
+            "{count} replicas need as many boxes, but \"boxes\" has {usable_count}{which}; two replicas on one box would fail together"
         );
         mistakes.report(at, &[id, "replicas"], what);
     }
     let has_fronts = registry.division(kind).is_some();
     let own_fronts = registry.own_fronts(kind);
     if let Some((at, _)) = shards.filter(|(_, count)| *count > 1 && !has_fronts && own_fronts.is_none()) {
-        let what = format!("the messages of type {kind:?} name no key by which it could be divided");
+        let what = format!("type {kind:?} cannot be sharded, because its messages have no key");
         mistakes.report(at, &[id, "shards"], what);
     }
     let before = mistakes.count();
@@ -191,7 +191,7 @@ fn read<'a>(mistakes: &mut Mistakes<'_>, registry: &Registry, entry: &'a Member)
         // Require one box per shard: if adding a box moved a shard with a local log, the shard would lose its
         // records.
         let what = format!(
-            "{shards} shards need as many boxes, and here are {}: without \"replicas\" each has a box of its own",
+            "{shards} shards need as many boxes, but \"boxes\" has {}; without \"replicas\", each shard needs its own box",
             boxes.len()
         );
         let at = entry.node.member("boxes").map_or(entry.at, |boxes| boxes.node.at);
@@ -235,7 +235,11 @@ fn read_boxes(mistakes: &mut Mistakes<'_>, entry: &Member) -> Option<Vec<Option<
     let (name, nodes) = match (entry.node.member("boxes"), entry.node.member("box")) {
         (Some(boxes), one) => {
             if let Some(one) = one {
-                mistakes.report(one.at, &[id, "box"], "the entry has \"boxes\"; take one of the two away");
+                mistakes.report(
+                    one.at,
+                    &[id, "box"],
+                    "cannot be combined with \"boxes\"; remove one of the two",
+                );
             }
             let Value::List(nodes) = &boxes.node.value else {
                 let what =
@@ -244,13 +248,14 @@ fn read_boxes(mistakes: &mut Mistakes<'_>, entry: &Member) -> Option<Vec<Option<
                 return None;
             };
             if nodes.is_empty() {
-                mistakes.report(boxes.node.at, &[id, "boxes"], "names no box");
+                mistakes.report(boxes.node.at, &[id, "boxes"], "is empty; list at least one box");
             }
             ("boxes", nodes.as_slice())
         }
         (None, Some(one)) => ("box", std::slice::from_ref(&one.node)),
         (None, None) => {
-            let what = "is missing; list the boxes for it, such as [\"127.0.0.1:4000\", \"127.0.0.1:4001\"]";
+            let what =
+                "is missing; list the boxes of the service, such as [\"127.0.0.1:4000\", \"127.0.0.1:4001\"]";
             mistakes.report(entry.at, &[id, "boxes"], what);
             return None;
         }
@@ -261,7 +266,7 @@ fn read_boxes(mistakes: &mut Mistakes<'_>, entry: &Member) -> Option<Vec<Option<
         let read = text(node).filter(|text| !text.is_empty()).map(BoxAddress::read);
         match read {
             Some(Ok(on)) if boxes.contains(&Some(on)) => {
-                mistakes.report(node.at, &[id, name], format!("names {on} twice"));
+                mistakes.report(node.at, &[id, name], format!("lists {on} twice"));
             }
             Some(Ok(on)) => boxes.push(Some(on)),
             None if matches!(node.value, Value::Null) || text(node) == Some("") => boxes.push(None),
@@ -296,12 +301,12 @@ fn read_drain(
             None => mistakes.report(
                 node.at,
                 &field,
-                "expected one of \"boxes\": a box stays there until it is drained",
+                "expected one of the addresses in \"boxes\"; keep a box listed there until it is drained",
             ),
         }
     }
     if !is_replicated && usable.contains(&false) {
-        mistakes.report(entry.at, &field[..1], "only a service with \"replicas\" can give up a box");
+        mistakes.report(entry.at, &field[..1], "only a service with \"replicas\" can drain or remove a box");
     }
     usable
 }
@@ -313,22 +318,22 @@ fn check_log(mistakes: &mut Mistakes<'_>, entry: &Member, is_replicated: bool) {
     let field = [id, "attrs", LOG_ATTR];
     match log {
         None if !is_replicated => {
-            let what = "a service on several boxes needs a log: say how many \"replicas\" agree on it, or \"log\": \"local\"";
+            let what = "a service on several boxes needs a log; set \"replicas\", or set \"log\": \"local\"";
             mistakes.report(entry.at, &[id], what);
         }
         None => {}
         Some(log) if log.node.members().is_some() != is_replicated => {
             let what = if is_replicated {
-                "the replicas share a log; take this away, or give its options, such as {\"reads\": \"lease\"}"
+                "the replicas share a log; remove this attribute, or set it to options such as {\"reads\": \"lease\"}"
             } else {
-                "say how many \"replicas\" share the log, or write \"local\""
+                "a replicated log needs \"replicas\"; add that field, or set this to \"local\""
             };
             mistakes.report(log.node.at, &field, what);
         }
         Some(log) => {
             for name in ["members", "voters"] {
                 if let Some(stray) = log.node.member(name) {
-                    let what = "follows from \"replicas\" and \"boxes\"; take it away";
+                    let what = "is derived from \"replicas\" and \"boxes\"; remove it";
                     mistakes.report(stray.at, &[id, "attrs", LOG_ATTR, name], what);
                 }
             }

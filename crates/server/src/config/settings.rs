@@ -154,7 +154,7 @@ fn control(node: &Node) -> Result<Option<SocketAddr>, String> {
             Ok(address) if address.port() != 0 => {
                 Ok(Some(SocketAddr::new(address.ip().to_canonical(), address.port())))
             }
-            Ok(_) => Err(format!("nobody can find port 0 in {text:?}; {expected}")),
+            Ok(_) => Err(format!("port 0 is not allowed in {text:?}; {expected}")),
             Err(_) => Err(format!("{expected}, not {text:?}")),
         },
         _ => Err(format!("{expected}, found {}", node.sort())),
@@ -164,7 +164,7 @@ fn control(node: &Node) -> Result<Option<SocketAddr>, String> {
 fn text(node: &Node, what: &str) -> Result<String, String> {
     match &node.value {
         Value::Text(text) if !text.is_empty() && !text.contains('\0') => Ok(text.clone()),
-        Value::Text(_) => Err(format!("expected the name of a {what}; this is none")),
+        Value::Text(_) => Err(format!("expected the name of a {what}, which cannot be empty or contain NUL")),
         _ => Err(format!("expected the name of a {what} as a string, found {}", node.sort())),
     }
 }

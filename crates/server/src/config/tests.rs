@@ -130,22 +130,19 @@ fn mistakes_about_a_replicated_log_are_reported_with_advice() {
         ),
         (
             r#"{"member": ["a"]}"#,
-            "a.attrs.log.member: unknown field; known are members, voters, election_ms, heartbeat_ms, reads, compact_bytes, keep_after_ms, jetstream",
+            "a.attrs.log.member: unknown field; expected one of members, voters, election_ms, heartbeat_ms, reads, compact_bytes, keep_after_ms, jetstream",
         ),
-        ("{}", "a.attrs.log.members: is needed and missing"),
+        ("{}", "a.attrs.log.members: is required"),
         (
             r#"{"members": ["a", "b"], "compact_bytes": "1 MiB"}"#,
             r#"a.attrs.log.compact_bytes: expected a whole number of bytes, at least 1, found "1 MiB""#,
         ),
-        (r#"{"members": []}"#, "a.attrs.log.members: names nobody; name the agents that belong to the log"),
-        (
-            r#"{"members": ["a", 1]}"#,
-            r#"a.attrs.log.members: expected a list of the ids of agents, found ["a",1]"#,
-        ),
-        (r#"{"members": ["a", "b", "a"]}"#, "a.attrs.log.members: names a twice"),
+        (r#"{"members": []}"#, "a.attrs.log.members: is empty; list the agents that belong to the log"),
+        (r#"{"members": ["a", 1]}"#, r#"a.attrs.log.members: expected a list of agent ids, found ["a",1]"#),
+        (r#"{"members": ["a", "b", "a"]}"#, "a.attrs.log.members: lists a twice"),
         (
             r#"{"members": ["a"], "voters": ["b"]}"#,
-            "a.attrs.log.voters: b has a vote and is none of the members",
+            "a.attrs.log.voters: b is a voter but is not listed in \"members\"",
         ),
         (
             r#"{"members": ["a", "b"], "reads": "now"}"#,
@@ -163,7 +160,7 @@ fn mistakes_about_a_replicated_log_are_reported_with_advice() {
     for (log, expected) in cases {
         assert_eq!(wrong_logs(log, good)[0], expected);
     }
-    let same = "has another \"log\": all members of a log have the same";
+    let same = "has a different \"log\"; it must be the same for all members of a log";
     assert_eq!(
         wrong_logs(good, r#"{"members": ["a", "b"], "reads": "lease"}"#),
         [format!("a.attrs.log.members: b {same}"), format!("b.attrs.log.members: a {same}")]
@@ -174,7 +171,7 @@ fn mistakes_about_a_replicated_log_are_reported_with_advice() {
         [
             r#"a.attrs.log.members: there is no agent "bb""#.to_owned(),
             format!("b.attrs.log.members: a {same}"),
-            "b.attrs.log.members: an agent belongs to its own log, and b is not among these".to_owned(),
+            "b.attrs.log.members: must include b itself".to_owned(),
         ]
     );
     let text = r#"{
@@ -185,10 +182,10 @@ fn mistakes_about_a_replicated_log_are_reported_with_advice() {
     assert_eq!(
         wrong(text),
         [
-            r#"2:82: a.attrs.log.members: b is of type "dummy", and all members of a log are of one type, here "open""#,
-            "3:26: a.routes.log: is made of the members of the replicated log; take it away",
-            "3:54: a.routes.x.b: port 65535 is for the members of replicated logs; choose another",
-            r#"4:83: b.attrs.log.members: a is of type "open", and all members of a log are of one type, here "dummy""#,
+            r#"2:82: a.attrs.log.members: b is of type "dummy", but all members of a log must have the same type, here "open""#,
+            "3:26: a.routes.log: is generated automatically for the members of a replicated log; remove it",
+            "3:54: a.routes.x.b: port 65535 is reserved for replicated logs; choose another port",
+            r#"4:83: b.attrs.log.members: a is of type "open", but all members of a log must have the same type, here "dummy""#,
         ]
     );
 }
@@ -300,19 +297,19 @@ fn all_mistakes_are_reported_at_once_with_their_positions() {
   "d": 1
 }"#;
     assert_eq!(wrong(text), [
-        "2:17: a.type: unknown type \"dumy\" (do you mean \"dummy\"?); types of agents are TYPES, and \"box\" for the settings of a box"
+        "2:17: a.type: unknown type \"dumy\" (do you mean \"dummy\"?); the agent types are TYPES, and \"box\" for the settings of a box"
             .replace("TYPES", &registry().current_names().collect::<Vec<_>>().join(", ")),
         "2:32: a.box: expected an address and a port, such as 127.0.0.1:4000 or [::1]:4000, not \"10.0.0:1\"".to_owned(),
-        "2:44: a.routs: unknown field (do you mean \"routes\"?); known are type, box, attrs, routes, replicas, shards, boxes".to_owned(),
-        "3:3: b c: an agent's id has 1 to 64 letters, digits or characters of \"-_.@/\"; \"b c\" has not".to_owned(),
-        "3:3: b c.box: is missing; name the box on which this is, such as \"127.0.0.1:4000\"".to_owned(),
+        "2:44: a.routs: unknown field (do you mean \"routes\"?); expected one of type, box, attrs, routes, replicas, shards, boxes".to_owned(),
+        "3:3: b c: invalid agent id \"b c\": expected 1 to 64 letters, digits or characters from \"-_.@/\"".to_owned(),
+        "3:3: b c.box: is missing; expected the address of a box, such as \"127.0.0.1:4000\"".to_owned(),
         "4:67: d.attrs.number: invalid type: string \"x\", expected u64".to_owned(),
         "5:27: d.routes.to.aa: there is no agent \"aa\"".to_owned(),
-        "5:36: d.routes.to.s: \"s\" holds the settings of a box and is no agent".to_owned(),
+        "5:36: d.routes.to.s: \"s\" is not an agent; it holds the settings of a box".to_owned(),
         "5:49: d.routes.to.a: expected a port, a whole number from 0 to 65535, found 70000".to_owned(),
-        "5:65: d.routes.none: leads to nobody; name an agent and its port, or take the route away".to_owned(),
-        "6:46: s.routes: the settings of a box have no routes".to_owned(),
-        "7:3: d: this name stands here a second time, first in line 4; take one of the two away".to_owned(),
+        "5:65: d.routes.none: has no targets; add an agent and its port, or remove the route".to_owned(),
+        "6:46: s.routes: an entry of type \"box\" cannot have routes".to_owned(),
+        "7:3: d: duplicate key, first defined in line 4; remove one of the two".to_owned(),
     ]);
 }
 
@@ -328,7 +325,7 @@ fn invalid_values_are_reported() {
         assert!(wrong.starts_with("a.routes.x.a: expected a port"), "{wrong}");
     }
     assert!(
-        wrong_fields("\"routes\": {\"a b\": {\"a\": 1}}").starts_with("a.routes.a b: the name of a route")
+        wrong_fields("\"routes\": {\"a b\": {\"a\": 1}}").starts_with("a.routes.a b: invalid route name")
     );
     assert_eq!(
         wrong_fields("\"attrs\": {\"log\": \"disk\"}"),
@@ -340,7 +337,7 @@ fn invalid_values_are_reported() {
     );
     assert_eq!(
         wrong_fields("\"attrs\": {\"any\": [{\"x\": 1, \"x\": 2}]}"),
-        "a.attrs.any.x: this name stands here a second time, first in line 1; take one of the two away"
+        "a.attrs.any.x: duplicate key, first defined in line 1; remove one of the two"
     );
     assert!(
         wrong("{\"a\": {\"type\": 3, \"box\": 4}}")[0].contains("a.type: expected a string, found a number")
@@ -353,7 +350,7 @@ fn invalid_settings_are_reported() {
     for (attrs, begin) in [
         ("\"control\": true", "s.attrs.control: expected an address and a port such as"),
         ("\"control\": \"127.0.0.1\"", "s.attrs.control: expected an address and a port such as"),
-        ("\"control\": \"127.0.0.1:0\"", "s.attrs.control: nobody can find port 0"),
+        ("\"control\": \"127.0.0.1:0\"", "s.attrs.control: port 0 is not allowed"),
         ("\"data\": \"\"", "s.attrs.data: expected the name of a folder"),
         ("\"loss\": 1.5", "s.attrs.loss: expected a probability between 0 and 1"),
         (
@@ -373,10 +370,7 @@ fn invalid_settings_are_reported() {
 #[test]
 fn two_boxes_cannot_share_an_address() {
     let twice = r#"{"s": {"type": "box", "box": "127.0.0.1:1"}, "t": {"type": "box", "box": "[::ffff:127.0.0.1]:1"}}"#;
-    assert_eq!(
-        wrong(twice),
-        ["1:46: t: 127.0.0.1:1 has its settings in \"s\" already; bring the two together"]
-    );
+    assert_eq!(wrong(twice), ["1:46: t: 127.0.0.1:1 already has settings in \"s\"; merge the two entries"]);
     let clash = |control: &str, other: &str| {
         let text = format!(
             r#"{{"s": {{"type": "box", "box": "127.0.0.1:1", "attrs": {{"control": "{control}"}}}}, "a": {{"type": "dummy", "box": "{other}"}}}}"#
@@ -394,7 +388,7 @@ fn two_boxes_cannot_share_an_address() {
     assert!(wrong.contains("taken by the box 127.0.0.1:1 itself"), "{wrong}");
     let wrong = clash("127.0.0.1:10002", "127.0.0.1:2").expect_err("the other's control port by default");
     assert!(
-        wrong.contains("127.0.0.1:10002 of box 127.0.0.1:2 is taken by the control of box 127.0.0.1:1"),
+        wrong.contains("127.0.0.1:10002 of box 127.0.0.1:2 is taken by the control port of box 127.0.0.1:1"),
         "{wrong}"
     );
 }

@@ -20,7 +20,7 @@ pub(super) fn parse(text: &str, places: &Places<'_>) -> Result<Node, Vec<Finding
         let at = error.span().map_or(text.len(), |span| span.start);
         let what = error.message().replace('\n', "; ");
         let look_alike = look_alikes.entry(places.line(at)).or_insert_with(|| places.look_alike(at));
-        places.finding(at, &[], format!("no TOML: {what}{look_alike}"))
+        places.finding(at, &[], format!("invalid TOML: {what}{look_alike}"))
     };
     Err(errors.iter().map(finding).collect())
 }
@@ -104,8 +104,8 @@ mod tests {
         assert_eq!(
             texts,
             [
-                "2:8: a.when: a date or time is no value of JSON; write a string",
-                "3:9: a.never: a number that is not finite is no value of JSON; write a string",
+                "2:8: a.when: a date or time is not supported; write it as a string",
+                "3:9: a.never: a number that is not finite is not supported; write it as a string",
             ]
         );
     }

@@ -126,7 +126,7 @@ impl Node {
                 findings.push(places.finding(
                     self.at,
                     &field,
-                    format!("{name} is no value of JSON; write a string"),
+                    format!("{name} is not supported; write it as a string"),
                 ));
                 serde_json::Value::Null
             }
@@ -151,7 +151,7 @@ impl Node {
                     } else {
                         let path: Vec<&str> = field.iter().map(String::as_str).collect();
                         let what = format!(
-                            "this name stands here a second time, first in line {}; take one of the two away",
+                            "duplicate key, first defined in line {}; remove one of the two",
                             places.line(before)
                         );
                         findings.push(places.finding(member.at, &path, what));

@@ -17,7 +17,7 @@ use super::Reactor;
 use crate::server::{Action, ListenerId, Server};
 
 /// The error for requests that need the feature `full`.
-const ABSENT: &str = "this ovid was built for the lab alone; `cargo build --release` builds all of it";
+const ABSENT: &str = "this build of ovid supports only the lab; run `cargo build --release` for a full build";
 
 /// This build has no helper threads.
 #[derive(Debug, Default)]

@@ -134,7 +134,8 @@ impl Watched {
                 drop::<Sender<()>>(alive);
             });
             (shared.status.entry, shared.started) = (None, now);
-            shared.status.trouble = started.as_ref().err().map(|error| format!("cannot start a thread: {error}"));
+            shared.status.trouble =
+                started.as_ref().err().map(|error| format!("cannot start a thread: {error}"));
             self.thread =
                 started.ok().map(|_| UploadThread { of: log.clone(), term, finish: Some(finish), ended });
         }

@@ -95,7 +95,9 @@ impl Commands {
             };
             match thread::Builder::new().name("command".into()).spawn(serve) {
                 Ok(_) => self.running += 1,
-                Err(error) => self.failed.push_back((id, Done::Failed(format!("cannot start a thread: {error}")))),
+                Err(error) => {
+                    self.failed.push_back((id, Done::Failed(format!("cannot start a thread: {error}"))))
+                }
             }
         }
     }

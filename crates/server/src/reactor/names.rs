@@ -151,7 +151,7 @@ impl Host {
         };
         if self.why.is_none() {
             let name = &self.name;
-            warn!("reactor: cannot look up a host, trying again from time to time name={name} why=\"{why}\"");
+            warn!("reactor: cannot look up a host, retrying with backoff name={name} why=\"{why}\"");
         }
         self.why = Some(why);
         false
@@ -205,8 +205,11 @@ impl Reactor {
         if host.is_looked_up {
             return host.waiting.push(Call { conn, port: address.port(), encrypted });
         }
-        let why =
-            format!("cannot find {}: {}", host.name, host.why.as_deref().unwrap_or("too many look-ups"));
+        let why = format!(
+            "cannot find {}: {}",
+            host.name,
+            host.why.as_deref().unwrap_or("too many concurrent lookups")
+        );
         server.failed(conn, &why, now);
     }
 

@@ -118,4 +118,4 @@ impl Reactor {
 }
 
 /// The error if the box has no certificate.
-pub(super) const NO_CREDENTIALS: &str = "this box has no certificate: its settings have no \"tls\"";
+pub(super) const NO_CREDENTIALS: &str = "this box has no certificate: add \"tls\" to its settings";

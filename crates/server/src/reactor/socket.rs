@@ -388,8 +388,8 @@ pub(super) fn enable_keepalive(stream: &TcpStream) -> io::Result<()> {
 
 /// The error for a peer that closes the connection during the TLS handshake.
 fn handshake_ended(dialled: bool) -> io::Error {
-    let guess = if dialled { "does it encrypt at all?" } else { "does it not believe the certificate?" };
-    let why = format!("the other side has closed before both had agreed on how to encrypt; {guess}");
+    let guess = if dialled { "does it use TLS?" } else { "does it trust this certificate?" };
+    let why = format!("the peer closed the connection during the TLS handshake; {guess}");
     io::Error::new(ErrorKind::UnexpectedEof, why)
 }
 

@@ -118,7 +118,10 @@ impl Reactor {
 
     fn ask_worker(&mut self, id: WorkId, work: Work, server: &mut Server) {
         if self.threads.worker.is_none() {
-            match self.waker().and_then(|waker| Worker::start(waker).context("cannot start the worker thread")) {
+            match self
+                .waker()
+                .and_then(|waker| Worker::start(waker).context("cannot start the worker thread"))
+            {
                 Ok(worker) => self.threads.worker = Some(worker),
                 Err(error) => return server.computed(id, Done::Failed(format!("{error:#}")), self.now()),
             }

@@ -142,13 +142,13 @@ impl Session {
 fn io_error(error: &Error) -> io::Error {
     let text = match error {
         Error::InvalidMessage(_) => {
-            format!("what comes is not TLS ({error}); does the other side speak without it?")
+            format!("the received data is not TLS ({error}); is the peer using plaintext?")
         }
         Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
-            format!("{error}: it comes from another authority than the one that is believed here")
+            format!("{error}: the certificate is not signed by the trusted authority")
         }
-        Error::NoCertificatesPresented => "the other side shows no certificate".to_owned(),
-        Error::AlertReceived(_) => format!("the other side has refused: {error}"),
+        Error::NoCertificatesPresented => "the peer presented no certificate".to_owned(),
+        Error::AlertReceived(_) => format!("the peer rejected the TLS connection: {error}"),
         _ => error.to_string(),
     };
     io::Error::other(text)
@@ -356,6 +356,6 @@ mod tests {
     fn bytes_without_tls_give_a_helpful_error() {
         let (_, mut server) = pair();
         let error = server.feed(b"hello, is anybody there?").expect_err("no TLS");
-        assert!(error.to_string().contains("does the other side speak without it?"), "{error}");
+        assert!(error.to_string().contains("is the peer using plaintext?"), "{error}");
     }
 }

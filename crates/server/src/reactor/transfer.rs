@@ -160,7 +160,7 @@ impl Reactor {
         let now = Time::since_start(self.started.elapsed());
         if socket.has_ended() || !server.may_read(conn, now) {
             self.sockets.remove(&conn);
-            server.failed(conn, "it was closed before it had read its answers", now);
+            server.failed(conn, "the peer closed the connection before reading its replies", now);
         } else if socket.note_ready() {
             self.ready.push_back(conn);
         }

@@ -331,9 +331,9 @@ impl Role for BoxRole {
             Output::Read(read) => core.role.logs.read(agent, read, &mut core.outputs),
             Output::Outside(request) => core.network_request(agent, request, now),
             Output::Compute { token, work } => core.compute(agent, token, work),
-            Output::Lines { .. } => core.role.refuse(agent, "lines are for a lab's servers"),
+            Output::Lines { .. } => core.role.refuse(agent, "only lab servers can send lines"),
             Output::Link { .. } | Output::Unlink { .. } | Output::Post { .. } => {
-                core.role.refuse(agent, "links between boxes are the configuration's");
+                core.role.refuse(agent, "agents cannot manage links between boxes");
             }
             Output::Discard => drop(core.agents.post(agent, Waiting::Discard)),
             // A lab's agent stops in order to simulate a crash. Its last messages must still be sent, so shut

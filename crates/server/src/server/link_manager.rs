@@ -287,7 +287,7 @@ impl LinkManager {
     pub(super) fn give_up(&mut self, conn: ConnId, text: &str, now: Time, out: &mut Outputs) {
         if seldom::should_log(&mut self.refusals) {
             let so_far = self.refusals;
-            warn!("link: cannot be read any further conn={} why=\"{text}\" so_far={so_far}", conn.0);
+            warn!("link: protocol error conn={} why=\"{text}\" so_far={so_far}", conn.0);
         }
         out.act(Action::Close(conn));
         self.closed(conn, Why::Broken, text, now);
@@ -308,7 +308,7 @@ impl LinkManager {
             self.limits.pop_first();
             if self.links.get(&conn).is_some_and(|link| link.limit == Some(at)) {
                 out.act(Action::Close(conn));
-                self.closed(conn, Why::Broken, "it has taken too long", now);
+                self.closed(conn, Why::Broken, "the handshake timed out", now);
             }
         }
         for peer in self.dialler.due(now) {
@@ -385,7 +385,7 @@ impl LinkManager {
         if slot.suspected && slot.link == Some(conn) {
             slot.suspected = false;
             slot.changed_at = now;
-            info!("link: received again peer={}", self.settings.roster.name(peer));
+            info!("link: no longer suspected peer={}", self.settings.roster.name(peer));
             self.events.push_back(LinkEvent::Resumed { peer });
         }
     }
@@ -397,7 +397,7 @@ impl LinkManager {
         if late_by < ABSENCE_MIN {
             return;
         }
-        warn!("server: did not run late_by_ms={}", late_by.as_millis());
+        warn!("server: the process was stalled late_by_ms={}", late_by.as_millis());
         for link in self.links.values_mut() {
             link.last_received = (link.last_received + late_by).min(now);
             link.last_progress = (link.last_progress + late_by).min(now);

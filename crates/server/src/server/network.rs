@@ -125,7 +125,7 @@ impl<R: Role> Core<R> {
             && let Some(oldest) = self.connections.oldest_unnamed()
         {
             self.outputs.act(Action::Close(oldest));
-            self.connection_failed(oldest, "others need the room", now);
+            self.connection_failed(oldest, "evicted by a newer connection", now);
         }
         if self.connections.is_full() {
             self.count_refused(peer);
@@ -183,11 +183,11 @@ impl<R: Role> Core<R> {
             return self.open_connection(conn, now);
         }
         let why = if name.starts_with(b"ping ") {
-            "it speaks lines, as servers without --overlay do, and those of older versions"
+            "the peer uses the line protocol: it runs without --overlay or is an older version"
         } else if is_tls(&name) {
-            "what comes is TLS, and here nothing is encrypted"
+            "the peer uses TLS, but this port does not"
         } else {
-            "no port at this address has the name with which it begins"
+            "the connection names a port that does not exist at this address"
         };
         self.count_unreadable(conn, why);
         self.outputs.act(Action::Close(conn));

@@ -308,7 +308,7 @@ impl Core<OverlayRole> {
     /// Broadcasts the chat room's lines to all servers.
     fn broadcast(&mut self, lines: &Bytes, now: Time) {
         if !self.role.node.has_broadcasts() {
-            return self.role.refuse_broadcast("nodes of gen_hypar talk to their neighbours only");
+            return self.role.refuse_broadcast("--wire gen_hypar does not support broadcasts");
         }
         let sent = self.with_node_alone(now, |node| {
             node.act(now, |service, sends| service.broadcast(now, lines, sends))

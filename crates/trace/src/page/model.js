@@ -189,7 +189,7 @@ function headline(event) {
     case "down": return `link to ${peer} goes down`;
     case "command": return "is given a command";
     case "answer": return "answers";
-    case "note": return model.inputs.has(event) ? "goes on" : "notes";
+    case "note": return model.inputs.has(event) ? "handles an input" : "notes";
     case "start": return "starts";
     case "crash": return "crashes";
     case "stop": return "stops";

@@ -159,7 +159,7 @@ function showDetails(onSelect) {
   byId("details").hidden = event < 0;
   if (event < 0) return;
   const heading = make("h2", {}, fullHeadline(event));
-  const close = make("button", { type: "button", title: "Select nothing (Esc)", ariaLabel: "Close", onclick: () => onSelect(-1) }, "✕");
+  const close = make("button", { type: "button", title: "Clear the selection (Esc)", ariaLabel: "Close", onclick: () => onSelect(-1) }, "✕");
   const parts = [make("div", { className: "head" }, heading, close)];
   if (model.text[event]) parts.push(make("div", { className: "contents", tabIndex: 0 }, model.text[event]));
   const facts = make("dl");
@@ -196,7 +196,7 @@ function coneText() {
   model.place.forEach((place, event) => { if (place) counts[state.relations[event]] += 1; });
   const past = make("span", { className: "past" }, `${plural(counts[PAST], "event")} could have caused it`);
   const future = make("span", { className: "future" }, `it could have led to ${counts[FUTURE].toLocaleString("en")}`);
-  return make("p", {}, past, ", ", future, `, ${counts[UNRELATED].toLocaleString("en")} had nothing to do with it.`);
+  return make("p", {}, past, ", ", future, `, ${counts[UNRELATED].toLocaleString("en")} are concurrent with it.`);
 }
 
 function stepButtons(event, onSelect) {

@@ -72,7 +72,7 @@ function buildStepper() {
   byId("overview").after(make("section", { id: "states", tabIndex: 0, ariaLabel: "States of the servers" }));
   const help = byId("help").querySelector("tbody");
   const keys = [["→ ←", "one step forward or back"], ["x", "drop the message that arrives next"], ["d", "delay it"],
-    ["u", "take back the last change"], ["c", "colour causes and effects"]];
+    ["u", "undo the last change"], ["c", "colour causes and effects"]];
   help.prepend(...keys.map(([key, what]) => make("tr", {}, make("th", { scope: "row" }, make("kbd", {}, key)), make("td", {}, what))));
 }
 

@@ -6,7 +6,7 @@ const GROUPS = [
   { name: "note", label: "notes", types: ["note"] },
   { name: "stderr", label: "standard error", types: [] },
   { name: "link", label: "links", types: ["up", "down"] },
-  { name: "life", label: "lives", types: ["start", "crash", "stop", "pause", "resume"] },
+  { name: "life", label: "lifecycle", types: ["start", "crash", "stop", "pause", "resume"] },
   { name: "network", label: "network", types: ["drop", "partition", "heal"] },
 ];
 /** Heartbeats: frequent messages that only show that the sender is alive. */

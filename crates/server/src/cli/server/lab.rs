@@ -52,7 +52,7 @@ impl LabProcess {
         let Some(lab) = lab.filter(|_| registry.knows(kind)) else {
             let all = labs.iter().flat_map(|lab| [Some(lab.servers), lab.clients]).flatten();
             let known: Vec<&str> = all.filter(|kind| registry.knows(kind)).chain(["chatroom"]).collect();
-            bail!("--lab {kind}: there is no such lab; known are {}", known.join(", "));
+            bail!("--lab {kind}: there is no such lab; expected one of {}", known.join(", "));
         };
         if id >= n {
             return Err(GridError::IdOutOfRange { id, n }.into());
@@ -138,7 +138,7 @@ fn check(id: &AgentId, entry: &Entry, registry: &Registry) -> anyhow::Result<()>
         Some(Err(error)) if of_mistake(&error.field) => Err(anyhow!("--mistake: {}", error.what)),
         Some(Err(error)) => Err(anyhow!("--lab {}: {error}", entry.kind)),
         _ if setup.unused().iter().any(|unused| of_mistake(&unused.field)) => {
-            Err(anyhow!("--mistake: the lab {} has none", entry.kind))
+            Err(anyhow!("--mistake: the lab {} has no injectable bugs", entry.kind))
         }
         _ => Ok(()),
     }

@@ -54,15 +54,15 @@ impl JetStreamChoice {
         {
             return Err(in_log(
                 name,
-                "is an option of the built-in Raft, and this log is on JetStream; take it away",
+                "applies only to the built-in Raft, but this log is on JetStream; remove it",
             ));
         }
         let expected = "expected {\"servers\": [\"nats://host:4222\", ...], \"stream\": \"<name>\"}";
         let table = table.as_object().ok_or_else(|| in_log(JETSTREAM, expected))?;
         if let Some(name) = table.keys().find(|name| !NAMES.contains(&name.as_str())) {
-            return Err(in_table(name, format!("unknown field; known are {}", NAMES.join(", "))));
+            return Err(in_table(name, format!("unknown field; expected one of {}", NAMES.join(", "))));
         }
-        let missing = |name| in_table(name, "is needed and missing");
+        let missing = |name| in_table(name, "is required");
         let servers =
             field(table, "servers", "a list such as [\"nats://10.0.0.1:4222\"]", |list: &Vec<String>| {
                 !list.is_empty()
@@ -92,7 +92,7 @@ impl JetStreamChoice {
         if !settings.needs_sync && !settings.monitors.is_empty() {
             return Err(in_table(
                 "monitors",
-                "check that the servers sync, and \"sync\" is false; take one of the two away",
+                "are used to check that the servers sync to disk, but \"sync\" is false; remove one of the two",
             ));
         }
         Ok(Some(Self { settings, login: login_of(table)? }))
@@ -110,7 +110,7 @@ impl JetStreamChoice {
             }
             LoginKind::Token => Ok(Login::Token(Secret(text.into()))),
             LoginKind::Creds => Login::of_creds(&text)
-                .ok_or_else(|| wrong("has neither the text of a .creds file nor the seed of a user")),
+                .ok_or_else(|| wrong("contains neither the contents of a .creds file nor a user seed")),
         }
     }
 }
@@ -140,9 +140,9 @@ pub(super) fn complete(mistakes: &mut Mistakes<'_>, configuration: &mut Configur
         }
         let what = match (same.difference(&log.members).next(), log.members.difference(&same).next()) {
             (Some(other), _) => {
-                format!("{other} has the stream {} for another log; each log needs its own", settings.stream)
+                format!("{other} uses the stream {} for another log; each log needs its own", settings.stream)
             }
-            (_, Some(other)) => format!("the member {other} does not have this stream on these servers"),
+            (_, Some(other)) => format!("the member {other} does not use this stream on these servers"),
             (None, None) => continue,
         };
         if let Some(member) = root.member(id.as_str()) {
@@ -232,7 +232,7 @@ mod tests {
         let configuration = checked(&json!({"a": entry("kvs"), "b": entry("kvs")})).unwrap();
         assert_eq!(configuration.shared_logs().iter().map(BTreeSet::len).collect::<Vec<_>>(), [2]);
         assert!(
-            checked(&json!({"a": entry("kvs"), "b": entry("ledger")})).unwrap_err().contains("of one type")
+            checked(&json!({"a": entry("kvs"), "b": entry("ledger")})).unwrap_err().contains("the same type")
         );
     }
 

@@ -71,7 +71,7 @@ impl<'a> Reader<'a> {
             names.insert(name).then(|| format!("{name} (line {})", finding.line))
         });
         let all: Vec<String> = all.collect();
-        (!all.is_empty()).then(|| format!("names that are not known are passed over: {}", all.join(", ")))
+        (!all.is_empty()).then(|| format!("ignoring {}", all.join(", ")))
     }
 
     fn report(&mut self, at: usize, field: &[&str], what: impl Into<String>) {
@@ -115,13 +115,17 @@ impl<'a> Reader<'a> {
         let ask =
             find(members, &ASK).map(|member| self.addresses(&["ask"], &member.node)).unwrap_or_default();
         if self.common.group_tag.is_none() {
-            let what = "is missing; expected what the cluster is called, as a string such as \"east\"";
+            let what = "is missing; expected the name of the cluster, such as \"east\"";
             self.report(root.at, &["groupTag"], what);
         }
         let cluster_secret = find(members, &CLUSTER_SECRET).and_then(|member| self.text(&[], member));
         let needs_secret = !clusters.is_empty() || !ask.is_empty();
         if needs_secret && self.common.secret.is_none() && cluster_secret.is_none() {
-            self.report(root.at, &["secret"], "is missing; other clusters have to know one");
+            self.report(
+                root.at,
+                &["secret"],
+                "is missing; connecting to other clusters requires a shared secret",
+            );
         }
         let Common { group_tag, secret, discovery_port, .. } = std::mem::take(&mut self.common);
         Nodes {
@@ -191,7 +195,7 @@ impl<'a> Reader<'a> {
                 }
             }
             Some((list, _)) => {
-                let what = format!("expected a list of objects, one a server, found {}", list.sort());
+                let what = format!("expected a list with an object for each server, found {}", list.sort());
                 self.report(list.at, &["nodes"], what);
             }
             None if matches!(root.value, Value::Table(_)) => {
@@ -243,7 +247,9 @@ impl<'a> Reader<'a> {
             && before != now
         {
             let line = self.places.line(*at);
-            let what = format!("is another one than in line {line}; all servers of a cluster have the same");
+            let what = format!(
+                "differs from the value in line {line}; it must be the same for all servers of a cluster"
+            );
             self.report(member.node.at, &[path, &[&member.name]].concat(), what);
         }
     }
@@ -298,7 +304,7 @@ impl<'a> Reader<'a> {
                 let mut file = |name: &str, names: &[&str]| {
                     let found = find(members, names);
                     if found.is_none() {
-                        let what = "is missing; expected the name of a file in PEM form";
+                        let what = "is missing; expected the path of a PEM file";
                         self.report(member.node.at, &[&path[..], &[name]].concat(), what);
                     }
                     found.and_then(|member| self.text(&path, member))
@@ -334,7 +340,7 @@ impl<'a> Reader<'a> {
         for (number, (entry, _)) in
             entries.iter().zip(nodes).enumerate().filter(|(_, (_, node))| node.tls.is_none())
         {
-            let what = "is missing; other servers have one, and all of a cluster encrypt, or none";
+            let what = "is missing; other servers use TLS, and a cluster must use it on all servers or none";
             self.report(entry.at, &["nodes", &number.to_string(), "tls"], what);
         }
     }
@@ -359,12 +365,12 @@ impl<'a> Reader<'a> {
         for (number, (entry, node)) in entries.iter().zip(nodes).enumerate() {
             let number = number.to_string();
             if !ids.insert(&node.id) {
-                let what = format!("{:?} is another server's as well", node.id);
+                let what = format!("{:?} is already the id of another server", node.id);
                 self.report(entry.at, &["nodes", &number, "id"], what);
             }
             for (name, port) in [("internalPort", node.internal_port), ("clientPort", node.client_port)] {
                 if !places.insert((&node.host, port)) {
-                    let what = format!("somebody else listens at {}:{port} already", node.host);
+                    let what = format!("{}:{port} is used more than once", node.host);
                     self.report(entry.at, &["nodes", &number, name], what);
                 }
             }
@@ -397,7 +403,7 @@ impl<'a> Reader<'a> {
         for entry in entries {
             match &entry.value {
                 Value::Text(text) if is_host_and_port(text) => addresses.push(text.clone()),
-                _ => self.report(entry.at, path, "expected a text such as \"127.0.0.1:4201\""),
+                _ => self.report(entry.at, path, "expected a string such as \"127.0.0.1:4201\""),
             }
         }
         addresses
@@ -416,7 +422,7 @@ impl<'a> Reader<'a> {
         match &member.node.value {
             Value::Text(text) if !text.is_empty() => Some(text.clone()),
             _ => {
-                let what = format!("expected a text that is not empty, found {}", member.node.sort());
+                let what = format!("expected a non-empty string, found {}", member.node.sort());
                 self.report(member.node.at, &[path, &[&member.name]].concat(), what);
                 None
             }
@@ -440,7 +446,8 @@ impl<'a> Reader<'a> {
             match known.iter().find(|names| names.contains(&plain(&member.name).as_str())) {
                 None => {
                     let names: Vec<&str> = known.iter().map(|names| names[0]).collect();
-                    let what = format!("unknown name; known are {} (case does not matter)", names.join(", "));
+                    let what =
+                        format!("unknown field; expected one of {} (case does not matter)", names.join(", "));
                     let finding = self.places.finding(member.at, &field, what);
                     // In the TLS settings, an unknown field is always an error.
                     let is_about_tls = path.iter().any(|name| TLS.contains(&plain(name).as_str()));

@@ -56,7 +56,7 @@ impl Configuration {
             if after.len() < before.len() {
                 let count = before.len();
                 return Err(format!(
-                    "{service} has {count} shards, and cannot have fewer: data moves only to new ones"
+                    "{service} has {count} shards and cannot have fewer, because data moves only to new shards"
                 ));
             }
             for ((shard, before), after) in before.iter().zip(after.values()) {
@@ -80,7 +80,7 @@ impl Configuration {
             let unseen = shards.iter().filter(|(_, members)| !members.iter().any(is_seen));
             let unseen: Vec<String> = unseen.map(|(shard, _)| shard.to_string()).collect();
             (!unseen.is_empty())
-                .then(|| format!("{service}: no box that answers has shard {}", unseen.join(", ")))
+                .then(|| format!("{service}: no reachable box has shard {}", unseen.join(", ")))
         };
         self.services().into_iter().filter_map(line).collect()
     }
@@ -121,7 +121,7 @@ fn check_places(before: &[(&AgentId, &Entry)], after: &[(&AgentId, &Entry)]) -> 
         }
         if after.iter().any(|(other, new)| new.on == entry.on && other != id) {
             return Err(format!(
-                "{} has another place in \"boxes\", and agents are named after their place; add boxes at the end, and write null for one that is gone",
+                "{} has changed its position in \"boxes\", but agents are named after that position; add boxes at the end, and replace a removed box with null",
                 entry.on
             ));
         }
@@ -162,10 +162,10 @@ fn check_holders(
     let (needed, what) = match goal {
         _ if is_on_jetstream => (
             1,
-            "none of them would be left, while the stream may have dropped old messages; raise \"replicas\" first",
+            "none of them would be left, although the stream may have dropped old messages; raise \"replicas\" first",
         ),
         Some(_) => (holders.len() / 2 + 1, "no majority of them would be left; \"drain\" their boxes first"),
-        None => (1, "it would stay there; stop its box, and take the data folder along"),
+        None => (1, "it would be left behind; stop its box, and move the data folder to the new box"),
     };
     if holders.is_empty() || left >= needed {
         return Ok(());
@@ -203,6 +203,6 @@ fn voters_of(log: &LogStatus) -> BTreeSet<&str> {
     log.members.iter().filter(|member| member.votes).map(|member| member.name.as_str()).collect()
 }
 
-const LOCAL_LOG: &str = "a local log is taken over only at the start of its box: stop the boxes, and start them with the new file";
-const OTHER_LOG: &str = "records do not move to this kind of log, so it would begin empty; \
-                         stop its boxes and start them with the new file if that is meant";
+const LOCAL_LOG: &str = "a local log can be converted only when its box starts; stop the boxes, and restart them with the new file";
+const OTHER_LOG: &str = "records cannot be migrated to this kind of log, so it would begin empty; \
+                         if that is intended, stop the boxes and restart them with the new file";

@@ -79,10 +79,8 @@ pub(in crate::config) fn expand(
     for entry in &entries {
         let Some(part) = part_of(entry) else { continue };
         if names[&entry.name] > 1 {
-            let what = format!(
-                "needs the name {:?} for one of its agents; give the other entry another one",
-                entry.name
-            );
+            let what =
+                format!("needs the name {:?} for one of its agents; rename the other entry", entry.name);
             mistakes.report(services[part.as_str()].entry.at, &[&part], what);
         }
         expanded.origins.insert(entry.name.clone(), part);
@@ -134,7 +132,7 @@ fn lead_to_fronts(
             let Some(service) = services.get(target.name.as_str()) else { continue };
             let Some(fronts) = fronts.get_mut(target.name.as_str()) else {
                 let what = format!(
-                    "{0:?} stands for several agents, and messages of type {1:?} do not say to which they go; name one, such as {2:?}",
+                    "{0:?} is a service with several agents, and messages of type {1:?} have no key to route by; name one agent, such as {2:?}",
                     target.name,
                     service.kind,
                     service.name(0, service.shards[0][0])

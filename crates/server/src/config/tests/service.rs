@@ -120,20 +120,17 @@ fn what_cannot_be_is_said_at_its_place() {
         "from 1 to 256, found 999999999",
     );
     one(&format!(r#""type": "kvs", "replicas": "2", {boxes}"#), "at least 1, found a string");
-    one(&format!(r#""type": "ledger", "replicas": 2, "shards": 2, {boxes}"#), "\"ledger\" name no key");
+    one(&format!(r#""type": "ledger", "replicas": 2, "shards": 2, {boxes}"#), "\"ledger\" cannot be sharded");
     one(&format!(r#""type": "kvs", "shards": 2, {boxes}"#), "s: a service on several boxes needs a log");
     one(&format!(r#""type": "kvz", "replicas": 2, {boxes}"#), "unknown type \"kvz\" (do you mean \"kvs\"?)");
     one(r#""type": "kvs", "replicas": 1"#, "s.boxes: is missing");
-    one(r#""type": "kvs", "replicas": 1, "boxes": []"#, "s.boxes: names no box");
+    one(r#""type": "kvs", "replicas": 1, "boxes": []"#, "s.boxes: is empty; list at least one box");
     one(r#""type": "kvs", "replicas": 1, "boxes": ["127.0.0.1"]"#, "s.boxes: ");
     one(
         r#""type": "kvs", "replicas": 1, "boxes": ["127.0.0.1:1", "127.0.0.1:1"]"#,
-        "names 127.0.0.1:1 twice",
+        "lists 127.0.0.1:1 twice",
     );
-    one(
-        &format!(r#""type": "kvs", "replicas": 1, "box": "127.0.0.1:1", {boxes}"#),
-        "take one of the two away",
-    );
+    one(&format!(r#""type": "kvs", "replicas": 1, "box": "127.0.0.1:1", {boxes}"#), "remove one of the two");
     one(
         &format!(r#""type": "kvs", "replicas": 2, {boxes}, "attrs": {{"log": "local"}}"#),
         "the replicas share a log",
@@ -162,7 +159,7 @@ fn names_that_are_taken_and_routes_that_lead_nowhere_are_mistakes() {
         r#"{"log": {"type": "ledger", "replicas": 1, "boxes": ["127.0.0.1:1"]},
             "d": {"type": "dummy", "box": "127.0.0.1:1", "routes": {"all": {"log": 1}}}}"#,
     );
-    assert!(found[0].contains("d.routes.all.log: \"log\" stands for several agents"), "{found:?}");
+    assert!(found[0].contains("d.routes.all.log: \"log\" is a service with several agents"), "{found:?}");
 }
 
 /// Why a box that hosts no members rejects the change from `old` to `new`. `running` lists the reachable
@@ -205,18 +202,18 @@ fn changes_that_would_leave_data_behind_are_refused() {
         (streamed(2, "A, B"), streamed(1, "A, B"), &["A", "B"], None),
         (replicated("A, B"), replicated("A, C"), &["A", "B"], Some("\"drain\" their boxes first")),
         (replicated("A, B"), replicated("A, C"), &["A"], None),
-        (local("A, B"), local("A, C"), &["A", "B"], Some("take the data folder along")),
+        (local("A, B"), local("A, C"), &["A", "B"], Some("move the data folder")),
         (local("A, B"), local("A, C"), &["A"], None),
-        (local("A, B"), replicated("A, B"), &[], Some("only at the start of its box")),
+        (local("A, B"), replicated("A, B"), &[], Some("only when its box starts")),
         (replicated("A, B"), local("A, B"), &[], Some("would begin empty")),
-        (single.clone(), replicated("A, B"), &[], Some("only at the start of its box")),
+        (single.clone(), replicated("A, B"), &[], Some("only when its box starts")),
         (replicated("A, B"), single, &[], Some("would begin empty")),
         (by_hand.join(","), replicated("A, B"), &["A", "B"], None),
         (by_hand.join(","), replicated("A, C"), &["A", "B"], Some("\"drain\" their boxes first")),
         (replicated("A, B"), streamed(1, "A, B"), &[], Some("would begin empty")),
         (streamed(1, "A, B"), replicated("A, B"), &[], Some("would begin empty")),
         (local("A, B"), streamed(1, "A, B"), &[], Some("would begin empty")),
-        (by_hand.join(","), replicated("B, A"), &["A", "B"], Some("has another place")),
+        (by_hand.join(","), replicated("B, A"), &["A", "B"], Some("has changed its position")),
     ] {
         let refusal = refusal(&old, &new, running);
         let is_right = match (&refusal, expected) {

@@ -106,7 +106,9 @@ impl FeedReader {
         }
         match state.end {
             Some(End::Complete) => Poll::Ready(None),
-            Some(End::BrokenOff) => Poll::Ready(Some(Err(io::Error::other("the agent aborted the response")))),
+            Some(End::BrokenOff) => {
+                Poll::Ready(Some(Err(io::Error::other("the agent aborted the response"))))
+            }
             None => {
                 state.reader = Some(context.waker().clone());
                 Poll::Pending

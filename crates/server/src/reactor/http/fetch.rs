@@ -91,7 +91,8 @@ async fn fetch(request: Fetch) -> anyhow::Result<HttpResponse> {
     let tls = HttpsConnectorBuilder::new().with_tls_config(client_tls(certificate)?).https_or_http();
     let tls = match &request.certificate {
         ServerCertificate::OfName(name) => {
-            let name = name.clone().try_into().with_context(|| format!("{name:?} is not a valid server name"))?;
+            let name =
+                name.clone().try_into().with_context(|| format!("{name:?} is not a valid server name"))?;
             tls.with_server_name_resolver(FixedServerNameResolver::new(name))
         }
         ServerCertificate::OfHost | ServerCertificate::Any => tls,

@@ -69,10 +69,7 @@ struct Running {
 
 impl Running {
     fn start(text: &str, on: &str, place: IpAddr) -> Self {
-        TABLE
-            .lock()
-            .expect("not poisoned")
-            .insert(on.split(':').next().expect("a host").into(), place);
+        TABLE.lock().expect("not poisoned").insert(on.split(':').next().expect("a host").into(), place);
         let address = BoxAddress::read(on).expect("an address");
         let configuration = read(text, Format::Json, &ovid::agent::Registry::builtin()).expect("right");
         let control = configuration.settings_of(address).control.expect("it is set");

@@ -106,16 +106,16 @@ impl Credentials {
             _ if !self.links => return Ok(()),
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
                 format!(
-                    "other servers reach this one at {at}; `ovid cert --name {at}` makes one that names it, \
-                     and \"names\" says what else it may name"
+                    "other servers reach this one at {at}; `ovid cert --name {at}` creates a certificate for that address, \
+                     or list the certificate's host name under \"names\""
                 )
             }
             CertificateError::UnknownIssuer => {
-                "tls.authority has to be the one that it comes from".to_owned()
+                "tls.authority must be the authority that signed it".to_owned()
             }
-            _ => "it has to be valid both for the side that dials and for the side that accepts".to_owned(),
+            _ => "it must be valid for both client and server authentication".to_owned(),
         };
-        bail!("tls.certificate: nobody would believe {}: {why}; {what_to_do}", path.display())
+        bail!("tls.certificate: peers would reject {}: {why}; {what_to_do}", path.display())
     }
 
     /// Records that the host `name` now resolves to `at`. Servers at those addresses may then present a
@@ -156,7 +156,7 @@ impl Credentials {
 fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
     let mut text = Vec::new();
     File::open(path).and_then(|file| Utf8Reader::new(file).read_to_end(&mut text)).with_context(|| {
-        format!("cannot read {}; `ovid cert` makes certificates for tests", path.display())
+        format!("cannot read {}; `ovid cert` creates certificates for tests", path.display())
     })?;
     Ok(text)
 }
@@ -165,9 +165,9 @@ fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
 pub(super) fn certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
     let text = read(path)?;
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
-    let found = found.with_context(|| format!("{} is not in PEM form", path.display()))?;
+    let found = found.with_context(|| format!("{} is not in PEM format", path.display()))?;
     if found.is_empty() {
-        bail!("{} holds no certificate in PEM form", path.display());
+        bail!("{} contains no certificate in PEM format", path.display());
     }
     Ok(found)
 }
@@ -175,5 +175,5 @@ pub(super) fn certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'st
 fn private_key(path: &Path) -> anyhow::Result<PrivateKeyDer<'static>> {
     let text = read(path)?;
     PrivateKeyDer::from_pem_slice(&text)
-        .with_context(|| format!("{} holds no private key in PEM form", path.display()))
+        .with_context(|| format!("{} contains no private key in PEM format", path.display()))
 }

@@ -28,7 +28,7 @@ impl NameVerifier {
     ) -> anyhow::Result<Self> {
         let read = |name: &String| {
             ServerName::try_from(name.clone())
-                .with_context(|| format!("tls.names: {name:?} is not what a machine can be called"))
+                .with_context(|| format!("tls.names: {name:?} is not a valid host name"))
         };
         let names = names.iter().map(|(ip, names)| {
             let names: anyhow::Result<Vec<_>> = names.iter().map(read).collect();
@@ -148,6 +148,6 @@ mod tests {
         let why = judged(old.path(), &names, [10, 0, 0, 1]).expect_err("the certificate has expired");
         assert!(why.contains("expired"), "{why}");
         let why = judged(good.path(), &[("10.0.0.1", "no name")], [10, 0, 0, 1]).expect_err("no name");
-        assert!(why.contains("tls.names: \"no name\" is not what a machine can be called"), "{why}");
+        assert!(why.contains("tls.names: \"no name\" is not a valid host name"), "{why}");
     }
 }

@@ -18,9 +18,9 @@ impl Trust {
     pub fn load(authority: &Path) -> anyhow::Result<Self> {
         let mut store = RootCertStore::empty();
         for certificate in certificates(authority)? {
-            store
-                .add(certificate)
-                .with_context(|| format!("{} holds no authority's certificate", authority.display()))?;
+            store.add(certificate).with_context(|| {
+                format!("{} contains no valid authority certificate", authority.display())
+            })?;
         }
         let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()?

@@ -123,7 +123,7 @@ impl Core<BoxRole> {
         let Some(id) = self.role.directory.id(peer).cloned() else { return };
         let Some(entry) = self.role.configuration.agents.get(&id).cloned() else { return };
         let Some(log) = self.role.logs.own(peer) else {
-            return self.role.refuse(peer, "this agent has no disk of its own");
+            return self.role.refuse(peer, "this agent has no store of its own");
         };
         info!("server: deleting the copy of a log that has moved to other boxes agent={id}");
         self.outputs.act(Action::DeleteStore(log));

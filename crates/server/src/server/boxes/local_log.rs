@@ -107,7 +107,7 @@ impl LocalLog {
                 match recovered.applied.index {
                     Index(0) =>
                         "lost; restore its folder from a copy, or move the folder away to start with an empty log",
-                    _ => "in rows, which this agent was not told to keep",
+                    _ => "in snapshot rows, but this agent is not configured to keep rows",
                 }
             ));
         }
@@ -149,7 +149,7 @@ impl LocalLog {
             }
             (Found::Entries { from, entries }, Stage::Reading { from: wanted }) if from == *wanted => {
                 let Some(last) = entries.last().map(|entry| entry.index) else {
-                    return Err(format!("record {from} was there, and cannot be read any more"));
+                    return Err(format!("record {from} can no longer be read from the disk"));
                 };
                 let record = |entry: Entry| StartInput::Record { index: entry.index, record: entry.record };
                 let mut inputs: Vec<StartInput> = entries.into_iter().map(record).collect();
@@ -439,14 +439,17 @@ mod tests {
         assert!(no_rows.contains("is lost; restore"), "{no_rows}");
         let rows_not_kept =
             Fixture::new().recovered(&Recovered { applied: applied.clone(), ..recovered(4, 7) }, false);
-        assert!(rows_not_kept.is_err_and(|why| why.contains("was not told to keep")));
+        assert!(rows_not_kept.is_err_and(|why| why.contains("not configured to keep rows")));
         let whole = Fixture::new().recovered(&Recovered { applied, ..recovered(1, 7) }, false);
         assert_eq!(whole, Ok(false), "the log has all records");
         let mut fixture = Fixture::new();
         fixture.recovered(&recovered(1, 7), false).expect("readable");
         let gone = Found::Entries { from: Index(1), entries: Vec::new() };
         assert!(
-            fixture.log.found(gone, &mut fixture.out).is_err_and(|why| why.contains("record 1 was there"))
+            fixture
+                .log
+                .found(gone, &mut fixture.out)
+                .is_err_and(|why| why.contains("record 1 can no longer be read"))
         );
     }
 

@@ -175,7 +175,8 @@ impl Logs {
         pending.push_back((*last, bytes));
         *pending_bytes += bytes;
         if *pending_bytes > STORE_PENDING_BYTES_MAX {
-            let (id, why) = (*id, format!("more than {STORE_PENDING_BYTES_MAX} bytes wait for the disk"));
+            let (id, why) =
+                (*id, format!("more than {STORE_PENDING_BYTES_MAX} bytes are waiting for the disk"));
             self.by_agent.insert(peer, Log::OwnFailed { id });
             return Some(Waiting::StoreFailed { why });
         }
@@ -287,6 +288,8 @@ mod tests {
         let state = Bytes::from(vec![0; STORE_PENDING_BYTES_MAX / 4]);
         let mut write = || logs.write(AGENT, Write::State { state: state.clone() }, &mut out);
         assert!((0..3).all(|_| write().is_none()));
-        assert!(matches!(write(), Some(Waiting::StoreFailed { why }) if why.contains("wait for the disk")));
+        assert!(
+            matches!(write(), Some(Waiting::StoreFailed { why }) if why.contains("waiting for the disk"))
+        );
     }
 }

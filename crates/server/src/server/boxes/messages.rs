@@ -36,7 +36,7 @@ impl Core<BoxRole> {
                     let waiting = Waiting::Message { from, port, bytes: message.bytes.clone() };
                     if !self.agents.post(peer, waiting) {
                         let (from, to) = role.names(from, peer);
-                        role.drop_frame("too much waits on this box", &from, &to);
+                        role.drop_frame("the inbox of this box is full", &from, &to);
                     }
                 }
                 Home::Box(number) => self.send_frame(from, (peer, port), number, message, now),
@@ -66,7 +66,7 @@ impl Core<BoxRole> {
         let role = &mut *self.role;
         let (sender, destination) = role.names(from, to.0);
         if message.bytes.len() > self.links.frame_bytes_max() {
-            return role.drop_frame("longer than a frame may be", &sender, &destination);
+            return role.drop_frame("the message exceeds the frame size limit", &sender, &destination);
         }
         let bytes = frame(&sender, &destination, to.1, &message.bytes);
         let is_normal = to.1 == Port::LOG || now.since(self.started) < LINKING_TIME;

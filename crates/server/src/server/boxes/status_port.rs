@@ -214,7 +214,7 @@ impl Core<BoxRole> {
                 &|| HttpResponse { open: false, ..HttpResponse::events() }
             }
             "/events" => &|| {
-                let why = format!("{WATCHERS_MAX} clients listen already");
+                let why = format!("{WATCHERS_MAX} clients are already subscribed");
                 HttpResponse::error(503, why).with_header("retry-after", "5")
             },
             #[cfg(feature = "full")]

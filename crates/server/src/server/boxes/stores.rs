@@ -23,7 +23,7 @@ impl Core<BoxRole> {
     /// Writes to the store of a replicated log member.
     pub(super) fn write_to_store(&mut self, agent: Peer, write: Write) {
         if !self.role.logs.is_own(agent) {
-            return self.role.refuse(agent, "this agent has no disk of its own");
+            return self.role.refuse(agent, "this agent has no store of its own");
         }
         if let Some(waiting) = self.role.logs.write(agent, write, &mut self.outputs) {
             warn!("server: too many writes are waiting for the disk agent={}", self.role.agent_name(agent));

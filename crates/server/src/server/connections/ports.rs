@@ -143,10 +143,10 @@ impl Ports {
             return Asked::New(entrance);
         };
         if tls != stream.tls {
-            return Asked::Refused("others at this address disagree on whether connections are encrypted");
+            return Asked::Refused("another port at this address has a different TLS setting");
         }
         if names.contains_key(&name) {
-            return Asked::Refused("there is a port of that name at this address already");
+            return Asked::Refused("a port with that name already exists at this address");
         }
         names.insert(name, (agent, id));
         self.ports.insert((agent, id), Port { agent, id, carries, at, entrance });
@@ -222,7 +222,7 @@ impl Ports {
     }
 }
 
-const TAKEN: &str = "this agent has a port of that number already";
+const TAKEN: &str = "this agent already has a port with that id";
 
 #[cfg(test)]
 mod tests {

@@ -51,13 +51,16 @@ impl LinkManager {
     fn judge(&self, conn: ConnId, peer: ServerId) -> Verdict {
         let roster = &self.settings.roster;
         if peer == roster.own() {
-            return Verdict::Refused(format!("says that it is {}, which is this server", roster.name(peer)));
+            return Verdict::Refused(format!(
+                "the peer claims to be {}, which is this server",
+                roster.name(peer)
+            ));
         }
         if let Some(Direction::Dialled(expected)) = self.links.get(&conn).map(|link| link.direction)
             && expected != peer
         {
             let (expected, peer) = (roster.name(expected), roster.name(peer));
-            return Verdict::Refused(format!("{expected} was dialled, {peer} answers"));
+            return Verdict::Refused(format!("dialled {expected}, but {peer} answered"));
         }
         let slot = &self.peers[peer.index()];
         match slot.link {

@@ -203,7 +203,10 @@ impl Roster {
                 if grid.holds(sender) {
                     Ok(sender)
                 } else {
-                    Err(format!("says it is server {sender} of {}", grid.n()))
+                    Err(format!(
+                        "the peer claims to be server {sender}, but the grid has {} servers",
+                        grid.n()
+                    ))
                 }
             }
             Members::Boxes { names, numbers, removed } => {
@@ -223,9 +226,9 @@ impl Roster {
                     (Err(_), Some(number)) => names[number.index()].to_string(),
                     (Err(error), None) => return Err(format!("first line: {error}")),
                 };
-                number
-                    .filter(|number| !removed[number.index()])
-                    .ok_or_else(|| format!("says it is box {address}, which the configuration does not name"))
+                number.filter(|number| !removed[number.index()]).ok_or_else(|| {
+                    format!("the peer claims to be box {address}, which is not in the configuration")
+                })
             }
         }
     }

@@ -54,12 +54,15 @@ impl Core<OverlayRole> {
             return Err(Error("address", format!("{contact} is this server itself")));
         }
         if !contact.is_named() && !self.role.node.reaches(contact.ip()) {
-            return Err(Error("address", format!("{contact}: nodes of gen_hypar have IPv4 addresses")));
+            return Err(Error(
+                "address",
+                format!("{contact}: --wire gen_hypar supports only IPv4 addresses"),
+            ));
         }
         if contact.is_named() {
             self.ask_contact(contact, now);
         } else if !self.ask_to_join(contact, now) {
-            return Err(Error("busy", "too many joins wait for their turn".to_owned()));
+            return Err(Error("busy", "too many joins are queued".to_owned()));
         }
         Ok(format!("joining {contact}"))
     }
@@ -95,7 +98,7 @@ impl Core<OverlayRole> {
         let peer = address_in(peer)?;
         let bytes = STANDARD.decode(text.trim()).map_err(|error| Error("base64", error.to_string()))?;
         if !self.role.node.membership().is_active(peer) {
-            return Err(Error("peer", format!("{peer} is no neighbour of this server; peers lists them")));
+            return Err(Error("peer", format!("{peer} is not a neighbour of this server; peers lists them")));
         }
         let sent = self.with_node(now, |node| {
             node.act(now, |service, sends| service.direct(peer, Bytes::from(bytes), sends))

@@ -49,7 +49,7 @@ impl Core<OverlayRole> {
         let Some(limit) = self.role.node.stuck_after() else { return };
         for conn in self.connections.stuck(now, limit) {
             self.outputs.act(Action::Close(conn));
-            self.connection_failed(conn, "it takes nothing", now);
+            self.connection_failed(conn, "the peer has stopped reading", now);
         }
     }
 

@@ -75,8 +75,8 @@ function buildFates() {
   const delays = DELAYS_MS.map((delay) => make("option", { value: delay, selected: delay === 50 }, delayText(delay)));
   const by = make("label", { hidden: !DELAYS_MS.length || !editable.size }, "delay by", make("select", { id: "delay-by" }, ...delays));
   const remarks = stepping.remarks.map((remark) => make("p", {}, remark));
-  byId("side").prepend(make("section", { id: "fates", ariaLabel: "Messages under way" },
-    make("h2", {}, "Under way"), make("ul", { id: "under-way" }), make("form", { onsubmit: (event) => event.preventDefault() }, by), ...remarks,
+  byId("side").prepend(make("section", { id: "fates", ariaLabel: "Messages in flight" },
+    make("h2", {}, "In flight"), make("ul", { id: "under-way" }), make("form", { onsubmit: (event) => event.preventDefault() }, by), ...remarks,
     make("h2", { hidden: !stepping.edits.length }, "Your changes"), make("ul", { id: "edits" }, ...stepping.edits.map(editItem)),
     make("h2", {}, "Another run"), planForm()));
 }
@@ -96,9 +96,9 @@ function messageItem({ send, arrival }) {
   const fate = make("small", { className: edit ? "edited" : "" }, fateText(send, arrival, edit));
   const buttons = [];
   const button = (word, title, onclick) => buttons.push(make("button", { type: "button", title, onclick }, word));
-  if (canDrop(send)) button("drop", "It does not arrive", () => decide(send));
-  if (canDelay(send)) button("delay", "It arrives later", () => decide(send, delayBy()));
-  if (edit) button("undo", "As it was before", () => undo(edit));
+  if (canDrop(send)) button("drop", "Drop this message", () => decide(send));
+  if (canDelay(send)) button("delay", "Delay this message", () => decide(send, delayBy()));
+  if (edit) button("undo", "Undo this change", () => undo(edit));
   return make("li", {}, make("span", {}, name, about, fate), ...buttons);
 }
 
@@ -113,7 +113,7 @@ function editItem(edit) {
   const send = sendOf(edit);
   const what = send < 0 ? `message ${edit.id}` : `${kindName(send)} ${serverName(model.server[send])} → ${serverName(model.peer[send])}`;
   const fate = edit.delay_ms ? `${what} delayed by ${delayText(edit.delay_ms)}` : `${what} dropped`;
-  const note = edit.had_effect ? timeText(model.at[Math.max(send, 0)]) : "without effect: it is not sent in this run, or does not get so far";
+  const note = edit.had_effect ? timeText(model.at[Math.max(send, 0)]) : "no effect: the message is not sent in this run, or would not have arrived anyway";
   const show = make("button", { type: "button", title: "Go to where it is sent", hidden: send < 0, onclick: () => choose(send) }, "show");
   const back = make("button", { type: "button", onclick: () => undo(edit) }, "undo");
   return make("li", {}, make("span", {}, fate, make("small", {}, note)), show, back);

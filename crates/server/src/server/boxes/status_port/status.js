@@ -63,43 +63,43 @@ function findProblems(status) {
 
 function checkBox(box, status, add) {
   const agents = boxes.get(box.address)?.agents ?? [];
-  const there = agents.length ? ` There: ${agents.join(", ")}.` : "";
+  const there = agents.length ? ` Agents: ${agents.join(", ")}.` : "";
   const since = `for ${duration(box.state === "suspected" ? box.silent_ms : box.since_ms)}`;
   if (box.state === "suspected") {
-    const why = `It is frozen or overloaded, or the network is cut. Messages to it wait.${there}`;
+    const why = `It is frozen or overloaded, or the network is partitioned. Messages to it are queued.${there}`;
     add("bad", `${box.address} has been silent ${since}`, why, `${box.address} is silent`);
   }
   if (box.state === "absent") {
     const isEarly = status.uptime_ms < START_MS;
-    const why = `It does not run, or cannot be reached. Messages to it are lost.${there}`;
+    const why = `It is down or unreachable. Messages to it are lost.${there}`;
     add(isEarly ? "warn" : "bad", `${box.address} has been absent ${since}`, why, `${box.address} is absent`);
   }
 }
 
 function checkAgent(agent, status, add) {
   if (agent.trouble) add("bad", `${agent.id} cannot store anything`, agent.trouble);
-  else if (!agent.started && status.uptime_ms > START_MS) add("warn", `${agent.id} has not started`, "It still reads its log.");
+  else if (!agent.started && status.uptime_ms > START_MS) add("warn", `${agent.id} has not started`, "It is still reading its log.");
   if (agent.log) checkLog(agent, agent.log, status, add);
 }
 
 function checkLog(agent, log, status, add) {
   const voters = log.members.filter((member) => member.votes);
   const here = voters.filter((member) => answers(member, status)).length;
-  if (log.trouble) add("bad", `${agent.id} takes no part in its log any more`, log.trouble);
+  if (log.trouble) add("bad", `${agent.id} no longer participates in its log`, log.trouble);
   else if (!log.leader && status.uptime_ms > START_MS) {
     const isMinority = here * 2 <= voters.length;
     const why = isMinority
-      ? `${agent.id} reaches ${here} of ${plural(voters.length, "voter")}, itself included. It takes more than half.`
-      : "An election is under way. If this stays, look at the logs of the boxes.";
+      ? `${agent.id} reaches ${here} of ${plural(voters.length, "voter")}, itself included. A majority is required.`
+      : "An election is under way. If this persists, check the log output of the boxes.";
     add("bad", `The log of ${nameOfLog(log)} has no leader: nothing can be stored`, why);
   }
   if (log.role === "repairing" || log.role === "waiting") {
-    add("warn", `${agent.id} is ${log.role}`, "It does not vote until it has got everything from the others.");
+    add("warn", `${agent.id} is ${log.role}`, "It does not vote until it has caught up with the others.");
   }
   for (const member of log.members) {
     const isBoxHere = boxOf(member.name, status)?.state === "alive";
     if (!member.reachable && isBoxHere && status.uptime_ms > START_MS) {
-      add("warn", `${member.name} takes no part in the log of ${nameOfLog(log)}`, "Its box answers, but this member does not.");
+      add("warn", `${member.name} is not participating in the log of ${nameOfLog(log)}`, "Its box answers, but this member does not.");
     }
     const behind = log.last - (member.stored ?? log.last);
     if (member.reachable && behind > BEHIND_MAX) {
@@ -122,16 +122,16 @@ function answers(member, status) {
 function checkTraffic(status, add) {
   const minute = (name) => growth((from) => from[name], RECENT_MS).grown;
   if (status.bytes_queued > QUEUED_BYTES_MAX) {
-    add("warn", `${bytes(status.bytes_queued)} wait to be sent to other boxes`, "A box or the network is too slow.", "bytes wait");
+    add("warn", `${bytes(status.bytes_queued)} are queued for other boxes`, "A box or the network is too slow.", "large send queue");
   }
   const dropped = minute("frames_dropped");
   if (dropped && status.uptime_ms > RECENT_MS) {
-    add("warn", `${plural(dropped, "message")} dropped in the last minute`, "There was no link, no agent or no room for them.", "messages dropped");
+    add("warn", `${plural(dropped, "message")} dropped in the last minute`, "The link was down, the agent was missing, or a queue was full.", "messages dropped");
   }
   const refused = REFUSALS.reduce((sum, [name]) => sum + minute(name), 0);
-  if (refused) add("warn", `${plural(refused, "connection")} refused in the last minute`, "Traffic, below, has the reasons.", "connections refused");
+  if (refused) add("warn", `${plural(refused, "connection")} refused in the last minute`, "See Traffic below for the reasons.", "connections refused");
   if (minute("frames_lost_on_purpose")) {
-    add("warn", "Messages are lost on purpose", "The configuration or the command line asks for it: loss.");
+    add("warn", "Messages are lost on purpose", "Fault injection is on: see `loss` in the configuration or on the command line.");
   }
 }
 
@@ -142,11 +142,11 @@ const REFUSALS = [
   ["connections_overloaded", "closed: too slow to read"],
   ["connections_unreadable", "closed: not understood"],
   ["handshakes_failed", "closed: no TLS handshake"],
-  ["links_dropped", "links dropped: too much waited"],
+  ["links_dropped", "links dropped: queue full"],
 ];
 /** The first two counters are always shown, the others only if they are not zero. */
 const TRAFFIC = [
-  ["bytes_queued", "waits for other boxes", bytes],
+  ["bytes_queued", "queued for other boxes", bytes],
   ["frames_dropped", "messages dropped"],
   ["frames_lost_on_purpose", "messages lost on purpose"],
   ...REFUSALS,
@@ -274,7 +274,7 @@ function showAgent(element, agent) {
   const [name, kind, state, says, ports, numbers, zeros] = element.children;
   setText(name, agent.id);
   setText(kind, agent.type);
-  const [level, word] = agent.trouble ? ["bad", "failed"] : agent.started ? ["good", "runs"] : ["warn", "starting"];
+  const [level, word] = agent.trouble ? ["bad", "failed"] : agent.started ? ["good", "running"] : ["warn", "starting"];
   setState(state, level, word);
   setText(says, agent.about ?? "");
   says.hidden = !agent.about;

@@ -120,7 +120,7 @@ fn a_reload_that_would_lose_sight_of_keys_is_refused() {
     put_all(&mut world, 0, "store@1");
     for (fields, why) in [
         (r#""replicas": 2, "boxes": ["@1", "@2"]"#, "cannot have fewer"),
-        (r#""replicas": 2, "shards": 2, "boxes": ["@2", "@3"]"#, "has another place"),
+        (r#""replicas": 2, "shards": 2, "boxes": ["@2", "@3"]"#, "has changed its position"),
         (r#""replicas": 2, "shards": 2, "boxes": ["@1", null, "@3"]"#, "no majority"),
         (r#""shards": 2, "boxes": ["@1", "@2"], "attrs": {"log": "local"}"#, "would begin empty"),
     ] {

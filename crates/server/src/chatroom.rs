@@ -58,7 +58,7 @@ impl Agent for Chatroom {
                     self.deliver(lines);
                 }
             }
-            Input::Commands { commands } => self.obey(commands, out),
+            Input::Commands { commands } => self.execute(commands, out),
             _ => {}
         }
     }
@@ -96,7 +96,7 @@ impl Chatroom {
     }
 
     /// Executes chat room commands, up to and including the first one that needs a reply.
-    fn obey(&mut self, mut commands: Commands<'_>, out: &mut Outbox<NoMessage>) {
+    fn execute(&mut self, mut commands: Commands<'_>, out: &mut Outbox<NoMessage>) {
         let mut lines = Vec::with_capacity(commands.rest_bytes());
         let request = loop {
             if !log_enabled!(Level::Debug) {
@@ -190,12 +190,12 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_log_answers_with_nothing_after_the_blank() {
+    fn get_on_an_empty_log_returns_only_the_prefix() {
         assert_eq!(answer(&Chatroom::new(b"msg 0 ".to_vec(), 100)), "messages ");
     }
 
     #[test]
-    fn a_broadcast_is_in_the_own_log_and_framed_for_the_others() {
+    fn a_broadcast_is_logged_locally_and_framed_for_the_peers() {
         let mut chatroom = Chatroom::new(b"msg 7 ".to_vec(), 100);
         let mut lines = Vec::new();
         chatroom.broadcast(messages(&["a b", "ü"]), &mut lines);

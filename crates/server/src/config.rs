@@ -27,11 +27,11 @@ mod control;
 #[cfg(feature = "full")]
 pub mod database;
 mod document;
+mod errors;
 mod finding;
 mod http;
 mod json;
 mod log;
-mod mistakes;
 mod model;
 mod nodes;
 mod overlay;

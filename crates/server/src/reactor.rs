@@ -67,7 +67,7 @@ use self::console::Console;
 use self::dead_peers::PeerProbe;
 pub use self::handle::Handle;
 use self::listener::Listener;
-use self::names::Names;
+use self::names::Resolver;
 pub use self::names::{LookUp, look_up};
 use self::ports::Ports;
 use self::socket::Socket;
@@ -81,8 +81,8 @@ pub use self::tls::Trust;
 use crate::server::{Action, ConnId, ListenerId, PortKind, Server};
 
 /// Connection tokens count up from 1, so the reactor's own tokens count down from the maximum.
-const LINKS_DOOR: Token = Token(usize::MAX);
-const MASTERS_DOOR: Token = Token(usize::MAX - 1);
+const LINKS_LISTENER: Token = Token(usize::MAX);
+const MASTERS_LISTENER: Token = Token(usize::MAX - 1);
 const SIGNALS: Token = Token(usize::MAX - 2);
 const WAKER: Token = Token(usize::MAX - 3);
 
@@ -130,7 +130,7 @@ pub struct Reactor {
     waker: Option<Arc<Waker>>,
     threads: Threads,
     /// Resolves host names.
-    names: Names,
+    names: Resolver,
     /// The folder of the agents' logs.
     data: PathBuf,
     trace: Option<Writer<std::fs::File>>,
@@ -145,13 +145,13 @@ pub struct Reactor {
 
 impl Reactor {
     /// Opens the listening ports. On failure, the error names the port and no port stays open.
-    pub fn new(doors: &ListenAddresses) -> anyhow::Result<Self> {
+    pub fn new(addresses: &ListenAddresses) -> anyhow::Result<Self> {
         let poll = Poll::new().context("cannot poll")?;
-        let links = Listener::open(doors.links, PortKind::Links, LINKS_DOOR, poll.registry())
-            .with_context(|| format!("link port {}", doors.links))?;
+        let links = Listener::open(addresses.links, PortKind::Links, LINKS_LISTENER, poll.registry())
+            .with_context(|| format!("link port {}", addresses.links))?;
         let mut listeners = vec![links];
-        if let Some(address) = doors.masters {
-            let masters = Listener::open(address, PortKind::Masters, MASTERS_DOOR, poll.registry());
+        if let Some(address) = addresses.masters {
+            let masters = Listener::open(address, PortKind::Masters, MASTERS_LISTENER, poll.registry());
             listeners.push(masters.with_context(|| format!("master port {address}"))?);
         }
         let signals = catch_signals(poll.registry()).context("cannot handle signals")?;
@@ -178,7 +178,7 @@ impl Reactor {
             console: None,
             waker: None,
             threads: Threads::default(),
-            names: Names::default(),
+            names: Resolver::default(),
             data: PathBuf::new(),
             trace: None,
             ready: VecDeque::new(),
@@ -227,16 +227,16 @@ impl Reactor {
                 return Ok(end);
             }
             self.threads.flush();
-            if let Err(error) = self.poll.poll(&mut events, Some(self.sleep_time(server)))
+            if let Err(error) = self.poll.poll(&mut events, Some(self.poll_timeout(server)))
                 && error.kind() != io::ErrorKind::Interrupted
             {
                 return Err(error).context("cannot poll");
             }
-            let unix_ms = self.read_calendar(server);
+            let unix_ms = self.update_calendar(server);
             for event in &events {
                 match event.token() {
-                    LINKS_DOOR => self.note_ready_listener(PortKind::Links),
-                    MASTERS_DOOR => self.note_ready_listener(PortKind::Masters),
+                    LINKS_LISTENER => self.mark_listener_ready(PortKind::Links),
+                    MASTERS_LISTENER => self.mark_listener_ready(PortKind::Masters),
                     SIGNALS => {
                         self.stop(server);
                         self.threads.end_turn(server, unix_ms);
@@ -245,11 +245,11 @@ impl Reactor {
                     WAKER => {
                         self.serve_console(server);
                         self.take_thread_results(server);
-                        self.take_look_ups(server);
+                        self.take_lookup_results(server);
                         self.serve_handle(server);
                     }
-                    Token(port) if self.ports.note_ready(ListenerId(port)) => {}
-                    Token(port) if self.threads.note_ready_http(ListenerId(port)) => {}
+                    Token(port) if self.ports.mark_ready(ListenerId(port)) => {}
+                    Token(port) if self.threads.mark_http_ready(ListenerId(port)) => {}
                     Token(conn) => self.on_event(ConnId(conn), event, server),
                 }
             }
@@ -266,7 +266,7 @@ impl Reactor {
             self.close_dead_connections(server);
             self.flush_outside(server);
             self.ready.extend(self.waiting.drain(..));
-            self.set_aside_waiting(server);
+            self.park_paused(server);
             self.threads.end_turn(server, unix_ms);
         }
     }
@@ -280,16 +280,16 @@ impl Reactor {
 
     /// Updates the server's wall-clock time, since the system clock may have been adjusted. Returns that
     /// time, or `None` if the server has no calendar.
-    fn read_calendar(&self, server: &Server) -> Option<u64> {
+    fn update_calendar(&self, server: &Server) -> Option<u64> {
         let (calendar, unix_ms) = (server.calendar()?, unix_ms());
         calendar.set(self.now(), unix_ms);
         Some(unix_ms)
     }
 
     /// Records that a listener has pending connections.
-    fn note_ready_listener(&mut self, door: PortKind) {
-        if let Some(listener) = self.listeners.iter_mut().find(|listener| listener.door() == door) {
-            listener.note_ready();
+    fn mark_listener_ready(&mut self, kind: PortKind) {
+        if let Some(listener) = self.listeners.iter_mut().find(|listener| listener.kind() == kind) {
+            listener.mark_ready();
         }
     }
 
@@ -303,7 +303,7 @@ impl Reactor {
     }
 
     /// The timeout for the next poll.
-    fn sleep_time(&self, server: &Server) -> Duration {
+    fn poll_timeout(&self, server: &Server) -> Duration {
         if !self.ready.is_empty() || server.touched_outside() > 0 {
             return Duration::ZERO;
         }
@@ -315,7 +315,7 @@ impl Reactor {
     }
 
     /// Moves connections under back-pressure from the ready list to the waiting list.
-    fn set_aside_waiting(&mut self, server: &Server) {
+    fn park_paused(&mut self, server: &Server) {
         let now = self.now();
         let Self { ready, waiting, .. } = self;
         ready.retain(|conn| {
@@ -334,19 +334,19 @@ impl Reactor {
     fn settle(&mut self, server: &mut Server) {
         // Write the trace before sending anything. It then contains every message that another server may
         // have received, even if this process is killed right afterwards.
-        self.note_events(server);
+        self.write_trace_events(server);
         loop {
             if let Some(conn) = server.next_touched() {
                 self.flush(conn, server);
             } else if let Some(action) = server.next_action() {
-                self.carry_out(action, server);
+                self.execute(action, server);
             } else {
                 return;
             }
         }
     }
 
-    fn carry_out(&mut self, action: Action, server: &mut Server) {
+    fn execute(&mut self, action: Action, server: &mut Server) {
         match action {
             Action::Dial { conn, address } => {
                 let encrypted = self.credentials.as_ref().is_some_and(Credentials::for_links);
@@ -369,14 +369,14 @@ impl Reactor {
             | Action::Read { .. }
             | Action::CloseLog(_)
             | Action::DeleteStore(_)
-            | Action::Compute { .. } => self.order_thread(action, server),
+            | Action::Compute { .. } => self.dispatch_to_thread(action, server),
             Action::Listen { listener, at, carries } => self.listen(listener, at, carries, server),
             Action::Serve { .. } | Action::Respond { .. } | Action::HttpBody { .. } => {
-                self.carry_out_http(action, server);
+                self.execute_http(action, server);
             }
             Action::Shut(listener) => self.shut(listener),
             Action::Datagram { listener, to, bytes } => {
-                if let Some(to) = self.place_of(to) {
+                if let Some(to) = self.resolve(to) {
                     self.ports.send(listener, to, &bytes);
                 }
             }
@@ -385,7 +385,7 @@ impl Reactor {
     }
 
     /// Writes the server's pending events to the trace.
-    fn note_events(&mut self, server: &mut Server) {
+    fn write_trace_events(&mut self, server: &mut Server) {
         let Some(trace) = &mut self.trace else { return };
         while let Some(event) = server.next_event() {
             trace.write(&event);

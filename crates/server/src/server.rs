@@ -21,11 +21,11 @@
 //! a configuration and exchanges frames. An overlay member also hosts the chat room, but is connected to only
 //! a few neighbours.
 
+mod agents;
 mod boxes;
 mod chatroom;
 mod connections;
 mod core;
-mod hosting;
 mod lab;
 mod link;
 mod link_manager;
@@ -116,7 +116,7 @@ impl Server {
     /// `setup`.
     pub fn of_box(settings: Settings, setup: BoxSetup<impl Into<Registry>>, now: Time) -> Self {
         let masters = Masters::of(&settings);
-        Self { masters, core: AnyCore::Box(Core::of_box(settings, setup.unwrapped(), now)) }
+        Self { masters, core: AnyCore::Box(Core::of_box(settings, setup.with_plain_registry(), now)) }
     }
 
     /// Creates a server for a lab other than the chat room: a box whose masters are all attached to `agent`.
@@ -128,7 +128,7 @@ impl Server {
         now: Time,
     ) -> Self {
         let masters = Masters::of(&settings);
-        let mut core = Core::of_box(settings, setup.unwrapped(), now);
+        let mut core = Core::of_box(settings, setup.with_plain_registry(), now);
         core.serve_masters_by(agent);
         Self { masters, core: AnyCore::Box(core) }
     }
@@ -156,16 +156,16 @@ impl Server {
 /// Connections of masters and links.
 impl Server {
     /// Reports a connection accepted on a port of the given kind. Returns the connection's id.
-    pub fn accepted(&mut self, door: PortKind, now: Time) -> ConnId {
+    pub fn accepted(&mut self, kind: PortKind, now: Time) -> ConnId {
         let Self { masters, core } = self;
         let (conn, greets) = with_core!(core, core => {
-            if door == PortKind::Links {
+            if kind == PortKind::Links {
                 return Role::link_accepted(core, now);
             }
             if let Some(closed) = masters.make_room(now, &mut core.outputs) {
                 Role::session_closed(core, closed);
             }
-            let conn = masters.accepted(door == PortKind::Console, now, &mut core.outputs);
+            let conn = masters.accepted(kind == PortKind::Console, now, &mut core.outputs);
             Role::session_opened(core, conn);
             (conn, !core.session_outputs.is_empty())
         });
@@ -224,7 +224,7 @@ impl Server {
     pub fn ended(&mut self, conn: ConnId, now: Time) {
         if self.masters.holds(conn) {
             self.masters.ended(conn);
-            self.close_if_served(conn);
+            self.close_if_finished(conn);
         } else if with_core!(&self.core, core => core.connections.holds(conn)) {
             with_core!(&mut self.core, core => core.connection_ended(conn, now));
             self.settle(now);
@@ -265,7 +265,7 @@ impl Server {
                 core.outputs.touch(conn);
             });
             self.settle(now);
-            self.close_if_served(conn);
+            self.close_if_finished(conn);
         } else {
             with_core!(core, core => {
                 if !core.connections.holds(conn) {
@@ -292,7 +292,7 @@ impl Server {
             if core.connections.holds(conn) {
                 return Role::may_read(core, conn, now);
             }
-            !self.masters.holds(conn) || (self.masters.may_read(conn) && !Role::holds_back(core, conn, now))
+            !self.masters.holds(conn) || (self.masters.may_read(conn) && !Role::is_paused(core, conn, now))
         })
     }
 
@@ -317,8 +317,8 @@ impl Server {
         self.settle(now);
     }
 
-    fn close_if_served(&mut self, conn: ConnId) {
-        if self.masters.take_served(conn) {
+    fn close_if_finished(&mut self, conn: ConnId) {
+        if self.masters.remove_if_finished(conn) {
             with_core!(&mut self.core, core => {
                 Role::session_closed(core, conn);
                 core.outputs.act(Action::Close(conn));
@@ -392,7 +392,7 @@ impl Server {
 
     /// Reports that a write to `conn` would block. The host resumes once the connection is writable.
     pub fn write_blocked(&mut self, conn: ConnId) {
-        with_core!(&mut self.core, core => core.connections.note_held_up(conn));
+        with_core!(&mut self.core, core => core.connections.mark_write_blocked(conn));
     }
 
     /// Reports that the store of an [`Action::OpenStore`] has been recovered.
@@ -482,7 +482,7 @@ impl Server {
     pub fn next_touched_outside(&mut self) -> Option<ConnId> {
         with_core!(&mut self.core, core => {
             let conn = core.outputs.next_touched_outside()?;
-            core.connections.note_taken(conn);
+            core.connections.clear_touched(conn);
             Some(conn)
         })
     }

@@ -23,9 +23,9 @@ pub type Vector = BTreeMap<usize, u32>;
 #[derive(Clone, Debug)]
 pub struct Clocks {
     /// Each event's server and its position on that server, starting at 1. `None` for network events.
-    places: Vec<Option<Place>>,
+    positions: Vec<Option<Position>>,
     /// The events of each server, in order.
-    lines: Vec<Vec<usize>>,
+    timelines: Vec<Vec<usize>>,
     lamport: Vec<u32>,
     /// All events except network events, in causal order.
     order: Vec<usize>,
@@ -34,7 +34,7 @@ pub struct Clocks {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Place {
+struct Position {
     server: usize,
     number: u32,
 }
@@ -45,18 +45,19 @@ impl Clocks {
     pub fn of(trace: &Trace, messages: Messages) -> Self {
         let servers: BTreeMap<&str, usize> =
             trace.servers.iter().enumerate().map(|(index, name)| (name.as_str(), index)).collect();
-        let mut lines = vec![Vec::new(); servers.len()];
-        let places = trace.events.iter().enumerate().map(|(index, event)| {
+        let mut timelines = vec![Vec::new(); servers.len()];
+        let positions = trace.events.iter().enumerate().map(|(index, event)| {
             let server = *servers.get(event.server.as_str())?;
             if event.what.is_of_network() {
                 return None;
             }
-            lines[server].push(index);
-            Some(Place { server, number: count(lines[server].len()) })
+            timelines[server].push(index);
+            Some(Position { server, number: count(timelines[server].len()) })
         });
-        let places: Vec<Option<Place>> = places.collect();
-        let lamport = vec![0; places.len()];
-        let mut clocks = Self { places, lines, lamport, order: Vec::new(), messages, in_circle: Vec::new() };
+        let positions: Vec<Option<Position>> = positions.collect();
+        let lamport = vec![0; positions.len()];
+        let mut clocks =
+            Self { positions, timelines, lamport, order: Vec::new(), messages, in_circle: Vec::new() };
         clocks.sort_causally();
         clocks.count_lamport();
         clocks
@@ -64,13 +65,13 @@ impl Clocks {
 
     /// The server of an event, as an index into [`Trace::servers`]; `None` for a network event.
     pub fn server_of(&self, event: usize) -> Option<usize> {
-        self.places[event].map(|place| place.server)
+        self.positions[event].map(|position| position.server)
     }
 
     /// An event's position on its server, starting at 1. This is the server's own entry in the event's vector
     /// clock. `None` for a network event.
     pub fn number_of(&self, event: usize) -> Option<u32> {
-        self.places[event].map(|place| place.number)
+        self.positions[event].map(|position| position.number)
     }
 
     /// The event's Lamport clock, which exceeds the clock of every event that happened before it. 0 for a
@@ -98,15 +99,15 @@ impl Clocks {
     /// including the event itself. The running time is proportional to the receives in that past.
     pub fn vector(&self, event: usize) -> Vector {
         let mut known = Vector::new();
-        let mut waiting: Vec<Place> = self.places[event].into_iter().collect();
-        while let Some(place) = waiting.pop() {
-            let before = known.insert(place.server, place.number).unwrap_or(0);
-            if before >= place.number {
-                known.insert(place.server, before);
+        let mut waiting: Vec<Position> = self.positions[event].into_iter().collect();
+        while let Some(position) = waiting.pop() {
+            let before = known.insert(position.server, position.number).unwrap_or(0);
+            if before >= position.number {
+                known.insert(position.server, before);
                 continue;
             }
-            for &index in &self.lines[place.server][before as usize..place.number as usize] {
-                waiting.extend(self.messages.send_of(index).and_then(|send| self.places[send]));
+            for &index in &self.timelines[position.server][before as usize..position.number as usize] {
+                waiting.extend(self.messages.send_of(index).and_then(|send| self.positions[send]));
             }
         }
         known
@@ -114,16 +115,16 @@ impl Clocks {
 
     /// Whether `cause` happened before `effect`. The relation is irreflexive.
     pub fn happened_before(&self, cause: usize, effect: usize) -> bool {
-        let Some(place) = self.places[cause] else { return false };
+        let Some(position) = self.positions[cause] else { return false };
         cause != effect
             && self.lamport[cause] < self.lamport[effect]
-            && self.vector(effect).get(&place.server).is_some_and(|&number| number >= place.number)
+            && self.vector(effect).get(&position.server).is_some_and(|&number| number >= position.number)
     }
 
     /// The indexes of all events that happened before `event`, in ascending order.
     pub fn past(&self, event: usize) -> Vec<usize> {
         let known = self.vector(event);
-        let first = |(server, number): (&usize, &u32)| self.lines[*server][..*number as usize].iter();
+        let first = |(server, number): (&usize, &u32)| self.timelines[*server][..*number as usize].iter();
         let mut past: Vec<usize> =
             known.iter().flat_map(first).copied().filter(|&other| other != event).collect();
         past.sort_unstable();
@@ -134,19 +135,20 @@ impl Clocks {
     pub fn future(&self, event: usize) -> Vec<usize> {
         // For each server, the position of its first event in the causal future.
         let mut reached = Vector::new();
-        let mut waiting: Vec<Place> = self.places[event].into_iter().collect();
-        while let Some(place) = waiting.pop() {
-            let line = &self.lines[place.server];
-            let before = reached.get(&place.server).copied().unwrap_or(count(line.len()) + 1);
-            if before <= place.number {
+        let mut waiting: Vec<Position> = self.positions[event].into_iter().collect();
+        while let Some(position) = waiting.pop() {
+            let timeline = &self.timelines[position.server];
+            let before = reached.get(&position.server).copied().unwrap_or(count(timeline.len()) + 1);
+            if before <= position.number {
                 continue;
             }
-            reached.insert(place.server, place.number);
-            for &index in &line[place.number as usize - 1..before as usize - 1] {
-                waiting.extend(self.messages.receives_of(index).filter_map(|receive| self.places[receive]));
+            reached.insert(position.server, position.number);
+            for &index in &timeline[position.number as usize - 1..before as usize - 1] {
+                waiting
+                    .extend(self.messages.receives_of(index).filter_map(|receive| self.positions[receive]));
             }
         }
-        let last = |(server, number): (&usize, &u32)| self.lines[*server][*number as usize - 1..].iter();
+        let last = |(server, number): (&usize, &u32)| self.timelines[*server][*number as usize - 1..].iter();
         let mut future: Vec<usize> =
             reached.iter().flat_map(last).copied().filter(|&other| other != event).collect();
         future.sort_unstable();
@@ -155,11 +157,11 @@ impl Clocks {
 
     /// Calls `take` with the vector clock of each event, in causal order.
     pub fn each_vector<E>(&self, mut take: impl FnMut(usize, &Vector) -> Result<(), E>) -> Result<(), E> {
-        let mut current = vec![Vector::new(); self.lines.len()];
+        let mut current = vec![Vector::new(); self.timelines.len()];
         let mut in_flight: BTreeMap<usize, (Vector, usize)> = BTreeMap::new();
         for &event in &self.order {
-            let Some(place) = self.places[event] else { continue };
-            let vector = &mut current[place.server];
+            let Some(position) = self.positions[event] else { continue };
+            let vector = &mut current[position.server];
             if let Some(send) = self.messages.send_of(event)
                 && let Some((sent, receives_left)) = in_flight.get_mut(&send)
             {
@@ -172,7 +174,7 @@ impl Clocks {
                     in_flight.remove(&send);
                 }
             }
-            vector.insert(place.server, place.number);
+            vector.insert(position.server, position.number);
             take(event, vector)?;
             let receives = self.messages.receives_of(event).count();
             if receives > 0 {
@@ -185,15 +187,15 @@ impl Clocks {
     /// Fills `order` by a topological sort that always picks the earliest event whose causes are already
     /// sorted.
     fn sort_causally(&mut self) {
-        let mut heads = vec![0; self.lines.len()];
-        let mut done = vec![false; self.places.len()];
+        let mut heads = vec![0; self.timelines.len()];
+        let mut done = vec![false; self.positions.len()];
         let mut waiting_for: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
         // The next event of each server, unless that event is waiting for its send.
         let mut ready = BTreeSet::new();
-        let mut to_check: Vec<usize> = (0..self.lines.len()).collect();
+        let mut to_check: Vec<usize> = (0..self.timelines.len()).collect();
         loop {
             for server in to_check.drain(..) {
-                let Some(&event) = self.lines[server].get(heads[server]) else { continue };
+                let Some(&event) = self.timelines[server].get(heads[server]) else { continue };
                 match self.messages.send_of(event) {
                     Some(send) if !done[send] => waiting_for.entry(send).or_default().push(server),
                     _ => drop(ready.insert((event, server))),
@@ -208,11 +210,15 @@ impl Clocks {
                 continue;
             }
             // Every server that is still waiting is in a cycle or blocked by one.
-            let stuck =
-                self.lines.iter().zip(&heads).filter_map(|(line, &head)| line.get(head).copied()).min();
+            let stuck = self
+                .timelines
+                .iter()
+                .zip(&heads)
+                .filter_map(|(timeline, &head)| timeline.get(head).copied())
+                .min();
             let Some(receive) = stuck else { break };
             let send = self.messages.send_of(receive).expect("only receives wait");
-            let server = self.places[receive].expect("only events of servers wait").server;
+            let server = self.positions[receive].expect("only events of servers wait").server;
             waiting_for.entry(send).or_default().retain(|&other| other != server);
             self.messages.detach(receive);
             self.in_circle.push(receive);
@@ -221,12 +227,12 @@ impl Clocks {
     }
 
     fn count_lamport(&mut self) {
-        let mut latest = vec![0u32; self.lines.len()];
+        let mut latest = vec![0u32; self.timelines.len()];
         for &event in &self.order {
-            let place = self.places[event].expect("the order contains no network events");
+            let position = self.positions[event].expect("the order contains no network events");
             let sent = self.messages.send_of(event).map_or(0, |send| self.lamport[send]);
-            let time = latest[place.server].max(sent) + 1;
-            latest[place.server] = time;
+            let time = latest[position.server].max(sent) + 1;
+            latest[position.server] = time;
             self.lamport[event] = time;
         }
     }
@@ -317,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_runs_late_changes_no_cause() {
+    fn clock_skew_does_not_affect_causality() {
         // Because of clock skew, the receive has an earlier timestamp than the send.
         let trace = Trace::new(vec![
             received(1, "b", "a", Some(1)),
@@ -332,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn cycles_of_a_wrong_trace_are_broken_and_reported() {
+    fn causal_cycles_are_broken_and_reported() {
         // Each server receives a message that the other sends only afterwards.
         let trace = Trace::new(vec![
             received(1, "a", "b", Some(1)),

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_odd_about_a_good_trace() {
+    fn a_consistent_trace_has_no_oddities() {
         assert_eq!(
             odd(vec![sent(1, "a", "b", None), sent(1, "a", "b", None), received(1, "b", "a", None)]),
             []

@@ -27,12 +27,12 @@ pub(super) fn natural_order(a: &str, b: &str) -> Ordering {
 /// The longest prefix of `text` that consists only of digits or only of non-digits.
 fn first_part(text: &str) -> &str {
     let digit = is_number(text);
-    let end = text.find(|letter: char| letter.is_ascii_digit() != digit).unwrap_or(text.len());
+    let end = text.find(|character: char| character.is_ascii_digit() != digit).unwrap_or(text.len());
     &text[..end]
 }
 
 fn is_number(part: &str) -> bool {
-    part.starts_with(|letter: char| letter.is_ascii_digit())
+    part.starts_with(|character: char| character.is_ascii_digit())
 }
 
 #[cfg(test)]
@@ -40,7 +40,7 @@ mod tests {
     use super::natural_order;
 
     #[test]
-    fn numbers_count_as_numbers() {
+    fn digits_sort_numerically() {
         let sorted =
             ["", "0", "01", "2", "10", "99999999999999999999999", "a", "a2", "a10", "b", "b1:2", "b1:10"];
         let mut names = sorted;

@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_in_a_trace_can_become_a_part_of_the_page() {
+    fn a_trace_cannot_inject_html() {
         let attack = "</script><script>alert(1)</script><!--<b>&amp;\u{2028}";
         let tags = |page: &str| page.matches('<').count();
         let harmless = page(vec![note(1, "a", "hello")], "title");
@@ -317,7 +317,7 @@ mod tests {
 
     #[test]
     fn columns_link_related_events() {
-        let apart = |at_ns, id, from: &str, to: &str| {
+        let partition = |at_ns, id, from: &str, to: &str| {
             let what = What::Partition { id, from: vec![from.into()], to: vec![to.into()] };
             Event { at_ns, server: "9".into(), what }
         };
@@ -325,11 +325,11 @@ mod tests {
         let events = vec![
             sent(0, "10", "9", Some(1)),
             received(1, "9", "10", Some(1)),
-            apart(2, 1, "9", "10"),
-            apart(2, 1, "10", "9"),
+            partition(2, 1, "9", "10"),
+            partition(2, 1, "10", "9"),
             sent(3, "10", "9", Some(2)),
             dropped(4, "10", "9", Some(2)),
-            apart(5, 2, "9", "10"),
+            partition(5, 2, "9", "10"),
             heal,
         ];
         let history = History::of(Trace::new(events));
@@ -341,8 +341,11 @@ mod tests {
         );
         assert_eq!((data.cause[1], data.cause[0], data.dropped[4], data.server[5]), (0, -1, 5, 1));
         assert_eq!(data.order, (0..8).collect::<Vec<_>>());
-        let ends: Vec<_> =
-            data.partitions.iter().map(|apart| (apart.event, apart.heal, apart.from[0])).collect();
+        let ends: Vec<_> = data
+            .partitions
+            .iter()
+            .map(|partition| (partition.event, partition.heal, partition.from[0]))
+            .collect();
         assert_eq!(ends, [(2, 7, 0), (3, 7, 1), (6, -1, 0)]);
     }
 

@@ -64,7 +64,7 @@ impl Trace {
     pub fn new(mut events: Vec<Event>) -> Self {
         let mut latest = Latest::default();
         for event in &mut events {
-            latest.raise(event);
+            latest.clamp(event);
         }
         Self::assemble(events)
     }
@@ -116,7 +116,7 @@ struct Latest(BTreeMap<String, u64>);
 impl Latest {
     /// Clamps an event's time so that it is not before the server's previous event. Returns whether the time
     /// changed.
-    fn raise(&mut self, event: &mut Event) -> bool {
+    fn clamp(&mut self, event: &mut Event) -> bool {
         let Some(latest) = self.0.get_mut(&event.server) else {
             self.0.insert(event.server.clone(), event.at_ns);
             return false;
@@ -203,7 +203,7 @@ fn read_sections(
             latest = Latest::default();
             continue;
         }
-        if latest.raise(&mut event) {
+        if latest.clamp(&mut event) {
             backwards = Some(backwards.map_or((number, 1), |(first, count)| (first, count + 1)));
         }
         let alone = || Section { path: path.to_owned(), unix_ns: None, events: Vec::new() };
@@ -257,15 +257,15 @@ fn add_missed_crashes(sections: &mut [Section]) -> Vec<String> {
             continue;
         }
         let (server, silent_ns) = (last.server.clone(), last.at_ns);
-        let began_again = sections[number + 1..]
+        let restarted_at = sections[number + 1..]
             .iter()
             .filter_map(|later| later.events.first())
             .find(|event| event.server == server)
             .map(|event| event.at_ns);
-        let until_ns = began_again.unwrap_or(u64::MAX);
+        let until_ns = restarted_at.unwrap_or(u64::MAX);
         let noticed =
             others_lost(sections, &server).filter(|at_ns| (silent_ns..=until_ns).contains(at_ns)).min();
-        let Some(at_ns) = noticed.or(began_again) else { continue };
+        let Some(at_ns) = noticed.or(restarted_at) else { continue };
         let section = &mut sections[number];
         remarks.push(format!(
             "{}: server {server} ended without a stop event; a crash is shown where it was noticed",
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn a_trace_without_origin_has_to_be_alone() {
+    fn a_trace_without_an_origin_cannot_be_merged() {
         assert_eq!(times(&read(&[START]).expect("readable")), [(7, "10")]);
         let error = read(&[START, START]).expect_err("no common scale");
         assert!(error.starts_with("0.jsonl: it does not begin with an origin event"), "{error}");
@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn every_other_bad_line_is_an_error_with_its_place() {
+    fn any_other_invalid_line_is_an_error_with_its_location() {
         for bad in [
             "{\"at_ns\":7}\n",
             "hello\n",

@@ -81,8 +81,8 @@ fn text(what: &str) -> String {
 fn hosts(servers: &[String]) -> Vec<String> {
     let mut taken: BTreeMap<String, usize> = BTreeMap::new();
     let host = |name: &String| {
-        let blank = |letter: char| if letter.is_whitespace() { '_' } else { letter };
-        let host: String = printable(name, "\t\r\n").chars().map(blank).collect();
+        let underscore = |character: char| if character.is_whitespace() { '_' } else { character };
+        let host: String = printable(name, "\t\r\n").chars().map(underscore).collect();
         let times = taken.entry(host.clone()).or_default();
         *times += 1;
         if *times == 1 { host } else { format!("{host}#{times}") }
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_has_the_expression_and_two_lines_an_event() {
+    fn the_log_has_the_regex_and_two_lines_per_event() {
         let mut hello = received(3, "b c", "a", Some(1));
         if let What::Receive { text, .. } = &mut hello.what {
             *text = "two\nlines".into();
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn text_in_braces_is_no_clock() {
+    fn text_in_braces_is_not_parsed_as_a_clock() {
         assert_eq!(text("answers: {x}"), "answers:  {x}");
         assert_eq!(text("sends {x} to b: {y}"), "sends  {x} to b: {y}");
         assert_eq!(text("notes: a {x}"), "notes: a {x}");

@@ -134,12 +134,12 @@ mod tests {
     #[test]
     fn messages_are_counted_by_server_and_by_kind() {
         let crash = Event { at_ns: 2_005_000_000, server: "b".into(), what: What::Crash };
-        let apart = What::Partition { id: 1, from: vec!["a".into()], to: vec!["b".into()] };
+        let partition = What::Partition { id: 1, from: vec!["a".into()], to: vec!["b".into()] };
         let events = vec![
             sent(5_000_000, "a", "b", None),
             received(6_000_000, "b", "a", None),
             sent(7_000_000, "a", "b", None),
-            Event { at_ns: 8_000_000, server: String::new(), what: apart },
+            Event { at_ns: 8_000_000, server: String::new(), what: partition },
             crash,
         ];
         let stats = Stats::of(&History::of(Trace::new(events)));

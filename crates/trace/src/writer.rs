@@ -116,9 +116,9 @@ mod tests {
     }
 
     /// Accepts this many writes and then fails.
-    struct Fragile(u32, Vec<u8>);
+    struct FailingWriter(u32, Vec<u8>);
 
-    impl Write for Fragile {
+    impl Write for FailingWriter {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.0 = self.0.checked_sub(1).ok_or_else(|| io::Error::other("the disk is full"))?;
             self.1.extend_from_slice(bytes);
@@ -132,11 +132,11 @@ mod tests {
 
     #[test]
     fn a_turn_is_one_write_of_whole_lines() {
-        let mut writer = Writer::new(Fragile(1, Vec::new()), 1000);
+        let mut writer = Writer::new(FailingWriter(1, Vec::new()), 1000);
         writer.write(&note(1));
         writer.write(&note(2));
         writer.end_turn().expect("the first write succeeds");
-        let Fragile(_, bytes) = writer.into_inner().expect("nothing is left to write");
+        let FailingWriter(_, bytes) = writer.into_inner().expect("nothing is left to write");
         let lines = r#"{"at_ns":1,"server":"0","event":"note","text":"x"}
 {"at_ns":2,"server":"0","event":"note","text":"x"}
 "#;
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn an_error_is_returned_once_and_ends_the_trace() {
-        let mut writer = Writer::new(Fragile(0, Vec::new()), 1000);
+        let mut writer = Writer::new(FailingWriter(0, Vec::new()), 1000);
         writer.write(&note(1));
         assert!(writer.end_turn().is_err());
         writer.write(&note(2));
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_is_kept_and_reported() {
+    fn the_size_limit_is_enforced_and_reported() {
         let mut writer = Writer::new(Vec::new(), 120);
         for at_ns in 0..10 {
             writer.write(&note(at_ns));

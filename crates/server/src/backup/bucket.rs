@@ -36,15 +36,15 @@ impl Bucket {
     /// Creates the backup folder, readable only by its owner. Does nothing for S3.
     pub(crate) fn prepare(place: &BackupPlace) -> anyhow::Result<()> {
         let BackupPlace::Folder(path) = place else { return Ok(()) };
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
-        made.with_context(|| format!("cannot create the folder {place}"))
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
+        created.with_context(|| format!("cannot create the folder {place}"))
     }
 
     /// Opens the bucket without sending a request. `variable` looks up an environment variable.
     pub(crate) fn open(
         place: &BackupPlace,
         log: &str,
-        variable: impl Fn(&str) -> Option<String>,
+        env_var: impl Fn(&str) -> Option<String>,
         connector: impl HttpConnector,
     ) -> anyhow::Result<Self> {
         let log = PathPart::from(log);
@@ -56,11 +56,11 @@ impl Bucket {
                 Self::of(Arc::new(PrefixStore::new(store, Path::from_iter([log]))))
             }
             BackupPlace::S3 { bucket, prefix } => {
-                let variable = |name: &str| variable(name).filter(|value| !value.is_empty());
-                let builder = s3_builder(variable).with_context(|| format!("cannot use {place}"))?;
+                let env_var = |name: &str| env_var(name).filter(|value| !value.is_empty());
+                let builder = s3_builder(env_var).with_context(|| format!("cannot use {place}"))?;
                 let store = builder.with_bucket_name(bucket).with_http_connector(connector).build()?;
                 let prefix: Path = Path::from(prefix.as_str()).parts().chain([log]).collect();
-                let secrets = [SECRET, TOKEN].into_iter().filter_map(variable).collect();
+                let secrets = [SECRET, TOKEN].into_iter().filter_map(env_var).collect();
                 Ok(Self { is_sorted: true, secrets, ..Self::of(Arc::new(PrefixStore::new(store, prefix)))? })
             }
         }
@@ -97,7 +97,7 @@ impl Bucket {
         names.chunks(READS_MAX).flat_map(|names| {
             let reads = stream::iter(names).map(|name| self.fetch(name)).buffered(READS_MAX);
             let results: Vec<_> = self.runtime.block_on(reads.collect());
-            results.into_iter().map(|result| result.map_err(|error| self.explain("read", &error)))
+            results.into_iter().map(|result| result.map_err(|error| self.describe_error("read", &error)))
         })
     }
 
@@ -152,19 +152,23 @@ impl Bucket {
         }
     }
 
-    fn wait<T>(&self, doing: &str, work: impl Future<Output = object_store::Result<T>>) -> anyhow::Result<T> {
-        self.runtime.block_on(work).map_err(|error| self.explain(doing, &error))
+    fn wait<T>(
+        &self,
+        operation: &str,
+        work: impl Future<Output = object_store::Result<T>>,
+    ) -> anyhow::Result<T> {
+        self.runtime.block_on(work).map_err(|error| self.describe_error(operation, &error))
     }
 
     /// Converts an error into one short line with secrets redacted.
-    fn explain(&self, doing: &str, error: &object_store::Error) -> anyhow::Error {
+    fn describe_error(&self, operation: &str, error: &object_store::Error) -> anyhow::Error {
         let cause = anyhow::Chain::new(error).next_back().map(ToString::to_string).unwrap_or_default();
         let cause = self.secrets.iter().fold(cause, |cause, secret| cause.replace(secret, "..."));
         let element = |name: &str| Some(cause.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
         let short =
             element("Code").zip(element("Message")).map(|(code, message)| format!("{code}: {message}"));
         let line = short.unwrap_or(cause).replace(char::is_control, " ");
-        anyhow!("cannot {doing} objects: {line:.300}")
+        anyhow!("cannot {operation} objects: {line:.300}")
     }
 }
 
@@ -177,17 +181,17 @@ fn unless_missing<T>(result: object_store::Result<T>) -> object_store::Result<Op
 
 /// Configures the S3 client from the environment only. By default the library would query the cloud metadata
 /// service for missing credentials and use Amazon S3 if no endpoint is set.
-pub(super) fn s3_builder(variable: impl Fn(&str) -> Option<String>) -> anyhow::Result<AmazonS3Builder> {
-    let (Some(key), Some(secret)) = (variable(KEY), variable(SECRET)) else {
+pub(super) fn s3_builder(env_var: impl Fn(&str) -> Option<String>) -> anyhow::Result<AmazonS3Builder> {
+    let (Some(key), Some(secret)) = (env_var(KEY), env_var(SECRET)) else {
         bail!("no credentials found: set {KEY} and {SECRET}");
     };
     // The library panics on values that are not valid in an HTTP header.
     for name in [KEY, TOKEN].into_iter().chain(REGIONS) {
-        let is_plain = variable(name).is_none_or(|value| value.bytes().all(|byte| byte.is_ascii_graphic()));
+        let is_plain = env_var(name).is_none_or(|value| value.bytes().all(|byte| byte.is_ascii_graphic()));
         ensure!(is_plain, "{name} contains a space, a line break or a non-ASCII character");
     }
-    let region = REGIONS.into_iter().find_map(&variable);
-    let endpoint = ENDPOINTS.into_iter().find_map(&variable);
+    let region = REGIONS.into_iter().find_map(&env_var);
+    let endpoint = ENDPOINTS.into_iter().find_map(&env_var);
     let endpoint = endpoint.or_else(|| Some(format!("https://s3.{}.amazonaws.com", region.as_ref()?)));
     let endpoint = endpoint
         .context("no S3 endpoint is configured: set AWS_ENDPOINT_URL, or AWS_REGION for Amazon S3")?;
@@ -207,7 +211,7 @@ pub(super) fn s3_builder(variable: impl Fn(&str) -> Option<String>) -> anyhow::R
         .with_allow_http(endpoint.starts_with("http:"))
         .with_endpoint(endpoint)
         .with_retry(retry);
-    Ok(variable(TOKEN).into_iter().fold(builder, AmazonS3Builder::with_token))
+    Ok(env_var(TOKEN).into_iter().fold(builder, AmazonS3Builder::with_token))
 }
 
 const KEY: &str = "AWS_ACCESS_KEY_ID";

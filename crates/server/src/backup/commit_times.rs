@@ -21,7 +21,7 @@ impl CommitTimes {
             _ => self.marks.push_back((index, now)),
         }
         if self.marks.len() >= MARKS_MAX {
-            self.thin();
+            self.downsample();
         }
     }
 
@@ -37,7 +37,7 @@ impl CommitTimes {
 
     /// Downsamples the older half of the marks: splits its time span into equal steps and keeps the last mark
     /// of each step.
-    fn thin(&mut self) {
+    fn downsample(&mut self) {
         let older: Vec<_> = self.marks.drain(..MARKS_MAX / 2).collect();
         // Sum the intervals instead of subtracting the ends, because the clock may have been set back.
         let span_ms: u64 = older.windows(2).map(|pair| pair[1].1.since(pair[0].1)).sum();
@@ -56,13 +56,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_outage_costs_precision_and_no_memory() {
+    fn a_long_outage_loses_precision_but_memory_stays_bounded() {
         let (mut times, last) = (CommitTimes::default(), 600_000);
         (1..=last).for_each(|index| times.note(index, Moment(index)));
         assert!(times.marks.len() < MARKS_MAX);
         for index in (1..=last).step_by(97) {
-            let late_max = if index > last - 8000 { 0 } else { last / 2000 };
-            assert!((index..=index + late_max).contains(&times.of(index).unwrap().0), "{index}");
+            let error_max = if index > last - 8000 { 0 } else { last / 2000 };
+            assert!((index..=index + error_max).contains(&times.of(index).unwrap().0), "{index}");
         }
         assert_eq!(times.of(last + 1), None);
     }

@@ -186,7 +186,7 @@ impl History {
     /// Whether a missing object makes some point in time unrestorable.
     #[doc(hidden)]
     pub fn has_gaps(&self) -> bool {
-        self.snapshots.first().is_some_and(|first| self.reach(first.index) < self.last())
+        self.snapshots.first().is_some_and(|first| self.last_contiguous(first.index) < self.last())
             || !self.snapshots.iter().all(|snapshot| self.has_parts(snapshot))
     }
 
@@ -211,7 +211,7 @@ impl History {
     }
 
     /// The last index that can be reached from `index` without a gap.
-    pub(super) fn reach(&self, index: u64) -> u64 {
+    pub(super) fn last_contiguous(&self, index: u64) -> u64 {
         self.chunks_after(index).fold(index, |_, chunk| chunk.last)
     }
 }

@@ -100,7 +100,7 @@ pub(super) fn encode(name: &str, body: &impl Message) -> Vec<u8> {
 
 pub(super) fn decode<T: Message + Default>(name: &str, object: Option<Bytes>) -> Result<T, Unusable> {
     let mut body = object.ok_or_else(|| Unusable::Missing(name.to_owned()))?;
-    let found = body.split_to(body.len().min(MARK.len() + 4));
+    let found = body.split_to(body.len().min(MAGIC.len() + 4));
     let decoded = (found == header(name, &body)).then(|| T::decode(body).ok());
     decoded.flatten().ok_or_else(|| Unusable::Damaged(name.to_owned()))
 }
@@ -108,7 +108,7 @@ pub(super) fn decode<T: Message + Default>(name: &str, object: Option<Bytes>) ->
 fn header(name: &str, body: &[u8]) -> Vec<u8> {
     let mut checksum = crc32fast::Hasher::new_with_initial(crc32fast::hash(name.as_bytes()));
     checksum.update(body);
-    [MARK, &checksum.finalize().to_le_bytes()].concat()
+    [MAGIC, &checksum.finalize().to_le_bytes()].concat()
 }
 
-const MARK: &[u8] = b"ovidbak1";
+const MAGIC: &[u8] = b"ovidbak1";

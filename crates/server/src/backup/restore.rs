@@ -94,8 +94,8 @@ impl Restore<'_> {
         // A restore stops at the first entry after the requested time, so suggest a time for which that entry
         // is in a chunk before the bad object.
         let advice = |last: Restored| {
-            let sound = history.chunks.iter().rfind(|chunk| chunk.last <= last.index.0);
-            let before = sound.map(|chunk| Moment(chunk.at.0.saturating_sub(1)));
+            let intact = history.chunks.iter().rfind(|chunk| chunk.last <= last.index.0);
+            let before = intact.map(|chunk| Moment(chunk.at.0.saturating_sub(1)));
             let before = before.filter(|before| history.from() <= Some(*before));
             before
                 .map(|before| format!("; --at {before} restores the state before the damage"))

@@ -131,7 +131,7 @@ fn restore(bucket: &Bucket, at: Moment) -> anyhow::Result<Vec<Bytes>> {
 }
 
 #[test]
-fn every_moment_is_restored_whenever_uploads_fail_and_leaders_change() {
+fn every_point_in_time_is_restorable_despite_failed_uploads_and_leader_changes() {
     for seed in 0..10 {
         let (mut rng, mut log, bucket) = (Rng::new(seed), Log::new(1000), bucket());
         let (mut leader, mut deposed, mut promised) = (log.lead(), None, None);
@@ -217,8 +217,8 @@ fn a_damaged_or_missing_object_is_bypassed_or_reported() {
     let spare = spare.chain(parts.iter().map(|part| id.part(part.of, part.number))).chain([id.head()]);
     let needed = chunks.iter().map(|chunk| (id.chunk(chunk), chunk.last > snapshots[1].index));
     for (name, is_needed) in spare.map(|name| (name, false)).chain(needed) {
-        let sound = bucket.get(&name).unwrap().unwrap().to_vec();
-        let mut flipped = sound.clone();
+        let intact = bucket.get(&name).unwrap().unwrap().to_vec();
+        let mut flipped = intact.clone();
         *flipped.last_mut().unwrap() ^= 1;
         for fault in [Some(flipped), Some(Vec::new()), None] {
             fault.map_or_else(|| bucket.delete([name.clone()]), |bytes| bucket.put(&name, bytes)).unwrap();
@@ -232,7 +232,7 @@ fn a_damaged_or_missing_object_is_bypassed_or_reported() {
                 }
             }
         }
-        bucket.put(&name, sound).unwrap();
+        bucket.put(&name, intact).unwrap();
     }
     bucket.delete(chunks.last().map(|chunk| id.chunk(chunk))).unwrap();
     assert!(History::all(&bucket).unwrap()[0].has_gaps());
@@ -245,7 +245,7 @@ fn a_damaged_or_missing_object_is_bypassed_or_reported() {
 }
 
 #[test]
-fn old_moments_expire_but_never_those_of_another_log() {
+fn retention_deletes_old_backups_but_never_those_of_another_log() {
     let bucket = bucket();
     let lost = days(1, 0, &bucket);
     let log = days(8, lost.now.0, &bucket);
@@ -275,7 +275,7 @@ fn a_folder_that_was_replaced_by_an_older_copy_does_not_continue_the_history() {
 }
 
 #[test]
-fn the_bytes_of_objects_stay_readable() {
+fn the_object_format_is_stable() {
     let object = Bytes::from_static(b"ovidbak1\x83\x41\xbf\xc6\x0a\x07\x08\x01\x10\x02\x1a\x01r");
     let objects::Entries { entries } = objects::decode("a", Some(object.clone())).unwrap();
     assert_eq!(entries, [objects::TimedEntry { term: 1, unix_ms: 2, record: "r".into() }]);
@@ -284,7 +284,7 @@ fn the_bytes_of_objects_stay_readable() {
 
 /// Only the builder is created, not a client, so the test cannot send a request.
 #[test]
-fn keys_and_an_address_have_to_be_given() {
+fn credentials_and_an_endpoint_are_required() {
     let all = [
         ("AWS_ACCESS_KEY_ID", "k"),
         ("AWS_SECRET_ACCESS_KEY", "sesame"),
@@ -299,9 +299,10 @@ fn keys_and_an_address_have_to_be_given() {
         ("AWS_ENDPOINT_URL", Some("http://127.0.0.1:99999"), "expected https"),
         ("AWS_ENDPOINT_URL", Some("http://k:sesame@127.0.0.1:1"), "expected https"),
     ] {
-        let usual = |name: &str| all.iter().find(|(known, _)| *known == name).map(|(_, value)| *value);
-        let builder =
-            bucket::s3_builder(|name| if name == changed { value } else { usual(name) }.map(str::to_owned));
+        let default_of = |name: &str| all.iter().find(|(known, _)| *known == name).map(|(_, value)| *value);
+        let builder = bucket::s3_builder(|name| {
+            if name == changed { value } else { default_of(name) }.map(str::to_owned)
+        });
         let error = builder.unwrap_err().to_string();
         assert!(error.contains(expected) && !error.contains("sesame"), "{error}");
     }

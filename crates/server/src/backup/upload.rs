@@ -54,8 +54,8 @@ pub(crate) struct Upload {
     /// The last index at the start of this leadership. A new history becomes restorable only once it includes
     /// that entry, because until then an older history may be more complete.
     inherited: u64,
-    current: Option<Current>,
-    copying: Option<Copying>,
+    current: Option<CurrentHistory>,
+    snapshot_upload: Option<SnapshotUpload>,
     /// If the last snapshot upload was abandoned: the names of its parts, and the time.
     abandoned: Option<(Vec<String>, Moment)>,
     /// The number of consecutive checks that found the backup ahead of the log.
@@ -64,7 +64,7 @@ pub(crate) struct Upload {
 
 /// The history that is being written.
 #[derive(Clone, Copy, Debug)]
-struct Current {
+struct CurrentHistory {
     id: HistoryId,
     uploaded: u64,
     /// The newest snapshot and its size in bytes.
@@ -78,7 +78,7 @@ struct Current {
 
 /// A snapshot that is being uploaded.
 #[derive(Debug)]
-struct Copying {
+struct SnapshotUpload {
     snapshot: Snapshot,
     manifest: Manifest,
     bytes: u64,
@@ -93,7 +93,7 @@ impl Upload {
             rng: Rng::new(seed),
             inherited,
             current: None,
-            copying: None,
+            snapshot_upload: None,
             abandoned: None,
             times_ahead: 0,
         }
@@ -110,9 +110,9 @@ impl Upload {
         if position.committed < self.inherited {
             return Ok(false);
         }
-        let is_fresh = |current: &Current| position.now.0.abs_diff(current.checked.0) < CHECK_EVERY_MS;
+        let is_fresh = |current: &CurrentHistory| position.now.0.abs_diff(current.checked.0) < CHECK_EVERY_MS;
         let mut current = match self.current {
-            Some(current) if is_fresh(&current) || self.copying.is_some() => current,
+            Some(current) if is_fresh(&current) || self.snapshot_upload.is_some() => current,
             Some(_) => self.resume(bucket, source, position)?,
             None => {
                 hold(source, Some(0))?;
@@ -122,7 +122,8 @@ impl Upload {
         let result = self.advance(&mut current, bucket, source, position);
         self.current = Some(current);
         if result.is_err()
-            && let Some(Copying { snapshot, .. }) = self.copying.take_if(|copying| !copying.has_all_parts)
+            && let Some(SnapshotUpload { snapshot, .. }) =
+                self.snapshot_upload.take_if(|snapshot_upload| !snapshot_upload.has_all_parts)
         {
             let parts = (0..snapshot.parts).map(|part| current.id.part(snapshot.key(), part));
             self.abandoned = Some((parts.collect(), position.now));
@@ -144,7 +145,7 @@ impl Upload {
         bucket: &Bucket,
         source: &impl Source,
         position: Position,
-    ) -> anyhow::Result<Current> {
+    ) -> anyhow::Result<CurrentHistory> {
         let identity = if self.settings.log_type.is_replicated {
             raft::log_number(&source.on_disk(|disk| Ok(disk.state()))?)?
         } else {
@@ -165,12 +166,13 @@ impl Upload {
             return begin(self, Some("the log has gone back to an earlier state"));
         }
         self.times_ahead = 0;
-        let is_whole =
-            |snapshot: &&Snapshot| history.has_parts(snapshot) && history.reach(snapshot.index) == uploaded;
-        let Some(snapshot) = history.snapshots.last().filter(is_whole) else {
+        let is_complete = |snapshot: &&Snapshot| {
+            history.has_parts(snapshot) && history.last_contiguous(snapshot.index) == uploaded
+        };
+        let Some(snapshot) = history.snapshots.last().filter(is_complete) else {
             return begin(self, Some("the previous history is incomplete"));
         };
-        if !ends_alike(&history, bucket, source)? {
+        if !tail_matches(&history, bucket, source)? {
             return begin(self, Some("the log does not match the end of the previous history"));
         }
         let from = Moment(position.now.0.saturating_sub(self.settings.keep_ms));
@@ -179,7 +181,7 @@ impl Upload {
             warn!("backup: cannot delete expired objects log={} why=\"{error:#}\"", self.settings.log);
         }
         hold(source, Some(uploaded))?;
-        Ok(Current {
+        Ok(CurrentHistory {
             id,
             uploaded,
             snapshot: Some((*snapshot, history.parts_of(snapshot).iter().map(|part| part.bytes).sum())),
@@ -196,26 +198,33 @@ impl Upload {
         identity: u64,
         now: Moment,
         why: Option<&str>,
-    ) -> anyhow::Result<Current> {
+    ) -> anyhow::Result<CurrentHistory> {
         let number = HistoryId::all(bucket)?.last().map_or(1, |last| last.number.saturating_add(1));
         let (id, log) = (HistoryId { number, identity }, &self.settings.log);
         match why {
             Some(why) => warn!("backup: starting a new history log={log} history={id} why=\"{why}\""),
             None => info!("backup: starting a history log={log} history={id}"),
         }
-        Ok(Current { id, uploaded: 0, snapshot: None, replay_bytes: 0, head: Head::default(), checked: now })
+        Ok(CurrentHistory {
+            id,
+            uploaded: 0,
+            snapshot: None,
+            replay_bytes: 0,
+            head: Head::default(),
+            checked: now,
+        })
     }
 
     /// Alternates between rows and entries, so that a large snapshot does not delay new entries.
     fn advance(
         &mut self,
-        current: &mut Current,
+        current: &mut CurrentHistory,
         bucket: &Bucket,
         source: &impl Source,
         position: Position,
     ) -> anyhow::Result<bool> {
-        let wants_rows = match &self.copying {
-            Some(copying) => !copying.has_all_parts,
+        let wants_rows = match &self.snapshot_upload {
+            Some(snapshot_upload) => !snapshot_upload.has_all_parts,
             None => self.is_snapshot_due(current, source, position.now)?,
         };
         // If the rows cannot be read, keep uploading entries, provided that an earlier snapshot exists.
@@ -228,7 +237,8 @@ impl Upload {
         self.write_head(current, bucket, source, position.now)?;
         rows?;
         self.finish_snapshot(current, bucket)?;
-        let has_more_rows = self.copying.as_ref().is_some_and(|copying| !copying.has_all_parts);
+        let has_more_rows =
+            self.snapshot_upload.as_ref().is_some_and(|snapshot_upload| !snapshot_upload.has_all_parts);
         // Finish the snapshot before starting over, so that a store that can never keep up still gets
         // snapshots.
         if has_gap && !has_more_rows {
@@ -236,14 +246,19 @@ impl Upload {
             ensure!(rows_index(source)? >= next, "entry {next} is damaged on the disk of this server");
             let why = "the log was compacted before it was uploaded";
             *current = self.begin(bucket, current.id.identity, position.now, Some(why))?;
-            self.copying = None;
+            self.snapshot_upload = None;
         }
         Ok(has_more_rows || current.uploaded < position.committed)
     }
 
     /// A snapshot is due daily, and whenever replaying the entries since the last snapshot would take longer
     /// than restoring a new one.
-    fn is_snapshot_due(&self, current: &Current, source: &impl Source, now: Moment) -> anyhow::Result<bool> {
+    fn is_snapshot_due(
+        &self,
+        current: &CurrentHistory,
+        source: &impl Source,
+        now: Moment,
+    ) -> anyhow::Result<bool> {
         let Some((last, bytes)) = current.snapshot else { return Ok(true) };
         let is_due = current.replay_bytes
             >= bytes.max(REPLAY_OBJECTS_MIN * self.settings.object_bytes as u64)
@@ -260,7 +275,7 @@ impl Upload {
 
     fn upload_rows(
         &mut self,
-        current: &mut Current,
+        current: &mut CurrentHistory,
         bucket: &Bucket,
         source: &impl Source,
     ) -> anyhow::Result<()> {
@@ -269,17 +284,17 @@ impl Upload {
             // expire later.
             let _ = bucket.delete(parts);
         }
-        let part = self.copying.as_ref().map_or(0, |copying| copying.snapshot.parts);
+        let part = self.snapshot_upload.as_ref().map_or(0, |snapshot_upload| snapshot_upload.snapshot.parts);
         let bytes_max = self.settings.object_bytes;
         let found = source.on_disk(move |disk| Ok(disk.rows_for_backup(ROWS_TOKEN, part, bytes_max)))??;
         let Some(Found::Rows { applied, rows, last, .. }) = found else {
             bail!("the snapshot reader was closed")
         };
         let index = applied.index.0;
-        let copying = self.copying.get_or_insert_with(|| {
+        let snapshot_upload = self.snapshot_upload.get_or_insert_with(|| {
             let at = source.time_of(index.max(self.inherited)).unwrap_or_else(|| source.position().now);
             let log_type = self.settings.log_type.clone();
-            Copying {
+            SnapshotUpload {
                 snapshot: Snapshot { index, nonce: self.rng.number(), parts: 0, at },
                 manifest: Manifest { term: applied.term.0, meta: applied.meta, log_type },
                 bytes: 0,
@@ -290,19 +305,20 @@ impl Upload {
             current.uploaded = current.uploaded.max(index);
         }
         let (keys, values) = rows.into_iter().map(|row| (row.key, row.value.unwrap_or_default())).unzip();
-        copying.bytes += put(bucket, &current.id.part(copying.snapshot.key(), part), &Rows { keys, values })?;
-        (copying.snapshot.parts, copying.has_all_parts) = (part + 1, last);
+        snapshot_upload.bytes +=
+            put(bucket, &current.id.part(snapshot_upload.snapshot.key(), part), &Rows { keys, values })?;
+        (snapshot_upload.snapshot.parts, snapshot_upload.has_all_parts) = (part + 1, last);
         Ok(())
     }
 
-    fn finish_snapshot(&mut self, current: &mut Current, bucket: &Bucket) -> anyhow::Result<()> {
-        if let Some(Copying { snapshot, manifest, bytes, has_all_parts: true }) = &self.copying
+    fn finish_snapshot(&mut self, current: &mut CurrentHistory, bucket: &Bucket) -> anyhow::Result<()> {
+        if let Some(SnapshotUpload { snapshot, manifest, bytes, has_all_parts: true }) = &self.snapshot_upload
             && current.uploaded >= snapshot.index.max(self.inherited)
         {
             put(bucket, &current.id.snapshot(snapshot), manifest)?;
             info!("backup: uploaded rows log={} entry={} bytes={bytes}", self.settings.log, snapshot.index);
             (current.snapshot, current.replay_bytes) = (Some((*snapshot, *bytes)), 0);
-            self.copying = None;
+            self.snapshot_upload = None;
         }
         Ok(())
     }
@@ -310,7 +326,7 @@ impl Upload {
     /// Uploads one chunk. Returns `false` if the disk no longer has the next entry.
     fn upload_entries(
         &self,
-        current: &mut Current,
+        current: &mut CurrentHistory,
         bucket: &Bucket,
         source: &impl Source,
         position: Position,
@@ -333,7 +349,7 @@ impl Upload {
 
     fn write_head(
         &self,
-        current: &mut Current,
+        current: &mut CurrentHistory,
         bucket: &Bucket,
         source: &impl Source,
         now: Moment,
@@ -351,7 +367,7 @@ impl Upload {
 
 /// Whether the last entries of the history match the log. A data folder that was replaced by an older copy
 /// keeps the log's identity, but may have diverged since.
-fn ends_alike(history: &History, bucket: &Bucket, source: &impl Source) -> anyhow::Result<bool> {
+fn tail_matches(history: &History, bucket: &Bucket, source: &impl Source) -> anyhow::Result<bool> {
     let Some(chunk) = history.chunks.iter().max_by_key(|chunk| chunk.last) else { return Ok(true) };
     let name = history.id.chunk(chunk);
     let Ok(Entries { entries }) = objects::decode(&name, bucket.get(&name)?) else { return Ok(false) };

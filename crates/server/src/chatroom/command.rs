@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_keeps_every_byte_after_the_blank() {
+    fn a_message_keeps_every_byte_after_the_first_space() {
         assert_eq!(Command::parse(b" broadcast  a b \r"), Ok(Command::Broadcast(b" a b \r")));
         assert_eq!(Command::parse(b" get\r"), Ok(Command::Get));
     }

@@ -24,10 +24,10 @@ pub struct LogFull;
 /// An append-only list of messages with a limit in bytes.
 #[derive(Debug)]
 pub struct MessageLog {
-    frozen: VecDeque<Part>,
+    frozen: VecDeque<FrozenChunk>,
     growing: Chunk,
     /// The first message that begins in the growing chunk.
-    growing_first: First,
+    growing_first: FirstMessage,
     /// The number of evicted bytes at the start of the growing chunk.
     growing_skipped: usize,
     frozen_bytes: usize,
@@ -36,19 +36,19 @@ pub struct MessageLog {
     forgotten: u64,
     bytes_max: usize,
     chunk_bytes: usize,
-    forgets: bool,
+    evicts: bool,
 }
 
 /// A full chunk.
 #[derive(Debug)]
-struct Part {
+struct FrozenChunk {
     bytes: Bytes,
-    first: First,
+    first: FirstMessage,
 }
 
 /// The offset of the first message that begins in a chunk, and the number of messages before it.
 #[derive(Clone, Copy, Debug, Default)]
-struct First {
+struct FirstMessage {
     at: usize,
     before: u64,
 }
@@ -59,14 +59,14 @@ impl MessageLog {
         Self {
             frozen: VecDeque::new(),
             growing: Chunk::new(FIRST_CHUNK_BYTES),
-            growing_first: First::default(),
+            growing_first: FirstMessage::default(),
             growing_skipped: 0,
             frozen_bytes: 0,
             appended: 0,
             forgotten: 0,
             bytes_max,
             chunk_bytes: CHUNK_BYTES,
-            forgets: false,
+            evicts: false,
         }
     }
 
@@ -75,7 +75,7 @@ impl MessageLog {
     pub fn dropping_oldest(bytes_max: usize) -> Self {
         let chunk_bytes = (bytes_max / 8).clamp(1, CHUNK_BYTES);
         let growing = Chunk::new(chunk_bytes.min(FIRST_CHUNK_BYTES));
-        Self { growing, chunk_bytes, forgets: true, ..Self::new(bytes_max) }
+        Self { growing, chunk_bytes, evicts: true, ..Self::new(bytes_max) }
     }
 
     /// Appends one message. Inlined, because a call per message would cost 10 % of all instructions.
@@ -90,10 +90,10 @@ impl MessageLog {
             self.growing.put(b",");
         } else {
             let chunks = self.frozen.len();
-            self.put_across(contents);
-            self.put_across(b",");
+            self.put_spanning(contents);
+            self.put_spanning(b",");
             if self.frozen.len() > chunks {
-                self.growing_first = First { at: self.growing.used, before: self.appended + 1 };
+                self.growing_first = FirstMessage { at: self.growing.used, before: self.appended + 1 };
             }
         }
         self.appended += 1;
@@ -132,19 +132,19 @@ impl MessageLog {
     /// Evicts the oldest messages until `bytes` more bytes fit. Fails if eviction is disabled.
     #[cold]
     fn make_room(&mut self, bytes: usize) -> Result<(), LogFull> {
-        if !self.forgets || bytes > self.bytes_max {
+        if !self.evicts || bytes > self.bytes_max {
             return Err(LogFull);
         }
         while self.bytes() + bytes > self.bytes_max {
-            self.forget_oldest();
+            self.evict_oldest();
         }
         Ok(())
     }
 
-    fn forget_oldest(&mut self) {
+    fn evict_oldest(&mut self) {
         let Some(oldest) = self.frozen.pop_front() else {
             self.growing = Chunk::new(self.chunk_bytes);
-            self.growing_first = First { at: 0, before: self.appended };
+            self.growing_first = FirstMessage { at: 0, before: self.appended };
             self.growing_skipped = 0;
             self.forgotten = self.appended;
             return;
@@ -167,18 +167,18 @@ impl MessageLog {
 
     /// Appends bytes that may span several chunks.
     #[cold]
-    fn put_across(&mut self, mut bytes: &[u8]) {
+    fn put_spanning(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             if self.growing.room() == 0 {
                 let full = std::mem::replace(&mut self.growing, Chunk::new(self.chunk_bytes));
-                let mut part = Part { bytes: Bytes::from_owner(full), first: self.growing_first };
+                let mut part = FrozenChunk { bytes: Bytes::from_owner(full), first: self.growing_first };
                 let skipped = std::mem::take(&mut self.growing_skipped);
                 part.bytes.advance(skipped);
                 part.first.at = (part.first.at - skipped).min(part.bytes.len());
                 self.frozen_bytes += part.bytes.len();
                 self.frozen.push_back(part);
                 // The next message cannot begin before the current one ends, so its offset is still unknown.
-                self.growing_first = First { at: usize::MAX, before: self.appended + 1 };
+                self.growing_first = FirstMessage { at: usize::MAX, before: self.appended + 1 };
             }
             let (fitting, rest) = bytes.split_at(bytes.len().min(self.growing.room()));
             self.growing.put(fitting);
@@ -248,7 +248,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_log_that_forgets_holds_the_latest_messages(
+        fn an_evicting_log_holds_the_latest_messages(
             lengths in proptest::collection::vec(prop_oneof![9 => 0usize..12, 1 => 0usize..110], 0..200),
             bytes_max in 1usize..100,
         ) {

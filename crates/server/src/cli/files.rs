@@ -14,7 +14,7 @@ pub fn fit_limit(mut settings: Settings, servers: usize) -> anyhow::Result<Setti
     let Some(limit) = raise_limit().and_then(|limit| usize::try_from(limit).ok()) else {
         return Ok(settings);
     };
-    let left = limit.saturating_sub(servers + OWN_FILES);
+    let left = limit.saturating_sub(servers + RESERVED_FILES);
     let share = left / 2;
     if share == 0 {
         bail!("a limit of {limit} open files is too low for {servers} servers (ulimit -n)");
@@ -44,4 +44,4 @@ fn raise_limit() -> Option<u64> {
 }
 
 /// Descriptors reserved for the poller, listeners, pipes and standard streams, plus a margin.
-const OWN_FILES: usize = 32;
+const RESERVED_FILES: usize = 32;

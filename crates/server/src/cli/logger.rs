@@ -8,14 +8,14 @@ use ovid_agent::text::printable;
 pub(crate) fn start(logger: env_logger::Logger) {
     let level = logger.filter();
     // If the program has already installed its own logger, keep it.
-    if log::set_boxed_logger(Box::new(Safe(logger))).is_ok() {
+    if log::set_boxed_logger(Box::new(EscapingLogger(logger))).is_ok() {
         log::set_max_level(level);
     }
 }
 
-struct Safe<L>(L);
+struct EscapingLogger<L>(L);
 
-impl<L: Log> Log for Safe<L> {
+impl<L: Log> Log for EscapingLogger<L> {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         self.0.enabled(metadata)
     }
@@ -48,9 +48,9 @@ mod tests {
 
     /// Collects the lines that are logged.
     #[derive(Default)]
-    struct Kept(Mutex<Vec<String>>);
+    struct RecordingLogger(Mutex<Vec<String>>);
 
-    impl Log for Kept {
+    impl Log for RecordingLogger {
         fn enabled(&self, _: &Metadata<'_>) -> bool {
             true
         }
@@ -64,7 +64,7 @@ mod tests {
 
     #[test]
     fn control_characters_of_a_record_are_escaped() {
-        let logger = Safe(Kept::default());
+        let logger = EscapingLogger(RecordingLogger::default());
         logger.log(&Record::builder().level(log::Level::Warn).args(format_args!("a\x1b[2J\nb")).build());
         assert_eq!(*logger.0.0.lock().expect("not poisoned"), ["WARN a\\u{1b}[2J␤b"]);
     }

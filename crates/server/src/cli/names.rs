@@ -10,8 +10,8 @@ use ovid_agent::grid::hosts;
 use crate::reactor::look_up;
 
 /// The initial and maximum backoff between lookups of a host name.
-const PAUSE_MIN: Duration = Duration::from_millis(500);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+const BACKOFF_MIN: Duration = Duration::from_millis(500);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// Parses `host:port`. A host name is not resolved until a connection needs it.
 pub(crate) fn parse_address(text: &str) -> Result<SocketAddr, String> {
@@ -22,7 +22,7 @@ pub(crate) fn parse_address(text: &str) -> Result<SocketAddr, String> {
 /// host name resolves.
 pub fn own_place(address: SocketAddr) -> SocketAddr {
     let Some(name) = hosts::name_of(address.ip()) else { return address };
-    let mut pause = PAUSE_MIN;
+    let mut backoff = BACKOFF_MIN;
     loop {
         let why = match look_up(&name) {
             Ok(found) => match found.iter().find(|ip| is_of_this_machine(**ip)).or(found.first()) {
@@ -31,13 +31,13 @@ pub fn own_place(address: SocketAddr) -> SocketAddr {
             },
             Err(error) => error.to_string(),
         };
-        if pause == PAUSE_MIN {
+        if backoff == BACKOFF_MIN {
             warn!("server: waiting until its own name can be resolved name={name} why=\"{why}\"");
         } else {
             info!("server: its own name cannot be resolved yet name={name} why=\"{why}\"");
         }
-        let _ = after(pause).recv();
-        pause = (pause * 2).min(PAUSE_MAX);
+        let _ = after(backoff).recv();
+        backoff = (backoff * 2).min(BACKOFF_MAX);
     }
 }
 

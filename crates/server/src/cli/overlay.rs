@@ -131,7 +131,7 @@ mod tests {
     fn the_options_have_the_defaults_of_the_agent() {
         let options = Program::parse_from(["ovid"]).overlay.options();
         assert_eq!(options, Ok(Options::default()));
-        let nonsense = Program::parse_from(["ovid", "--k-active", "9"]).overlay.options();
-        assert!(nonsense.is_err());
+        let invalid = Program::parse_from(["ovid", "--k-active", "9"]).overlay.options();
+        assert!(invalid.is_err());
     }
 }

@@ -118,14 +118,14 @@ pub fn run(args: &ServerArgs, labs: &'static [Lab], registry: &Registry) -> anyh
         Some(process) => process.grid(args.link_base)?,
         None => Grid::new(args.id, args.n, args.link_base)?,
     };
-    let doors = ListenAddresses {
+    let listen_addresses = ListenAddresses {
         links: SocketAddr::new(args.bind, grid.link_port(grid.id())),
         masters: Some(SocketAddr::new(args.master_bind, check_master_port(args.port)?)),
     };
     let mut settings = settings(args, grid)?;
     let lab = lab.map(|process| {
         let mut addresses = addresses(args, grid)?;
-        let own = SocketAddr::new(local_host_of(args.bind), doors.links.port());
+        let own = SocketAddr::new(local_host_of(args.bind), listen_addresses.links.port());
         addresses.entry(grid.id()).or_insert(own);
         let (setup, agent) = process.setup(grid, &addresses, registry, seed(args))?;
         settings.links.roster = Roster::of_box(setup.address);
@@ -136,7 +136,7 @@ pub fn run(args: &ServerArgs, labs: &'static [Lab], registry: &Registry) -> anyh
     let linked = if args.overlay { 0 } else { usize::from(args.n) };
     let settings = super::files::fit_limit(settings, linked)?;
     let log_bytes_max = usize::try_from(args.log_bytes_max).context("--log-bytes-max")?;
-    let mut reactor = Reactor::new(&doors)?;
+    let mut reactor = Reactor::new(&listen_addresses)?;
     if let Some(folder) = &args.trace_dir {
         let name = format!("server-{}-{}.jsonl", args.id, std::process::id());
         let server = lab.as_ref().map_or_else(|| args.id.to_string(), |(setup, _)| setup.address.to_string());
@@ -156,7 +156,7 @@ pub fn run(args: &ServerArgs, labs: &'static [Lab], registry: &Registry) -> anyh
     };
     info!(
         "server: started id={} n={} links={} masters={}:{}",
-        args.id, args.n, doors.links, args.master_bind, args.port
+        args.id, args.n, listen_addresses.links, args.master_bind, args.port
     );
     if args.stdin || (!args.no_stdin && super::in_foreground()) {
         reactor.open_console(&mut server)?;

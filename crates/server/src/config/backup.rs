@@ -9,7 +9,7 @@ use std::time::Duration;
 use ovid_agent::Mistake;
 use serde_json::Value;
 
-use super::mistakes::Mistakes;
+use super::errors::ErrorList;
 use super::tree::Node;
 use super::{AgentId, Configuration, Entry, LogChoice};
 
@@ -45,7 +45,8 @@ impl FromStr for BackupPlace {
         match text.split_once("://") {
             Some(("s3", rest)) => {
                 let rest = rest.trim_end_matches('/');
-                let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-_.=".contains(letter);
+                let is_plain =
+                    |character: char| character.is_ascii_alphanumeric() || "-_.=".contains(character);
                 if rest.split('/').any(|part| matches!(part, "" | "." | "..") || !part.chars().all(is_plain))
                 {
                     return Err(
@@ -82,8 +83,8 @@ impl Backup {
         }
         let to = value.get("to").unwrap_or(value).as_str();
         let to = to.ok_or_else(|| format!("{EXPECTED}, either directly or in the field \"to\""))?.parse()?;
-        let number = |field: &str, usual: u64, max: u64| {
-            let number = value.get(field).map_or(Some(usual), Value::as_u64);
+        let number = |field: &str, default: u64, max: u64| {
+            let number = value.get(field).map_or(Some(default), Value::as_u64);
             let number = number.filter(|number| (1..=max).contains(number));
             number.ok_or_else(|| format!("{field:?} must be a whole number from 1 to {max}"))
         };
@@ -138,7 +139,7 @@ impl Entry {
 }
 
 /// Checks that all members of a log have the same backup settings, and that no two logs share a backup.
-pub(super) fn check(mistakes: &mut Mistakes<'_>, configuration: &Configuration, root: &Node) {
+pub(super) fn check(errors: &mut ErrorList<'_>, configuration: &Configuration, root: &Node) {
     let mut owners = BTreeMap::new();
     for (id, entry) in &configuration.agents {
         let (first, value) = (entry.first_member(id), entry.attrs.0.get(BACKUP_ATTR));
@@ -158,7 +159,7 @@ pub(super) fn check(mistakes: &mut Mistakes<'_>, configuration: &Configuration, 
             None => continue,
         };
         if let Some(member) = root.member(id.as_str()) {
-            mistakes.report_in(member, &Mistake::in_attr(BACKUP_ATTR, what), true);
+            errors.report_in(member, &Mistake::in_attr(BACKUP_ATTR, what), true);
         }
     }
 }
@@ -197,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_explained_without_repeating_secrets() {
+    fn errors_do_not_quote_secrets() {
         let local = |backup: Value| agent(&json!("local"), &backup);
         let member = |to: &str| agent(&json!({"members": ["a", "b"]}), &json!(to));
         for (entries, expected) in [

@@ -18,7 +18,7 @@ impl BoxSettings {
 }
 
 /// A port of a box whose address is already in use.
-pub(super) struct Clash {
+pub(super) struct Conflict {
     pub(super) on: BoxAddress,
     /// The setting that names the port: `control` or `http`.
     pub(super) setting: &'static str,
@@ -27,11 +27,14 @@ pub(super) struct Clash {
 }
 
 /// Finds all control and HTTP ports whose address is already in use.
-pub(super) fn clashes(configuration: &Configuration, boxes: impl Iterator<Item = BoxAddress>) -> Vec<Clash> {
+pub(super) fn conflicts(
+    configuration: &Configuration,
+    boxes: impl Iterator<Item = BoxAddress>,
+) -> Vec<Conflict> {
     let boxes: Vec<BoxAddress> = boxes.collect();
     let mut taken: BTreeMap<SocketAddr, String> =
         boxes.iter().map(|on| (on.socket(), format!("the box {on} itself"))).collect();
-    let mut clashes = Vec::new();
+    let mut conflicts = Vec::new();
     for on in boxes {
         let settings = configuration.settings_of(on);
         let http = settings.http.as_ref().map(|http| http.reached_at(on));
@@ -41,16 +44,16 @@ pub(super) fn clashes(configuration: &Configuration, boxes: impl Iterator<Item =
                 taken.insert(at, format!("the {setting} port of box {on}"));
                 continue;
             };
-            let way_out = match setting {
+            let remedy = match setting {
                 "control" => {
                     "in an entry of type \"box\", set \"control\" to another address, or to false to disable it"
                 }
                 _ => "choose another port",
             };
             let at = hosts::shown(at);
-            let what = format!("the {setting} port {at} of box {on} is taken by {other}; {way_out}");
-            clashes.push(Clash { on, setting, what });
+            let what = format!("the {setting} port {at} of box {on} is taken by {other}; {remedy}");
+            conflicts.push(Conflict { on, setting, what });
         }
     }
-    clashes
+    conflicts
 }

@@ -1,14 +1,14 @@
 //! A JSON or TOML document without a schema that can locate errors by field. Used for file formats that other
 //! programs define.
 
-use super::finding::{Finding, Places};
+use super::finding::{Finding, LineIndex};
 use super::tree::{Node, Value};
 use super::{Format, json, toml};
 
 /// A parsed JSON or TOML document.
 #[derive(Debug)]
 pub struct Document<'a> {
-    places: Places<'a>,
+    line_index: LineIndex<'a>,
     root: Node,
     value: serde_json::Value,
 }
@@ -16,15 +16,15 @@ pub struct Document<'a> {
 impl<'a> Document<'a> {
     /// Parses `text`. Fails with all syntax errors and duplicate keys.
     pub fn parse(text: &'a str, format: Format) -> Result<Self, Vec<Finding>> {
-        let places = Places::new(text);
+        let line_index = LineIndex::new(text);
         let mut root = match format {
-            Format::Json => json::parse(text, &places).map_err(|finding| vec![finding])?,
-            Format::Toml => toml::parse(text, &places)?,
+            Format::Json => json::parse(text, &line_index).map_err(|finding| vec![finding])?,
+            Format::Toml => toml::parse(text, &line_index)?,
         };
         let mut findings = Vec::new();
-        root.drop_repeated(&places, &mut Vec::new(), &mut findings);
-        let value = root.json(&places, &mut Vec::new(), &mut findings);
-        if findings.is_empty() { Ok(Self { places, root, value }) } else { Err(findings) }
+        root.remove_duplicate_keys(&line_index, &mut Vec::new(), &mut findings);
+        let value = root.json(&line_index, &mut Vec::new(), &mut findings);
+        if findings.is_empty() { Ok(Self { line_index, root, value }) } else { Err(findings) }
     }
 
     pub fn value(&self) -> &serde_json::Value {
@@ -50,7 +50,7 @@ impl<'a> Document<'a> {
             let Some(next) = next else { break };
             (at, node) = next;
         }
-        self.places.finding(at, &parts, what)
+        self.line_index.finding(at, &parts, what)
     }
 }
 
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mistake_has_the_place_of_its_field_or_of_what_should_have_it() {
+    fn an_error_points_at_its_field_or_at_the_parent_of_a_missing_field() {
         let json = "{\n\"services\": [\n{},\n{\"check\": {\n\"tagged_name\": 1}}]}";
         let toml = "\n[[services]]\n[[services]]\n[services.check]\ntagged_name = 1";
         for (text, format) in [(json, Format::Json), (toml, Format::Toml)] {

@@ -33,7 +33,7 @@ impl fmt::Display for Finding {
 
 /// Converts byte offsets in a text into lines and columns.
 #[derive(Debug)]
-pub(super) struct Places<'a> {
+pub(super) struct LineIndex<'a> {
     text: &'a str,
     /// The offset at which each line begins.
     lines: Vec<usize>,
@@ -44,7 +44,7 @@ pub(super) struct Places<'a> {
 
 const BLOCK_BYTES: usize = 256;
 
-impl<'a> Places<'a> {
+impl<'a> LineIndex<'a> {
     pub(super) fn new(text: &'a str) -> Self {
         let lines =
             std::iter::once(0).chain(memchr::memchr_iter(b'\n', text.as_bytes()).map(|at| at + 1)).collect();
@@ -112,28 +112,28 @@ mod tests {
     #[test]
     fn columns_count_characters() {
         let text = "a\näöb\n";
-        let places = Places::new(text);
-        let finding = places.finding(text.find('b').expect("there"), &["x", "attrs"], "wrong");
+        let line_index = LineIndex::new(text);
+        let finding = line_index.finding(text.find('b').expect("present"), &["x", "attrs"], "wrong");
         assert_eq!(finding.to_string(), "2:3: x.attrs: wrong");
-        assert_eq!(places.finding(0, &[], "wrong").to_string(), "1:1: wrong");
-        assert_eq!(places.finding(text.len(), &[], "end").to_string(), "3:1: end");
-        assert_eq!(places.at(2, 3), 4);
-        assert_eq!(places.at(9, 9), text.len());
+        assert_eq!(line_index.finding(0, &[], "wrong").to_string(), "1:1: wrong");
+        assert_eq!(line_index.finding(text.len(), &[], "end").to_string(), "3:1: end");
+        assert_eq!(line_index.at(2, 3), 4);
+        assert_eq!(line_index.at(9, 9), text.len());
     }
 
     #[test]
     fn columns_of_long_lines_count_characters_too() {
         let text = format!("ä\n{}", "aä€".repeat(300));
-        let places = Places::new(&text);
+        let line_index = LineIndex::new(&text);
         for (column, (at, _)) in text[3..].char_indices().enumerate() {
-            assert_eq!(places.line_and_column(3 + at), (2, column + 1));
+            assert_eq!(line_index.line_and_column(3 + at), (2, column + 1));
         }
-        assert_eq!(places.line_and_column(text.len()), (2, 901));
+        assert_eq!(line_index.line_and_column(text.len()), (2, 901));
     }
 
     #[test]
     fn a_finding_is_one_line() {
-        let finding = Places::new("").finding(0, &["a\nb"], "wrong");
+        let finding = LineIndex::new("").finding(0, &["a\nb"], "wrong");
         assert_eq!(finding.to_string(), "1:1: a␤b: wrong");
     }
 }

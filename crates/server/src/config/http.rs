@@ -7,7 +7,7 @@ use ovid_agent::HttpAccess;
 use ovid_agent::grid::{BoxAddress, hosts};
 use serde_json::{Value as Json, json};
 
-use super::mistakes::Mistakes;
+use super::errors::ErrorList;
 use super::tree::{Node, Value};
 use super::{BoxSettings, Configuration};
 
@@ -63,17 +63,17 @@ impl HttpPort {
 }
 
 /// Parses the `http` setting in the entry `id` for the box `on`. Returns `None` if it is invalid.
-pub(super) fn read(mistakes: &mut Mistakes<'_>, id: &str, on: BoxAddress, node: &Node) -> Option<HttpPort> {
+pub(super) fn read(errors: &mut ErrorList<'_>, id: &str, on: BoxAddress, node: &Node) -> Option<HttpPort> {
     let path = [id, "attrs", "http"];
     let mut port = HttpPort { at: on.socket(), tls: false, access: HttpAccess::default() };
     let Some(members) = node.members() else {
-        port.at = address(node, on).map_err(|what| mistakes.report(node.at, &path, what)).ok()?;
+        port.at = address(node, on).map_err(|what| errors.report(node.at, &path, what)).ok()?;
         return Some(port);
     };
-    let found = mistakes.count();
-    mistakes.unknown_names(members, &path, &NAMES);
+    let found = errors.count();
+    errors.report_unknown_fields(members, &path, &NAMES);
     if node.member("at").is_none() {
-        mistakes.report(node.at, &[id, "attrs", "http", "at"], format!("is missing; {EXPECTED}"));
+        errors.report(node.at, &[id, "attrs", "http", "at"], format!("is missing; {EXPECTED}"));
     }
     for member in members {
         let node = &member.node;
@@ -92,20 +92,22 @@ pub(super) fn read(mistakes: &mut Mistakes<'_>, id: &str, on: BoxAddress, node: 
                     port.tls = *tls;
                     Ok(())
                 }
-                _ => Err(format!("expected true or false, found {}", node.sort())),
+                _ => Err(format!("expected true or false, found {}", node.type_name())),
             },
             // Unknown names have been reported already.
             _ => Ok(()),
         };
         if let Err(what) = read {
-            mistakes.report(node.at, &[id, "attrs", "http", &member.name], what);
+            errors.report(node.at, &[id, "attrs", "http", &member.name], what);
         }
     }
-    (mistakes.count() == found).then_some(port)
+    (errors.count() == found).then_some(port)
 }
 
 fn address(node: &Node, on: BoxAddress) -> Result<SocketAddr, String> {
-    let Value::Text(text) = &node.value else { return Err(format!("{EXPECTED}, found {}", node.sort())) };
+    let Value::Text(text) = &node.value else {
+        return Err(format!("{EXPECTED}, found {}", node.type_name()));
+    };
     let at = hosts::socket_of(text).ok_or_else(|| format!("{EXPECTED}, not {text:?}"))?;
     if at.port() == 0 {
         return Err(format!("port 0 is not allowed in {text:?}; {EXPECTED}"));
@@ -122,10 +124,10 @@ fn address(node: &Node, on: BoxAddress) -> Result<SocketAddr, String> {
 /// Parses user names and passwords. Errors never quote a password.
 fn users(node: &Node) -> Result<BTreeMap<String, String>, String> {
     let expected = "expected names with passwords, such as {\"anna\": \"open sesame\"}";
-    let members = node.members().ok_or_else(|| format!("{expected}, found {}", node.sort()))?;
+    let members = node.members().ok_or_else(|| format!("{expected}, found {}", node.type_name()))?;
     let user = |member: &super::tree::Member| {
         let name = &member.name;
-        if name.is_empty() || name.contains(|letter: char| letter == ':' || letter.is_control()) {
+        if name.is_empty() || name.contains(|character: char| character == ':' || character.is_control()) {
             return Err(format!(
                 "{name:?} is not a valid user name: it is empty or contains a colon or a control character"
             ));
@@ -133,7 +135,10 @@ fn users(node: &Node) -> Result<BTreeMap<String, String>, String> {
         match &member.node.value {
             Value::Text(password) if !password.is_empty() => Ok((name.clone(), password.clone())),
             Value::Text(_) => Err(format!("{name:?} has an empty password")),
-            _ => Err(format!("expected the password of {name:?} as a string, found {}", member.node.sort())),
+            _ => Err(format!(
+                "expected the password of {name:?} as a string, found {}",
+                member.node.type_name()
+            )),
         }
     };
     members.iter().map(user).collect()
@@ -192,18 +197,18 @@ mod tests {
                 "http://a.example:80/",
             ),
         ] {
-            let (configuration, on) = read_one(on, &format!(r#""http": {http}"#)).expect("right");
+            let (configuration, on) = read_one(on, &format!(r#""http": {http}"#)).expect("valid");
             assert_eq!(configuration.page_of(on).as_deref(), Some(page));
             let again = read(&configuration.to_line(), Format::Json, &ovid::agent::Registry::builtin());
             assert_eq!(again.as_ref(), Ok(&configuration), "a running box gets the same");
         }
         let tls = r#""tls": {"certificate": "c", "key": "k", "authority": "a"}, "http": {"at": "[::1]:80", "tls": true}"#;
-        let (configuration, on) = read_one("127.0.0.1:1", tls).expect("right");
+        let (configuration, on) = read_one("127.0.0.1:1", tls).expect("valid");
         assert_eq!(configuration.page_of(on).as_deref(), Some("https://[::1]:80/"));
     }
 
     #[test]
-    fn mistakes_are_reported_with_their_fields_and_without_passwords() {
+    fn errors_name_their_field_and_omit_passwords() {
         for (http, field, what) in [
             ("true", "", "expected an address and a port such as \"127.0.0.1:8080\", found true or false"),
             (r#""127.0.0.1""#, "", "expected an address"),
@@ -225,10 +230,10 @@ mod tests {
             (r#"{"at": "127.0.0.1:80", "origins": "example.org"}"#, ".origins", "expected a site"),
             (r#"{"at": "127.0.0.1:80", "tls": true}"#, ".tls", "needs a certificate"),
         ] {
-            let mistakes = read_one("127.0.0.1:1", &format!(r#""http": {http}"#)).expect_err(http);
-            assert_eq!(mistakes.len(), 1, "{mistakes:?}");
-            assert!(mistakes[0].contains(&format!(" s.attrs.http{field}: {what}")), "{mistakes:?}");
-            assert!(!mistakes[0].contains("hush"), "{mistakes:?}");
+            let errors = read_one("127.0.0.1:1", &format!(r#""http": {http}"#)).expect_err(http);
+            assert_eq!(errors.len(), 1, "{errors:?}");
+            assert!(errors[0].contains(&format!(" s.attrs.http{field}: {what}")), "{errors:?}");
+            assert!(!errors[0].contains("hush"), "{errors:?}");
         }
     }
 

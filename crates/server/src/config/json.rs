@@ -4,34 +4,34 @@
 use jsonc_parser::common::Ranged;
 use jsonc_parser::{CollectOptions, ParseOptions, ast, parse_to_ast};
 
-use super::finding::{Finding, Places};
+use super::finding::{Finding, LineIndex};
 use super::tree::{Member, Node, Value};
 
 /// Parses a JSON text. Stops at the first syntax error.
-pub(super) fn parse(text: &str, places: &Places<'_>) -> Result<Node, Finding> {
-    let text = &without_extras(text);
-    serde_json::from_str::<serde_json::Value>(text).map_err(|error| syntax(&error, places))?;
+pub(super) fn parse(text: &str, line_index: &LineIndex<'_>) -> Result<Node, Finding> {
+    let text = &to_strict_json(text);
+    serde_json::from_str::<serde_json::Value>(text).map_err(|error| syntax(&error, line_index))?;
     let parsed = parse_to_ast(text, &CollectOptions::default(), &strict());
     match parsed.map(|parsed| parsed.value) {
         Ok(Some(value)) => Ok(node(&value)),
-        Ok(None) => Err(places.finding(text.len(), &[], "expected an object, found nothing")),
+        Ok(None) => Err(line_index.finding(text.len(), &[], "expected an object, found nothing")),
         Err(error) => {
-            Err(places.finding(error.range().start, &[], format!("invalid JSON: {}", error.kind())))
+            Err(line_index.finding(error.range().start, &[], format!("invalid JSON: {}", error.kind())))
         }
     }
 }
 
 /// Converts a `serde_json` error, removing the position from the end of its message.
-fn syntax(error: &serde_json::Error, places: &Places<'_>) -> Finding {
-    let at = places.at(error.line(), error.column());
+fn syntax(error: &serde_json::Error, line_index: &LineIndex<'_>) -> Finding {
+    let at = line_index.at(error.line(), error.column());
     let what = error.to_string();
     let what = what.rsplit_once(" at line ").map_or(what.as_str(), |(what, _)| what);
-    places.finding(at, &[], format!("invalid JSON: {what}{}", places.look_alike(at)))
+    line_index.finding(at, &[], format!("invalid JSON: {what}{}", line_index.look_alike(at)))
 }
 
 /// Replaces comments (`//`, `#` and `/* */`) and trailing commas with spaces, so that all other text keeps
 /// its position.
-pub(super) fn without_extras(text: &str) -> String {
+pub(super) fn to_strict_json(text: &str) -> String {
     let (bytes, mut plain) = (text.as_bytes(), text.as_bytes().to_vec());
     // The offset of the last comma, if only whitespace and comments have followed it so far.
     let mut comma = None;
@@ -125,23 +125,23 @@ mod tests {
 
     /// Parses `text` and converts the tree back to JSON.
     fn json(text: &str) -> Result<serde_json::Value, Finding> {
-        let places = Places::new(text);
-        Ok(parse(text, &places)?.json(&places, &mut Vec::new(), &mut Vec::new()))
+        let line_index = LineIndex::new(text);
+        Ok(parse(text, &line_index)?.json(&line_index, &mut Vec::new(), &mut Vec::new()))
     }
 
     #[test]
     fn values_have_their_positions() {
         let text = "{\"a\": [1,\n true], \"b\" : \"x\\u00e4\"}";
-        let places = Places::new(text);
-        let node = parse(text, &places).expect("JSON");
-        let b = node.member("b").expect("there");
-        assert_eq!((places.line(b.at), &text[b.at..b.at + 3]), (2, "\"b\""));
+        let line_index = LineIndex::new(text);
+        let node = parse(text, &line_index).expect("JSON");
+        let b = node.member("b").expect("present");
+        assert_eq!((line_index.line(b.at), &text[b.at..b.at + 3]), (2, "\"b\""));
         assert_eq!(b.node.value, Value::Text("xä".to_owned()));
         assert!(text[b.node.at..].starts_with("\"x"));
     }
 
     #[test]
-    fn invalid_json_is_refused_at_its_first_mistake() {
+    fn invalid_json_is_rejected_at_its_first_error() {
         for (text, place) in [
             ("{\"a\": 1,,}", "1:9"),
             ("{,}", "1:2"),
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn characters_of_word_processors_are_named() {
+    fn typographic_quotes_get_a_hint() {
         let error = json("{\n\u{201c}a\u{201d}: 1}").expect_err("invalid JSON").to_string();
         assert!(error.starts_with("2:1: invalid JSON: "), "{error}");
         assert!(
@@ -209,14 +209,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn json_has_no_extras(text: String, number: u8) {
+        fn strict_json_is_left_unchanged(text: String, number: u8) {
             let text = serde_json::json!([text, {text.clone(): number}]).to_string();
-            prop_assert_eq!(without_extras(&text), text);
+            prop_assert_eq!(to_strict_json(&text), text);
         }
 
         #[test]
         fn the_tree_has_the_same_values_as_serde_json(text in prop_oneof![pieces(), any::<String>()]) {
-            let strict = serde_json::from_str::<serde_json::Value>(&without_extras(&text));
+            let strict = serde_json::from_str::<serde_json::Value>(&to_strict_json(&text));
             match json(&text) {
                 Ok(value) => prop_assert_eq!(value, strict.expect("strict JSON")),
                 Err(_) => prop_assert!(strict.is_err(), "{}", text),

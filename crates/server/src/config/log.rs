@@ -11,7 +11,7 @@ use ovid_log::raft::{Options, Reads};
 use ovid_log::replicated::{LOG_ROUTE, MemberId};
 use serde_json::{Map, Value};
 
-use super::mistakes::Mistakes;
+use super::errors::ErrorList;
 use super::tree::{Member, Node};
 use super::{AgentId, Configuration, Entry, LOG_ATTR, PART_ATTR, RouteTargets};
 
@@ -71,7 +71,7 @@ impl Entry {
     /// Whether a running agent can switch from this entry to `new` without a restart. Compares the type, box
     /// and attributes. The log's possible members may differ, since they only affect routes.
     pub fn can_become(&self, new: &Self) -> bool {
-        (self.on, &self.kind) == (new.on, &new.kind) && plain(&self.attrs) == plain(&new.attrs)
+        (self.on, &self.kind) == (new.on, &new.kind) && static_attrs(&self.attrs) == static_attrs(&new.attrs)
     }
 
     /// Whether the entry has a replicated log.
@@ -94,7 +94,7 @@ impl Entry {
 
 /// The attributes without the parts that may change at run time: the log's members, preferred leader and
 /// backup.
-fn plain(attrs: &Attrs) -> Attrs {
+fn static_attrs(attrs: &Attrs) -> Attrs {
     let mut attrs = attrs.clone();
     attrs.0.remove(super::BACKUP_ATTR);
     if let Some(Value::Object(log)) = attrs.0.get_mut(LOG_ATTR) {
@@ -143,14 +143,14 @@ fn shared(log: &Map<String, Value>) -> Result<SharedLog, Mistake> {
             return Err(in_log("members", what));
         }
     }
-    let usual = Options::default();
+    let default = Options::default();
     let options = Options {
-        election: ms(log, "election_ms")?.unwrap_or(usual.election),
-        heartbeat: ms(log, "heartbeat_ms")?.unwrap_or(usual.heartbeat),
+        election: ms(log, "election_ms")?.unwrap_or(default.election),
+        heartbeat: ms(log, "heartbeat_ms")?.unwrap_or(default.heartbeat),
         reads: reads(log)?,
-        compact_bytes: bytes(log, "compact_bytes")?.unwrap_or(usual.compact_bytes),
-        keep_after: ms(log, "keep_after_ms")?.unwrap_or(usual.keep_after),
-        ..usual
+        compact_bytes: bytes(log, "compact_bytes")?.unwrap_or(default.compact_bytes),
+        keep_after: ms(log, "keep_after_ms")?.unwrap_or(default.keep_after),
+        ..default
     };
     options.check().map_err(|error| Mistake::in_attr(LOG_ATTR, error.to_string()))?;
     Ok(SharedLog { members, voters, options })
@@ -164,14 +164,14 @@ fn in_log(name: &str, what: impl Into<String>) -> Mistake {
 
 fn ids(log: &Map<String, Value>, name: &str) -> Result<Option<BTreeSet<AgentId>>, Mistake> {
     let Some(value) = log.get(name) else { return Ok(None) };
-    let wrong = || in_log(name, format!("expected a list of agent ids, found {value}"));
-    let list = value.as_array().ok_or_else(wrong)?;
+    let invalid = || in_log(name, format!("expected a list of agent ids, found {value}"));
+    let list = value.as_array().ok_or_else(invalid)?;
     if list.is_empty() {
         return Err(in_log(name, "is empty; list the agents that belong to the log"));
     }
     let mut ids = BTreeSet::new();
     for id in list {
-        let id: AgentId = id.as_str().ok_or_else(wrong)?.parse().map_err(|_| wrong())?;
+        let id: AgentId = id.as_str().ok_or_else(invalid)?.parse().map_err(|_| invalid())?;
         if let Some(twice) = ids.replace(id) {
             return Err(in_log(name, format!("lists {twice} twice")));
         }
@@ -207,9 +207,9 @@ fn reads(log: &Map<String, Value>) -> Result<Reads, Mistake> {
 }
 
 /// Validates each replicated log once all entries are read, and adds routes between its members.
-pub(super) fn check_and_connect(mistakes: &mut Mistakes<'_>, configuration: &mut Configuration, root: &Node) {
+pub(super) fn check_and_connect(errors: &mut ErrorList<'_>, configuration: &mut Configuration, root: &Node) {
     #[cfg(feature = "full")]
-    jetstream::complete(mistakes, configuration, root);
+    jetstream::complete(errors, configuration, root);
     let agents = configuration.agents.iter();
     let shared =
         agents.filter_map(|(id, entry)| Some((id.clone(), entry.kind.clone(), shared_by(entry)?.clone())));
@@ -222,15 +222,15 @@ pub(super) fn check_and_connect(mistakes: &mut Mistakes<'_>, configuration: &mut
     for (log, agents) in &logs {
         let kind = agents[0].1;
         let complete = agents.iter().map(|(id, _)| *id).eq(&log.members);
-        let alike = complete && agents.iter().all(|(_, other)| *other == kind);
+        let matching = complete && agents.iter().all(|(_, other)| *other == kind);
         for (id, _) in agents {
             let Some(member) = root.member(id.as_str()) else { continue };
-            let before = mistakes.count();
-            check_route(mistakes, member, id);
-            if !alike {
-                check_members(mistakes, configuration, root, member, id, log, agents);
+            let before = errors.count();
+            check_route(errors, member, id);
+            if !matching {
+                check_members(errors, configuration, root, member, id, log, agents);
             }
-            if mistakes.count() > before {
+            if errors.count() > before {
                 continue;
             }
             if let Some(entry) = configuration.agents.get_mut(id) {
@@ -250,37 +250,37 @@ fn shared_by(entry: &Entry) -> Option<&SharedLog> {
 }
 
 /// Reports an explicit route that has the name of the implicit route between members.
-fn check_route(mistakes: &mut Mistakes<'_>, member: &Member, id: &AgentId) {
+fn check_route(errors: &mut ErrorList<'_>, member: &Member, id: &AgentId) {
     if let Some(route) = member.node.member("routes").and_then(|routes| routes.node.member(LOG_ROUTE)) {
         let what = "is generated automatically for the members of a replicated log; remove it";
-        mistakes.report(route.at, &[id.as_str(), "routes", LOG_ROUTE], what);
+        errors.report(route.at, &[id.as_str(), "routes", LOG_ROUTE], what);
     }
 }
 
 /// Checks one member's `log` attribute against the other members. `alike` lists the agents with an identical
 /// attribute, sorted by id.
 fn check_members(
-    mistakes: &mut Mistakes<'_>,
+    errors: &mut ErrorList<'_>,
     configuration: &Configuration,
     root: &Node,
     member: &Member,
     id: &AgentId,
     log: &SharedLog,
-    alike: &[(&AgentId, &str)],
+    matching: &[(&AgentId, &str)],
 ) {
-    let report = |mistakes: &mut Mistakes<'_>, what: String| {
-        mistakes.report_in(member, &in_log("members", what), true);
+    let report = |errors: &mut ErrorList<'_>, what: String| {
+        errors.report_in(member, &in_log("members", what), true);
     };
     let kind = configuration.agents.get(id).map(|entry| entry.kind.clone()).unwrap_or_default();
     if !log.members.contains(id) {
-        report(mistakes, format!("must include {id} itself"));
+        report(errors, format!("must include {id} itself"));
     }
     for other in log.members.iter().filter(|other| *other != id) {
         let Some(entry) = configuration.agents.get(other) else {
             // Do not report an agent as missing if its entry exists but is invalid.
             if root.member(other.as_str()).is_none() {
-                let near = mistakes.near_agent(other.as_str(), root);
-                report(mistakes, format!("there is no agent \"{other}\"{near}"));
+                let suggestion = errors.suggest_agent(other.as_str(), root);
+                report(errors, format!("there is no agent \"{other}\"{suggestion}"));
             }
             continue;
         };
@@ -289,10 +289,10 @@ fn check_members(
                 "{other} is of type {:?}, but all members of a log must have the same type, here {kind:?}",
                 entry.kind
             );
-            report(mistakes, what);
-        } else if alike.binary_search_by_key(&other, |(id, _)| id).is_err() {
+            report(errors, what);
+        } else if matching.binary_search_by_key(&other, |(id, _)| id).is_err() {
             report(
-                mistakes,
+                errors,
                 format!("{other} has a different \"log\"; it must be the same for all members of a log"),
             );
         }

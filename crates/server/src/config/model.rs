@@ -39,7 +39,7 @@ impl FromStr for AgentId {
 
     fn from_str(text: &str) -> Result<Self, IdError> {
         let fits = (1..=ID_BYTES_MAX).contains(&text.len());
-        let plain = text.chars().all(|letter| letter.is_alphanumeric() || "-_.@/".contains(letter));
+        let plain = text.chars().all(|character| character.is_alphanumeric() || "-_.@/".contains(character));
         if fits && plain { Ok(Self(text.into())) } else { Err(IdError(text.to_owned())) }
     }
 }

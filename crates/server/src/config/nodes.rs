@@ -42,7 +42,7 @@ use log::warn;
 use serde_json::{Map, json};
 
 use self::reader::Reader;
-use super::finding::{Finding, Places};
+use super::finding::{Finding, LineIndex};
 use super::{BOX_TYPE, Format, TlsSettings, json, toml};
 
 /// One cluster of the chat, as described by a file.
@@ -101,18 +101,18 @@ pub fn read_nodes(text: &str, format: Format) -> Result<Nodes, Vec<Finding>> {
 /// Like [`read_nodes`], with all settings of the file.
 pub fn read_nodes_file(text: &str, format: Format) -> Result<NodesFile, Vec<Finding>> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let places = Places::new(text);
+    let line_index = LineIndex::new(text);
     let mut root = match format {
-        Format::Json => json::parse(text, &places).map_err(|finding| vec![finding])?,
-        Format::Toml => toml::parse(text, &places)?,
+        Format::Json => json::parse(text, &line_index).map_err(|finding| vec![finding])?,
+        Format::Toml => toml::parse(text, &line_index)?,
     };
-    let mut reader = Reader::new(&places);
-    root.drop_repeated(&places, &mut Vec::new(), &mut reader.findings);
+    let mut reader = Reader::new(&line_index);
+    root.remove_duplicate_keys(&line_index, &mut Vec::new(), &mut reader.findings);
     let nodes = reader.nodes(&root);
     let archive = reader.archive(&root);
     let log = reader.log(&root);
     let backup = reader.backup(&root, &nodes.group_tag);
-    if let Some(warning) = reader.mistakes()? {
+    if let Some(warning) = reader.finish()? {
         warn!("config: unknown fields in the file of chat servers: {warning}");
     }
     Ok(NodesFile { nodes, archive, log, backup })
@@ -165,12 +165,12 @@ impl Nodes {
     /// Clusters with different tags can share a data folder.
     pub fn name_of(&self, id: &str) -> String {
         let mut name = String::new();
-        for letter in format!("{}-{id}", self.group_tag).chars() {
-            if letter.is_alphanumeric() || "-_.@".contains(letter) {
-                name.push(letter);
+        for character in format!("{}-{id}", self.group_tag).chars() {
+            if character.is_alphanumeric() || "-_.@".contains(character) {
+                name.push(character);
             } else {
                 let mut bytes = [0; 4];
-                name.extend(letter.encode_utf8(&mut bytes).bytes().map(|byte| format!("%{byte:02X}")));
+                name.extend(character.encode_utf8(&mut bytes).bytes().map(|byte| format!("%{byte:02X}")));
             }
         }
         name
@@ -187,28 +187,28 @@ impl Nodes {
     ) -> Result<serde_json::Value, E> {
         let members: Vec<String> = self.nodes.iter().map(|node| Self::agent(&node.id)).collect();
         let mut names = BTreeMap::<IpAddr, BTreeSet<String>>::new();
-        let mut called = |host: &str| -> Result<IpAddr, E> {
-            let ip = resolve(bare(host))?;
-            if bare(host).parse::<IpAddr>().is_err() {
+        let mut resolve_host = |host: &str| -> Result<IpAddr, E> {
+            let ip = resolve(strip_brackets(host))?;
+            if strip_brackets(host).parse::<IpAddr>().is_err() {
                 names.entry(ip).or_default().insert(host.to_owned());
             }
             Ok(ip)
         };
-        let mut place = |text: &String| -> Result<String, E> {
+        let mut resolve_address = |text: &String| -> Result<String, E> {
             // Validation has ensured that there is a colon.
             let (host, port) = text.rsplit_once(':').unwrap_or((text, "0"));
-            let ip = called(host)?;
+            let ip = resolve_host(host)?;
             Ok(SocketAddr::new(ip, port.parse().unwrap_or_default()).to_string())
         };
-        let ask: Vec<String> = self.ask.iter().map(&mut place).collect::<Result<_, E>>()?;
+        let ask: Vec<String> = self.ask.iter().map(&mut resolve_address).collect::<Result<_, E>>()?;
         let mut clusters = Map::new();
         for (tag, servers) in &self.clusters {
-            let servers: Vec<String> = servers.iter().map(&mut place).collect::<Result<_, E>>()?;
+            let servers: Vec<String> = servers.iter().map(&mut resolve_address).collect::<Result<_, E>>()?;
             clusters.insert(tag.clone(), json!(servers));
         }
         let (mut entries, mut boxes) = (Map::new(), Vec::new());
         for node in &self.nodes {
-            let ip = called(&node.host)?;
+            let ip = resolve_host(&node.host)?;
             let at = |port| SocketAddr::new(ip, port).to_string();
             let mut attrs = json!({
                 "log": {"members": members},
@@ -239,7 +239,7 @@ impl Nodes {
                 attrs["ask"] = json!(ask);
             }
             // Advertise the host name: the certificate contains it, so verifying the IP address would fail.
-            if node.tls.is_some() && bare(&node.host).parse::<IpAddr>().is_err() {
+            if node.tls.is_some() && strip_brackets(&node.host).parse::<IpAddr>().is_err() {
                 attrs["advertise"] = json!(format!("{}:{}", node.host, node.client_port));
             }
             let entry = json!({"type": "messenger", "box": at(node.internal_port), "attrs": attrs});
@@ -260,7 +260,7 @@ impl Nodes {
 }
 
 /// Removes the brackets around an IPv6 address that is followed by a port.
-fn bare(host: &str) -> &str {
+fn strip_brackets(host: &str) -> &str {
     host.trim_start_matches('[').trim_end_matches(']')
 }
 
@@ -282,8 +282,8 @@ mod tests {
         "clusters": {"west": ["localhost:4204"]}, "ask": ["[::1]:8889"]
     }"#;
 
-    fn mistakes(text: &str) -> Vec<String> {
-        let findings = read_nodes(text, Format::Json).expect_err("wrong");
+    fn errors(text: &str) -> Vec<String> {
+        let findings = read_nodes(text, Format::Json).expect_err("invalid");
         findings.iter().map(ToString::to_string).collect()
     }
 
@@ -294,7 +294,7 @@ mod tests {
 
     #[test]
     fn a_file_becomes_a_valid_configuration() {
-        let nodes = read_nodes(EAST, Format::Json).expect("right");
+        let nodes = read_nodes(EAST, Format::Json).expect("valid");
         assert_eq!((nodes.discovery_port, nodes.nodes.len()), (Some(8888), 2));
         let Ok(json) = nodes.configuration(true, false, resolve);
         assert_eq!(json["chat-two"]["box"], "127.0.0.1:4102");
@@ -302,11 +302,11 @@ mod tests {
         assert_eq!(json["chat-1"]["attrs"]["ask"], json!(["[::1]:8889"]));
         assert_eq!(json["chat-1"]["attrs"]["discovery"], "127.0.0.1:8888");
         let apart = EAST.replace("\"secret\": ", "\"clusterSecret\": \"hush\", \"secret\": ");
-        let Ok(apart) = read_nodes(&apart, Format::Json).expect("right").configuration(true, false, resolve);
+        let Ok(apart) = read_nodes(&apart, Format::Json).expect("valid").configuration(true, false, resolve);
         let attrs = &apart["chat-1"]["attrs"];
         assert_eq!((&attrs["secret"], &attrs["cluster_secret"]), (&json!("sesame"), &json!("hush")));
         let configuration =
-            read(&json.to_string(), Format::Json, &ovid::agent::Registry::builtin()).expect("right");
+            read(&json.to_string(), Format::Json, &ovid::agent::Registry::builtin()).expect("valid");
         assert_eq!(configuration.agents.len(), 2);
         assert_eq!(configuration.shared_logs().len(), 1);
         let settings = configuration.settings_of("127.0.0.1:4102".parse().expect("an address"));
@@ -319,10 +319,10 @@ mod tests {
         let of_all = EAST.replacen('{', &format!("{{\"tls\": {files},"), 1);
         let own = of_all.replace("4202}", "4202, \"tls\": \"/etc/chat/\"}");
         for (text, second) in [(&of_all, "c.pem"), (&own, "/etc/chat/certificate.pem")] {
-            let nodes = read_nodes(text, Format::Json).expect("right");
+            let nodes = read_nodes(text, Format::Json).expect("valid");
             let Ok(json) = nodes.configuration(false, false, resolve);
             let configuration =
-                read(&json.to_string(), Format::Json, &ovid::agent::Registry::builtin()).expect("right");
+                read(&json.to_string(), Format::Json, &ovid::agent::Registry::builtin()).expect("valid");
             for (on, certificate) in [("127.0.0.1:4101", "c.pem"), ("127.0.0.1:4102", second)] {
                 let settings = configuration.settings_of(on.parse().expect("an address"));
                 let tls = settings.tls.expect("it is encrypted");
@@ -338,7 +338,7 @@ mod tests {
         let silent = of_all.replace("\"ask\": [\"[::1]:8889\"]", "\"Ask\": []");
         let named = silent.replacen('{', "{\"discoveryPort\": 8889,", 1);
         for (text, port) in [(of_all, Some(8888)), (silent, None), (named, Some(8889))] {
-            let nodes = read_nodes(&text, Format::Json).expect("right");
+            let nodes = read_nodes(&text, Format::Json).expect("valid");
             assert_eq!(nodes.discovery_port, port);
             let Ok(json) = nodes.configuration(false, false, resolve);
             let discovery = port.map(|port| format!("127.0.0.1:{port}"));
@@ -347,13 +347,13 @@ mod tests {
         let toml = "groupTag = \"east\"\n[tls]\ncert = \"c.pem\"\nkey = \"k.pem\"\nauthority = \"a.pem\"\n\
             [[nodes]]\nid = 1\nhost = \"a\"\ninternalPort = 1\nclientPort = 2";
         let tls =
-            read_nodes(toml, Format::Toml).expect("right").nodes.remove(0).tls.expect("it is encrypted");
+            read_nodes(toml, Format::Toml).expect("valid").nodes.remove(0).tls.expect("it is encrypted");
         assert_eq!((&*tls.certificate, &*tls.key, &*tls.authority), ("c.pem", "k.pem", "a.pem"));
     }
 
     #[test]
-    fn mistakes_about_encryption_are_reported() {
-        let with = |tls: &str| mistakes(&EAST.replacen('{', &format!("{{\"tls\": {tls},"), 1));
+    fn tls_errors_are_reported() {
+        let with = |tls: &str| errors(&EAST.replacen('{', &format!("{{\"tls\": {tls},"), 1));
         let expected = "tls: expected the folder of certificate.pem, key.pem and authority.pem, or {\"certificate\": ..., \"key\": ..., \"authority\": ...}, found";
         for (tls, found) in [("true", "true or false"), ("\"\"", "a string"), ("7", "a number")] {
             assert_eq!(with(tls), [format!("1:9: {expected} {found}")]);
@@ -368,7 +368,7 @@ mod tests {
         );
         let one = EAST.replace("4201}", "4201, \"tls\": \"here\"}");
         let what = "5:13: nodes.1.tls: is missing; other servers use TLS, and a cluster must use it on all servers or none";
-        assert_eq!(mistakes(&one), [what]);
+        assert_eq!(errors(&one), [what]);
     }
 
     #[test]
@@ -400,12 +400,12 @@ mod tests {
             {"id": 2, "host": "b", "internalPort": 1, "clientPort": 2, "groupTag": "g", "secret": "t"}
         ]"#;
         assert_eq!(
-            mistakes(list),
+            errors(list),
             [
                 "3:99: nodes.1.secret: differs from the value in line 2; it must be the same for all servers of a cluster"
             ]
         );
-        let nodes = read_nodes(&list.replace("\"t\"", "\"s\""), Format::Json).expect("right");
+        let nodes = read_nodes(&list.replace("\"t\"", "\"s\""), Format::Json).expect("valid");
         assert_eq!((nodes.group_tag.as_str(), nodes.secret.as_deref()), ("g", Some("s")));
     }
 
@@ -420,23 +420,23 @@ mod tests {
                  "mongoPort": "27018", "networkDiscoveryPort": 8888, "groupTag": "g", "secret": "s", "monitorConnections": [1]}
             ]
         }"#;
-        let nodes = read_nodes(text, Format::Json).expect("right");
+        let nodes = read_nodes(text, Format::Json).expect("valid");
         assert_eq!(
             (nodes.nodes.len(), nodes.discovery_port, nodes.secret.as_deref()),
             (2, Some(8888), Some("s"))
         );
-        let places = Places::new(text);
-        let mut reader = Reader::new(&places);
-        reader.nodes(&json::parse(text, &places).expect("JSON"));
-        let warning = reader.mistakes().expect("no mistakes").expect("a warning");
+        let line_index = LineIndex::new(text);
+        let mut reader = Reader::new(&line_index);
+        reader.nodes(&json::parse(text, &line_index).expect("JSON"));
+        let warning = reader.finish().expect("no errors").expect("a warning");
         let names = "routing (line 2), internalNode (line 4), heartbeatDt (line 4), mongoPort (line 5), monitorConnections (line 5)";
         assert_eq!(warning, format!("ignoring {names}"));
     }
 
     #[test]
-    fn servers_for_the_class_receive_broadcasts_if_others_can_reach_them() {
+    fn with_quirks_discovery_binds_the_wildcard_address_except_on_loopback() {
         let text = EAST.replace("\"localhost\", \"internal", "\"10.0.0.3\", \"internal");
-        let nodes = read_nodes(&text, Format::Json).expect("right");
+        let nodes = read_nodes(&text, Format::Json).expect("valid");
         for (quirks, expected) in [(true, "0.0.0.0:8888"), (false, "10.0.0.3:8888")] {
             let Ok(json) = nodes.configuration(quirks, true, resolve);
             assert_eq!(json["chat-two"]["attrs"]["discovery"], expected);
@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn all_mistakes_are_reported_with_their_positions() {
+    fn all_errors_are_reported_with_their_positions() {
         let text = r#"{
             "nodes": [
                 {"id": 1, "host": "a", "internalPort": 70000},
@@ -457,7 +457,7 @@ mod tests {
             ],
             "clusters": {"west": ["nowhere"]}
         }"#;
-        let found = mistakes(text);
+        let found = errors(text);
         let expected = [
             "1:1: groupTag: is missing",
             "1:1: secret: is missing; connecting to other clusters requires a shared secret",
@@ -473,17 +473,17 @@ mod tests {
             assert!(found.starts_with(expected), "{found} instead of {expected}");
         }
         assert!(
-            mistakes("{\"nodes\": []}")
+            errors("{\"nodes\": []}")
                 .contains(&"1:11: nodes: is empty; expected an object for each server".to_owned())
         );
         let twice = EAST.replace("4202", "4102").replace("\"two\"", "1");
         assert!(
-            mistakes(&twice)
+            errors(&twice)
                 .iter()
                 .any(|what| what.contains("nodes.1.id: \"1\" is already the id of another server"))
         );
-        assert!(mistakes(&twice).iter().any(|what| what.contains("localhost:4102 is used more than once")));
-        assert!(mistakes("{").iter().any(|what| what.contains("invalid JSON")));
+        assert!(errors(&twice).iter().any(|what| what.contains("localhost:4102 is used more than once")));
+        assert!(errors("{").iter().any(|what| what.contains("invalid JSON")));
     }
 
     proptest! {

@@ -23,10 +23,10 @@ pub struct OverlayChoice {
 
 /// The overlays that listen on each address of each box. Several overlays can share an address.
 #[derive(Debug, Default)]
-pub(super) struct OverlayPorts(BTreeMap<(BoxAddress, SocketAddr), Vec<Sharing>>);
+pub(super) struct OverlayPorts(BTreeMap<(BoxAddress, SocketAddr), Vec<OverlayUser>>);
 
 #[derive(Debug)]
-struct Sharing {
+struct OverlayUser {
     agent: String,
     overlay: String,
     tls: bool,
@@ -41,18 +41,18 @@ impl OverlayPorts {
             return Ok(());
         }
         let there = self.0.entry((on, *at)).or_default();
-        if let Some(Sharing { agent, .. }) = there.iter().find(|other| other.overlay == *overlay) {
+        if let Some(OverlayUser { agent, .. }) = there.iter().find(|other| other.overlay == *overlay) {
             let what = format!(
                 "{agent:?} is on the overlay {overlay:?} at {at} already: choose another \"at\", or another \"name\" for \
                  another overlay"
             );
             return Err(Mistake::in_attr(OVERLAY_ATTR, what));
         }
-        if let Some(Sharing { agent, .. }) = there.iter().find(|other| other.tls != *tls) {
+        if let Some(OverlayUser { agent, .. }) = there.iter().find(|other| other.tls != *tls) {
             let what = format!("{agent:?} shares the address {at}, so \"tls\" has to be the same for both");
             return Err(Mistake::in_attr(OVERLAY_ATTR, what));
         }
-        there.push(Sharing { agent: agent.to_owned(), overlay: overlay.clone(), tls: *tls });
+        there.push(OverlayUser { agent: agent.to_owned(), overlay: overlay.clone(), tls: *tls });
         Ok(())
     }
 }
@@ -69,7 +69,7 @@ impl OverlayChoice {
                 format!("expected {{\"at\": \"<ip>:<port>\", \"routes\": {{...}}, ...}}, found {value}");
             return Err(Mistake::in_attr(OVERLAY_ATTR, what));
         };
-        let missing = |name| wrong(name, "is required");
+        let missing = |name| invalid(name, "is required");
         let at: SocketAddr = field("at", fields.get("at").ok_or_else(|| missing("at"))?)?;
         let (mut settings, mut routes) = (MemberSettings::new(at), BTreeMap::new());
         for (name, value) in fields {
@@ -107,14 +107,14 @@ impl OverlayChoice {
                 "keep_alive_ms" => *keep_alive = ms(name, value)?,
                 "timeout_ms" => *timeout = ms(name, value)?,
                 "optimise_period_ms" => *optimise_period = ms(name, value)?,
-                _ => return Err(wrong(name, format!("unknown field; expected one of {NAMES}"))),
+                _ => return Err(invalid(name, format!("unknown field; expected one of {NAMES}"))),
             }
         }
         if routes.is_empty() {
             return Err(missing("routes"));
         }
         if let Some((name, _)) = routes.iter().find(|(_, port)| **port == Port::LOG) {
-            return Err(wrong(
+            return Err(invalid(
                 "routes",
                 format!("{name}: port {} is reserved for replicated logs", Port::LOG),
             ));
@@ -124,14 +124,14 @@ impl OverlayChoice {
     }
 }
 
-fn wrong(name: &str, what: impl Into<String>) -> Mistake {
+fn invalid(name: &str, what: impl Into<String>) -> Mistake {
     let mut mistake = Mistake::in_attr(OVERLAY_ATTR, what);
     mistake.field.push(name.to_owned());
     mistake
 }
 
 fn field<T: DeserializeOwned>(name: &str, value: &Value) -> Result<T, Mistake> {
-    serde_json::from_value(value.clone()).map_err(|error| wrong(name, format!("{error}, found {value}")))
+    serde_json::from_value(value.clone()).map_err(|error| invalid(name, format!("{error}, found {value}")))
 }
 
 fn ms(name: &str, value: &Value) -> Result<Duration, Mistake> {
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_name_their_field() {
+    fn errors_name_their_field() {
         for (json, field) in [
             (r#"{"overlay": 1}"#, "attrs.overlay: expected"),
             (r#"{"overlay": {"routes": {"peers": 1}}}"#, "attrs.overlay.at: is required"),

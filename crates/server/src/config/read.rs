@@ -6,9 +6,9 @@ use ovid_agent::grid::BoxAddress;
 use ovid_agent::{Attrs, LogKeeper, Mistake, Port, Registry, Setup};
 use ovid_log::types::{knows_any, make_any};
 
-use super::control::Clash;
-use super::finding::{Finding, Places};
-use super::mistakes::Mistakes;
+use super::control::Conflict;
+use super::errors::ErrorList;
+use super::finding::{Finding, LineIndex};
 use super::overlay::OverlayPorts;
 use super::tree::{Member, Node, Value};
 use super::{
@@ -35,10 +35,10 @@ impl Format {
     /// Detects the format from the contents of `text`. Falls back to the file name only if the text is
     /// invalid in both formats. Returns `None` if the text is empty or has only comments.
     pub fn of(text: &str, name: &str) -> Option<Self> {
-        let text = json::without_extras(text);
+        let text = json::to_strict_json(text);
         let text = text.trim();
-        let mut letters = text.chars().filter(|letter| !letter.is_whitespace());
-        Some(match (letters.next()?, letters.next()) {
+        let mut characters = text.chars().filter(|character| !character.is_whitespace());
+        Some(match (characters.next()?, characters.next()) {
             ('{', _) | ('[', Some('{' | ']') | None) => Self::Json,
             // A table header.
             ('[', _) => Self::Toml,
@@ -53,25 +53,25 @@ impl Format {
 pub fn read(text: &str, format: Format, registry: &Registry) -> Result<Configuration, Vec<Finding>> {
     // Some editors write a byte order mark at the start of every file.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let places = Places::new(text);
+    let line_index = LineIndex::new(text);
     let mut root = match format {
-        Format::Json => json::parse(text, &places).map_err(|finding| vec![finding])?,
-        Format::Toml => toml::parse(text, &places)?,
+        Format::Json => json::parse(text, &line_index).map_err(|finding| vec![finding])?,
+        Format::Toml => toml::parse(text, &line_index)?,
     };
-    let mut reader = Reader::new(&places, registry);
-    root.drop_repeated(&places, &mut Vec::new(), &mut reader.mistakes.findings);
-    let services = service::expand(&mut reader.mistakes, registry, &mut root);
-    reader.entries(&root, &services.wrong);
+    let mut reader = Reader::new(&line_index, registry);
+    root.remove_duplicate_keys(&line_index, &mut Vec::new(), &mut reader.errors.findings);
+    let services = service::expand(&mut reader.errors, registry, &mut root);
+    reader.entries(&root, &services.invalid);
     reader.control_ports();
-    let Reader { mut mistakes, mut configuration, .. } = reader;
-    log::check_and_connect(&mut mistakes, &mut configuration, &root);
-    super::backup::check(&mut mistakes, &configuration, &root);
-    let mut findings = mistakes.findings;
+    let Reader { mut errors, mut configuration, .. } = reader;
+    log::check_and_connect(&mut errors, &mut configuration, &root);
+    super::backup::check(&mut errors, &configuration, &root);
+    let mut findings = errors.findings;
     if findings.is_empty() {
         return Ok(configuration);
     }
     findings.sort();
-    services.bring_together(&mut findings);
+    services.merge_into_services(&mut findings);
     Err(findings)
 }
 
@@ -83,7 +83,7 @@ const AGENT_FIELDS: [&str; 7] = ["type", "box", "attrs", "routes", "replicas", "
 /// The state of one validation pass.
 struct Reader<'a> {
     registry: &'a Registry,
-    mistakes: Mistakes<'a>,
+    errors: ErrorList<'a>,
     configuration: Configuration,
     /// For each box, the position of its control setting, or else of its first mention.
     boxes: BTreeMap<BoxAddress, (usize, Vec<String>)>,
@@ -93,10 +93,10 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    fn new(places: &'a Places<'a>, registry: &'a Registry) -> Self {
+    fn new(line_index: &'a LineIndex<'a>, registry: &'a Registry) -> Self {
         Self {
             registry,
-            mistakes: Mistakes::new(places),
+            errors: ErrorList::new(line_index),
             configuration: Configuration::default(),
             boxes: BTreeMap::new(),
             http: BTreeMap::new(),
@@ -105,10 +105,10 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads all entries. `wrong` names the services that failed to expand; only their type is checked.
-    fn entries(&mut self, root: &Node, wrong: &BTreeSet<String>) {
+    fn entries(&mut self, root: &Node, invalid: &BTreeSet<String>) {
         let Some(members) = root.members() else {
-            let what = format!("expected an object with an entry for each agent, found {}", root.sort());
-            return self.mistakes.report(root.at, &[], what);
+            let what = format!("expected an object with an entry for each agent, found {}", root.type_name());
+            return self.errors.report(root.at, &[], what);
         };
         let is_box = |member: &Member| {
             member.node.member("type").is_some_and(|kind| kind.node.value == Value::Text(BOX_TYPE.to_owned()))
@@ -117,16 +117,17 @@ impl<'a> Reader<'a> {
             members.iter().map(|member| (member.name.as_str(), !is_box(member))).collect();
         let mut settings_of = BTreeMap::new();
         for member in members {
-            if wrong.contains(&member.name) {
+            if invalid.contains(&member.name) {
                 self.kind(member);
                 continue;
             }
             if let Err(error) = member.name.parse::<AgentId>() {
-                self.mistakes.report(member.at, &[&member.name], error.to_string());
+                self.errors.report(member.at, &[&member.name], error.to_string());
             }
             if member.node.members().is_none() {
-                let what = format!("expected an object with a type and a box, found {}", member.node.sort());
-                self.mistakes.report(member.node.at, &[&member.name], what);
+                let what =
+                    format!("expected an object with a type and a box, found {}", member.node.type_name());
+                self.errors.report(member.node.at, &[&member.name], what);
             } else if is_box(member) {
                 self.settings(member, &mut settings_of);
             } else {
@@ -138,23 +139,23 @@ impl<'a> Reader<'a> {
     /// Reads an entry with the settings of a box.
     fn settings(&mut self, member: &Member, settings_of: &mut BTreeMap<BoxAddress, String>) {
         let id = member.name.as_str();
-        self.mistakes.unknown_names(member.node.members().unwrap_or_default(), &[id], &FIELDS);
+        self.errors.report_unknown_fields(member.node.members().unwrap_or_default(), &[id], &FIELDS);
         if let Some(routes) = member.node.member("routes") {
-            self.mistakes.report(routes.at, &[id, "routes"], "an entry of type \"box\" cannot have routes");
+            self.errors.report(routes.at, &[id, "routes"], "an entry of type \"box\" cannot have routes");
         }
         let Some(on) = self.address(member) else { return };
         let defaults = BoxSettings::default_of(on);
         let settings = match self.table(member, "attrs") {
-            Some(Some(attrs)) => settings::read(&mut self.mistakes, id, on, attrs, defaults),
+            Some(Some(attrs)) => settings::read(&mut self.errors, id, on, attrs, defaults),
             _ => defaults,
         };
         if let Some(before) = settings_of.get(&on) {
             let what = format!("{on} already has settings in {before:?}; merge the two entries");
-            return self.mistakes.report(member.at, &[id], what);
+            return self.errors.report(member.at, &[id], what);
         }
-        for (name, places) in [("control", &mut self.boxes), ("http", &mut self.http)] {
+        for (name, positions) in [("control", &mut self.boxes), ("http", &mut self.http)] {
             if let Some(setting) = member.node.member("attrs").and_then(|attrs| attrs.node.member(name)) {
-                places.insert(on, (setting.node.at, [id, "attrs", name].map(str::to_owned).to_vec()));
+                positions.insert(on, (setting.node.at, [id, "attrs", name].map(str::to_owned).to_vec()));
             }
         }
         settings_of.insert(on, id.to_owned());
@@ -164,7 +165,7 @@ impl<'a> Reader<'a> {
     /// Reads an entry of an agent.
     fn agent(&mut self, member: &Member, agents: &BTreeMap<&str, bool>) {
         let id = member.name.as_str();
-        self.mistakes.unknown_names(member.node.members().unwrap_or_default(), &[id], &AGENT_FIELDS);
+        self.errors.report_unknown_fields(member.node.members().unwrap_or_default(), &[id], &AGENT_FIELDS);
         let kind = self.kind(member);
         let on = self.address(member);
         let attrs = self.attrs(member);
@@ -174,14 +175,14 @@ impl<'a> Reader<'a> {
         // If the log is invalid, assume a replicated one to avoid follow-on errors.
         let keeper = log.as_ref().map_or(LogKeeper::Members, LogChoice::keeper);
         let log = log.unwrap_or_else(|mistake| {
-            self.mistakes.report_in(member, &mistake, true);
+            self.errors.report_in(member, &mistake, true);
             LogChoice::None
         });
-        self.make(member, kind, &attrs, &routes, keeper);
+        self.check_attrs(member, kind, &attrs, &routes, keeper);
         if let (Some(on), Ok(Some(overlay))) = (on, OverlayChoice::of(&attrs))
             && let Err(mistake) = self.overlays.add(id, on, &overlay)
         {
-            self.mistakes.report_in(member, &mistake, true);
+            self.errors.report_in(member, &mistake, true);
         }
         if let (Ok(id), Some(on)) = (id.parse(), on) {
             self.configuration.agents.insert(id, Entry { kind: kind.to_owned(), on, attrs, log, routes });
@@ -192,19 +193,23 @@ impl<'a> Reader<'a> {
     fn kind<'m>(&mut self, member: &'m Member) -> Option<&'m str> {
         let field = [member.name.as_str(), "type"];
         let Some(kind) = member.node.member("type") else {
-            self.mistakes.report(member.at, &field, format!("is missing; {}", self.types()));
+            self.errors.report(member.at, &field, format!("is missing; {}", self.types()));
             return None;
         };
         let Value::Text(name) = &kind.node.value else {
-            let what = format!("expected a string, found {}; {}", kind.node.sort(), self.types());
-            self.mistakes.report(kind.node.at, &field, what);
+            let what = format!("expected a string, found {}; {}", kind.node.type_name(), self.types());
+            self.errors.report(kind.node.at, &field, what);
             return None;
         };
         if knows_any(self.registry, name) {
             return Some(name);
         }
-        let near = self.mistakes.near(name, self.registry.current_names().chain([BOX_TYPE]));
-        self.mistakes.report(kind.node.at, &field, format!("unknown type {name:?}{near}; {}", self.types()));
+        let suggestion = self.errors.suggestion(name, self.registry.current_names().chain([BOX_TYPE]));
+        self.errors.report(
+            kind.node.at,
+            &field,
+            format!("unknown type {name:?}{suggestion}; {}", self.types()),
+        );
         None
     }
 
@@ -218,7 +223,7 @@ impl<'a> Reader<'a> {
     fn address(&mut self, member: &Member) -> Option<BoxAddress> {
         let field = [member.name.as_str(), "box"];
         let Some(on) = member.node.member("box") else {
-            self.mistakes.report(
+            self.errors.report(
                 member.at,
                 &field,
                 "is missing; expected the address of a box, such as \"127.0.0.1:4000\"",
@@ -226,8 +231,8 @@ impl<'a> Reader<'a> {
             return None;
         };
         let Value::Text(text) = &on.node.value else {
-            let what = format!("expected a string such as \"127.0.0.1:4000\", found {}", on.node.sort());
-            self.mistakes.report(on.node.at, &field, what);
+            let what = format!("expected a string such as \"127.0.0.1:4000\", found {}", on.node.type_name());
+            self.errors.report(on.node.at, &field, what);
             return None;
         };
         match BoxAddress::read(text) {
@@ -237,7 +242,7 @@ impl<'a> Reader<'a> {
                 Some(address)
             }
             Err(error) => {
-                self.mistakes.report(on.node.at, &field, error.to_string());
+                self.errors.report(on.node.at, &field, error.to_string());
                 None
             }
         }
@@ -248,8 +253,8 @@ impl<'a> Reader<'a> {
     fn table<'m>(&mut self, member: &'m Member, name: &str) -> Option<Option<&'m Node>> {
         let Some(table) = member.node.member(name) else { return Some(None) };
         if table.node.members().is_none() {
-            let what = format!("expected an object, found {}", table.node.sort());
-            self.mistakes.report(table.node.at, &[&member.name, name], what);
+            let what = format!("expected an object, found {}", table.node.type_name());
+            self.errors.report(table.node.at, &[&member.name, name], what);
             return None;
         }
         Some(Some(&table.node))
@@ -258,10 +263,10 @@ impl<'a> Reader<'a> {
     fn attrs(&mut self, member: &Member) -> Option<Attrs> {
         let Some(table) = self.table(member, "attrs")? else { return Some(Attrs::default()) };
         let mut field = vec![member.name.clone(), "attrs".to_owned()];
-        let before = self.mistakes.count();
-        let value = self.mistakes.json(table, &mut field);
+        let before = self.errors.count();
+        let value = self.errors.json(table, &mut field);
         match value {
-            serde_json::Value::Object(map) if self.mistakes.count() == before => Some(Attrs(map)),
+            serde_json::Value::Object(map) if self.errors.count() == before => Some(Attrs(map)),
             _ => None,
         }
     }
@@ -276,7 +281,7 @@ impl<'a> Reader<'a> {
         for route in table.members().unwrap_or_default() {
             let field = [member.name.as_str(), "routes", route.name.as_str()];
             if route.name.parse::<AgentId>().is_err() {
-                self.mistakes.report(
+                self.errors.report(
                     route.at,
                     &field,
                     "invalid route name: expected 1 to 64 letters, digits or characters from \"-_.@/\"",
@@ -291,13 +296,15 @@ impl<'a> Reader<'a> {
     fn targets(&mut self, route: &Member, field: &[&str; 3], agents: &BTreeMap<&str, bool>) -> RouteTargets {
         let mut targets = RouteTargets::default();
         let Some(members) = route.node.members() else {
-            let what =
-                format!("expected an object such as {{\"<agent>\": <port>}}, found {}", route.node.sort());
-            self.mistakes.report(route.node.at, field, what);
+            let what = format!(
+                "expected an object such as {{\"<agent>\": <port>}}, found {}",
+                route.node.type_name()
+            );
+            self.errors.report(route.node.at, field, what);
             return targets;
         };
         if members.is_empty() {
-            self.mistakes.report(
+            self.errors.report(
                 route.node.at,
                 field,
                 "has no targets; add an agent and its port, or remove the route",
@@ -309,32 +316,32 @@ impl<'a> Reader<'a> {
             match agents.get(name) {
                 Some(true) => {}
                 Some(false) => {
-                    self.mistakes.report(
+                    self.errors.report(
                         target.at,
                         &field,
                         format!("{name:?} is not an agent; it holds the settings of a box"),
                     );
                 }
                 None => {
-                    let near = self
-                        .mistakes
-                        .near(name, agents.iter().filter(|(_, agent)| **agent).map(|(name, _)| *name));
-                    self.mistakes.report(target.at, &field, format!("there is no agent {name:?}{near}"));
+                    let suggestion = self
+                        .errors
+                        .suggestion(name, agents.iter().filter(|(_, agent)| **agent).map(|(name, _)| *name));
+                    self.errors.report(target.at, &field, format!("there is no agent {name:?}{suggestion}"));
                 }
             }
-            let port = target.node.word().filter(|_| matches!(target.node.value, Value::Number(_)));
+            let port = target.node.scalar().filter(|_| matches!(target.node.value, Value::Number(_)));
             match (name.parse(), port.and_then(|port| port.parse().ok())) {
                 (Ok(_), Some(port)) if Port(port) == Port::LOG => {
                     let what = format!("port {port} is reserved for replicated logs; choose another port");
-                    self.mistakes.report(target.node.at, &field, what);
+                    self.errors.report(target.node.at, &field, what);
                 }
                 (Ok(id), Some(port)) => {
                     targets.0.insert(id, Port(port));
                 }
                 (_, None) => {
-                    let found = port.unwrap_or(target.node.sort());
+                    let found = port.unwrap_or(target.node.type_name());
                     let what = format!("expected a port, a whole number from 0 to 65535, found {found}");
-                    self.mistakes.report(target.node.at, &field, what);
+                    self.errors.report(target.node.at, &field, what);
                 }
                 // The agent does not exist, or its invalid id has been reported.
                 (Err(_), Some(_)) => {}
@@ -344,7 +351,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Creates a throwaway agent to validate its attributes.
-    fn make(
+    fn check_attrs(
         &mut self,
         member: &Member,
         kind: &str,
@@ -353,7 +360,7 @@ impl<'a> Reader<'a> {
         keeper: LogKeeper,
     ) {
         let overlay = OverlayChoice::of(attrs).unwrap_or_else(|mistake| {
-            self.mistakes.report_in(member, &mistake, true);
+            self.errors.report_in(member, &mistake, true);
             None
         });
         let mut own = attrs.clone();
@@ -362,24 +369,24 @@ impl<'a> Reader<'a> {
         own.0.remove(PART_ATTR);
         own.0.remove(super::BACKUP_ATTR);
         let part = Part::of(attrs).unwrap_or_else(|mistake| {
-            self.mistakes.report_in(member, &mistake, true);
+            self.errors.report_in(member, &mistake, true);
             None
         });
         let of_overlay: Vec<String> =
             overlay.into_iter().flat_map(|choice| choice.routes.into_keys()).collect();
         if let Some(name) = of_overlay.iter().find(|name| routes.contains_key(*name)) {
             let what = format!("route {name:?} is also defined in the agent's \"routes\"");
-            self.mistakes.report_in(member, &Mistake::in_attr(OVERLAY_ATTR, what), true);
+            self.errors.report_in(member, &Mistake::in_attr(OVERLAY_ATTR, what), true);
         }
         let mut names: Vec<String> = routes.keys().cloned().chain(of_overlay).collect();
         names.sort_unstable();
         let setup = Setup::new(&member.name, &own, &names, 0).with_log(keeper);
         let mut setup = setup.with_shard(part.map_or(0, |part| part.index()));
         match make_any(self.registry, kind, &mut setup) {
-            Some(Err(mistake)) => self.mistakes.report_in(member, &mistake, true),
+            Some(Err(mistake)) => self.errors.report_in(member, &mistake, true),
             Some(Ok(_)) => {
                 for mistake in setup.unused() {
-                    self.mistakes.report_in(member, &mistake, false);
+                    self.errors.report_in(member, &mistake, false);
                 }
             }
             None => {}
@@ -388,11 +395,13 @@ impl<'a> Reader<'a> {
 
     /// Reports boxes that would listen on the same address.
     fn control_ports(&mut self) {
-        for Clash { on, setting, what } in control::clashes(&self.configuration, self.boxes.keys().copied()) {
-            let places = if setting == "http" { &self.http } else { &self.boxes };
-            let (at, field) = places.get(&on).cloned().unwrap_or_default();
+        for Conflict { on, setting, what } in
+            control::conflicts(&self.configuration, self.boxes.keys().copied())
+        {
+            let positions = if setting == "http" { &self.http } else { &self.boxes };
+            let (at, field) = positions.get(&on).cloned().unwrap_or_default();
             let field: Vec<&str> = field.iter().map(String::as_str).collect();
-            self.mistakes.report(at, &field, what);
+            self.errors.report(at, &field, what);
         }
     }
 }

@@ -30,7 +30,7 @@ use serde::{Deserialize, Serialize};
 pub use self::changes::{Reported, Shards};
 pub(super) use self::expand::expand;
 use self::placement::placement;
-use super::mistakes::Mistakes;
+use super::errors::ErrorList;
 use super::tree::{Member, Node, Value};
 use super::{AgentId, BOX_TYPE, Configuration, Entry, LOG_ATTR, LogChoice};
 
@@ -68,8 +68,8 @@ impl Part {
 }
 
 /// The id of a shard's member on the box at position `place` in `boxes`. Both numbers start at 1.
-pub fn member_name(service: &str, shard: usize, place: usize) -> String {
-    if shard == 1 { format!("{service}-{place}") } else { format!("{service}-{place}.s{shard}") }
+pub fn member_name(service: &str, shard: usize, position: usize) -> String {
+    if shard == 1 { format!("{service}-{position}") } else { format!("{service}-{position}.s{shard}") }
 }
 
 impl Entry {
@@ -145,46 +145,46 @@ fn text(node: &Node) -> Option<&str> {
     }
 }
 
-fn read_all<'a>(mistakes: &mut Mistakes<'_>, registry: &Registry, root: &'a Node) -> Services<'a> {
-    let (mut services, mut wrong) = (BTreeMap::new(), BTreeSet::new());
+fn read_all<'a>(errors: &mut ErrorList<'_>, registry: &Registry, root: &'a Node) -> Services<'a> {
+    let (mut services, mut invalid) = (BTreeMap::new(), BTreeSet::new());
     for entry in root.members().unwrap_or_default().iter().filter(|member| is_service(member)) {
-        let before = mistakes.count();
-        let service = read(mistakes, registry, entry).inspect(|service| service.check_addresses(mistakes));
-        match service.filter(|_| mistakes.count() == before) {
+        let before = errors.count();
+        let service = read(errors, registry, entry).inspect(|service| service.check_addresses(errors));
+        match service.filter(|_| errors.count() == before) {
             Some(service) => drop(services.insert(entry.name.as_str(), service)),
-            None => drop(wrong.insert(entry.name.clone())),
+            None => drop(invalid.insert(entry.name.clone())),
         }
     }
-    (services, wrong)
+    (services, invalid)
 }
 
 /// Parses one service. The result is valid only if no new errors were reported.
-fn read<'a>(mistakes: &mut Mistakes<'_>, registry: &Registry, entry: &'a Member) -> Option<Service<'a>> {
+fn read<'a>(errors: &mut ErrorList<'_>, registry: &Registry, entry: &'a Member) -> Option<Service<'a>> {
     let id = entry.name.as_str();
-    let boxes = read_boxes(mistakes, entry);
-    let replicas = read_count(mistakes, entry, "replicas", u32::MAX);
-    let shards = read_count(mistakes, entry, "shards", SHARDS_MAX);
+    let boxes = read_boxes(errors, entry);
+    let replicas = read_count(errors, entry, "replicas", u32::MAX);
+    let shards = read_count(errors, entry, "shards", SHARDS_MAX);
     // An invalid type is reported later, when the entries are read.
     let kind = entry.node.member("type").and_then(|kind| text(&kind.node));
     let kind = kind.filter(|kind| registry.knows(kind))?;
     let (boxes, replicas, shards) = (boxes?, replicas?, shards?);
-    let usable = read_drain(mistakes, entry, &boxes, replicas.is_some());
+    let usable = read_drain(errors, entry, &boxes, replicas.is_some());
     let usable_count = usable.iter().filter(|usable| **usable).count();
     if let Some((at, count)) = replicas.filter(|(_, count)| *count as usize > usable_count) {
         let which = if usable_count < boxes.len() { " that are not drained or gone" } else { "" };
         let what = format!(
             "{count} replicas need as many boxes, but \"boxes\" has {usable_count}{which}; two replicas on one box would fail together"
         );
-        mistakes.report(at, &[id, "replicas"], what);
+        errors.report(at, &[id, "replicas"], what);
     }
     let has_fronts = registry.division(kind).is_some();
     let own_fronts = registry.own_fronts(kind);
     if let Some((at, _)) = shards.filter(|(_, count)| *count > 1 && !has_fronts && own_fronts.is_none()) {
         let what = format!("type {kind:?} cannot be sharded, because its messages have no key");
-        mistakes.report(at, &[id, "shards"], what);
+        errors.report(at, &[id, "shards"], what);
     }
-    let before = mistakes.count();
-    check_log(mistakes, entry, replicas.is_some());
+    let before = errors.count();
+    check_log(errors, entry, replicas.is_some());
     let members = replicas.map_or(1, |(_, count)| count as usize);
     let shards = shards.map_or(1, |(_, count)| count);
     if replicas.is_none() && boxes.len() != shards as usize {
@@ -195,9 +195,9 @@ fn read<'a>(mistakes: &mut Mistakes<'_>, registry: &Registry, entry: &'a Member)
             boxes.len()
         );
         let at = entry.node.member("boxes").map_or(entry.at, |boxes| boxes.node.at);
-        mistakes.report(at, &[id, "boxes"], what);
+        errors.report(at, &[id, "boxes"], what);
     }
-    if mistakes.count() > before || members > usable_count {
+    if errors.count() > before || members > usable_count {
         return None;
     }
     let shards = placement(shards, members, &usable);
@@ -207,7 +207,7 @@ fn read<'a>(mistakes: &mut Mistakes<'_>, registry: &Registry, entry: &'a Member)
 /// Parses a count and returns it with its offset: `None` if it is invalid, `Some(None)` if it is missing.
 #[expect(clippy::option_option, reason = "a missing count has a default, an invalid one is an error")]
 fn read_count(
-    mistakes: &mut Mistakes<'_>,
+    errors: &mut ErrorList<'_>,
     entry: &Member,
     name: &str,
     max: u32,
@@ -220,22 +220,22 @@ fn read_count(
     if number.is_none() {
         let found = match &count.node.value {
             Value::Number(text) => text,
-            _ => count.node.sort(),
+            _ => count.node.type_name(),
         };
         let range = if max == u32::MAX { "of at least 1".to_owned() } else { format!("from 1 to {max}") };
         let what = format!("expected a whole number {range}, found {found}");
-        mistakes.report(count.node.at, &[&entry.name, name], what);
+        errors.report(count.node.at, &[&entry.name, name], what);
     }
     Some(Some((count.node.at, number?)))
 }
 
-fn read_boxes(mistakes: &mut Mistakes<'_>, entry: &Member) -> Option<Vec<Option<BoxAddress>>> {
+fn read_boxes(errors: &mut ErrorList<'_>, entry: &Member) -> Option<Vec<Option<BoxAddress>>> {
     let id = entry.name.as_str();
-    let before = mistakes.count();
+    let before = errors.count();
     let (name, nodes) = match (entry.node.member("boxes"), entry.node.member("box")) {
         (Some(boxes), one) => {
             if let Some(one) = one {
-                mistakes.report(
+                errors.report(
                     one.at,
                     &[id, "box"],
                     "cannot be combined with \"boxes\"; remove one of the two",
@@ -243,12 +243,12 @@ fn read_boxes(mistakes: &mut Mistakes<'_>, entry: &Member) -> Option<Vec<Option<
             }
             let Value::List(nodes) = &boxes.node.value else {
                 let what =
-                    format!("expected a list such as [\"127.0.0.1:4000\"], found {}", boxes.node.sort());
-                mistakes.report(boxes.node.at, &[id, "boxes"], what);
+                    format!("expected a list such as [\"127.0.0.1:4000\"], found {}", boxes.node.type_name());
+                errors.report(boxes.node.at, &[id, "boxes"], what);
                 return None;
             };
             if nodes.is_empty() {
-                mistakes.report(boxes.node.at, &[id, "boxes"], "is empty; list at least one box");
+                errors.report(boxes.node.at, &[id, "boxes"], "is empty; list at least one box");
             }
             ("boxes", nodes.as_slice())
         }
@@ -256,7 +256,7 @@ fn read_boxes(mistakes: &mut Mistakes<'_>, entry: &Member) -> Option<Vec<Option<
         (None, None) => {
             let what =
                 "is missing; list the boxes of the service, such as [\"127.0.0.1:4000\", \"127.0.0.1:4001\"]";
-            mistakes.report(entry.at, &[id, "boxes"], what);
+            errors.report(entry.at, &[id, "boxes"], what);
             return None;
         }
     };
@@ -266,23 +266,24 @@ fn read_boxes(mistakes: &mut Mistakes<'_>, entry: &Member) -> Option<Vec<Option<
         let read = text(node).filter(|text| !text.is_empty()).map(BoxAddress::read);
         match read {
             Some(Ok(on)) if boxes.contains(&Some(on)) => {
-                mistakes.report(node.at, &[id, name], format!("lists {on} twice"));
+                errors.report(node.at, &[id, name], format!("lists {on} twice"));
             }
             Some(Ok(on)) => boxes.push(Some(on)),
             None if matches!(node.value, Value::Null) || text(node) == Some("") => boxes.push(None),
-            Some(Err(error)) => mistakes.report(node.at, &[id, name], error.to_string()),
+            Some(Err(error)) => errors.report(node.at, &[id, name], error.to_string()),
             None => {
-                let what = format!("expected a string such as \"127.0.0.1:4000\", found {}", node.sort());
-                mistakes.report(node.at, &[id, name], what);
+                let what =
+                    format!("expected a string such as \"127.0.0.1:4000\", found {}", node.type_name());
+                errors.report(node.at, &[id, name], what);
             }
         }
     }
-    (mistakes.count() == before).then_some(boxes)
+    (errors.count() == before).then_some(boxes)
 }
 
 /// Reads `drain`, and returns for each box whether it may hold data.
 fn read_drain(
-    mistakes: &mut Mistakes<'_>,
+    errors: &mut ErrorList<'_>,
     entry: &Member,
     boxes: &[Option<BoxAddress>],
     is_replicated: bool,
@@ -297,8 +298,8 @@ fn read_drain(
     for node in nodes {
         let on = text(node).and_then(|text| BoxAddress::read(text).ok());
         match boxes.iter().position(|other| on.is_some() && *other == on) {
-            Some(place) => usable[place] = false,
-            None => mistakes.report(
+            Some(position) => usable[position] = false,
+            None => errors.report(
                 node.at,
                 &field,
                 "expected one of the addresses in \"boxes\"; keep a box listed there until it is drained",
@@ -306,20 +307,20 @@ fn read_drain(
         }
     }
     if !is_replicated && usable.contains(&false) {
-        mistakes.report(entry.at, &field[..1], "only a service with \"replicas\" can drain or remove a box");
+        errors.report(entry.at, &field[..1], "only a service with \"replicas\" can drain or remove a box");
     }
     usable
 }
 
 /// Validates the `log` attribute. For a replicated service, it may hold the options of the replicated log.
-fn check_log(mistakes: &mut Mistakes<'_>, entry: &Member, is_replicated: bool) {
+fn check_log(errors: &mut ErrorList<'_>, entry: &Member, is_replicated: bool) {
     let id = entry.name.as_str();
     let log = entry.node.member("attrs").and_then(|attrs| attrs.node.member(LOG_ATTR));
     let field = [id, "attrs", LOG_ATTR];
     match log {
         None if !is_replicated => {
             let what = "a service on several boxes needs a log; set \"replicas\", or set \"log\": \"local\"";
-            mistakes.report(entry.at, &[id], what);
+            errors.report(entry.at, &[id], what);
         }
         None => {}
         Some(log) if log.node.members().is_some() != is_replicated => {
@@ -328,13 +329,13 @@ fn check_log(mistakes: &mut Mistakes<'_>, entry: &Member, is_replicated: bool) {
             } else {
                 "a replicated log needs \"replicas\"; add that field, or set this to \"local\""
             };
-            mistakes.report(log.node.at, &field, what);
+            errors.report(log.node.at, &field, what);
         }
         Some(log) => {
             for name in ["members", "voters"] {
                 if let Some(stray) = log.node.member(name) {
                     let what = "is derived from \"replicas\" and \"boxes\"; remove it";
-                    mistakes.report(stray.at, &[id, "attrs", LOG_ATTR, name], what);
+                    errors.report(stray.at, &[id, "attrs", LOG_ATTR, name], what);
                 }
             }
         }

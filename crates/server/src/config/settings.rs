@@ -7,7 +7,7 @@ use std::time::Duration;
 use ovid_agent::grid::BoxAddress;
 use ovid_agent::rng::Probability;
 
-use super::mistakes::Mistakes;
+use super::errors::ErrorList;
 use super::tree::{Member, Node, Value};
 use super::{BoxSettings, TlsSettings, http};
 
@@ -22,32 +22,32 @@ const TLS_NAMES: [&str; 5] = ["certificate", "key", "authority", "links", "names
 
 /// Parses `attrs` into `settings`; settings that are not mentioned keep their values.
 pub(super) fn read(
-    mistakes: &mut Mistakes<'_>,
+    errors: &mut ErrorList<'_>,
     id: &str,
     on: BoxAddress,
     attrs: &Node,
     mut settings: BoxSettings,
 ) -> BoxSettings {
     let members = attrs.members().unwrap_or_default();
-    mistakes.unknown_names(members, &[id, "attrs"], &NAMES);
+    errors.report_unknown_fields(members, &[id, "attrs"], &NAMES);
     for member in members {
         if member.name == "tls" {
-            settings.tls = tls(mistakes, id, &member.node);
+            settings.tls = tls(errors, id, &member.node);
             continue;
         }
         if member.name == "http" {
-            settings.http = http::read(mistakes, id, on, &member.node);
+            settings.http = http::read(errors, id, on, &member.node);
             continue;
         }
         if let Err(what) = set(&mut settings, member) {
-            mistakes.report(member.node.at, &[id, "attrs", &member.name], what);
+            errors.report(member.node.at, &[id, "attrs", &member.name], what);
         }
     }
     if settings.http.as_ref().is_some_and(|http| http.tls)
         && let (None, Some(http)) = (attrs.member("tls"), attrs.member("http"))
     {
         let what = "needs a certificate: set \"tls\" in the settings of the box";
-        mistakes.report(http.node.at, &[id, "attrs", "http", "tls"], what);
+        errors.report(http.node.at, &[id, "attrs", "http", "tls"], what);
     }
     settings
 }
@@ -59,9 +59,9 @@ fn set(settings: &mut BoxSettings, member: &Member) -> Result<(), String> {
         "data" => settings.data = text(node, "folder")?,
         "loss" => settings.loss = probability(node)?,
         "duplicate" => settings.duplicate = probability(node)?,
-        "delay_ms" => settings.delay = Duration::from_millis(whole(node, DELAY_MS_MAX)?),
-        "seed" => settings.seed = Some(whole(node, u64::MAX)?),
-        "plain" => settings.plain = choice(node)?,
+        "delay_ms" => settings.delay = Duration::from_millis(parse_integer(node, DELAY_MS_MAX)?),
+        "seed" => settings.seed = Some(parse_integer(node, u64::MAX)?),
+        "plain" => settings.plain = boolean(node)?,
         "name" => settings.name = Some(name(node)?),
         // Unknown names have been reported already.
         _ => {}
@@ -70,57 +70,58 @@ fn set(settings: &mut BoxSettings, member: &Member) -> Result<(), String> {
 }
 
 /// Parses the settings for encryption; `None` if they are invalid.
-fn tls(mistakes: &mut Mistakes<'_>, id: &str, node: &Node) -> Option<TlsSettings> {
+fn tls(errors: &mut ErrorList<'_>, id: &str, node: &Node) -> Option<TlsSettings> {
     let path = [id, "attrs", "tls"];
     let Some(members) = node.members() else {
         let what = format!(
             "expected {{\"certificate\": ..., \"key\": ..., \"authority\": ..., \"links\": true}}, found {}",
-            node.sort()
+            node.type_name()
         );
-        mistakes.report(node.at, &path, what);
+        errors.report(node.at, &path, what);
         return None;
     };
-    mistakes.unknown_names(members, &path, &TLS_NAMES);
+    errors.report_unknown_fields(members, &path, &TLS_NAMES);
     let mut file = |name: &str| {
         let Some(member) = node.member(name) else {
-            mistakes.report(node.at, &[id, "attrs", "tls", name], "is missing; expected the name of a file");
+            errors.report(node.at, &[id, "attrs", "tls", name], "is missing; expected the name of a file");
             return None;
         };
         match text(&member.node, "file") {
             Ok(path) => Some(path),
             Err(what) => {
-                mistakes.report(member.node.at, &[id, "attrs", "tls", name], what);
+                errors.report(member.node.at, &[id, "attrs", "tls", name], what);
                 None
             }
         }
     };
     let (certificate, key, authority) = (file("certificate"), file("key"), file("authority"));
-    let links = match node.member("links").map(|member| (member.node.at, choice(&member.node))) {
+    let links = match node.member("links").map(|member| (member.node.at, boolean(&member.node))) {
         None => false,
         Some((_, Ok(links))) => links,
         Some((at, Err(what))) => {
-            mistakes.report(at, &[id, "attrs", "tls", "links"], what);
+            errors.report(at, &[id, "attrs", "tls", "links"], what);
             return None;
         }
     };
-    let names = node.member("names").map(|member| names(mistakes, id, &member.node)).unwrap_or_default();
+    let names = node.member("names").map(|member| names(errors, id, &member.node)).unwrap_or_default();
     Some(TlsSettings { certificate: certificate?, key: key?, authority: authority?, links, names })
 }
 
 /// Parses the names that certificates may have in place of addresses.
-fn names(mistakes: &mut Mistakes<'_>, id: &str, node: &Node) -> BTreeMap<IpAddr, BTreeSet<String>> {
+fn names(errors: &mut ErrorList<'_>, id: &str, node: &Node) -> BTreeMap<IpAddr, BTreeSet<String>> {
     let mut names = BTreeMap::new();
     let path = [id, "attrs", "tls", "names"];
     let Some(members) = node.members() else {
-        let what = format!("expected {{\"10.0.0.1\": \"chat.example.org\", ...}}, found {}", node.sort());
-        mistakes.report(node.at, &path, what);
+        let what =
+            format!("expected {{\"10.0.0.1\": \"chat.example.org\", ...}}, found {}", node.type_name());
+        errors.report(node.at, &path, what);
         return names;
     };
     for member in members {
         let field = [&path[..], &[&member.name]].concat();
         let Ok(ip) = member.name.parse::<IpAddr>() else {
             let what = "expected an address such as \"10.0.0.1\" as the name of this field";
-            mistakes.report(member.at, &field, what);
+            errors.report(member.at, &field, what);
             continue;
         };
         let listed = match &member.node.value {
@@ -133,16 +134,16 @@ fn names(mistakes: &mut Mistakes<'_>, id: &str, node: &Node) -> BTreeMap<IpAddr,
         };
         match listed.iter().map(text).collect::<Option<BTreeSet<String>>>() {
             Some(read) => names.entry(ip.to_canonical()).or_insert_with(BTreeSet::new).extend(read),
-            None => mistakes.report(member.node.at, &field, "expected a name, or a list of names"),
+            None => errors.report(member.node.at, &field, "expected a name, or a list of names"),
         }
     }
     names
 }
 
-fn choice(node: &Node) -> Result<bool, String> {
+fn boolean(node: &Node) -> Result<bool, String> {
     match &node.value {
         Value::Bool(value) => Ok(*value),
-        _ => Err(format!("expected true or false, found {}", node.sort())),
+        _ => Err(format!("expected true or false, found {}", node.type_name())),
     }
 }
 
@@ -157,7 +158,7 @@ fn control(node: &Node) -> Result<Option<SocketAddr>, String> {
             Ok(_) => Err(format!("port 0 is not allowed in {text:?}; {expected}")),
             Err(_) => Err(format!("{expected}, not {text:?}")),
         },
-        _ => Err(format!("{expected}, found {}", node.sort())),
+        _ => Err(format!("{expected}, found {}", node.type_name())),
     }
 }
 
@@ -165,7 +166,7 @@ fn text(node: &Node, what: &str) -> Result<String, String> {
     match &node.value {
         Value::Text(text) if !text.is_empty() && !text.contains('\0') => Ok(text.clone()),
         Value::Text(_) => Err(format!("expected the name of a {what}, which cannot be empty or contain NUL")),
-        _ => Err(format!("expected the name of a {what} as a string, found {}", node.sort())),
+        _ => Err(format!("expected the name of a {what} as a string, found {}", node.type_name())),
     }
 }
 
@@ -173,7 +174,9 @@ fn text(node: &Node, what: &str) -> Result<String, String> {
 fn name(node: &Node) -> Result<String, String> {
     let expected =
         format!("expected a name of 1 to {NAME_BYTES_MAX} bytes without \"/\", such as \"store-1\"");
-    let Value::Text(text) = &node.value else { return Err(format!("{expected}, found {}", node.sort())) };
+    let Value::Text(text) = &node.value else {
+        return Err(format!("{expected}, found {}", node.type_name()));
+    };
     let fits = (1..=NAME_BYTES_MAX).contains(&text.len()) && !text.contains(['/', '\0', '\n']);
     if fits && text != "." && text != ".." {
         Ok(text.clone())
@@ -183,14 +186,14 @@ fn name(node: &Node) -> Result<String, String> {
 }
 
 fn probability(node: &Node) -> Result<Probability, String> {
-    match node.word() {
+    match node.scalar() {
         Some(text) => text.parse().map_err(|error| format!("{error}")),
-        None => Err(format!("expected a probability between 0 and 1, found {}", node.sort())),
+        None => Err(format!("expected a probability between 0 and 1, found {}", node.type_name())),
     }
 }
 
-fn whole(node: &Node, max: u64) -> Result<u64, String> {
-    let found = node.word().unwrap_or(node.sort());
-    let number = node.word().and_then(|text| text.parse().ok()).filter(|number| *number <= max);
+fn parse_integer(node: &Node, max: u64) -> Result<u64, String> {
+    let found = node.scalar().unwrap_or(node.type_name());
+    let number = node.scalar().and_then(|text| text.parse().ok()).filter(|number| *number <= max);
     number.ok_or_else(|| format!("expected a whole number from 0 to {max}, found {found:?}"))
 }

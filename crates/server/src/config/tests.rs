@@ -39,30 +39,30 @@ fn registry() -> Registry {
     Registry::from(ovid::agent::Registry::builtin()).with::<Open>("open")
 }
 
-fn right(text: &str, format: Format) -> Configuration {
+fn parse_valid(text: &str, format: Format) -> Configuration {
     read(text, format, &registry()).unwrap_or_else(|findings| panic!("{findings:#?}"))
 }
 
-fn wrong(text: &str) -> Vec<String> {
+fn errors_of(text: &str) -> Vec<String> {
     let findings = read(text, Format::Json, &registry()).expect_err("invalid");
     findings.iter().map(ToString::to_string).collect()
 }
 
 /// Returns the only error for an agent whose entry has `fields`.
-fn wrong_fields(fields: &str) -> String {
+fn error_in_fields(fields: &str) -> String {
     let text = format!("{{\"a\": {{\"type\": \"open\", \"box\": \"127.0.0.1:4000\", {fields}}}}}");
-    let wrong = wrong(&text);
-    assert_eq!(wrong.len(), 1, "{wrong:?}");
-    wrong[0].split_once(": ").expect("a position").1.to_owned()
+    let found_errors = errors_of(&text);
+    assert_eq!(found_errors.len(), 1, "{found_errors:?}");
+    found_errors[0].split_once(": ").expect("a position").1.to_owned()
 }
 
 /// Returns the only error for a box whose settings are `attrs`.
-fn wrong_settings(attrs: &str) -> String {
+fn error_in_settings(attrs: &str) -> String {
     let text =
         format!("{{\"s\": {{\"type\": \"box\", \"box\": \"127.0.0.1:4000\", \"attrs\": {{{attrs}}}}}}}");
-    let wrong = wrong(&text);
-    assert_eq!(wrong.len(), 1, "{wrong:?}");
-    wrong[0].split_once(": ").expect("a position").1.to_owned()
+    let found_errors = errors_of(&text);
+    assert_eq!(found_errors.len(), 1, "{found_errors:?}");
+    found_errors[0].split_once(": ").expect("a position").1.to_owned()
 }
 
 fn on(text: &str) -> BoxAddress {
@@ -70,12 +70,15 @@ fn on(text: &str) -> BoxAddress {
 }
 
 /// Returns the errors for two log members whose `log` attributes are `log` and `other`.
-fn wrong_logs(log: &str, other: &str) -> Vec<String> {
+fn errors_in_logs(log: &str, other: &str) -> Vec<String> {
     let member = |id: &str, log: &str| {
         format!(r#""{id}": {{"type": "open", "box": "127.0.0.1:4000", "attrs": {{"log": {log}}}}}"#)
     };
-    let wrong = wrong(&format!("{{{}, {}}}", member("a", log), member("b", other)));
-    wrong.iter().map(|wrong| wrong.split_once(": ").expect("a position").1.to_owned()).collect()
+    let found_errors = errors_of(&format!("{{{}, {}}}", member("a", log), member("b", other)));
+    found_errors
+        .iter()
+        .map(|found_errors| found_errors.split_once(": ").expect("a position").1.to_owned())
+        .collect()
 }
 
 #[test]
@@ -87,13 +90,13 @@ fn members_of_a_log_get_implicit_routes_to_each_other() {
         "c": {"type": "open", "box": "127.0.0.1:4002", "attrs": {"log": {"members": ["b", "c", "a"], "voters": ["a", "b"]}}},
         "lone": {"type": "open", "box": "127.0.0.1:4002", "attrs": {"log": {"members": ["lone"]}}}
     }"#;
-    let configuration = right(text, Format::Json);
+    let configuration = parse_valid(text, Format::Json);
     let id = |id: &str| -> AgentId { id.parse().expect("valid") };
     let route = &configuration.agents[&id("b")].routes["log"].0;
     assert_eq!(route.iter().collect::<Vec<_>>(), [(&id("a"), &Port::LOG), (&id("c"), &Port::LOG)]);
     let line = configuration.to_line();
     assert!(!line.contains("65535"), "{line}");
-    assert_eq!(right(&line, Format::Json), configuration);
+    assert_eq!(parse_valid(&line, Format::Json), configuration);
     let LogChoice::Replicated(log) = &configuration.agents[&id("c")].log else { panic!("replicated") };
     assert_eq!((log.members.len(), log.voters.len()), (3, 2));
     assert_eq!(configuration.shared_logs().len(), 2);
@@ -121,7 +124,7 @@ fn overlays_share_an_address_if_they_have_different_names() {
 }
 
 #[test]
-fn mistakes_about_a_replicated_log_are_reported_with_advice() {
+fn replicated_log_errors_are_reported_with_advice() {
     let good = r#"{"members": ["a", "b"]}"#;
     let cases = [
         (
@@ -158,16 +161,16 @@ fn mistakes_about_a_replicated_log_are_reported_with_advice() {
         ),
     ];
     for (log, expected) in cases {
-        assert_eq!(wrong_logs(log, good)[0], expected);
+        assert_eq!(errors_in_logs(log, good)[0], expected);
     }
     let same = "has a different \"log\"; it must be the same for all members of a log";
     assert_eq!(
-        wrong_logs(good, r#"{"members": ["a", "b"], "reads": "lease"}"#),
+        errors_in_logs(good, r#"{"members": ["a", "b"], "reads": "lease"}"#),
         [format!("a.attrs.log.members: b {same}"), format!("b.attrs.log.members: a {same}")]
     );
-    assert_eq!(wrong_logs(good, r#""local""#), [format!("a.attrs.log.members: b {same}")]);
+    assert_eq!(errors_in_logs(good, r#""local""#), [format!("a.attrs.log.members: b {same}")]);
     assert_eq!(
-        wrong_logs(r#"{"members": ["a", "bb"]}"#, r#"{"members": ["a"]}"#),
+        errors_in_logs(r#"{"members": ["a", "bb"]}"#, r#"{"members": ["a"]}"#),
         [
             r#"a.attrs.log.members: there is no agent "bb""#.to_owned(),
             format!("b.attrs.log.members: a {same}"),
@@ -180,7 +183,7 @@ fn mistakes_about_a_replicated_log_are_reported_with_advice() {
         "b": {"type": "dummy", "box": "127.0.0.1:1", "attrs": {"log": {"members": ["a", "b"]}}}
     }"#;
     assert_eq!(
-        wrong(text),
+        errors_of(text),
         [
             r#"2:82: a.attrs.log.members: b is of type "dummy", but all members of a log must have the same type, here "open""#,
             "3:26: a.routes.log: is generated automatically for the members of a replicated log; remove it",
@@ -235,7 +238,7 @@ attrs = { control = false, data = "d", loss = 0.01, duplicate = "0.5", delay_ms 
 
 #[test]
 fn all_fields_are_read() {
-    let configuration = right(JSON, Format::Json);
+    let configuration = parse_valid(JSON, Format::Json);
     let a = &configuration.agents[&"a".parse().expect("an id")];
     assert_eq!((a.kind.as_str(), a.on), ("open", on("127.0.0.1:4000")));
     assert_eq!(Value::Object(a.attrs.0.clone()), json!({"number": 7, "log": "local"}));
@@ -260,10 +263,10 @@ fn all_fields_are_read() {
 }
 
 #[test]
-fn each_mistake_about_encryption_is_reported() {
+fn each_tls_error_is_reported() {
     let text = r#"{"s": {"type": "box", "box": "127.0.0.1:1", "attrs": {
         "tls": {"certificate": 1, "key": "k", "link": true, "names": {"here": "a", "10.0.0.1": ["b", 7]}}, "plain": "no"}}}"#;
-    let found = wrong(text);
+    let found = errors_of(text);
     assert_eq!(found.len(), 6, "{found:?}");
     for expected in [
         "s.attrs.tls.names.here: expected an address such as \"10.0.0.1\" as the name of this field",
@@ -276,18 +279,18 @@ fn each_mistake_about_encryption_is_reported() {
         assert!(found.iter().any(|finding| finding.contains(expected)), "{expected}: {found:?}");
     }
     let text = r#"{"s": {"type": "box", "box": "127.0.0.1:1", "attrs": {"tls": true}}}"#;
-    assert!(wrong(text)[0].contains("s.attrs.tls: expected {\"certificate\""), "{:?}", wrong(text));
+    assert!(errors_of(text)[0].contains("s.attrs.tls: expected {\"certificate\""), "{:?}", errors_of(text));
 }
 
 #[test]
 fn toml_of_the_same_shape_means_the_same() {
-    assert_eq!(right(TOML, Format::Toml), right(JSON, Format::Json));
+    assert_eq!(parse_valid(TOML, Format::Toml), parse_valid(JSON, Format::Json));
     assert_eq!(Format::of_file_name("grid.TOML"), Format::Toml);
     assert_eq!(Format::of_file_name("grid"), Format::Json);
 }
 
 #[test]
-fn all_mistakes_are_reported_at_once_with_their_positions() {
+fn all_errors_are_reported_in_one_run_with_their_positions() {
     let text = r#"{
   "a": {"type": "dumy", "box": "10.0.0:1", "routs": {}},
   "b c": {"type": "dummy"},
@@ -296,7 +299,7 @@ fn all_mistakes_are_reported_at_once_with_their_positions() {
   "s": {"type": "box", "box": "127.0.0.1:1", "routes": {}},
   "d": 1
 }"#;
-    assert_eq!(wrong(text), [
+    assert_eq!(errors_of(text), [
         "2:17: a.type: unknown type \"dumy\" (do you mean \"dummy\"?); the agent types are TYPES, and \"box\" for the settings of a box"
             .replace("TYPES", &registry().current_names().collect::<Vec<_>>().join(", ")),
         "2:32: a.box: expected an address and a port, such as 127.0.0.1:4000 or [::1]:4000, not \"10.0.0:1\"".to_owned(),
@@ -315,34 +318,37 @@ fn all_mistakes_are_reported_at_once_with_their_positions() {
 
 #[test]
 fn invalid_values_are_reported() {
-    assert_eq!(wrong("[]"), ["1:1: expected an object with an entry for each agent, found a list"]);
-    assert_eq!(wrong("{\"a\": 1}"), ["1:7: a: expected an object with a type and a box, found a number"]);
-    assert_eq!(wrong_fields("\"attrs\": []"), "a.attrs: expected an object, found a list");
-    assert_eq!(wrong_fields("\"routes\": 1"), "a.routes: expected an object, found a number");
-    assert!(wrong_fields("\"routes\": {\"x\": \"a\"}").starts_with("a.routes.x: expected an object such as"));
+    assert_eq!(errors_of("[]"), ["1:1: expected an object with an entry for each agent, found a list"]);
+    assert_eq!(errors_of("{\"a\": 1}"), ["1:7: a: expected an object with a type and a box, found a number"]);
+    assert_eq!(error_in_fields("\"attrs\": []"), "a.attrs: expected an object, found a list");
+    assert_eq!(error_in_fields("\"routes\": 1"), "a.routes: expected an object, found a number");
+    assert!(
+        error_in_fields("\"routes\": {\"x\": \"a\"}").starts_with("a.routes.x: expected an object such as")
+    );
     for port in ["-1", "1.5", "\"1\"", "65536", "null", "1e2"] {
-        let wrong = wrong_fields(&format!("\"routes\": {{\"x\": {{\"a\": {port}}}}}"));
-        assert!(wrong.starts_with("a.routes.x.a: expected a port"), "{wrong}");
+        let found_errors = error_in_fields(&format!("\"routes\": {{\"x\": {{\"a\": {port}}}}}"));
+        assert!(found_errors.starts_with("a.routes.x.a: expected a port"), "{found_errors}");
     }
     assert!(
-        wrong_fields("\"routes\": {\"a b\": {\"a\": 1}}").starts_with("a.routes.a b: invalid route name")
+        error_in_fields("\"routes\": {\"a b\": {\"a\": 1}}").starts_with("a.routes.a b: invalid route name")
     );
     assert_eq!(
-        wrong_fields("\"attrs\": {\"log\": \"disk\"}"),
+        error_in_fields("\"attrs\": {\"log\": \"disk\"}"),
         "a.attrs.log: expected \"local\", \"memory\" or {\"members\": [\"<agent>\", ...]}, found \"disk\""
     );
     assert_eq!(
-        wrong_fields("\"attrs\": {\"nmber\": 1}"),
+        error_in_fields("\"attrs\": {\"nmber\": 1}"),
         "a.attrs.nmber: unknown attribute; known are any, number"
     );
     assert_eq!(
-        wrong_fields("\"attrs\": {\"any\": [{\"x\": 1, \"x\": 2}]}"),
+        error_in_fields("\"attrs\": {\"any\": [{\"x\": 1, \"x\": 2}]}"),
         "a.attrs.any.x: duplicate key, first defined in line 1; remove one of the two"
     );
     assert!(
-        wrong("{\"a\": {\"type\": 3, \"box\": 4}}")[0].contains("a.type: expected a string, found a number")
+        errors_of("{\"a\": {\"type\": 3, \"box\": 4}}")[0]
+            .contains("a.type: expected a string, found a number")
     );
-    assert!(wrong("{\"a\": {\"type\": 3, \"box\": 4}}")[1].contains("a.box: expected a string such as"));
+    assert!(errors_of("{\"a\": {\"type\": 3, \"box\": 4}}")[1].contains("a.box: expected a string such as"));
 }
 
 #[test]
@@ -362,41 +368,46 @@ fn invalid_settings_are_reported() {
         ("\"seed\": -1", "s.attrs.seed: expected a whole number"),
         ("\"los\": 0", "s.attrs.los: unknown field (do you mean \"loss\"?)"),
     ] {
-        let wrong = wrong_settings(attrs);
-        assert!(wrong.starts_with(begin), "{wrong}");
+        let found_errors = error_in_settings(attrs);
+        assert!(found_errors.starts_with(begin), "{found_errors}");
     }
 }
 
 #[test]
 fn two_boxes_cannot_share_an_address() {
     let twice = r#"{"s": {"type": "box", "box": "127.0.0.1:1"}, "t": {"type": "box", "box": "[::ffff:127.0.0.1]:1"}}"#;
-    assert_eq!(wrong(twice), ["1:46: t: 127.0.0.1:1 already has settings in \"s\"; merge the two entries"]);
-    let clash = |control: &str, other: &str| {
+    assert_eq!(
+        errors_of(twice),
+        ["1:46: t: 127.0.0.1:1 already has settings in \"s\"; merge the two entries"]
+    );
+    let conflict = |control: &str, other: &str| {
         let text = format!(
             r#"{{"s": {{"type": "box", "box": "127.0.0.1:1", "attrs": {{"control": "{control}"}}}}, "a": {{"type": "dummy", "box": "{other}"}}}}"#
         );
         read(&text, Format::Json, &registry()).map(|_| ()).map_err(|findings| findings[0].to_string())
     };
-    assert_eq!(clash("127.0.0.1:9", "127.0.0.1:2"), Ok(()));
-    assert_eq!(clash("127.0.0.1:2", "127.0.0.2:2"), Ok(()));
+    assert_eq!(conflict("127.0.0.1:9", "127.0.0.1:2"), Ok(()));
+    assert_eq!(conflict("127.0.0.1:2", "127.0.0.2:2"), Ok(()));
     let begin = "1:66: s.attrs.control: the control port 127.0.0.1:2 of box 127.0.0.1:1 is taken by the box 127.0.0.1:2 itself;";
     for control in ["127.0.0.1:2", "0.0.0.0:2", "[::ffff:127.0.0.1]:2"] {
-        let wrong = clash(control, "127.0.0.1:2").expect_err("a clash");
-        assert!(wrong.starts_with(begin), "{wrong}");
+        let found_errors = conflict(control, "127.0.0.1:2").expect_err("a clash");
+        assert!(found_errors.starts_with(begin), "{found_errors}");
     }
-    let wrong = clash("127.0.0.1:1", "127.0.0.1:2").expect_err("a clash");
-    assert!(wrong.contains("taken by the box 127.0.0.1:1 itself"), "{wrong}");
-    let wrong = clash("127.0.0.1:10002", "127.0.0.1:2").expect_err("the other's control port by default");
+    let found_errors = conflict("127.0.0.1:1", "127.0.0.1:2").expect_err("a clash");
+    assert!(found_errors.contains("taken by the box 127.0.0.1:1 itself"), "{found_errors}");
+    let found_errors =
+        conflict("127.0.0.1:10002", "127.0.0.1:2").expect_err("the other's control port by default");
     assert!(
-        wrong.contains("127.0.0.1:10002 of box 127.0.0.1:2 is taken by the control port of box 127.0.0.1:1"),
-        "{wrong}"
+        found_errors
+            .contains("127.0.0.1:10002 of box 127.0.0.1:2 is taken by the control port of box 127.0.0.1:1"),
+        "{found_errors}"
     );
 }
 
 #[test]
 fn a_byte_order_mark_is_ignored() {
-    assert_eq!(right("\u{feff}{}", Format::Json), Configuration::default());
-    assert_eq!(wrong("\u{feff}[]")[0].split_once(": ").expect("a position").0, "1:1");
+    assert_eq!(parse_valid("\u{feff}{}", Format::Json), Configuration::default());
+    assert_eq!(errors_of("\u{feff}[]")[0].split_once(": ").expect("a position").0, "1:1");
 }
 
 fn ids() -> impl Strategy<Value = AgentId> {
@@ -481,14 +492,14 @@ fn configurations() -> impl Strategy<Value = Configuration> {
                 configuration.agents.insert(id, Entry { kind: "open".to_owned(), on, attrs, log, routes });
             }
             let boxes = configuration.boxes();
-            super::control::clashes(&configuration, boxes.into_iter()).is_empty().then_some(configuration)
+            super::control::conflicts(&configuration, boxes.into_iter()).is_empty().then_some(configuration)
         },
     )
 }
 
 proptest! {
     #[test]
-    fn a_line_is_read_back_as_what_was_written(configuration in configurations()) {
+    fn a_configuration_round_trips_through_its_json_line(configuration in configurations()) {
         let line = configuration.to_line();
         prop_assert!(!line.contains('\n'));
         prop_assert_eq!(read(&line, Format::Json, &registry()), Ok(configuration));

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use toml::Spanned;
 use toml::de::{DeArray, DeFloat, DeInteger, DeTable, DeValue};
 
-use super::finding::{Finding, Places};
+use super::finding::{Finding, LineIndex};
 use super::tree::{Member, Node, Value, number};
 
 /// Parses a TOML text. Returns all syntax errors at once.
-pub(super) fn parse(text: &str, places: &Places<'_>) -> Result<Node, Vec<Finding>> {
+pub(super) fn parse(text: &str, line_index: &LineIndex<'_>) -> Result<Node, Vec<Finding>> {
     let (table, errors) = DeTable::parse_recoverable(text);
     if errors.is_empty() {
         return Ok(Node::new(0, members(table.get_ref())));
@@ -19,8 +19,8 @@ pub(super) fn parse(text: &str, places: &Places<'_>) -> Result<Node, Vec<Finding
     let finding = |error: &toml::de::Error| {
         let at = error.span().map_or(text.len(), |span| span.start);
         let what = error.message().replace('\n', "; ");
-        let look_alike = look_alikes.entry(places.line(at)).or_insert_with(|| places.look_alike(at));
-        places.finding(at, &[], format!("invalid TOML: {what}{look_alike}"))
+        let look_alike = look_alikes.entry(line_index.line(at)).or_insert_with(|| line_index.look_alike(at));
+        line_index.finding(at, &[], format!("invalid TOML: {what}{look_alike}"))
     };
     Err(errors.iter().map(finding).collect())
 }
@@ -43,10 +43,10 @@ fn node(value: &Spanned<DeValue<'_>>) -> Node {
     let at = value.span().start;
     let value = match value.get_ref() {
         DeValue::String(text) => Value::Text(text.to_string()),
-        DeValue::Integer(integer) => whole(integer),
-        DeValue::Float(float) => decimal(float),
+        DeValue::Integer(integer) => parse_integer(integer),
+        DeValue::Float(float) => parse_float(float),
         DeValue::Boolean(value) => Value::Bool(*value),
-        DeValue::Datetime(_) => Value::Foreign("a date or time"),
+        DeValue::Datetime(_) => Value::Unsupported("a date or time"),
         DeValue::Array(list) => Value::List(nodes(list)),
         DeValue::Table(table) => members(table),
     };
@@ -58,18 +58,18 @@ fn nodes(list: &DeArray<'_>) -> Vec<Node> {
 }
 
 /// Converts an integer in any base to a JSON number.
-fn whole(integer: &DeInteger<'_>) -> Value {
+fn parse_integer(integer: &DeInteger<'_>) -> Value {
     let number = i128::from_str_radix(integer.as_str(), integer.radix());
-    number.map_or(Value::Foreign("a number of this size"), |number| Value::Number(number.to_string()))
+    number.map_or(Value::Unsupported("a number of this size"), |number| Value::Number(number.to_string()))
 }
 
 /// Converts a float to a JSON number.
-fn decimal(float: &DeFloat<'_>) -> Value {
+fn parse_float(float: &DeFloat<'_>) -> Value {
     let text = float.as_str().trim_start_matches('+');
     if number(text).is_some() {
         Value::Number(text.to_owned())
     } else {
-        Value::Foreign("a number that is not finite")
+        Value::Unsupported("a number that is not finite")
     }
 }
 
@@ -80,9 +80,9 @@ mod tests {
     use super::*;
 
     fn json(text: &str) -> (serde_json::Value, Vec<Finding>) {
-        let places = Places::new(text);
+        let line_index = LineIndex::new(text);
         let mut findings = Vec::new();
-        let json = parse(text, &places).expect("TOML").json(&places, &mut Vec::new(), &mut findings);
+        let json = parse(text, &line_index).expect("TOML").json(&line_index, &mut Vec::new(), &mut findings);
         (json, findings)
     }
 
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn values_that_json_does_not_have_are_reported() {
+    fn values_that_json_cannot_represent_are_reported() {
         let (_, findings) = json("[a]\nwhen = 1979-05-27\nnever = nan\n");
         let texts: Vec<String> = findings.iter().map(ToString::to_string).collect();
         assert_eq!(
@@ -113,15 +113,18 @@ mod tests {
     #[test]
     fn all_syntax_errors_are_reported() {
         let text = "[a]\nx = \ny = 1\ny = 2\n";
-        let lines: Vec<usize> =
-            parse(text, &Places::new(text)).expect_err("wrong").iter().map(|finding| finding.line).collect();
+        let lines: Vec<usize> = parse(text, &LineIndex::new(text))
+            .expect_err("invalid")
+            .iter()
+            .map(|finding| finding.line)
+            .collect();
         assert_eq!(lines, [2, 4]);
     }
 
     proptest! {
         #[test]
         fn any_text_is_read_without_a_panic(text in prop_oneof![any::<String>(), "[\\[\\]{}=.,\"'#a1\n -]{0,30}"]) {
-            let _ = parse(&text, &Places::new(&text));
+            let _ = parse(&text, &LineIndex::new(&text));
         }
     }
 }

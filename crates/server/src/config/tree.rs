@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Number};
 
-use super::finding::{Finding, Places};
+use super::finding::{Finding, LineIndex};
 
 /// A value and its offset in the text.
 #[derive(Debug, Clone, PartialEq)]
@@ -27,7 +27,7 @@ pub(super) enum Value {
     List(Vec<Node>),
     Table(Vec<Member>),
     /// A TOML value that JSON cannot represent, with a description for error messages.
-    Foreign(&'static str),
+    Unsupported(&'static str),
 }
 
 /// A member of a table: its name, the offset of the name, and its value.
@@ -49,17 +49,17 @@ impl Node {
     fn sort_names(&mut self) {
         self.by_name = match &self.value {
             Value::Table(members) if members.len() > SMALL_TABLE => {
-                let mut places: Vec<usize> = (0..members.len()).collect();
+                let mut order: Vec<usize> = (0..members.len()).collect();
                 // The sort is stable, so a lookup finds the first of several duplicate keys.
-                places.sort_by(|one, other| members[*one].name.cmp(&members[*other].name));
-                places
+                order.sort_by(|one, other| members[*one].name.cmp(&members[*other].name));
+                order
             }
             _ => Vec::new(),
         };
     }
 
     /// The type of the value, for error messages.
-    pub(super) fn sort(&self) -> &'static str {
+    pub(super) fn type_name(&self) -> &'static str {
         match &self.value {
             Value::Null => "null",
             Value::Bool(_) => "true or false",
@@ -67,7 +67,7 @@ impl Node {
             Value::Text(_) => "a string",
             Value::List(_) => "a list",
             Value::Table(_) => "an object",
-            Value::Foreign(name) => name,
+            Value::Unsupported(name) => name,
         }
     }
 
@@ -85,12 +85,12 @@ impl Node {
         if self.by_name.is_empty() {
             return members.iter().find(|member| member.name == name);
         }
-        let place = self.by_name.partition_point(|place| members[*place].name.as_str() < name);
-        members.get(*self.by_name.get(place)?).filter(|member| member.name == name)
+        let index = self.by_name.partition_point(|index| members[*index].name.as_str() < name);
+        members.get(*self.by_name.get(index)?).filter(|member| member.name == name)
     }
 
     /// The text of a number or a string, for settings that accept both.
-    pub(super) fn word(&self) -> Option<&str> {
+    pub(super) fn scalar(&self) -> Option<&str> {
         match &self.value {
             Value::Number(text) | Value::Text(text) => Some(text),
             _ => None,
@@ -100,7 +100,7 @@ impl Node {
     /// Converts the value to JSON. Values that JSON cannot represent are reported in `findings`.
     pub(super) fn json(
         &self,
-        places: &Places<'_>,
+        line_index: &LineIndex<'_>,
         field: &mut Vec<String>,
         findings: &mut Vec<Finding>,
     ) -> serde_json::Value {
@@ -110,20 +110,20 @@ impl Node {
             Value::Number(text) => number(text).map_or(serde_json::Value::Null, serde_json::Value::Number),
             Value::Text(text) => serde_json::Value::String(text.clone()),
             Value::List(nodes) => serde_json::Value::Array(
-                nodes.iter().map(|node| node.json(places, field, findings)).collect(),
+                nodes.iter().map(|node| node.json(line_index, field, findings)).collect(),
             ),
             Value::Table(members) => {
                 let mut map = Map::new();
                 for member in members {
                     field.push(member.name.clone());
-                    map.insert(member.name.clone(), member.node.json(places, field, findings));
+                    map.insert(member.name.clone(), member.node.json(line_index, field, findings));
                     field.pop();
                 }
                 serde_json::Value::Object(map)
             }
-            Value::Foreign(name) => {
+            Value::Unsupported(name) => {
                 let field: Vec<&str> = field.iter().map(String::as_str).collect();
-                findings.push(places.finding(
+                findings.push(line_index.finding(
                     self.at,
                     &field,
                     format!("{name} is not supported; write it as a string"),
@@ -134,9 +134,9 @@ impl Node {
     }
 
     /// Removes and reports duplicate keys in all tables.
-    pub(super) fn drop_repeated(
+    pub(super) fn remove_duplicate_keys(
         &mut self,
-        places: &Places<'_>,
+        line_index: &LineIndex<'_>,
         field: &mut Vec<String>,
         findings: &mut Vec<Finding>,
     ) {
@@ -147,14 +147,14 @@ impl Node {
                     field.push(member.name.clone());
                     let before = *first.entry(member.name.clone()).or_insert(member.at);
                     if before == member.at {
-                        member.node.drop_repeated(places, field, findings);
+                        member.node.remove_duplicate_keys(line_index, field, findings);
                     } else {
                         let path: Vec<&str> = field.iter().map(String::as_str).collect();
                         let what = format!(
                             "duplicate key, first defined in line {}; remove one of the two",
-                            places.line(before)
+                            line_index.line(before)
                         );
-                        findings.push(places.finding(member.at, &path, what));
+                        findings.push(line_index.finding(member.at, &path, what));
                     }
                     field.pop();
                     before == member.at
@@ -163,7 +163,7 @@ impl Node {
             }
             Value::List(nodes) => {
                 for node in nodes {
-                    node.drop_repeated(places, field, findings);
+                    node.remove_duplicate_keys(line_index, field, findings);
                 }
             }
             _ => {}
@@ -206,7 +206,7 @@ mod tests {
                 }
                 assert_eq!(node.member("none"), None);
                 if repeated {
-                    node.drop_repeated(&Places::new(""), &mut Vec::new(), &mut findings);
+                    node.remove_duplicate_keys(&LineIndex::new(""), &mut Vec::new(), &mut findings);
                 }
             }
             assert_eq!(node.members().map(<[Member]>::len), Some(count));

@@ -17,7 +17,8 @@ use super::Reactor;
 use crate::server::{Action, ListenerId, Server};
 
 /// The error for requests that need the feature `full`.
-const ABSENT: &str = "this build of ovid supports only the lab; run `cargo build --release` for a full build";
+const NOT_IN_BUILD: &str =
+    "this build of ovid supports only the lab; run `cargo build --release` for a full build";
 
 /// This build has no helper threads.
 #[derive(Debug, Default)]
@@ -32,7 +33,7 @@ impl Threads {
         Duration::MAX
     }
 
-    pub(super) fn note_ready_http(&mut self, _listener: ListenerId) -> bool {
+    pub(super) fn mark_http_ready(&mut self, _listener: ListenerId) -> bool {
         false
     }
 
@@ -41,20 +42,20 @@ impl Threads {
 
 impl Reactor {
     /// Fails an action that needs a helper thread.
-    pub(super) fn order_thread(&mut self, action: Action, server: &mut Server) {
+    pub(super) fn dispatch_to_thread(&mut self, action: Action, server: &mut Server) {
         match action {
             Action::OpenStore { log, .. } | Action::Write { log, .. } | Action::Read { log, .. } => {
-                server.log_failed(log, ABSENT, self.now());
+                server.log_failed(log, NOT_IN_BUILD, self.now());
             }
-            Action::Compute { id, .. } => server.computed(id, Done::Failed(ABSENT.into()), self.now()),
+            Action::Compute { id, .. } => server.computed(id, Done::Failed(NOT_IN_BUILD.into()), self.now()),
             _ => {}
         }
     }
 
     /// Fails a request to open an HTTP port.
-    pub(super) fn carry_out_http(&mut self, action: Action, server: &mut Server) {
+    pub(super) fn execute_http(&mut self, action: Action, server: &mut Server) {
         if let Action::Serve { listener, .. } = action {
-            server.not_listening(listener, ABSENT, self.now());
+            server.not_listening(listener, NOT_IN_BUILD, self.now());
         }
     }
 

@@ -43,7 +43,7 @@ struct Watched {
     shared: Arc<Mutex<Shared>>,
     thread: Option<UploadThread>,
     /// Whether the server listed this log in the current turn.
-    is_named: bool,
+    is_listed: bool,
 }
 
 #[derive(Debug, Default)]
@@ -81,7 +81,7 @@ impl Backups {
         server.visit_backups(|log, indexes| {
             self.logs.entry(log.log).or_default().watch(log, indexes, disk, now)
         });
-        self.logs.retain(|_, watched| std::mem::take(&mut watched.is_named) || !watched.end_thread());
+        self.logs.retain(|_, watched| std::mem::take(&mut watched.is_listed) || !watched.end_thread());
     }
 }
 
@@ -91,7 +91,7 @@ impl Drop for Backups {
         for finish in threads().filter_map(|(_, thread)| thread.finish.as_ref()) {
             let _ = finish.try_send(());
         }
-        let (too_late, mut is_late) = (after(FINISH_MAX), false);
+        let (too_late, mut is_late) = (after(SHUTDOWN_TIMEOUT), false);
         for (watched, thread) in threads().filter(|(_, thread)| thread.finish.is_some()) {
             is_late = is_late || select! { recv(thread.ended) -> _ => false, recv(too_late) -> _ => true };
             let entries = lock(&watched.shared).status().lag_entries;
@@ -113,7 +113,7 @@ impl Watched {
         disk: &Disk,
         now: Moment,
     ) -> Option<BackupStatus> {
-        self.is_named = true;
+        self.is_listed = true;
         let is_current = |thread: &UploadThread| {
             thread.finish.is_some() && Some(thread.term) == indexes.leads && thread.of == *log
         };
@@ -181,9 +181,9 @@ impl Uploader {
             let pause = match result {
                 Ok(true) => Duration::ZERO,
                 _ if is_finishing => break,
-                Ok(false) if restorable.is_none() => FIRST_PAUSE,
+                Ok(false) if restorable.is_none() => FIRST_COMMIT_POLL,
                 Ok(false) => self.of.backup.every,
-                Err(_) => Duration::from_secs(failures).min(RETRY_MAX),
+                Err(_) => Duration::from_secs(failures).min(BACKOFF_MAX),
             };
             match finish.recv_timeout(pause) {
                 Ok(()) => is_finishing = true,
@@ -260,7 +260,7 @@ fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
 
 const OBJECT_BYTES: usize = 4 << 20;
 /// The polling interval while a new leader waits for its first commit.
-const FIRST_PAUSE: Duration = Duration::from_millis(50);
-const RETRY_MAX: Duration = Duration::from_secs(15);
+const FIRST_COMMIT_POLL: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(15);
 /// How long the final uploads may take at shutdown.
-const FINISH_MAX: Duration = Duration::from_secs(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);

@@ -96,7 +96,7 @@ impl Commands {
             match thread::Builder::new().name("command".into()).spawn(serve) {
                 Ok(_) => self.running += 1,
                 Err(error) => {
-                    self.failed.push_back((id, Done::Failed(format!("cannot start a thread: {error}"))))
+                    self.failed.push_back((id, Done::Failed(format!("cannot start a thread: {error}"))));
                 }
             }
         }

@@ -20,7 +20,7 @@ use super::Reactor;
 use crate::server::{ConnId, Server};
 
 /// A peer is dead if its kernel has not responded for this long, despite several retransmissions.
-const SILENT_MAX: Duration = Duration::from_secs(60);
+const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of unanswered retransmissions or window probes required. A single probe may be lost, and probes
 /// to a peer with a full buffer back off to intervals of up to two minutes.
 #[cfg(target_os = "linux")]
@@ -33,7 +33,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(10);
 #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only Linux provides it"))]
 enum PeerHealth {
     /// The peer has acknowledged all data.
-    HasAll,
+    CaughtUp,
     /// Some data is unacknowledged, but the peer's kernel seems to be alive.
     IsBehind,
     /// The peer's kernel has not responded for too long.
@@ -45,7 +45,7 @@ enum PeerHealth {
 pub(super) struct PeerProbe {
     check_at: Time,
     #[cfg(target_os = "linux")]
-    system: Option<OwnedFd>,
+    netlink_socket: Option<OwnedFd>,
 }
 
 impl Reactor {
@@ -58,11 +58,11 @@ impl Reactor {
         self.peer_probe.check_at = now + CHECK_EVERY;
         let mut dead: Vec<ConnId> = Vec::new();
         for (conn, socket) in &mut self.sockets {
-            if socket.unanswered_since().is_none_or(|since| now.since(since) < SILENT_MAX) {
+            if socket.unanswered_since().is_none_or(|since| now.since(since) < DEAD_PEER_TIMEOUT) {
                 continue;
             }
-            match socket.ends().and_then(|(own, peer)| self.peer_probe.ask(own, peer)) {
-                Some(PeerHealth::HasAll) => socket.note_answered(),
+            match socket.ends().and_then(|(own, peer)| self.peer_probe.query(own, peer)) {
+                Some(PeerHealth::CaughtUp) => socket.record_response(),
                 Some(PeerHealth::Dead) => dead.push(*conn),
                 Some(PeerHealth::IsBehind) | None => {}
             }
@@ -77,7 +77,7 @@ impl Reactor {
 #[cfg(not(target_os = "linux"))]
 impl PeerProbe {
     #[expect(clippy::unused_self, reason = "the same signature on all systems")]
-    fn ask(&mut self, _own: SocketAddr, _peer: SocketAddr) -> Option<PeerHealth> {
+    fn query(&mut self, _own: SocketAddr, _peer: SocketAddr) -> Option<PeerHealth> {
         None
     }
 }
@@ -86,22 +86,22 @@ impl PeerProbe {
 impl PeerProbe {
     /// The health of the peer on the connection from `own` to `peer`, or `None` if the kernel does not report
     /// it.
-    fn ask(&mut self, own: SocketAddr, peer: SocketAddr) -> Option<PeerHealth> {
+    fn query(&mut self, own: SocketAddr, peer: SocketAddr) -> Option<PeerHealth> {
         use rustix::net::{
             AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with,
         };
 
-        if self.system.is_none() {
+        if self.netlink_socket.is_none() {
             let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-            self.system =
+            self.netlink_socket =
                 socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, Some(netlink::SOCK_DIAG)).ok();
         }
-        let system = self.system.as_ref()?;
-        send(system, &request(own, peer), SendFlags::empty()).ok()?;
-        let mut answer = [0; 1024];
+        let netlink_socket = self.netlink_socket.as_ref()?;
+        send(netlink_socket, &request(own, peer), SendFlags::empty()).ok()?;
+        let mut response = [0; 1024];
         // The kernel queues its response before `send` returns.
-        let (_, length) = recv(system, &mut answer[..], RecvFlags::empty()).ok()?;
-        health_in(answer.get(..length)?)
+        let (_, length) = recv(netlink_socket, &mut response[..], RecvFlags::empty()).ok()?;
+        health_in(response.get(..length)?)
     }
 }
 
@@ -146,18 +146,18 @@ const INFO: u8 = 2;
 
 /// Decodes `struct nlmsghdr`, `struct inet_diag_msg` and the attributes that follow them.
 #[cfg(target_os = "linux")]
-fn health_in(answer: &[u8]) -> Option<PeerHealth> {
+fn health_in(response: &[u8]) -> Option<PeerHealth> {
     const HEADER_BYTES: usize = 16;
     const MESSAGE_BYTES: usize = 72;
     let number = |bytes: &[u8], at: usize| Some(u32::from_ne_bytes(bytes.get(at..at + 4)?.try_into().ok()?));
     let short = |bytes: &[u8], at: usize| Some(u16::from_ne_bytes(bytes.get(at..at + 2)?.try_into().ok()?));
-    let message = answer.get(HEADER_BYTES..number(answer, 0)? as usize)?;
-    if short(answer, 4)? != BY_FAMILY {
+    let message = response.get(HEADER_BYTES..number(response, 0)? as usize)?;
+    if short(response, 4)? != BY_FAMILY {
         return None;
     }
     let unacknowledged_bytes = number(message, 60)?;
     if unacknowledged_bytes == 0 {
-        return Some(PeerHealth::HasAll);
+        return Some(PeerHealth::CaughtUp);
     }
     let mut attributes = message.get(MESSAGE_BYTES..)?;
     loop {
@@ -166,7 +166,7 @@ fn health_in(answer: &[u8]) -> Option<PeerHealth> {
             let info = attributes.get(4..length)?;
             let probes = (*info.get(2)?).max(*info.get(3)?);
             let silent_ms = number(info, 52)?.min(number(info, 56)?);
-            let dead = probes >= PROBES_MIN && u128::from(silent_ms) >= SILENT_MAX.as_millis();
+            let dead = probes >= PROBES_MIN && u128::from(silent_ms) >= DEAD_PEER_TIMEOUT.as_millis();
             return Some(if dead { PeerHealth::Dead } else { PeerHealth::IsBehind });
         }
         attributes = attributes.get(length.max(4).next_multiple_of(4)..)?;
@@ -188,25 +188,25 @@ mod tests {
             let (mut other, _) = listener.accept().expect("accepted");
             let mut peer_probe = PeerProbe::default();
             let (own, peer) = (client.local_addr().expect("open"), client.peer_addr().expect("open"));
-            let Some(health) = peer_probe.ask(own, peer) else {
+            let Some(health) = peer_probe.query(own, peer) else {
                 // This kernel has no sock_diag.
                 return;
             };
-            assert_eq!(health, PeerHealth::HasAll);
+            assert_eq!(health, PeerHealth::CaughtUp);
             client.set_nonblocking(true).expect("a socket");
             let mut sent = 0;
             while let Ok(count) = client.write(&[0; 10_000]) {
                 sent += count;
             }
-            assert_eq!(peer_probe.ask(own, peer), Some(PeerHealth::IsBehind));
+            assert_eq!(peer_probe.query(own, peer), Some(PeerHealth::IsBehind));
             other.read_exact(&mut vec![0; sent]).expect("all data arrives");
-            while peer_probe.ask(own, peer) != Some(PeerHealth::HasAll) {}
+            while peer_probe.query(own, peer) != Some(PeerHealth::CaughtUp) {}
         }
     }
 
     /// Builds a kernel response from the unacknowledged bytes, the counts of unanswered retransmissions and
     /// window probes, and the time since the peer last responded.
-    fn answer(waiting_bytes: u32, probes: [u8; 2], silent_ms: u32) -> Vec<u8> {
+    fn response(waiting_bytes: u32, probes: [u8; 2], silent_ms: u32) -> Vec<u8> {
         let mut info = vec![0; 232];
         info[2..4].copy_from_slice(&probes);
         for at in [52, 56] {
@@ -225,12 +225,12 @@ mod tests {
     #[test]
     fn a_peer_is_dead_after_several_probes_and_a_long_silence() {
         let expected = [
-            (answer(0, [0, 0], 900_000), PeerHealth::HasAll),
-            (answer(10, [9, 0], 59_000), PeerHealth::IsBehind),
-            (answer(10, [9, 0], 60_000), PeerHealth::Dead),
+            (response(0, [0, 0], 900_000), PeerHealth::CaughtUp),
+            (response(10, [9, 0], 59_000), PeerHealth::IsBehind),
+            (response(10, [9, 0], 60_000), PeerHealth::Dead),
             // Few probes over a long time are normal for a peer with a full buffer.
-            (answer(10, [0, 1], 110_000), PeerHealth::IsBehind),
-            (answer(10, [0, 3], 360_000), PeerHealth::Dead),
+            (response(10, [0, 1], 110_000), PeerHealth::IsBehind),
+            (response(10, [0, 3], 360_000), PeerHealth::Dead),
         ];
         for (bytes, expected_health) in expected {
             assert_eq!(health_in(&bytes), Some(expected_health));

@@ -26,7 +26,7 @@ use crate::server::LogId;
 /// The capacity of a thread's request channel, in batches.
 const CHANNEL_BATCHES: usize = 64;
 /// The capacity of the response channel.
-const CHANNEL_ANSWERS: usize = 4096;
+const CHANNEL_RESPONSES: usize = 4096;
 /// Beyond this number of logs, logs share threads.
 const THREADS_MAX: usize = 8;
 
@@ -69,8 +69,8 @@ impl DiskAccess {
         &self,
         work: impl FnOnce(&mut LogStore) -> Result<T, StoreError> + Send + 'static,
     ) -> Option<T> {
-        let (answer, result) = bounded(1);
-        let job = Job(Box::new(move |store| work(store).map(|done| drop(answer.send(done)))));
+        let (response, result) = bounded(1);
+        let job = Job(Box::new(move |store| work(store).map(|done| drop(response.send(done)))));
         self.1.upgrade()?.send(vec![Request::Run { log: self.0, job }]).ok()?;
         result.recv().ok()
     }
@@ -78,7 +78,7 @@ impl DiskAccess {
 
 /// A response from a disk thread.
 #[derive(Debug)]
-pub(super) enum Answer {
+pub(super) enum Response {
     Opened {
         log: LogId,
         recovered: Recovered,
@@ -105,9 +105,9 @@ pub(super) struct Disk {
     /// The index into `threads` for each folder that was ever opened, and for each open log.
     by_folder: BTreeMap<PathBuf, usize>,
     by_log: BTreeMap<LogId, usize>,
-    answers: Receiver<Answer>,
+    responses: Receiver<Response>,
     /// Cloned for each new thread. `None` during shutdown.
-    answer_sender: Option<Sender<Answer>>,
+    response_sender: Option<Sender<Response>>,
     waker: Arc<Waker>,
 }
 
@@ -121,33 +121,33 @@ struct DiskThread {
 
 impl Disk {
     pub(super) fn start(waker: Arc<Waker>) -> io::Result<Self> {
-        let (sender, answers) = bounded(CHANNEL_ANSWERS);
+        let (sender, responses) = bounded(CHANNEL_RESPONSES);
         let threads = vec![DiskThread::start(sender.clone(), Arc::clone(&waker))?];
         let (by_folder, by_log) = (BTreeMap::new(), BTreeMap::new());
-        Ok(Self { threads, by_folder, by_log, answers, answer_sender: Some(sender), waker })
+        Ok(Self { threads, by_folder, by_log, responses, response_sender: Some(sender), waker })
     }
 
     pub(super) fn access(&self, log: LogId) -> DiskAccess {
-        let requests = self.by_log.get(&log).map(|place| Arc::downgrade(&self.threads[*place].requests));
+        let requests = self.by_log.get(&log).map(|index| Arc::downgrade(&self.threads[*index].requests));
         DiskAccess(log, requests.unwrap_or_default())
     }
 
     /// Queues a request until the next [`Self::flush`]. Requests for the same folder are executed in order.
-    pub(super) fn ask(&mut self, request: Request) {
-        let place = match &request {
+    pub(super) fn submit(&mut self, request: Request) {
+        let index = match &request {
             Request::Open { log, path, .. } => {
-                let place = self.by_folder.get(path).copied().unwrap_or_else(|| self.thread_for_new_folder());
-                self.by_folder.insert(path.clone(), place);
-                self.by_log.insert(*log, place);
-                Some(place)
+                let index = self.by_folder.get(path).copied().unwrap_or_else(|| self.thread_for_new_folder());
+                self.by_folder.insert(path.clone(), index);
+                self.by_log.insert(*log, index);
+                Some(index)
             }
             Request::Close(log) | Request::Delete(log) => self.by_log.remove(log),
             Request::Write { log, .. } | Request::Read { log, .. } | Request::Run { log, .. } => {
                 self.by_log.get(log).copied()
             }
         };
-        if let Some(place) = place {
-            self.threads[place].backlog.push(request);
+        if let Some(index) = index {
+            self.threads[index].backlog.push(request);
         }
     }
 
@@ -164,19 +164,19 @@ impl Disk {
     }
 
     /// Returns the next response without blocking.
-    pub(super) fn next_answer(&mut self) -> Option<Answer> {
-        self.answers.try_recv().ok()
+    pub(super) fn next_response(&mut self) -> Option<Response> {
+        self.responses.try_recv().ok()
     }
 
     fn thread_for_new_folder(&mut self) -> usize {
-        let place = self.by_folder.len() % THREADS_MAX;
-        if let Some(answers) = self.answer_sender.clone().filter(|_| place == self.threads.len()) {
-            match DiskThread::start(answers, Arc::clone(&self.waker)) {
+        let index = self.by_folder.len() % THREADS_MAX;
+        if let Some(responses) = self.response_sender.clone().filter(|_| index == self.threads.len()) {
+            match DiskThread::start(responses, Arc::clone(&self.waker)) {
                 Ok(thread) => self.threads.push(thread),
                 Err(error) => warn!("disk: logs share a thread why=\"{error}\""),
             }
         }
-        place % self.threads.len()
+        index % self.threads.len()
     }
 }
 
@@ -184,9 +184,9 @@ impl Drop for Disk {
     /// Completes all pending requests on graceful shutdown.
     fn drop(&mut self) {
         let threads = std::mem::take(&mut self.threads).into_iter();
-        let handles: Vec<JoinHandle<()>> = threads.map(|thread| thread.finish(&self.answers)).collect();
-        self.answer_sender = None;
-        while self.answers.recv().is_ok() {}
+        let handles: Vec<JoinHandle<()>> = threads.map(|thread| thread.finish(&self.responses)).collect();
+        self.response_sender = None;
+        while self.responses.recv().is_ok() {}
         for handle in handles {
             let _ = handle.join();
         }
@@ -194,26 +194,26 @@ impl Drop for Disk {
 }
 
 impl DiskThread {
-    fn start(answers: Sender<Answer>, waker: Arc<Waker>) -> io::Result<Self> {
+    fn start(responses: Sender<Response>, waker: Arc<Waker>) -> io::Result<Self> {
         let (requests, receiver) = bounded(CHANNEL_BATCHES);
         let thread = thread::Builder::new().name("disk".into());
-        let handle = thread.spawn(move || Logs::default().serve(&receiver, &answers, &waker))?;
+        let handle = thread.spawn(move || Logs::default().serve(&receiver, &responses, &waker))?;
         Ok(Self { requests: Arc::new(requests), backlog: Vec::new(), handle })
     }
 
     /// Sends the last batch, after which the thread exits. Discards responses meanwhile, because the thread
     /// may be blocked on the response channel.
-    fn finish(self, answers: &Receiver<Answer>) -> JoinHandle<()> {
+    fn finish(self, responses: &Receiver<Response>) -> JoinHandle<()> {
         loop {
             let mut choice = Select::new();
             let sending = choice.send(&self.requests);
-            choice.recv(answers);
+            choice.recv(responses);
             let chosen = choice.select();
             if chosen.index() == sending {
                 let _ = chosen.send(&self.requests, self.backlog);
                 return self.handle;
             }
-            let _ = chosen.recv(answers);
+            let _ = chosen.recv(responses);
         }
     }
 }
@@ -231,13 +231,13 @@ mod tests {
     }
 
     fn open(disk: &mut Disk, log: u64, path: PathBuf) {
-        disk.ask(Request::Open { log: LogId(log), path, former: None });
+        disk.submit(Request::Open { log: LogId(log), path, former: None });
         disk.flush();
     }
 
     fn opened(disk: &Disk) -> u64 {
-        match disk.answers.recv_timeout(Duration::from_secs(60)).expect("an answer") {
-            Answer::Opened { log, .. } => log.0,
+        match disk.responses.recv_timeout(Duration::from_secs(60)).expect("an answer") {
+            Response::Opened { log, .. } => log.0,
             other => panic!("{other:?}"),
         }
     }
@@ -252,8 +252,8 @@ mod tests {
             let _ = released.recv();
             Ok(())
         }));
-        disk.ask(Request::Run { log: LogId(1), job });
-        disk.ask(Request::Close(LogId(1)));
+        disk.submit(Request::Run { log: LogId(1), job });
+        disk.submit(Request::Close(LogId(1)));
         open(&mut disk, 2, folder.path().join("a"));
         open(&mut disk, 3, folder.path().join("b"));
         assert_eq!(opened(&disk), 3);
@@ -262,15 +262,15 @@ mod tests {
     }
 
     #[test]
-    fn the_threads_end_even_if_many_answers_were_not_taken() {
+    fn the_threads_exit_even_with_many_unread_responses() {
         let (mut disk, _poll) = disk();
-        for number in 0..20 * CHANNEL_ANSWERS as u64 {
+        for number in 0..20 * CHANNEL_RESPONSES as u64 {
             // `/dev/null` is not a folder, so every request produces a failure response.
             open(&mut disk, number, format!("/dev/null/box/{}.store", number % 20).into());
         }
         assert_eq!(disk.threads.len(), THREADS_MAX);
-        for number in 0..2 * CHANNEL_ANSWERS as u64 {
-            disk.ask(Request::Close(LogId(number)));
+        for number in 0..2 * CHANNEL_RESPONSES as u64 {
+            disk.submit(Request::Close(LogId(number)));
         }
         drop(disk);
     }

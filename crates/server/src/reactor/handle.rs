@@ -12,11 +12,11 @@ use crate::server::Server;
 #[derive(Clone, Debug)]
 pub struct Handle {
     waker: Arc<Waker>,
-    wanted: Arc<Wanted>,
+    wanted: Arc<HandleRequests>,
 }
 
 #[derive(Debug, Default)]
-struct Wanted {
+struct HandleRequests {
     /// Whether all agents should receive a timeout input.
     timeout: AtomicBool,
     end: AtomicBool,

@@ -17,12 +17,12 @@
 mod client;
 mod feed;
 mod fetch;
+mod linger;
 mod objects;
 mod port;
 mod request;
 mod response;
 mod thread;
-mod wire;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -41,7 +41,7 @@ use self::feed::FeedWriter;
 pub(super) use self::fetch::{Fetches, client_tls};
 pub(super) use self::objects::ObjectConnector;
 use self::port::Port;
-use self::request::{Answer, Event, Passed};
+use self::request::{AgentResponse, Event, PendingRequest};
 use self::thread::HttpThread;
 use super::listener::Listener;
 use super::network::NO_CREDENTIALS;
@@ -85,14 +85,14 @@ struct OpenPort {
 /// A response that an agent has yet to send or finish.
 #[derive(Debug)]
 enum Reply {
-    Awaited(oneshot::Sender<Answer>),
+    Awaited(oneshot::Sender<AgentResponse>),
     /// The response has started, and its body is still streaming.
     Open(FeedWriter),
 }
 
 impl Reactor {
     /// Opens an HTTP port, or sends a response.
-    pub(super) fn carry_out_http(&mut self, action: Action, server: &mut Server) {
+    pub(super) fn execute_http(&mut self, action: Action, server: &mut Server) {
         match action {
             Action::Serve { listener, at, http } => match self.open_http(listener, at, *http) {
                 Ok(at) => server.listening(listener, at, self.now()),
@@ -165,8 +165,8 @@ impl Reactor {
         let now = self.now();
         let Some(http) = &mut self.threads.http else { return };
         match event {
-            Event::Request(passed) => {
-                let Passed { request, ticket, answer } = *passed;
+            Event::Request(pending) => {
+                let PendingRequest { request, ticket, answer } = *pending;
                 // Otherwise the response channel is dropped, and the client gets an error.
                 if let Some(exchange) = server.http_request(listener, &request, now) {
                     debug!(
@@ -201,8 +201,8 @@ impl Threads {
     }
 
     /// Records that a port has pending connections. Returns `false` if `listener` is not an HTTP port.
-    pub(super) fn note_ready_http(&mut self, listener: ListenerId) -> bool {
-        self.http.as_mut().is_some_and(|http| http.note_ready(listener))
+    pub(super) fn mark_http_ready(&mut self, listener: ListenerId) -> bool {
+        self.http.as_mut().is_some_and(|http| http.mark_ready(listener))
     }
 
     /// Closes an HTTP port. Requests that have arrived are still answered.
@@ -234,9 +234,9 @@ impl Http {
         Ok(at)
     }
 
-    fn note_ready(&mut self, listener: ListenerId) -> bool {
+    fn mark_ready(&mut self, listener: ListenerId) -> bool {
         let open = self.ports.get_mut(&listener).and_then(|port| port.open.as_mut());
-        open.map(|open| open.listener.note_ready()).is_some()
+        open.map(|open| open.listener.mark_ready()).is_some()
     }
 
     /// When to accept again, if connections may be pending and the port has room for them.
@@ -257,12 +257,12 @@ impl Http {
                 if listener.retry_at().is_none_or(|at| at > now) {
                     break;
                 }
-                let Some(place) = port.place() else { break };
+                let Some(permit) = port.permit() else { break };
                 let Some((stream, peer)) = listener.accept(now) else { break };
                 let (port, closing) = (Arc::clone(port), closing.subscribe());
                 self.thread.spawn(async move {
                     client::serve(Arc::clone(&port), stream, peer, closing).await;
-                    port.release(place);
+                    port.release(permit);
                 });
             }
         }
@@ -290,7 +290,7 @@ impl Http {
             self.replies.insert(to, Reply::Open(writer));
             reader
         });
-        let _ = answer.send(Answer { response, rest });
+        let _ = answer.send(AgentResponse { response, rest });
     }
 
     /// Sends more of a streaming response. If too much data is buffered for slow clients, aborts one response
@@ -299,7 +299,7 @@ impl Http {
         let Some(Reply::Open(writer)) = self.replies.get_mut(&to) else { return None };
         let too_slow = match writer.push(bytes) {
             None => Some(to),
-            Some(held) if held > HELD_BYTES_SLOW => self.heaviest(),
+            Some(held) if held > HELD_BYTES_SLOW => self.largest(),
             Some(_) => None,
         };
         if let Some(exchange) = too_slow {
@@ -315,14 +315,14 @@ impl Http {
     }
 
     /// The response with the most buffered data, if the total exceeds the limit.
-    fn heaviest(&self) -> Option<Exchange> {
+    fn largest(&self) -> Option<Exchange> {
         let held = self.replies.iter().map(|(exchange, reply)| match reply {
             Reply::Awaited(_) => (0, *exchange),
             Reply::Open(writer) => (writer.held_bytes(), *exchange),
         });
-        let (sum, heaviest) =
-            held.fold((0, None), |(sum, heaviest), held| (sum + held.0, heaviest.max(Some(held))));
-        heaviest.filter(|_| sum > HELD_BYTES_MAX).map(|(_, exchange)| exchange)
+        let (sum, largest) =
+            held.fold((0, None), |(sum, largest), held| (sum + held.0, largest.max(Some(held))));
+        largest.filter(|_| sum > HELD_BYTES_MAX).map(|(_, exchange)| exchange)
     }
 }
 

@@ -13,7 +13,7 @@ use ovid_agent::time::Time;
 use socket2::{Domain, Protocol, Socket, Type};
 
 /// The backoff after a failed `accept`, which usually means that file descriptors have run out.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// The listen backlog. With the usual 128, a burst of a thousand connections would delay some by a second.
 const BACKLOG: i32 = 4096;
 
@@ -21,7 +21,7 @@ const BACKLOG: i32 = 4096;
 #[derive(Debug)]
 pub(super) struct Listener<D> {
     listener: TcpListener,
-    door: D,
+    kind: D,
     /// Whether more connections may be pending.
     ready: bool,
     /// When to accept again after an error.
@@ -32,7 +32,7 @@ pub(super) struct Listener<D> {
 
 impl<D: Copy + Debug> Listener<D> {
     /// Listens on `address`.
-    pub(super) fn open(address: SocketAddr, door: D, token: Token, registry: &Registry) -> io::Result<Self> {
+    pub(super) fn open(address: SocketAddr, kind: D, token: Token, registry: &Registry) -> io::Result<Self> {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
         // Lets a restarted server bind its port immediately.
         socket.set_reuse_address(true)?;
@@ -41,12 +41,12 @@ impl<D: Copy + Debug> Listener<D> {
         socket.listen(BACKLOG)?;
         let mut listener = TcpListener::from_std(StdTcpListener::from(socket));
         registry.register(&mut listener, token, Interest::READABLE)?;
-        Ok(Self { listener, door, ready: false, pause_until: Time::ZERO, failures: 0 })
+        Ok(Self { listener, kind, ready: false, pause_until: Time::ZERO, failures: 0 })
     }
 
     /// The purpose of the port.
-    pub(super) fn door(&self) -> D {
-        self.door
+    pub(super) fn kind(&self) -> D {
+        self.kind
     }
 
     pub(super) fn address(&self) -> io::Result<SocketAddr> {
@@ -54,7 +54,7 @@ impl<D: Copy + Debug> Listener<D> {
     }
 
     /// Records that connections are pending.
-    pub(super) fn note_ready(&mut self) {
+    pub(super) fn mark_ready(&mut self) {
         self.ready = true;
     }
 
@@ -74,10 +74,10 @@ impl<D: Copy + Debug> Listener<D> {
                     _ => {
                         // Rate-limit the warning, since this can happen ten times per second.
                         if seldom::should_log(&mut self.failures) {
-                            let (door, so_far) = (self.door, self.failures);
-                            warn!("reactor: cannot accept door={door:?} why=\"{error}\" so_far={so_far}");
+                            let (kind, so_far) = (self.kind, self.failures);
+                            warn!("reactor: cannot accept door={kind:?} why=\"{error}\" so_far={so_far}");
                         }
-                        self.pause_until = now + PAUSE;
+                        self.pause_until = now + ACCEPT_BACKOFF;
                     }
                 },
             }

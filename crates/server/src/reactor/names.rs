@@ -29,10 +29,10 @@ use crate::server::{ConnId, Server};
 pub type LookUp = fn(&str) -> io::Result<Vec<IpAddr>>;
 
 /// The maximum number of concurrent lookups.
-const LOOK_UPS_MAX: usize = 16;
+const LOOKUPS_MAX: usize = 16;
 /// The initial and maximum backoff between two lookups of the same name.
-const PAUSE_MIN: Duration = Duration::from_millis(250);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+const BACKOFF_MIN: Duration = Duration::from_millis(250);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// Resolves a host name with the system resolver. Returns distinct addresses, IPv4 first.
 pub fn look_up(name: &str) -> io::Result<Vec<IpAddr>> {
@@ -62,15 +62,15 @@ fn shown(at: &SocketAddr) -> String {
 
 /// The lookup state and cached addresses of every host name that the server has used.
 #[derive(Debug)]
-pub(super) struct Names {
+pub(super) struct Resolver {
     look_up: LookUp,
     hosts: BTreeMap<IpAddr, Host>,
-    answers: (Sender<Answer>, Receiver<Answer>),
+    results: (Sender<LookupResult>, Receiver<LookupResult>),
     running: usize,
 }
 
 /// The result of a lookup.
-type Answer = (IpAddr, io::Result<Vec<SocketAddr>>);
+type LookupResult = (IpAddr, io::Result<Vec<SocketAddr>>);
 
 #[derive(Debug)]
 struct Host {
@@ -79,33 +79,33 @@ struct Host {
     at: Vec<SocketAddr>,
     /// The index of the address to try next.
     next: usize,
-    is_looked_up: bool,
+    is_lookup_running: bool,
     looked_up_at: Option<Time>,
-    pause: Duration,
+    backoff: Duration,
     /// The error of the last lookup.
     why: Option<String>,
-    waiting: Vec<Call>,
+    waiting: Vec<PendingDial>,
 }
 
 /// A dial that is waiting for a lookup.
 #[derive(Clone, Copy, Debug)]
-struct Call {
+struct PendingDial {
     conn: ConnId,
     port: u16,
     encrypted: bool,
 }
 
-impl Default for Names {
+impl Default for Resolver {
     fn default() -> Self {
-        Self { look_up, hosts: BTreeMap::new(), answers: bounded(LOOK_UPS_MAX), running: 0 }
+        Self { look_up, hosts: BTreeMap::new(), results: bounded(LOOKUPS_MAX), running: 0 }
     }
 }
 
 impl Host {
     fn new(name: Arc<str>) -> Self {
         let (at, next, waiting) = (Vec::new(), 0, Vec::new());
-        let (is_looked_up, looked_up_at, pause, why) = (false, None, Duration::ZERO, None);
-        Self { name, at, next, is_looked_up, looked_up_at, pause, why, waiting }
+        let (is_lookup_running, looked_up_at, backoff, why) = (false, None, Duration::ZERO, None);
+        Self { name, at, next, is_lookup_running, looked_up_at, backoff, why, waiting }
     }
 
     /// The next address to try.
@@ -121,19 +121,20 @@ impl Host {
 
     /// Whether a lookup is due. If so, starts the backoff for the next one.
     fn is_due(&mut self, now: Time) -> bool {
-        let rested = self.looked_up_at.map(|at| now.since(at));
-        if self.is_looked_up || rested.is_some_and(|rested| rested < self.pause) {
+        let elapsed = self.looked_up_at.map(|at| now.since(at));
+        if self.is_lookup_running || elapsed.is_some_and(|elapsed| elapsed < self.backoff) {
             return false;
         }
-        let long_ago = rested.is_none_or(|rested| rested > PAUSE_MAX * 2);
-        self.pause = if long_ago { PAUSE_MIN } else { (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX) };
+        let long_ago = elapsed.is_none_or(|elapsed| elapsed > BACKOFF_MAX * 2);
+        self.backoff =
+            if long_ago { BACKOFF_MIN } else { (self.backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX) };
         self.looked_up_at = Some(now);
         true
     }
 
     /// Stores the result of a lookup. Returns whether the addresses have changed.
     fn found(&mut self, found: io::Result<Vec<SocketAddr>>) -> bool {
-        self.is_looked_up = false;
+        self.is_lookup_running = false;
         let why = match found {
             Ok(at) if !at.is_empty() => {
                 if self.why.take().is_some() || at != self.at {
@@ -158,21 +159,21 @@ impl Host {
     }
 }
 
-impl Names {
+impl Resolver {
     /// Starts to look up a host, unless that was done recently.
     fn refresh(&mut self, ip: IpAddr, name: Arc<str>, now: Time, waker: &Arc<Waker>) -> &mut Host {
         let host = self.hosts.entry(ip).or_insert_with(|| Host::new(name));
-        if self.running < LOOK_UPS_MAX && host.is_due(now) {
+        if self.running < LOOKUPS_MAX && host.is_due(now) {
             let (look_up, name) = (self.look_up, Arc::clone(&host.name));
-            let (answers, waker) = (self.answers.0.clone(), Arc::clone(waker));
+            let (results, waker) = (self.results.0.clone(), Arc::clone(waker));
             let thread = thread::Builder::new().name("names".into()).spawn(move || {
                 // The channel has room for the results of all threads.
-                let _ = answers.send((ip, find(&name, look_up)));
+                let _ = results.send((ip, find(&name, look_up)));
                 let _ = waker.wake();
             });
             match thread {
                 Ok(_) => {
-                    host.is_looked_up = true;
+                    host.is_lookup_running = true;
                     self.running += 1;
                 }
                 Err(error) => drop(host.found(Err(error))),
@@ -202,8 +203,8 @@ impl Reactor {
         if let Some(at) = host.take(address.port()) {
             return self.connect(conn, at, encrypted, server);
         }
-        if host.is_looked_up {
-            return host.waiting.push(Call { conn, port: address.port(), encrypted });
+        if host.is_lookup_running {
+            return host.waiting.push(PendingDial { conn, port: address.port(), encrypted });
         }
         let why = format!(
             "cannot find {}: {}",
@@ -224,7 +225,7 @@ impl Reactor {
     }
 
     /// Resolves the destination of a datagram. Returns `None` until the lookup has succeeded.
-    pub(super) fn place_of(&mut self, to: SocketAddr) -> Option<SocketAddr> {
+    pub(super) fn resolve(&mut self, to: SocketAddr) -> Option<SocketAddr> {
         let Some(name) = hosts::name_of(to.ip()) else { return Some(to) };
         let (now, waker) = (self.now(), self.waker().ok()?);
         let host = self.names.refresh(to.ip(), name, now, &waker);
@@ -232,8 +233,8 @@ impl Reactor {
     }
 
     /// Collects finished lookups, and starts the dials that were waiting for them.
-    pub(super) fn take_look_ups(&mut self, server: &mut Server) {
-        while let Ok((ip, found)) = self.names.answers.1.try_recv() {
+    pub(super) fn take_lookup_results(&mut self, server: &mut Server) {
+        while let Ok((ip, found)) = self.names.results.1.try_recv() {
             self.names.running -= 1;
             let Some(host) = self.names.hosts.get_mut(&ip) else { continue };
             let moved = host.found(found);
@@ -245,7 +246,7 @@ impl Reactor {
                 server.located(ip, &at, self.now());
             }
             let Some(host) = self.names.hosts.get_mut(&ip) else { continue };
-            for Call { conn, port, encrypted } in std::mem::take(&mut host.waiting) {
+            for PendingDial { conn, port, encrypted } in std::mem::take(&mut host.waiting) {
                 // The server may have abandoned the connection in the meantime.
                 if server.outgoing(conn).is_none() {
                     continue;

@@ -102,11 +102,11 @@ impl Reactor {
 
     /// The TLS session of a connection from another server; `None` for masters, and if links are not
     /// encrypted.
-    pub(super) fn session_for_link(&self, door: PortKind) -> io::Result<Option<Session>> {
+    pub(super) fn session_for_link(&self, kind: PortKind) -> io::Result<Option<Session>> {
         let credentials = self
             .credentials
             .as_ref()
-            .filter(|credentials| door == PortKind::Links && credentials.for_links());
+            .filter(|credentials| kind == PortKind::Links && credentials.for_links());
         credentials.map(Credentials::accept_link).transpose()
     }
 

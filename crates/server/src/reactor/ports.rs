@@ -69,13 +69,13 @@ impl Ports {
     }
 
     /// Records that a port is readable. Returns `false` if `listener` is not one of these ports.
-    pub(super) fn note_ready(&mut self, listener: ListenerId) -> bool {
+    pub(super) fn mark_ready(&mut self, listener: ListenerId) -> bool {
         if let Some(port) = self.connections.get_mut(&listener) {
-            port.note_ready();
+            port.mark_ready();
             return true;
         }
         let port = self.datagrams.get_mut(&listener);
-        port.map(Datagrams::note_ready).is_some()
+        port.map(Datagrams::mark_ready).is_some()
     }
 
     /// When to read again, if connections or datagrams may still be pending.

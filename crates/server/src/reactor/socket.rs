@@ -140,12 +140,12 @@ impl Socket {
     }
 
     /// Records a write.
-    pub(super) fn note_sent(&mut self, now: Time) {
+    pub(super) fn record_send(&mut self, now: Time) {
         self.unanswered_since.get_or_insert(now);
     }
 
     /// Records that the peer has sent data or acknowledged everything.
-    pub(super) fn note_answered(&mut self) {
+    pub(super) fn record_response(&mut self) {
         self.unanswered_since = None;
     }
 
@@ -232,21 +232,21 @@ impl Socket {
     pub(super) fn note(&mut self, event: &Event) -> bool {
         self.read_closed |= event.is_read_closed() || event.is_error();
         self.writable |= event.is_writable();
-        (event.is_readable() || self.read_closed) && self.note_ready()
+        (event.is_readable() || self.read_closed) && self.mark_ready()
     }
 
     /// Marks the connection as readable. Returns `true` if the caller must add it to the ready list.
-    pub(super) fn note_ready(&mut self) -> bool {
+    pub(super) fn mark_ready(&mut self) -> bool {
         self.phase == Phase::Open && !std::mem::replace(&mut self.ready, true)
     }
 
     /// Records that the socket has been drained.
-    pub(super) fn note_empty(&mut self) {
+    pub(super) fn mark_drained(&mut self) {
         self.ready = false;
     }
 
     /// Records the end of the peer's stream.
-    pub(super) fn note_end(&mut self) {
+    pub(super) fn mark_eof(&mut self) {
         self.ready = false;
         self.phase = Phase::Ended;
     }

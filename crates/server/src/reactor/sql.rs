@@ -47,7 +47,7 @@ impl SqlPools {
         waker: Arc<Waker>,
     ) -> anyhow::Result<()> {
         let now = Instant::now();
-        self.0.retain(|_, pool| pool.open > 0 || now < pool.used_at + IDLE_MAX);
+        self.0.retain(|_, pool| pool.open > 0 || now < pool.used_at + IDLE_TIMEOUT);
         // The channels have room for all open transactions and their results, so no sender blocks.
         let new = || Pool {
             jobs: bounded(OPEN_MAX),
@@ -79,7 +79,7 @@ impl SqlPools {
 fn serve(jobs: &Receiver<Job>, results: &Sender<Finished>, waker: &Waker) {
     let mut connection = SqlConnection::default();
     loop {
-        match jobs.recv_timeout(IDLE_MAX) {
+        match jobs.recv_timeout(IDLE_TIMEOUT) {
             Ok((id, transaction, since)) => {
                 let result = if since.elapsed() < transaction.time_max {
                     connection.run(&transaction)
@@ -100,4 +100,4 @@ fn serve(jobs: &Receiver<Job>, results: &Sender<Finished>, waker: &Waker) {
 const THREADS_MAX: usize = 4;
 const OPEN_MAX: usize = 128;
 /// An unused connection is closed after this time.
-const IDLE_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);

@@ -9,7 +9,7 @@ use ovid_agent::{Done, Fetch, HostCommand, Work};
 use super::Reactor;
 use super::backups::Backups;
 use super::commands::Commands;
-use super::disk::{Answer, Disk, Request};
+use super::disk::{Disk, Request, Response};
 use super::http::{Fetches, Http};
 use super::sql::SqlPools;
 use super::worker::Worker;
@@ -51,18 +51,18 @@ impl Threads {
 
 impl Reactor {
     /// Passes an action to the thread that executes it.
-    pub(super) fn order_thread(&mut self, action: Action, server: &mut Server) {
+    pub(super) fn dispatch_to_thread(&mut self, action: Action, server: &mut Server) {
         match action {
             Action::OpenStore { log, name, former } => {
                 let (path, former) = (self.data.join(name), former.map(|name| self.data.join(name)));
-                self.ask_disk(log, Request::Open { log, path, former }, server);
+                self.send_to_disk(log, Request::Open { log, path, former }, server);
             }
-            Action::Write { log, write } => self.ask_disk(log, Request::Write { log, write }, server),
-            Action::Read { log, read } => self.ask_disk(log, Request::Read { log, read }, server),
-            Action::DeleteStore(log) => self.ask_disk(log, Request::Delete(log), server),
+            Action::Write { log, write } => self.send_to_disk(log, Request::Write { log, write }, server),
+            Action::Read { log, read } => self.send_to_disk(log, Request::Read { log, read }, server),
+            Action::DeleteStore(log) => self.send_to_disk(log, Request::Delete(log), server),
             Action::CloseLog(log) => {
                 if let Some(disk) = &mut self.threads.disk {
-                    disk.ask(Request::Close(log));
+                    disk.submit(Request::Close(log));
                 }
             }
             Action::Compute { id, work: Work::Run(command) } => self.run_command(id, command, server),
@@ -74,14 +74,14 @@ impl Reactor {
                     server.computed(id, Done::Failed(format!("{error:#}")), self.now());
                 }
             }
-            Action::Compute { id, work } => self.ask_worker(id, work, server),
+            Action::Compute { id, work } => self.submit_to_worker(id, work, server),
             _ => unreachable!("the event loop executes all other actions itself"),
         }
     }
 
     /// Passes the results of the threads to the server.
     pub(super) fn take_thread_results(&mut self, server: &mut Server) {
-        self.take_disk_answers(server);
+        self.take_disk_responses(server);
         self.take_worker_results(server);
         self.take_command_results(server);
         self.take_fetched(server);
@@ -91,7 +91,7 @@ impl Reactor {
         }
     }
 
-    fn ask_disk(&mut self, log: LogId, request: Request, server: &mut Server) {
+    fn send_to_disk(&mut self, log: LogId, request: Request, server: &mut Server) {
         if self.threads.disk.is_none() {
             match self.waker().and_then(|waker| Disk::start(waker).context("cannot start a disk thread")) {
                 Ok(disk) => self.threads.disk = Some(disk),
@@ -99,24 +99,24 @@ impl Reactor {
             }
         }
         if let Some(disk) = &mut self.threads.disk {
-            disk.ask(request);
+            disk.submit(request);
         }
     }
 
-    fn take_disk_answers(&mut self, server: &mut Server) {
-        while let Some(answer) = self.threads.disk.as_mut().and_then(Disk::next_answer) {
+    fn take_disk_responses(&mut self, server: &mut Server) {
+        while let Some(response) = self.threads.disk.as_mut().and_then(Disk::next_response) {
             let now = self.now();
-            match answer {
-                Answer::Opened { log, recovered } => server.store_recovered(log, &recovered, now),
-                Answer::Stored { log, upto } => server.store_stored(log, upto, now),
-                Answer::Found { log, found } => server.store_found(log, found, now),
-                Answer::Failed { log, why } => server.log_failed(log, &why, now),
+            match response {
+                Response::Opened { log, recovered } => server.store_recovered(log, &recovered, now),
+                Response::Stored { log, upto } => server.store_stored(log, upto, now),
+                Response::Found { log, found } => server.store_found(log, found, now),
+                Response::Failed { log, why } => server.log_failed(log, &why, now),
             }
             self.settle(server);
         }
     }
 
-    fn ask_worker(&mut self, id: WorkId, work: Work, server: &mut Server) {
+    fn submit_to_worker(&mut self, id: WorkId, work: Work, server: &mut Server) {
         if self.threads.worker.is_none() {
             match self
                 .waker()
@@ -126,7 +126,7 @@ impl Reactor {
                 Err(error) => return server.computed(id, Done::Failed(format!("{error:#}")), self.now()),
             }
         }
-        if let Some(done) = self.threads.worker.as_mut().and_then(|worker| worker.ask(id, work)) {
+        if let Some(done) = self.threads.worker.as_mut().and_then(|worker| worker.submit(id, work)) {
             server.computed(id, done, self.now());
         }
     }

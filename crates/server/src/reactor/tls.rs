@@ -235,7 +235,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(24))]
 
         #[test]
-        fn what_is_sent_arrives_however_the_network_cuts_it(
+        fn data_survives_any_fragmentation(
             parts in proptest::collection::vec(1..70_000_usize, 1..6),
             seed: u64,
         ) {
@@ -270,7 +270,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_taken_or_refused(bytes: Vec<u8>) {
+        fn arbitrary_bytes_cause_no_panic(bytes: Vec<u8>) {
             let (mut one, mut other) = pair();
             let _ = one.feed(&bytes);
             let _ = other.feed(&bytes);
@@ -279,8 +279,8 @@ mod tests {
 
     /// Creates server 0 of a two-server grid with encrypted links, and its reactor.
     fn encrypted_server() -> (Reactor, Server) {
-        let doors = ListenAddresses { links: (Ipv4Addr::LOCALHOST, 0).into(), masters: None };
-        let mut reactor = Reactor::new(&doors).expect("some port is free");
+        let addresses = ListenAddresses { links: (Ipv4Addr::LOCALHOST, 0).into(), masters: None };
+        let mut reactor = Reactor::new(&addresses).expect("some port is free");
         reactor.use_tls(credentials().clone());
         let links = LinkSettings {
             roster: Roster::lab(Grid::new(0, 2, 3000).expect("valid"), BTreeMap::new()),
@@ -323,7 +323,7 @@ mod tests {
         let event = writable.iter().next().expect("one");
         client.push(&mut stream).expect("there is room");
         while reactor.sockets.is_empty() {
-            reactor.listeners[0].note_ready();
+            reactor.listeners[0].mark_ready();
             reactor.accept(&mut server);
         }
         let conn = *reactor.sockets.keys().next().expect("one");

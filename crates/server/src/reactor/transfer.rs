@@ -17,12 +17,12 @@ impl Reactor {
     /// Handles an event on a connection: a dial has completed, or the socket is readable or writable.
     pub(super) fn on_event(&mut self, conn: ConnId, event: &Event, server: &mut Server) {
         let Some(socket) = self.sockets.get_mut(&conn) else { return };
-        let mut perhaps_read_ahead = false;
+        let mut may_have_buffered = false;
         if socket.is_connecting() {
             match socket.finish_connecting(event.is_writable()) {
                 Ok(Progress::NotYet) => return,
                 Ok(progress) => {
-                    perhaps_read_ahead = socket.is_encrypted();
+                    may_have_buffered = socket.is_encrypted();
                     if progress == Progress::Dialled {
                         if self.trace.is_some() {
                             server.label(conn, socket.label(true));
@@ -42,7 +42,7 @@ impl Reactor {
         let Some(socket) = self.sockets.get_mut(&conn) else { return };
         // The last read of a TLS handshake may include the first request. Events are edge-triggered, so none
         // would follow for those bytes.
-        if socket.note(event) || (perhaps_read_ahead && socket.note_ready()) {
+        if socket.note(event) || (may_have_buffered && socket.mark_ready()) {
             self.ready.push_back(conn);
         }
         if event.is_writable() {
@@ -64,17 +64,17 @@ impl Reactor {
             }
             match socket.read(&mut self.buffer) {
                 Read::Bytes { count, more } => {
-                    socket.note_answered();
+                    socket.record_response();
                     trace!("reactor: read conn={} bytes={count}", conn.0);
                     server.received(conn, &self.buffer[..count], now);
                     self.settle(server);
                     if !more {
-                        return self.note_read_empty(conn);
+                        return self.mark_read_drained(conn);
                     }
                 }
-                Read::Nothing => return self.note_read_empty(conn),
+                Read::Nothing => return self.mark_read_drained(conn),
                 Read::End => {
-                    socket.note_end();
+                    socket.mark_eof();
                     server.ended(conn, now);
                     return self.settle(server);
                 }
@@ -105,9 +105,9 @@ impl Reactor {
     }
 
     /// Takes a drained connection off the ready list.
-    fn note_read_empty(&mut self, conn: ConnId) {
+    fn mark_read_drained(&mut self, conn: ConnId) {
         if let Some(socket) = self.sockets.get_mut(&conn) {
-            socket.note_empty();
+            socket.mark_drained();
         }
     }
 
@@ -147,7 +147,7 @@ impl Reactor {
             }
             trace!("reactor: wrote conn={} bytes={written}", conn.0);
             let now = Time::since_start(self.started.elapsed());
-            socket.note_sent(now);
+            socket.record_send(now);
             server.wrote(conn, written, now);
         }
     }
@@ -161,7 +161,7 @@ impl Reactor {
         if socket.has_ended() || !server.may_read(conn, now) {
             self.sockets.remove(&conn);
             server.failed(conn, "the peer closed the connection before reading its replies", now);
-        } else if socket.note_ready() {
+        } else if socket.mark_ready() {
             self.ready.push_back(conn);
         }
     }
@@ -172,9 +172,9 @@ impl Reactor {
         for index in 0..self.listeners.len() {
             for _ in 0..ACCEPTS_PER_TURN {
                 let Some((stream, _)) = self.listeners[index].accept(now) else { break };
-                let conn = server.accepted(self.listeners[index].door(), now);
+                let conn = server.accepted(self.listeners[index].kind(), now);
                 let socket = self
-                    .session_for_link(self.listeners[index].door())
+                    .session_for_link(self.listeners[index].kind())
                     .and_then(|tls| Socket::accepted(stream, tls, Token(conn.0), self.poll.registry()));
                 match socket {
                     Ok(socket) => {

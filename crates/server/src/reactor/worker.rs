@@ -32,7 +32,7 @@ impl Worker {
     }
 
     /// Queues a computation. Returns a failure immediately if it cannot be queued.
-    pub(super) fn ask(&mut self, id: WorkId, work: Work) -> Option<Done> {
+    pub(super) fn submit(&mut self, id: WorkId, work: Work) -> Option<Done> {
         match self.computations.try_send((id, work)) {
             Ok(()) => None,
             Err(TrySendError::Full(_)) => Some(Done::Failed("busy".into())),
@@ -75,18 +75,18 @@ mod tests {
         };
         // No results are consumed, so the queue fills up however fast the thread is.
         let mut refused = 0;
-        let mut asked = 0;
+        let mut submitted = 0;
         while refused == 0 {
-            asked += 1;
-            if let Some(done) = worker.ask(WorkId(asked), work.clone()) {
+            submitted += 1;
+            if let Some(done) = worker.submit(WorkId(submitted), work.clone()) {
                 assert_eq!(done, Done::Failed("busy".into()));
                 refused += 1;
             }
         }
-        assert!(asked > COMPUTATIONS_MAX as u64);
+        assert!(submitted > COMPUTATIONS_MAX as u64);
         let Worker { computations, results } = worker;
         drop(computations);
         let done: Vec<u64> = results.iter().map(|(id, _)| id.0).collect();
-        assert_eq!(done, (1..asked).collect::<Vec<_>>());
+        assert_eq!(done, (1..submitted).collect::<Vec<_>>());
     }
 }

@@ -9,14 +9,14 @@ pub(super) mod backups;
 mod configuration;
 mod control;
 mod directory;
-mod experiment;
+mod factory;
+mod faults;
 mod http;
 #[cfg(feature = "full")]
 mod jetstream;
 mod lab;
 mod local_log;
 mod logs;
-mod making;
 mod messages;
 mod metrics;
 mod network;
@@ -38,12 +38,12 @@ use ovid_trace::What;
 
 use self::backups::{BackedUp, BackupStatus};
 use self::directory::{Directory, Home};
-use self::experiment::Experiment;
+use self::faults::FaultInjector;
 use self::lab::LabMasters;
 use self::logs::Logs;
 use self::status_port::StatusPort;
+use super::agents::QueuedInput;
 use super::core::{Core, Role, SessionOutput};
-use super::hosting::Waiting;
 use super::link::Piece;
 use super::master::{Batch, session};
 use super::outputs::{Action, ConnId};
@@ -103,7 +103,7 @@ pub(super) struct BoxRole {
     /// The logs that are backed up, each with its progress if this box uploads it.
     backups: BTreeMap<Peer, (BackedUp, Option<BackupStatus>)>,
     status_port: StatusPort,
-    experiment: Experiment,
+    experiment: FaultInjector,
     /// Fault injection settings that override the configuration.
     experiment_setup: ExperimentSetup,
     /// The source of the agents' seeds.
@@ -119,7 +119,7 @@ pub(super) struct BoxRole {
 }
 
 impl<R: Into<Registry>> BoxSetup<R> {
-    pub(super) fn unwrapped(self) -> BoxSetup {
+    pub(super) fn with_plain_registry(self) -> BoxSetup {
         let Self { address, configuration, registry, seed, secret, unix_ms_at_start, experiment } = self;
         let registry = registry.into();
         BoxSetup { address, configuration, registry, seed, secret, unix_ms_at_start, experiment }
@@ -156,7 +156,7 @@ impl BoxSetup {
             logs: Logs::default(),
             backups: BTreeMap::new(),
             status_port: StatusPort::default(),
-            experiment: Experiment::new(seeds.number()),
+            experiment: FaultInjector::new(seeds.number()),
             experiment_setup: experiment,
             seeds,
             secret,
@@ -214,7 +214,7 @@ impl Core<BoxRole> {
         let (role, configuration) = setup.into_role(place);
         let mut core = Self::new(settings, role, now);
         core.connections.number_exchanges_from(exchanges.number());
-        core.adopt(configuration, now);
+        core.apply_configuration(configuration, now);
         core.work(now);
         core
     }
@@ -224,7 +224,7 @@ impl Core<BoxRole> {
         let peer = self.role.directory.place(id, Home::Here);
         self.role.directory.start(peer);
         self.agents.insert(peer, agent);
-        self.agents.post(peer, Waiting::Start);
+        self.agents.post(peer, QueuedInput::Start);
         self.work(now);
     }
 
@@ -292,14 +292,14 @@ impl Role for BoxRole {
 
     fn session_closed(core: &mut Core<Self>, conn: ConnId) {
         if let Some(agent) = core.role.attached.remove(&conn) {
-            core.agents.forgive_all(agent, session(conn));
+            core.agents.clear_replies(agent, session(conn));
         }
     }
 
-    fn holds_back(core: &Core<Self>, conn: ConnId, now: Time) -> bool {
+    fn is_paused(core: &Core<Self>, conn: ConnId, now: Time) -> bool {
         // Control sessions are never throttled: an operator must always be able to stop a box.
         let is_attached = core.role.agent_of_session(conn).is_some();
-        is_attached && (core.links.congested(now) || core.agents.is_crowded() || core.lab_is_starting())
+        is_attached && (core.links.congested(now) || core.agents.is_backlogged() || core.lab_is_starting())
     }
 
     fn link_up(core: &mut Core<Self>, _: ServerId, _: Epoch, now: Time) {
@@ -316,14 +316,14 @@ impl Role for BoxRole {
         }
     }
 
-    fn carry_out(core: &mut Core<Self>, agent: Peer, output: Output<AgentBytes>, now: Time) {
+    fn execute(core: &mut Core<Self>, agent: Peer, output: Output<AgentBytes>, now: Time) {
         match output {
             Output::Send { to, message } => core.send_message(agent, &to, &message, now),
             Output::Say { line } => core.say(agent, &line),
             Output::Propose { record } => core.propose(agent, record),
             Output::Barrier { token } => {
                 if !core.role.logs.is_unread(agent) {
-                    core.agents.post(agent, Waiting::Barrier { token });
+                    core.agents.post(agent, QueuedInput::Barrier { token });
                 }
             }
             Output::Look(scan) => core.scan_rows(agent, scan),
@@ -335,7 +335,7 @@ impl Role for BoxRole {
             Output::Link { .. } | Output::Unlink { .. } | Output::Post { .. } => {
                 core.role.refuse(agent, "agents cannot manage links between boxes");
             }
-            Output::Discard => drop(core.agents.post(agent, Waiting::Discard)),
+            Output::Discard => drop(core.agents.post(agent, QueuedInput::Discard)),
             // A lab's agent stops in order to simulate a crash. Its last messages must still be sent, so shut
             // down gracefully but trace a crash.
             Output::Stop if core.role.lab.is_some() => core.end_as(Action::Stop, What::Crash, now),
@@ -344,35 +344,35 @@ impl Role for BoxRole {
         }
     }
 
-    fn deliver_waiting(core: &mut Core<Self>, agent: Peer, waiting: Waiting, now: Time) {
+    fn deliver_queued(core: &mut Core<Self>, agent: Peer, queued: QueuedInput, now: Time) {
         let Some(hosted) = core.agents.get_mut(agent) else { return };
-        match waiting {
-            Waiting::Start => {
+        match queued {
+            QueuedInput::Start => {
                 core.start_agent(agent, now);
                 // A refresh visits all agents, so do only one after a run of consecutive starts.
                 if !core.agents.starts_next() {
                     core.refresh_links(None, now);
                 }
             }
-            Waiting::Rerouted(routes) if !hosted.started => hosted.rerouted = Some(routes),
-            Waiting::Rerouted(routes) => core.deliver(agent, Input::Rerouted { routes: &routes }, now),
-            Waiting::Message { from, .. } if !hosted.started => core.drop_early(from, agent),
-            Waiting::Message { from, port, bytes } => {
+            QueuedInput::Rerouted(routes) if !hosted.started => hosted.rerouted = Some(routes),
+            QueuedInput::Rerouted(routes) => core.deliver(agent, Input::Rerouted { routes: &routes }, now),
+            QueuedInput::Message { from, .. } if !hosted.started => core.drop_early(from, agent),
+            QueuedInput::Message { from, port, bytes } => {
                 let message = AgentBytes { kind: "", bytes };
                 core.deliver(agent, Input::Message { from, port, message }, now);
             }
-            Waiting::Committed { index, record } => core.deliver_record(agent, index, &record, now),
-            Waiting::NotCommitted { record, why } => {
+            QueuedInput::Committed { index, record } => core.deliver_record(agent, index, &record, now),
+            QueuedInput::NotCommitted { record, why } => {
                 core.deliver(agent, Input::NotCommitted { record: &record, why: &why }, now);
             }
             // These were requested while the log was being read. An agent that still needs the result asks
             // again.
-            Waiting::Barrier { .. } | Waiting::Rows { .. } if !hosted.started => {}
-            Waiting::Barrier { token } => core.deliver(agent, Input::Barrier { token }, now),
-            Waiting::Rows { looked } => core.deliver(agent, Input::Looked { looked }, now),
-            Waiting::StoreFailed { why } => core.deliver(agent, Input::StoreFailed { why: &why }, now),
-            Waiting::Discard => core.discard(agent, now),
-            Waiting::Network(outcome) => core.deliver_outcome(agent, outcome, now),
+            QueuedInput::Barrier { .. } | QueuedInput::Rows { .. } if !hosted.started => {}
+            QueuedInput::Barrier { token } => core.deliver(agent, Input::Barrier { token }, now),
+            QueuedInput::Rows { looked } => core.deliver(agent, Input::Looked { looked }, now),
+            QueuedInput::StoreFailed { why } => core.deliver(agent, Input::StoreFailed { why: &why }, now),
+            QueuedInput::Discard => core.discard(agent, now),
+            QueuedInput::Network(outcome) => core.deliver_outcome(agent, outcome, now),
         }
     }
 

@@ -5,8 +5,8 @@ use ovid_agent::time::Time;
 use ovid_agent::wire::msg_prefix;
 use ovid_agent::{ErasedAgent, Peer};
 
+use super::agents::QueuedInput;
 use super::core::{Core, Role};
-use super::hosting::Waiting;
 use super::status::Status;
 use crate::chatroom::Chatroom;
 
@@ -16,10 +16,10 @@ pub(super) const CHATROOM: Peer = Peer(u32::MAX);
 impl<R: Role> Core<R> {
     /// Hosts the chat room of server `own`. Labs compare whole logs, so by default a full log rejects new
     /// messages. With `forgets`, it evicts its oldest messages instead.
-    pub(super) fn host_chatroom(&mut self, own: ServerId, log_bytes_max: usize, forgets: bool) {
-        let new = if forgets { Chatroom::dropping_oldest } else { Chatroom::new };
+    pub(super) fn host_chatroom(&mut self, own: ServerId, log_bytes_max: usize, evicts: bool) {
+        let new = if evicts { Chatroom::dropping_oldest } else { Chatroom::new };
         self.agents.insert(CHATROOM, <dyn ErasedAgent>::of(new(msg_prefix(own), log_bytes_max)));
-        self.agents.post(CHATROOM, Waiting::Start);
+        self.agents.post(CHATROOM, QueuedInput::Start);
     }
 
     /// The chat room's counters. Empty on a box.

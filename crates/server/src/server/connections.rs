@@ -14,7 +14,7 @@ use ovid_agent::wire::StreamCutter;
 use ovid_agent::{Carries, DRAINED_BYTES, Exchange, Framing, HttpSettings, Peer, PortId, QUEUE_BYTES_MAX};
 
 use self::ports::Ports;
-pub(super) use self::ports::{Arriving, Asked, Port, Traffic};
+pub(super) use self::ports::{Destination, ListenOutcome, Port, Traffic};
 use super::outputs::{Action, ConnId, ListenerId, Outputs, WorkId};
 use super::queue::OutQueue;
 
@@ -108,7 +108,7 @@ impl Connections {
             count_max: connections_max,
             queue_bytes_max: QUEUE_BYTES_MAX,
             held_bytes: 0,
-            held_bytes_max: (connections_max * HELD_BYTES_EACH).clamp(HELD_BYTES_LEAST, HELD_BYTES_MOST),
+            held_bytes_max: (connections_max * BYTES_PER_CONNECTION).clamp(TOTAL_BYTES_MIN, TOTAL_BYTES_MAX),
             ports: Ports::default(),
             by_id: BTreeMap::new(),
             limits: BTreeSet::new(),
@@ -137,12 +137,12 @@ impl Connections {
         at: SocketAddr,
         carries: Carries,
         out: &mut Outputs,
-    ) -> Asked {
-        let asked = self.ports.add((agent, id), at, carries, out);
-        if let Asked::New(listener) = asked {
+    ) -> ListenOutcome {
+        let outcome = self.ports.add((agent, id), at, carries, out);
+        if let ListenOutcome::New(listener) = outcome {
             out.act(Action::Listen { listener, at, carries });
         }
-        asked
+        outcome
     }
 
     /// Registers a port that the host has already opened. Returns its listener id.
@@ -154,7 +154,7 @@ impl Connections {
         carries: Carries,
         out: &mut Outputs,
     ) -> Option<ListenerId> {
-        let Asked::New(listener) = self.ports.add((agent, id), at, carries, out) else { return None };
+        let ListenOutcome::New(listener) = self.ports.add((agent, id), at, carries, out) else { return None };
         self.ports.opened(listener, at);
         Some(listener)
     }
@@ -167,12 +167,12 @@ impl Connections {
         at: SocketAddr,
         http: Box<HttpSettings>,
         out: &mut Outputs,
-    ) -> Asked {
-        let asked = self.ports.add_alone((agent, id), at, Traffic::Http { tls: http.tls }, out);
-        if let Asked::New(listener) = asked {
+    ) -> ListenOutcome {
+        let outcome = self.ports.add_alone((agent, id), at, Traffic::Http { tls: http.tls }, out);
+        if let ListenOutcome::New(listener) = outcome {
             out.act(Action::Serve { listener, at, http });
         }
-        asked
+        outcome
     }
 
     pub(super) fn shut(&mut self, agent: Peer, id: PortId, out: &mut Outputs) {
@@ -255,7 +255,7 @@ impl Connections {
     /// stopped reading.
     pub(super) fn is_congested(&self, now: Time) -> bool {
         self.by_id.values().any(|connection| {
-            connection.queue.bytes() > CONGESTED_BYTES && now.since(connection.progress_at) < PROGRESS_LIMIT
+            connection.queue.bytes() > CONGESTED_BYTES && now.since(connection.progress_at) < PROGRESS_TIMEOUT
         })
     }
 
@@ -306,13 +306,13 @@ impl Connections {
             connection.progress_at = now;
         }
         connection.push(conn, bytes, out);
-        self.weigh(conn).map_or(Pushed::Queued, Pushed::Overloaded)
+        self.update_memory_usage(conn).map_or(Pushed::Queued, Pushed::Overloaded)
     }
 
     /// Updates a connection's memory usage. If the total exceeds the limit, returns the largest connection,
     /// which the caller must close. A per-connection limit alone would be either too large in total or too
     /// small for a single connection.
-    pub(super) fn weigh(&mut self, conn: ConnId) -> Option<ConnId> {
+    pub(super) fn update_memory_usage(&mut self, conn: ConnId) -> Option<ConnId> {
         let connection = self.by_id.get_mut(&conn)?;
         let held =
             connection.queue.bytes() + connection.cutter.as_ref().map_or(0, StreamCutter::pending_bytes);
@@ -325,7 +325,7 @@ impl Connections {
     }
 
     /// Moves a connection to another stage, with an optional deadline for leaving it.
-    pub(super) fn go_on(&mut self, conn: ConnId, stage: Stage, limit: Option<Time>) {
+    pub(super) fn set_stage(&mut self, conn: ConnId, stage: Stage, limit: Option<Time>) {
         let Some(connection) = self.by_id.get_mut(&conn) else { return };
         connection.stage = stage;
         if let Some(at) = std::mem::replace(&mut connection.limit, limit) {
@@ -337,7 +337,7 @@ impl Connections {
     }
 
     /// The next connection whose deadline has passed.
-    pub(super) fn next_late(&self, now: Time) -> Option<ConnId> {
+    pub(super) fn next_expired(&self, now: Time) -> Option<ConnId> {
         self.limits.first().filter(|(at, _)| *at <= now).map(|(_, conn)| *conn)
     }
 
@@ -347,14 +347,14 @@ impl Connections {
     }
 
     /// Records that the host has taken `conn` from the list of connections to flush.
-    pub(super) fn note_taken(&mut self, conn: ConnId) {
+    pub(super) fn clear_touched(&mut self, conn: ConnId) {
         if let Some(connection) = self.by_id.get_mut(&conn) {
             connection.touched = false;
         }
     }
 
     /// Records that a write to `conn` would have blocked.
-    pub(super) fn note_held_up(&mut self, conn: ConnId) {
+    pub(super) fn mark_write_blocked(&mut self, conn: ConnId) {
         if let Some(connection) = self.by_id.get_mut(&conn) {
             connection.write_blocked = true;
         }
@@ -436,7 +436,7 @@ impl Connection {
     }
 
     /// Assigns an incoming connection to its port and that port's agent.
-    pub(super) fn lead_to(&mut self, port: &Port) {
+    pub(super) fn assign_port(&mut self, port: &Port) {
         (self.agent, self.port, self.naming) = (port.agent, Some(port.id), None);
         if let Traffic::Connections(stream) = port.carries {
             self.cutter = Some(StreamCutter::new(stream.framing));
@@ -458,9 +458,9 @@ impl Connection {
 }
 
 /// The total memory limit allows this much per connection, clamped to the two bounds below.
-const HELD_BYTES_EACH: usize = 64 * 1024;
-const HELD_BYTES_LEAST: usize = 32 * 1024 * 1024;
-const HELD_BYTES_MOST: usize = 512 * 1024 * 1024;
+const BYTES_PER_CONNECTION: usize = 64 * 1024;
+const TOTAL_BYTES_MIN: usize = 32 * 1024 * 1024;
+const TOTAL_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// An incoming connection is paused while its send queue is longer than this.
 const QUEUE_BYTES_HIGH: usize = 1024 * 1024;
 /// Frames below this length are copied into one buffer.
@@ -469,13 +469,13 @@ const SHORT_BYTES: usize = 1024;
 /// Masters are paused while a connection has more than this queued.
 const CONGESTED_BYTES: usize = 4 * 1024 * 1024;
 /// A connection whose peer has read nothing for this long no longer pauses masters.
-const PROGRESS_LIMIT: Duration = Duration::from_secs(2);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a dial may take.
-pub(super) const DIAL_LIMIT: Duration = Duration::from_secs(5);
+pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a client may take for the TLS handshake.
-pub(super) const HANDSHAKE_LIMIT: Duration = Duration::from_secs(5);
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the peer may take to read the remaining queue of a closing connection.
-pub(super) const FLUSH_LIMIT: Duration = Duration::from_secs(10);
+pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the peer may then take to close its side.
-pub(super) const ENDING_LIMIT: Duration = Duration::from_secs(2);
+pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);

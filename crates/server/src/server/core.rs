@@ -18,8 +18,8 @@ use ovid_agent::time::Time;
 use ovid_agent::{AgentBytes, Epoch, Input, NetworkEvent, Outbox, Output, Peer, Request, Taken, Why, seldom};
 use ovid_trace::What;
 
+use super::agents::{HostedAgents, QueuedInput};
 use super::connections::Connections;
-use super::hosting::{Hosting, Waiting};
 use super::link::Piece;
 use super::link_manager::{LinkEvent, LinkManager};
 use super::master::{Batch, session};
@@ -28,13 +28,13 @@ use super::settings::Settings;
 use super::tracing::Tracing;
 
 /// The maximum number of queued inputs delivered to agents before the sockets are served again.
-const WAITING_INPUTS_PER_TURN: usize = 4096;
+const QUEUED_INPUTS_PER_TURN: usize = 4096;
 
 /// A server without its masters.
 #[derive(Debug)]
 pub(super) struct Core<R> {
     pub(super) links: LinkManager,
-    pub(super) agents: Hosting,
+    pub(super) agents: HostedAgents,
     /// The ports and connections of agents.
     pub(super) connections: Connections,
     pub(super) outputs: Outputs,
@@ -85,7 +85,7 @@ pub(super) trait Role: Sized {
     fn session_closed(_core: &mut Core<Self>, _conn: ConnId) {}
 
     /// Whether back-pressure pauses the session on `conn`.
-    fn holds_back(core: &Core<Self>, _conn: ConnId, now: Time) -> bool {
+    fn is_paused(core: &Core<Self>, _conn: ConnId, now: Time) -> bool {
         core.links.congested(now)
     }
 
@@ -114,10 +114,10 @@ pub(super) trait Role: Sized {
     }
 
     /// Executes an agent's output. The core handles replies and notes itself.
-    fn carry_out(core: &mut Core<Self>, agent: Peer, output: Output<AgentBytes>, now: Time);
+    fn execute(core: &mut Core<Self>, agent: Peer, output: Output<AgentBytes>, now: Time);
 
     /// Delivers an input from the inbox to an agent.
-    fn deliver_waiting(core: &mut Core<Self>, agent: Peer, waiting: Waiting, now: Time);
+    fn deliver_queued(core: &mut Core<Self>, agent: Peer, queued: QueuedInput, now: Time);
 
     /// Handles the role's timers that are due at `now`.
     fn timeout(_core: &mut Core<Self>, _now: Time) {}
@@ -143,7 +143,7 @@ impl<R: Role> Core<R> {
         let name = settings.links.roster.name(settings.links.roster.own());
         let mut tracing = Tracing::new(settings.tracing.then_some(name));
         tracing.note(now, || What::Start);
-        let mut agents = Hosting::default();
+        let mut agents = HostedAgents::default();
         agents.outbox = Outbox::new(settings.tracing);
         Self {
             connections: Connections::new(settings.connections_max),
@@ -174,7 +174,7 @@ impl<R: Role> Core<R> {
                 Ok(None) => return self.links.return_reader(conn, reader),
                 Ok(Some(piece)) => R::received(self, conn, peer, piece, now),
                 Err(error) => {
-                    self.links.give_up(conn, &error.to_string(), now, &mut self.outputs);
+                    self.links.abort(conn, &error.to_string(), now, &mut self.outputs);
                     return;
                 }
             }
@@ -202,7 +202,7 @@ impl<R: Role> Core<R> {
         if !outbox.is_empty() {
             for output in outbox.drain() {
                 if !self.ending {
-                    self.carry_out(agent, output, now);
+                    self.execute(agent, output, now);
                 }
             }
         }
@@ -210,18 +210,18 @@ impl<R: Role> Core<R> {
         self.agents.rearm(agent);
     }
 
-    fn carry_out(&mut self, agent: Peer, output: Output<AgentBytes>, now: Time) {
+    fn execute(&mut self, agent: Peer, output: Output<AgentBytes>, now: Time) {
         match output {
             Output::Reply { to, parts } => {
                 self.tracing.answer(now, &parts);
-                self.agents.forgive(agent, to);
+                self.agents.clear_reply(agent, to);
                 self.session_outputs.push_back(SessionOutput::Answer(to, parts));
             }
             Output::Note { text } => {
                 let text = format!("{}: {text}", self.role.agent_name(agent));
                 self.tracing.note(now, || What::Note { text });
             }
-            output => R::carry_out(self, agent, output, now),
+            output => R::execute(self, agent, output, now),
         }
     }
 
@@ -231,9 +231,9 @@ impl<R: Role> Core<R> {
             return;
         }
         self.handle_link_events(now);
-        for _ in 0..WAITING_INPUTS_PER_TURN {
-            let Some((agent, waiting)) = self.agents.next_waiting() else { return };
-            R::deliver_waiting(self, agent, waiting, now);
+        for _ in 0..QUEUED_INPUTS_PER_TURN {
+            let Some((agent, queued)) = self.agents.next_queued() else { return };
+            R::deliver_queued(self, agent, queued, now);
             self.handle_link_events(now);
         }
     }
@@ -246,7 +246,7 @@ impl<R: Role> Core<R> {
                     R::link_up(self, peer, epoch, now);
                     self.read(conn, &received, now);
                 }
-                LinkEvent::Superfluous { conn, received } => self.read(conn, &received, now),
+                LinkEvent::Redundant { conn, received } => self.read(conn, &received, now),
                 LinkEvent::Down { peer, epoch, why, .. } => R::link_down(self, peer, epoch, why, now),
                 LinkEvent::Suspected { .. } | LinkEvent::Resumed { .. } => {}
             }
@@ -279,7 +279,7 @@ impl<R: Role> Core<R> {
                 self.deliver(agent, Input::Timeout, now);
             }
         }
-        self.close_late_connections(now);
+        self.close_expired_connections(now);
         R::timeout(self, now);
     }
 
@@ -316,7 +316,7 @@ impl<R: Role> Core<R> {
 impl<R: Role> Core<R> {
     /// Executes the commands from one read, in order.
     pub(super) fn command(&mut self, batch: &mut Batch<'_>, now: Time) {
-        while !self.ending && batch.may_go_on() {
+        while !self.ending && batch.may_continue() {
             let agent = self.role.agent_of_session(batch.conn());
             let own = self.role.own_command();
             let is_own = own.is_some() && batch.first_line().map(<[u8]>::trim_ascii) == own;
@@ -330,10 +330,10 @@ impl<R: Role> Core<R> {
                 let offered_bytes = commands.rest_bytes();
                 self.trace_command(agent, commands.peek(), now);
                 let request = batch.next_request();
-                self.agents.owe(agent, request);
+                self.agents.expect_reply(agent, request);
                 self.deliver(agent, Input::Commands { commands }, now);
                 if !taken.asked() {
-                    self.agents.forgive(agent, request);
+                    self.agents.clear_reply(agent, request);
                 }
                 batch.took(offered_bytes, &taken);
                 self.send_session_outputs(batch);

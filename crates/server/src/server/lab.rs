@@ -6,9 +6,9 @@ use ovid_agent::grid::ServerId;
 use ovid_agent::time::Time;
 use ovid_agent::{AgentBytes, Audience, Epoch, Input, Output, Peer, Why};
 
+use super::agents::QueuedInput;
 use super::chatroom::CHATROOM;
 use super::core::{Core, Role};
-use super::hosting::Waiting;
 use super::link::Piece;
 use super::master::Batch;
 use super::outputs::{Action, ConnId};
@@ -90,16 +90,16 @@ impl Role for LabRole {
         }
     }
 
-    fn carry_out(core: &mut Core<Self>, _: Peer, output: Output<AgentBytes>, now: Time) {
+    fn execute(core: &mut Core<Self>, _: Peer, output: Output<AgentBytes>, now: Time) {
         // The chat room has no other outputs.
         if let Output::Lines { to, lines } = output {
             core.send_lines(to, &lines, now);
         }
     }
 
-    fn deliver_waiting(core: &mut Core<Self>, agent: Peer, waiting: Waiting, now: Time) {
+    fn deliver_queued(core: &mut Core<Self>, agent: Peer, queued: QueuedInput, now: Time) {
         // No other input is ever queued for the chat room.
-        if matches!(waiting, Waiting::Start) {
+        if matches!(queued, QueuedInput::Start) {
             core.start_agent(agent, now);
         }
     }

@@ -55,12 +55,12 @@ pub(super) struct Link {
     /// Set when the queue grows past its high-water mark, and cleared when it falls to the low-water mark.
     pub(super) congested: bool,
     /// Set when the link is closing: nothing more is sent, and it is closed once it has been drained.
-    pub(super) leaving: Option<(Why, &'static str)>,
+    pub(super) closing: Option<(Why, &'static str)>,
     /// When the send queue last made progress.
     pub(super) last_progress: Time,
     pub(super) up_since: Option<Time>,
     /// The deadline for reaching the next stage, after which the link is closed.
-    pub(super) limit: Option<Time>,
+    pub(super) deadline: Option<Time>,
     /// The connection's name in traces, the same at both ends. Empty if tracing is off.
     pub(super) label: String,
     pings: Pings,
@@ -154,10 +154,10 @@ impl Link {
             queue: OutQueue::default(),
             last_received: now,
             congested: false,
-            leaving: None,
+            closing: None,
             last_progress: now,
             up_since: None,
-            limit: None,
+            deadline: None,
             pings: Pings::default(),
             label: String::new(),
             reader: Some(reader),
@@ -206,7 +206,7 @@ impl Link {
         if let Some(reader) = &mut self.reader {
             reader.identify(peer);
         }
-        self.limit = None;
+        self.deadline = None;
         match std::mem::replace(&mut self.stage, Stage::Up { peer }) {
             Stage::Unidentified { received } | Stage::Waiting { received, .. } => received,
             Stage::Connecting | Stage::Up { .. } => Vec::new(),

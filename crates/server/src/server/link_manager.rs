@@ -19,11 +19,11 @@
 //! Source: the failure detector of the chat room lab. Heartbeats are its `ping` lines.
 
 mod dialler;
+mod handshake;
 mod heartbeat;
-mod introduction;
 mod members;
 mod roster;
-mod sending;
+mod send_queues;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -44,10 +44,10 @@ use super::outputs::{Action, ConnId, Outputs};
 use super::queue::OutQueue;
 
 /// How long an accepted connection may take to send its first line.
-const STRANGER_LIMIT: Duration = Duration::from_secs(2);
+const INBOUND_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a dialled server may take to send its first line. This is longer because the kernel still accepts
 /// connections for a frozen process.
-const SILENT_PEER_LIMIT: Duration = Duration::from_secs(10);
+const OUTBOUND_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The settings of the link manager.
 #[derive(Debug, Clone)]
@@ -103,7 +103,7 @@ pub(super) enum LinkEvent {
     Up { peer: ServerId, epoch: Epoch, conn: ConnId, received: Vec<u8> },
     /// A peer opened a redundant connection, which is being closed. `received` holds the bytes that arrived
     /// on it and must now be processed.
-    Superfluous { conn: ConnId, received: Vec<u8> },
+    Redundant { conn: ConnId, received: Vec<u8> },
     /// A peer's link is closed.
     Down { peer: ServerId, epoch: Epoch, label: String, why: Why },
     /// A peer with a link has been silent for too long.
@@ -125,7 +125,7 @@ pub struct LinkManager {
     heartbeat: Heartbeat,
     /// The deadlines of connections that are not up, soonest first. An entry is stale if the link's deadline
     /// has changed since.
-    limits: BTreeSet<(Time, ConnId)>,
+    deadlines: BTreeSet<(Time, ConnId)>,
     links_dropped: u64,
     refusals: u64,
 }
@@ -145,7 +145,7 @@ impl LinkManager {
             events: VecDeque::new(),
             dialler,
             heartbeat: Heartbeat::new(settings.heartbeat, settings.silence_max, now),
-            limits: BTreeSet::new(),
+            deadlines: BTreeSet::new(),
             links_dropped: 0,
             refusals: 0,
             settings,
@@ -155,9 +155,9 @@ impl LinkManager {
     /// Reports a connection accepted on the link port. Returns its id.
     pub fn accepted(&mut self, now: Time, out: &mut Outputs) -> ConnId {
         let conn = out.new_conn();
-        self.make_room_for_stranger(out);
+        self.evict_oldest_unidentified(out);
         self.links.insert(conn, Link::new(Direction::Accepted, self.reader(), now));
-        self.set_limit(conn, now + STRANGER_LIMIT);
+        self.set_deadline(conn, now + INBOUND_HANDSHAKE_TIMEOUT);
         self.greet(conn, out);
         conn
     }
@@ -167,7 +167,7 @@ impl LinkManager {
         let Some(link) = self.links.get_mut(&conn) else { return };
         link.last_received = now;
         link.stage = Stage::Unidentified { received: Vec::new() };
-        self.set_limit(conn, now + SILENT_PEER_LIMIT);
+        self.set_deadline(conn, now + OUTBOUND_HANDSHAKE_TIMEOUT);
         self.greet(conn, out);
     }
 
@@ -186,15 +186,15 @@ impl LinkManager {
             Stage::Connecting => {}
             Stage::Unidentified { .. } => match link.receive_first_line(bytes) {
                 Ok(None) => {}
-                Ok(Some(first)) => match self.settings.roster.introduced(first) {
+                Ok(Some(first)) => match self.settings.roster.identify(first) {
                     Ok(peer) => {
                         let by_address = box_of_first_line(first).is_ok();
-                        if self.settings.roster.answers_in_kind() && link.direction == Direction::Accepted {
+                        if self.settings.roster.mirrors_greeting() && link.direction == Direction::Accepted {
                             let by_name = || self.settings.roster.ping_by_name();
                             link.queue.push(if by_address { self.ping.clone() } else { by_name() });
                             out.touch(conn);
                         }
-                        self.introduced(conn, peer, now, out);
+                        self.identify(conn, peer, now, out);
                     }
                     Err(why) => self.refuse(conn, &why, out),
                 },
@@ -208,7 +208,7 @@ impl LinkManager {
     /// had a full queue.
     pub fn drained(&mut self, conn: ConnId, now: Time, out: &mut Outputs) {
         let Some(link) = self.links.get(&conn) else { return };
-        let (why, text) = link.leaving.unwrap_or((Why::Closed, "replaced by a newer connection"));
+        let (why, text) = link.closing.unwrap_or((Why::Closed, "replaced by a newer connection"));
         out.act(Action::Close(conn));
         self.closed(conn, why, text, now);
     }
@@ -276,15 +276,15 @@ impl LinkManager {
     }
 
     /// Starts closing a link: stops sending, drains it, and then closes it.
-    pub(super) fn leave(&mut self, conn: ConnId, why: Why, text: &'static str, out: &mut Outputs) {
-        if let Some(link) = self.links.get_mut(&conn).filter(|link| link.leaving.is_none()) {
-            link.leaving = Some((why, text));
+    pub(super) fn start_closing(&mut self, conn: ConnId, why: Why, text: &'static str, out: &mut Outputs) {
+        if let Some(link) = self.links.get_mut(&conn).filter(|link| link.closing.is_none()) {
+            link.closing = Some((why, text));
             out.act(Action::Drain(conn));
         }
     }
 
     /// Closes a link after a protocol error.
-    pub(super) fn give_up(&mut self, conn: ConnId, text: &str, now: Time, out: &mut Outputs) {
+    pub(super) fn abort(&mut self, conn: ConnId, text: &str, now: Time, out: &mut Outputs) {
         if seldom::should_log(&mut self.refusals) {
             let so_far = self.refusals;
             warn!("link: protocol error conn={} why=\"{text}\" so_far={so_far}", conn.0);
@@ -295,18 +295,18 @@ impl LinkManager {
 
     /// Handles everything that is due at `now`: heartbeats, suspicion, dials and expired deadlines.
     pub fn timeout(&mut self, now: Time, out: &mut Outputs) {
-        self.forgive_own_absence(now);
+        self.discount_own_stall(now);
         if self.heartbeat.tick_due(now) {
             self.send_pings(out);
         }
         if self.heartbeat.check_due(now) {
-            self.suspect_the_silent(now);
+            self.suspect_silent_peers(now);
         }
-        while let Some((at, conn)) = self.limits.first().copied()
+        while let Some((at, conn)) = self.deadlines.first().copied()
             && at <= now
         {
-            self.limits.pop_first();
-            if self.links.get(&conn).is_some_and(|link| link.limit == Some(at)) {
+            self.deadlines.pop_first();
+            if self.links.get(&conn).is_some_and(|link| link.deadline == Some(at)) {
                 out.act(Action::Close(conn));
                 self.closed(conn, Why::Broken, "the handshake timed out", now);
             }
@@ -318,8 +318,11 @@ impl LinkManager {
 
     /// The latest time at which `timeout` must be called.
     pub fn deadline(&self) -> Time {
-        let soonest_limit = self.limits.first().map(|(at, _)| *at);
-        [self.dialler.next(), soonest_limit].into_iter().flatten().fold(self.heartbeat.deadline(), Time::min)
+        let soonest_deadline = self.deadlines.first().map(|(at, _)| *at);
+        [self.dialler.next(), soonest_deadline]
+            .into_iter()
+            .flatten()
+            .fold(self.heartbeat.deadline(), Time::min)
     }
 
     /// The send queue of `conn`.
@@ -369,9 +372,9 @@ impl LinkManager {
 impl LinkManager {
     fn greet(&mut self, conn: ConnId, out: &mut Outputs) {
         let roster = &self.settings.roster;
-        let only_openers = roster.answers_in_kind();
+        let only_dialler_greets = roster.mirrors_greeting();
         if let Some(link) = self.links.get_mut(&conn)
-            && !(only_openers && link.direction == Direction::Accepted)
+            && !(only_dialler_greets && link.direction == Direction::Accepted)
         {
             let by_name =
                 matches!(link.direction, Direction::Dialled(peer) if self.peers[peer.index()].by_name);
@@ -391,10 +394,10 @@ impl LinkManager {
     }
 
     /// If this process was stalled, excludes that time from the peers' silence.
-    fn forgive_own_absence(&mut self, now: Time) {
+    fn discount_own_stall(&mut self, now: Time) {
         // Measure against the heartbeat deadline only. Dials can be late without a stall when many are due.
         let late_by = now.since(self.heartbeat.deadline());
-        if late_by < ABSENCE_MIN {
+        if late_by < STALL_MIN {
             return;
         }
         warn!("server: the process was stalled late_by_ms={}", late_by.as_millis());
@@ -406,11 +409,11 @@ impl LinkManager {
 
     fn send_pings(&mut self, out: &mut Outputs) {
         for (conn, link) in &mut self.links {
-            let perhaps_deaf = match link.stage {
+            let may_not_be_reading = match link.stage {
                 Stage::Up { peer } => self.peers[peer.index()].suspected,
                 // Do not ping yet: the form of the ping depends on the peer's first line.
                 Stage::Unidentified { .. }
-                    if link.direction == Direction::Accepted && self.settings.roster.answers_in_kind() =>
+                    if link.direction == Direction::Accepted && self.settings.roster.mirrors_greeting() =>
                 {
                     continue;
                 }
@@ -420,15 +423,15 @@ impl LinkManager {
                 Stage::Connecting | Stage::Waiting { .. } => continue,
             };
             // A heartbeat that would only queue up behind unsent data is useless.
-            let in_vain = link.congested || (perhaps_deaf && !link.queue.is_empty());
-            if link.owes_ping() && !in_vain {
+            let is_useless = link.congested || (may_not_be_reading && !link.queue.is_empty());
+            if link.owes_ping() && !is_useless {
                 link.queue.push(self.ping.clone());
                 out.touch(*conn);
             }
         }
     }
 
-    fn suspect_the_silent(&mut self, now: Time) {
+    fn suspect_silent_peers(&mut self, now: Time) {
         let mut soonest: Option<Time> = None;
         for (id, slot) in self.peers.iter_mut().enumerate().filter(|(_, slot)| !slot.suspected) {
             let Some(link) = slot.link.and_then(|conn| self.links.get(&conn)) else { continue };
@@ -457,7 +460,7 @@ impl LinkManager {
         self.peers[peer.index()].dialling = Some(conn);
         let direction = Direction::Dialled(peer);
         self.links.insert(conn, Link::new(direction, self.reader(), now));
-        self.set_limit(conn, now + CONNECT_LIMIT);
+        self.set_deadline(conn, now + CONNECT_TIMEOUT);
         out.act(Action::Dial { conn, address });
     }
 
@@ -465,15 +468,15 @@ impl LinkManager {
         Reader::new(self.settings.roster.speaks_lines(), self.settings.line_bytes_max)
     }
 
-    fn set_limit(&mut self, conn: ConnId, at: Time) {
+    fn set_deadline(&mut self, conn: ConnId, at: Time) {
         if let Some(link) = self.links.get_mut(&conn) {
-            link.limit = Some(at);
-            self.limits.insert((at, conn));
+            link.deadline = Some(at);
+            self.deadlines.insert((at, conn));
         }
     }
 }
 
 /// How long a dial may take.
-const CONNECT_LIMIT: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// If `timeout` is called this long after its deadline, the process was stalled.
-const ABSENCE_MIN: Duration = Duration::from_millis(200);
+const STALL_MIN: Duration = Duration::from_millis(200);

@@ -19,16 +19,16 @@ use super::queue::OutQueue;
 use super::settings::{ReplyFraming, Settings};
 
 /// A master is paused while it has more unread reply bytes than this.
-const UNREAD_ANSWER_BYTES_MAX: usize = 256 * 1024;
+const UNREAD_REPLY_BYTES_MAX: usize = 256 * 1024;
 
 /// Unsolicited lines are dropped once a master has this many unread bytes.
-const UNREAD_NEWS_BYTES_MAX: usize = 4 * 1024 * 1024;
+const UNSOLICITED_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 #[derive(Debug)]
 struct Master {
     cutter: LineCutter,
     line_bytes_max: usize,
-    answers: Answers,
+    replies: ReplyQueue,
     /// Received commands that are held back until the master has read its replies.
     held: Vec<u8>,
     /// The master has closed its sending half. Its connection is closed once all replies are sent.
@@ -54,7 +54,7 @@ pub(super) struct Masters {
 
 /// The replies to one master. They are sent in command order, even if they become ready in a different order.
 #[derive(Debug)]
-struct Answers {
+struct ReplyQueue {
     queue: OutQueue,
     framing: ReplyFraming,
     /// One slot per outstanding command: `None` until its reply is ready. A ready reply waits here for all
@@ -72,7 +72,7 @@ pub(super) struct Batch<'a> {
     conn: ConnId,
     rest: &'a [u8],
     utf8: bool,
-    answers: &'a mut Answers,
+    replies: &'a mut ReplyQueue,
     bad_lines: &'a mut u64,
 }
 
@@ -104,8 +104,8 @@ impl Masters {
             return None;
         }
         let masters = self.by_conn.iter().filter(|(_, master)| !master.console);
-        let (conn, quietest) = masters.min_by_key(|(conn, master)| (master.last_received, **conn))?;
-        let (conn, quiet) = (*conn, now.since(quietest.last_received));
+        let (conn, idlest) = masters.min_by_key(|(conn, master)| (master.last_received, **conn))?;
+        let (conn, quiet) = (*conn, now.since(idlest.last_received));
         if seldom::should_log(&mut self.disconnected) {
             let (quiet_ms, so_far) = (quiet.as_millis(), self.disconnected);
             warn!(
@@ -124,7 +124,7 @@ impl Masters {
         let master = Master {
             cutter: LineCutter::new(self.line_bytes_max),
             line_bytes_max: self.line_bytes_max,
-            answers: Answers::new(self.framing),
+            replies: ReplyQueue::new(self.framing),
             held: Vec::new(),
             ended: false,
             leaving: false,
@@ -157,8 +157,8 @@ impl Masters {
     /// `handle`.
     pub(super) fn wrote(&mut self, conn: ConnId, written: usize, handle: &mut impl FnMut(&mut Batch<'_>)) {
         let Some(master) = self.by_conn.get_mut(&conn) else { return };
-        master.answers.queue.advance(written);
-        master.go_on(conn, handle);
+        master.replies.queue.advance(written);
+        master.resume(conn, handle);
     }
 
     /// Replies to a command. Passes any commands that this unblocks to `handle`.
@@ -170,15 +170,15 @@ impl Masters {
     ) -> Option<ConnId> {
         let conn = ConnId(usize::try_from(request.session.0).ok()?);
         let master = self.by_conn.get_mut(&conn)?;
-        master.answers.answer(request.number, parts);
-        master.go_on(conn, handle);
+        master.replies.answer(request.number, parts);
+        master.resume(conn, handle);
         Some(conn)
     }
 
     /// Sends an unsolicited line. Returns `false` if it was dropped because the master is not reading.
     pub(super) fn say(&mut self, conn: ConnId, line: Bytes) -> bool {
         let Some(master) = self.by_conn.get_mut(&conn) else { return false };
-        master.answers.say(line)
+        master.replies.say(line)
     }
 
     /// Records that the master has closed its sending half. It may still read.
@@ -190,13 +190,13 @@ impl Masters {
 
     /// Removes the master if it has finished sending and has received all replies. Returns `true` if so; the
     /// caller must then close the connection.
-    pub(super) fn take_served(&mut self, conn: ConnId) -> bool {
+    pub(super) fn remove_if_finished(&mut self, conn: ConnId) -> bool {
         let served = self.by_conn.get(&conn).is_some_and(|master| {
             master.ended
                 && !master.console
                 && master.held.is_empty()
-                && master.answers.slots.is_empty()
-                && master.answers.queue.is_empty()
+                && master.replies.slots.is_empty()
+                && master.replies.queue.is_empty()
         });
         if served {
             self.closed(conn, "it has ended");
@@ -215,12 +215,12 @@ impl Masters {
 
     /// Whether the master's next bytes may be read.
     pub(super) fn may_read(&self, conn: ConnId) -> bool {
-        self.by_conn.get(&conn).is_some_and(|master| master.held.is_empty() && master.answers.may_go_on())
+        self.by_conn.get(&conn).is_some_and(|master| master.held.is_empty() && master.replies.may_continue())
     }
 
     /// The send queue of `conn`.
     pub(super) fn outgoing(&self, conn: ConnId) -> Option<&OutQueue> {
-        self.by_conn.get(&conn).map(|master| &master.answers.queue)
+        self.by_conn.get(&conn).map(|master| &master.replies.queue)
     }
 
     /// Whether `conn` is a master.
@@ -234,15 +234,15 @@ impl Master {
     fn leave(&mut self, count_max: usize) {
         (self.ended, self.leaving) = (true, true);
         self.held = Vec::new();
-        self.answers.slots.clear();
-        self.answers.say(Bytes::from(format!(
+        self.replies.slots.clear();
+        self.replies.say(Bytes::from(format!(
             "error busy there are more than {count_max} sessions, and this one was idle for longest"
         )));
     }
 
     /// Handles the held-back lines, if back-pressure allows it.
-    fn go_on(&mut self, conn: ConnId, handle: &mut impl FnMut(&mut Batch<'_>)) {
-        if !self.held.is_empty() && self.answers.may_go_on() {
+    fn resume(&mut self, conn: ConnId, handle: &mut impl FnMut(&mut Batch<'_>)) {
+        if !self.held.is_empty() && self.replies.may_continue() {
             let held = std::mem::take(&mut self.held);
             self.read(conn, &held, handle);
         }
@@ -256,12 +256,12 @@ impl Master {
                     note_bad_line(&mut self.bad_lines, conn, &format!("broadcast refused: {why}"));
                 } else {
                     note_bad_line(&mut self.bad_lines, conn, &why);
-                    self.answers.answer_next(format!("error length {why}"));
+                    self.replies.answer_next(format!("error length {why}"));
                 }
                 continue;
             };
-            let (answers, bad_lines) = (&mut self.answers, &mut self.bad_lines);
-            let mut batch = Batch { conn, rest: region, utf8: is_utf8(region), answers, bad_lines };
+            let (replies, bad_lines) = (&mut self.replies, &mut self.bad_lines);
+            let mut batch = Batch { conn, rest: region, utf8: is_utf8(region), replies, bad_lines };
             handle(&mut batch);
             if !batch.rest.is_empty() {
                 self.held = [batch.rest, bytes].concat();
@@ -271,7 +271,7 @@ impl Master {
     }
 }
 
-impl Answers {
+impl ReplyQueue {
     fn new(framing: ReplyFraming) -> Self {
         Self { queue: OutQueue::default(), framing, slots: VecDeque::new(), first: 0, parked_bytes: 0 }
     }
@@ -310,7 +310,7 @@ impl Answers {
 
     /// Sends an unsolicited line. Returns `false` if it was dropped.
     fn say(&mut self, line: Bytes) -> bool {
-        let fits = self.queue.footprint_bytes() + line.len() <= UNREAD_NEWS_BYTES_MAX;
+        let fits = self.queue.footprint_bytes() + line.len() <= UNSOLICITED_BYTES_MAX;
         if fits {
             self.send(vec![line]);
         }
@@ -320,7 +320,7 @@ impl Answers {
     /// Sends a line made of `parts`.
     fn send(&mut self, parts: Vec<Bytes>) {
         match self.framing {
-            ReplyFraming::Newline if length_of(&parts) <= SHORT_ANSWER_BYTES_MAX => {
+            ReplyFraming::Newline if length_of(&parts) <= SHORT_REPLY_BYTES_MAX => {
                 for part in parts {
                     self.queue.push_short(&part);
                 }
@@ -345,16 +345,16 @@ impl Answers {
 
     /// Whether the next command may be handled: the unread replies and the outstanding commands are both
     /// within their limits.
-    fn may_go_on(&self) -> bool {
-        self.queue.footprint_bytes() + self.parked_bytes <= UNREAD_ANSWER_BYTES_MAX
-            && self.slots.len() < OWED_ANSWERS_MAX
+    fn may_continue(&self) -> bool {
+        self.queue.footprint_bytes() + self.parked_bytes <= UNREAD_REPLY_BYTES_MAX
+            && self.slots.len() < OUTSTANDING_MAX
     }
 }
 
 impl<'a> Batch<'a> {
     /// Whether there are lines that may be handled now.
-    pub(super) fn may_go_on(&self) -> bool {
-        !self.rest.is_empty() && self.answers.may_go_on()
+    pub(super) fn may_continue(&self) -> bool {
+        !self.rest.is_empty() && self.replies.may_continue()
     }
 
     /// Offers an agent the remaining lines, or only the first with `only_one`. Call [`Batch::took`]
@@ -367,14 +367,14 @@ impl<'a> Batch<'a> {
 
     /// The id for the next command that gets a reply.
     pub(super) fn next_request(&self) -> Request {
-        Request { session: session(self.conn), number: self.answers.next_number() }
+        Request { session: session(self.conn), number: self.replies.next_number() }
     }
 
     /// Removes the lines that an agent has consumed.
     pub(super) fn took(&mut self, offered_bytes: usize, taken: &Taken) {
         self.rest = &self.rest[offered_bytes - taken.bytes_left()..];
         if taken.asked() {
-            self.answers.expect();
+            self.replies.expect();
         }
     }
 
@@ -392,17 +392,17 @@ impl<'a> Batch<'a> {
 
     /// Replies to the line just taken.
     pub(super) fn answer(&mut self, line: impl Into<Bytes>) {
-        self.answers.answer_next(line);
+        self.replies.answer_next(line);
     }
 
     /// Replies to a command from this master that an agent has consumed.
     pub(super) fn answer_request(&mut self, number: u64, parts: Vec<Bytes>) {
-        self.answers.answer(number, parts);
+        self.replies.answer(number, parts);
     }
 
     /// Sends this master an unsolicited line, or drops it if the master is not reading.
     pub(super) fn say(&mut self, line: Bytes) {
-        self.answers.say(line);
+        self.replies.say(line);
     }
 
     /// Replies to an unknown command with the list of `known` ones. Empty lines are ignored.
@@ -436,11 +436,11 @@ pub(super) fn session(conn: ConnId) -> Session {
 }
 
 /// Replies up to this length are copied into one buffer.
-const SHORT_ANSWER_BYTES_MAX: usize = 512;
+const SHORT_REPLY_BYTES_MAX: usize = 512;
 /// How much of an unknown command is quoted in the error.
 const SHOWN_BYTES_MAX: usize = 60;
 /// The maximum number of outstanding commands per master.
-const OWED_ANSWERS_MAX: usize = 1024;
+const OUTSTANDING_MAX: usize = 1024;
 
 /// Counts and logs a line that was not understood.
 fn note_bad_line(bad_lines: &mut u64, conn: ConnId, what: &str) {
@@ -455,20 +455,20 @@ mod tests {
 
     #[test]
     fn answers_that_wait_for_an_earlier_one_delay_further_commands() {
-        let mut answers = Answers::new(ReplyFraming::Newline);
-        answers.expect();
-        answers.expect();
-        assert!(answers.may_go_on());
-        answers.answer(1, vec![Bytes::from(vec![b'x'; UNREAD_ANSWER_BYTES_MAX])]);
-        assert!(answers.may_go_on(), "exactly at the limit");
-        answers.expect();
-        answers.answer(2, vec![Bytes::from_static(b"y")]);
-        assert!(!answers.may_go_on());
-        assert!(answers.queue.is_empty(), "the first has not been answered");
-        answers.answer(0, vec![Bytes::from_static(b"first")]);
-        assert_eq!(answers.queue.front(), Some(Bytes::from_static(b"first\n")));
-        let waiting = answers.queue.bytes();
-        answers.queue.advance(waiting);
-        assert!(answers.may_go_on(), "nothing is owed and all has been read");
+        let mut replies = ReplyQueue::new(ReplyFraming::Newline);
+        replies.expect();
+        replies.expect();
+        assert!(replies.may_continue());
+        replies.answer(1, vec![Bytes::from(vec![b'x'; UNREAD_REPLY_BYTES_MAX])]);
+        assert!(replies.may_continue(), "exactly at the limit");
+        replies.expect();
+        replies.answer(2, vec![Bytes::from_static(b"y")]);
+        assert!(!replies.may_continue());
+        assert!(replies.queue.is_empty(), "the first has not been answered");
+        replies.answer(0, vec![Bytes::from_static(b"first")]);
+        assert_eq!(replies.queue.front(), Some(Bytes::from_static(b"first\n")));
+        let waiting = replies.queue.bytes();
+        replies.queue.advance(waiting);
+        assert!(replies.may_continue(), "nothing is owed and all has been read");
     }
 }

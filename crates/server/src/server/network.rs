@@ -16,11 +16,12 @@ use ovid_agent::time::Time;
 use ovid_agent::wire::is_tls;
 use ovid_agent::{Conn, Framing, NetworkEvent, Opening, Peer, Stream, Why, seldom};
 
+use super::agents::{NetworkOutcome, QueuedInput};
 use super::connections::{
-    Arriving, Connection, DIAL_LIMIT, ENDING_LIMIT, FLUSH_LIMIT, HANDSHAKE_LIMIT, Pushed, Stage, Traffic,
+    CLOSE_TIMEOUT, Connection, DIAL_TIMEOUT, Destination, FLUSH_TIMEOUT, HANDSHAKE_TIMEOUT, Pushed, Stage,
+    Traffic,
 };
 use super::core::{Core, Role};
-use super::hosting::{NetworkOutcome, Waiting};
 use super::outputs::{Action, ConnId, ListenerId};
 
 /// Requests from agents.
@@ -37,12 +38,12 @@ impl<R: Role> Core<R> {
     ) -> Option<ConnId> {
         if self.connections.is_full() {
             self.count_refused(to);
-            self.agents.post(agent, Waiting::Network(NetworkOutcome::NoRoom { token }));
+            self.agents.post(agent, QueuedInput::Network(NetworkOutcome::NoRoom { token }));
             return None;
         }
         let (conn, stage) = (self.outputs.new_conn(), Stage::Dialling(token));
         self.connections.insert(conn, Connection::new(agent, to, stage, None, framing));
-        self.connections.go_on(conn, stage, Some(now + DIAL_LIMIT));
+        self.connections.set_stage(conn, stage, Some(now + DIAL_TIMEOUT));
         Some(conn)
     }
 
@@ -61,16 +62,16 @@ impl<R: Role> Core<R> {
         let Some(connection) = self.connections.get(conn).filter(theirs) else { return };
         if connection.queue.is_empty() {
             self.end_connection(conn, now);
-            self.agents.post(agent, Waiting::Network(NetworkOutcome::Closed { conn, why: Why::Closed }));
+            self.agents.post(agent, QueuedInput::Network(NetworkOutcome::Closed { conn, why: Why::Closed }));
         } else {
-            self.connections.go_on(conn, Stage::HangingUp, Some(now + FLUSH_LIMIT));
+            self.connections.set_stage(conn, Stage::HangingUp, Some(now + FLUSH_TIMEOUT));
         }
     }
 
     /// Shuts down the sending half of a flushed connection, and waits for the peer to close.
     fn end_connection(&mut self, conn: ConnId, now: Time) {
         self.outputs.act(Action::Finish(conn));
-        self.connections.go_on(conn, Stage::Ending, Some(now + ENDING_LIMIT));
+        self.connections.set_stage(conn, Stage::Ending, Some(now + CLOSE_TIMEOUT));
     }
 
     /// Closes a connection whose queue is too long. The agent's event is queued, because its outputs are
@@ -80,7 +81,7 @@ impl<R: Role> Core<R> {
         let Some(connection) = self.connections.remove(conn) else { return };
         self.outputs.act(Action::Close(conn));
         if connection.is_known_to_agent() {
-            self.agents.post(connection.agent, Waiting::Network(NetworkOutcome::Closed { conn, why }));
+            self.agents.post(connection.agent, QueuedInput::Network(NetworkOutcome::Closed { conn, why }));
         }
     }
 
@@ -113,13 +114,13 @@ impl<R: Role> Core<R> {
         peer: SocketAddr,
         now: Time,
     ) -> Option<ConnId> {
-        let arriving = self.connections.ports.arriving(listener).filter(|_| !self.ending)?;
-        let (port, tls) = match arriving {
-            Arriving::At(port) => {
+        let destination = self.connections.ports.destination(listener).filter(|_| !self.ending)?;
+        let (port, tls) = match destination {
+            Destination::At(port) => {
                 let Traffic::Connections(Stream { tls, .. }) = port.carries else { return None };
                 (Some(port), tls)
             }
-            Arriving::AtShared { tls } => (None, tls),
+            Destination::AtShared { tls } => (None, tls),
         };
         if self.connections.is_full()
             && let Some(oldest) = self.connections.oldest_unnamed()
@@ -134,12 +135,12 @@ impl<R: Role> Core<R> {
         let conn = self.outputs.new_conn();
         let mut connection = Connection::new(UNNAMED, peer, Stage::Handshaking, None, Framing::Raw);
         match port {
-            Some(port) => connection.lead_to(&port),
+            Some(port) => connection.assign_port(&port),
             None => connection.naming = Some((listener, Vec::new())),
         }
         self.connections.insert(conn, connection);
         if tls {
-            self.connections.go_on(conn, Stage::Handshaking, Some(now + HANDSHAKE_LIMIT));
+            self.connections.set_stage(conn, Stage::Handshaking, Some(now + HANDSHAKE_TIMEOUT));
         } else {
             self.handshake_done(conn, now);
         }
@@ -151,7 +152,7 @@ impl<R: Role> Core<R> {
         let handshaking = |connection: &&Connection| connection.stage == Stage::Handshaking;
         let Some(connection) = self.connections.get(conn).filter(handshaking) else { return };
         if connection.naming.is_some() {
-            self.connections.go_on(conn, Stage::Unnamed, Some(now + HANDSHAKE_LIMIT));
+            self.connections.set_stage(conn, Stage::Unnamed, Some(now + HANDSHAKE_TIMEOUT));
         } else {
             self.open_connection(conn, now);
         }
@@ -161,7 +162,7 @@ impl<R: Role> Core<R> {
     fn open_connection(&mut self, conn: ConnId, now: Time) {
         let Some(connection) = self.connections.get(conn) else { return };
         let (agent, peer, Some(port)) = (connection.agent, connection.peer, connection.port) else { return };
-        self.connections.go_on(conn, Stage::Open, None);
+        self.connections.set_stage(conn, Stage::Open, None);
         let by = Opening::Accepted(port);
         self.deliver_event(agent, NetworkEvent::Opened { conn: conn_of(conn), by, peer }, now);
     }
@@ -179,7 +180,7 @@ impl<R: Role> Core<R> {
         let (listener, Some(name)) = (*listener, name.first_chunk().copied()) else { return };
         let port = self.connections.ports.named(listener, u64::from_be_bytes(name));
         if let (Some(port), Some(connection)) = (port, self.connections.get_mut(conn)) {
-            connection.lead_to(&port);
+            connection.assign_port(&port);
             return self.open_connection(conn, now);
         }
         let why = if name.starts_with(b"ping ") {
@@ -208,7 +209,7 @@ impl<R: Role> Core<R> {
         else {
             return;
         };
-        self.connections.go_on(conn, Stage::Open, None);
+        self.connections.set_stage(conn, Stage::Open, None);
         let by = Opening::Dialled(token);
         self.deliver_event(agent, NetworkEvent::Opened { conn: conn_of(conn), by, peer }, now);
     }
@@ -248,10 +249,10 @@ impl<R: Role> Core<R> {
         if let Some(connection) = self.connections.get_mut(conn) {
             connection.cutter = Some(cutter);
         }
-        if let Some(heaviest) = self.connections.weigh(conn) {
-            self.count_overloaded(heaviest);
-            self.outputs.act(Action::Close(heaviest));
-            self.connection_failed(heaviest, "its queue is too long", now);
+        if let Some(largest) = self.connections.update_memory_usage(conn) {
+            self.count_overloaded(largest);
+            self.outputs.act(Action::Close(largest));
+            self.connection_failed(largest, "its queue is too long", now);
         }
     }
 
@@ -264,7 +265,7 @@ impl<R: Role> Core<R> {
             self.connections.remove(conn);
             self.outputs.act(Action::Close(conn));
         } else {
-            self.connections.go_on(conn, Stage::Flushing, Some(now + FLUSH_LIMIT));
+            self.connections.set_stage(conn, Stage::Flushing, Some(now + FLUSH_TIMEOUT));
         }
         if known_to_agent {
             self.deliver_event(agent, NetworkEvent::Closed { conn: conn_of(conn), why: Why::Closed }, now);
@@ -287,7 +288,7 @@ impl<R: Role> Core<R> {
         let Some(connection) = self.connections.get_mut(conn) else { return };
         connection.advance(written, now);
         let (is_empty, agent, stage) = (connection.queue.is_empty(), connection.agent, connection.stage);
-        self.connections.weigh(conn);
+        self.connections.update_memory_usage(conn);
         if !is_empty {
             return;
         }
@@ -314,8 +315,8 @@ impl<R: Role> Core<R> {
     }
 
     /// Closes the connections whose deadline has passed.
-    pub(super) fn close_late_connections(&mut self, now: Time) {
-        while let Some(conn) = self.connections.next_late(now) {
+    pub(super) fn close_expired_connections(&mut self, now: Time) {
+        while let Some(conn) = self.connections.next_expired(now) {
             self.outputs.act(Action::Close(conn));
             if let Some(connection) =
                 self.connections.get(conn).filter(|connection| connection.stage == Stage::Handshaking)

@@ -10,8 +10,8 @@
 
 mod commands;
 mod contacts;
-mod joining;
-mod joins;
+mod join;
+mod join_queue;
 mod links;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,10 +28,10 @@ use ovid_agent::{AgentBytes, Audience, Input, NetworkEvent, Output, Peer, seldom
 use ovid_overlay::{LinkedNode, NodeEvent, NodeSetup, Options, OverlayEvent, Place, Service, ServiceOptions};
 
 use self::contacts::Contacts;
-use self::joins::{Absent, Joins};
+use self::join_queue::{Absent, JoinQueue};
+use super::agents::QueuedInput;
 use super::chatroom::CHATROOM;
 use super::core::{Core, Role, SessionOutput};
-use super::hosting::Waiting;
 use super::master::Batch;
 use super::outputs::{ConnId, ListenerId};
 use super::settings::Settings;
@@ -60,14 +60,14 @@ pub(super) struct OverlayRole {
     address: BoxAddress,
     node: OverlayNode,
     /// The listener for links, which the host has already opened.
-    entrance: Option<ListenerId>,
+    listener: Option<ListenerId>,
     /// The names of links in traces.
     link_labels: BTreeMap<BoxAddress, String>,
     /// The contacts given at startup.
     first_contacts: Vec<BoxAddress>,
     /// The timeout of the node's requests.
     timeout: Duration,
-    joins: Joins,
+    joins: JoinQueue,
     absent: Absent,
     /// Contacts given by host name.
     contacts: Contacts,
@@ -92,7 +92,7 @@ const OVERLAY: &str = "ovid server";
 const BATCH_BYTES: usize = 128 << 10;
 /// How much a frame may exceed the broadcast limit. Neighbours retransmit several missed broadcasts in one
 /// frame.
-const ANSWER_BYTES: usize = 512 << 10;
+const RETRANSMIT_BYTES: usize = 512 << 10;
 /// The size limit of a message from a server that is not a neighbour. It fits a few hundred addresses.
 const ONE_SHOT_BYTES_MAX: usize = 16 << 10;
 
@@ -108,7 +108,7 @@ impl OverlaySetup {
             overlay: OVERLAY.to_owned(),
             options,
             tls: false,
-            message_bytes_max: payload_bytes_max + ANSWER_BYTES,
+            message_bytes_max: payload_bytes_max + RETRANSMIT_BYTES,
             one_shot_bytes_max: ONE_SHOT_BYTES_MAX,
             seed,
         };
@@ -117,11 +117,11 @@ impl OverlaySetup {
             address,
             first_contacts: contacts,
             timeout,
-            joins: Joins::default(),
+            joins: JoinQueue::default(),
             absent: Absent::default(),
             contacts: Contacts::default(),
             node: LinkedNode::new(Place(0), node, service),
-            entrance: None,
+            listener: None,
             link_labels: BTreeMap::new(),
             watchers: BTreeSet::new(),
             broadcast_watchers: BTreeSet::new(),
@@ -162,7 +162,7 @@ impl Role for OverlayRole {
         core.role.broadcast_watchers.remove(&conn);
     }
 
-    fn holds_back(core: &Core<Self>, _: ConnId, now: Time) -> bool {
+    fn is_paused(core: &Core<Self>, _: ConnId, now: Time) -> bool {
         core.connections.is_congested(now)
     }
 
@@ -174,17 +174,17 @@ impl Role for OverlayRole {
         core.with_node(now, |node| node.on_event(now, event).is_none());
     }
 
-    fn carry_out(core: &mut Core<Self>, _: Peer, output: Output<AgentBytes>, now: Time) {
+    fn execute(core: &mut Core<Self>, _: Peer, output: Output<AgentBytes>, now: Time) {
         // The chat room has no other outputs.
         if let Output::Lines { to: Audience::Everyone, lines } = output {
             core.broadcast(&lines, now);
         }
     }
 
-    fn deliver_waiting(core: &mut Core<Self>, agent: Peer, waiting: Waiting, now: Time) {
-        match waiting {
-            Waiting::Start => core.start_agent(agent, now),
-            Waiting::Network(outcome) => core.deliver_outcome(agent, outcome, now),
+    fn deliver_queued(core: &mut Core<Self>, agent: Peer, queued: QueuedInput, now: Time) {
+        match queued {
+            QueuedInput::Start => core.start_agent(agent, now),
+            QueuedInput::Network(outcome) => core.deliver_outcome(agent, outcome, now),
             // No other input is ever queued for the chat room or the node.
             _ => {}
         }
@@ -196,8 +196,8 @@ impl Role for OverlayRole {
         }
         core.with_node(now, |node| node.timeout(now));
         core.look_up_contacts(now);
-        core.carry_out_joins(now);
-        core.give_up_the_stuck(now);
+        core.start_due_joins(now);
+        core.drop_stuck_neighbours(now);
     }
 
     fn deadline(&self) -> Option<Time> {
@@ -219,7 +219,7 @@ impl Core<OverlayRole> {
         let mut core = Self::new(settings, setup.into_role(payload_bytes_max), now);
         core.connections.allow_queues_of(queue_bytes_max);
         let port = Place(0).port();
-        core.role.entrance = core.connections.adopt(NODE, port, address.socket(), carries, &mut core.outputs);
+        core.role.listener = core.connections.adopt(NODE, port, address.socket(), carries, &mut core.outputs);
         core.role.node.trace(core.tracing.is_on());
         core.host_chatroom(own, log_bytes_max, true);
         core.with_node(now, |node| node.start(now));
@@ -232,7 +232,7 @@ impl Core<OverlayRole> {
 
     /// Runs `act` on the node, executes the node's requests, and handles its events.
     fn with_node<T>(&mut self, now: Time, act: impl FnOnce(&mut OverlayNode) -> T) -> T {
-        let result = self.with_node_alone(now, act);
+        let result = self.with_node_deferring_events(now, act);
         while let Some(event) = self.role.node.next_event() {
             self.handle_node_event(event, now);
         }
@@ -241,11 +241,11 @@ impl Core<OverlayRole> {
 
     /// Runs `act` on the node and executes the node's requests. Its events stay queued until after the next
     /// input.
-    fn with_node_alone<T>(&mut self, now: Time, act: impl FnOnce(&mut OverlayNode) -> T) -> T {
+    fn with_node_deferring_events<T>(&mut self, now: Time, act: impl FnOnce(&mut OverlayNode) -> T) -> T {
         let result = act(&mut self.role.node);
         self.trace_node(now);
         while let Some(request) = self.role.node.next_request() {
-            self.carry_out_for_node(request, now);
+            self.execute_for_node(request, now);
         }
         result
     }
@@ -310,7 +310,7 @@ impl Core<OverlayRole> {
         if !self.role.node.has_broadcasts() {
             return self.role.refuse_broadcast("--wire gen_hypar does not support broadcasts");
         }
-        let sent = self.with_node_alone(now, |node| {
+        let sent = self.with_node_deferring_events(now, |node| {
             node.act(now, |service, sends| service.broadcast(now, lines, sends))
         });
         if let Err(refused) = sent {

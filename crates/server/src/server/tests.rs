@@ -84,7 +84,7 @@ impl Agent for Ending {
 }
 
 #[test]
-fn what_an_agent_sends_leaves_only_if_it_precedes_the_end() {
+fn messages_after_a_stop_are_not_sent() {
     let mut server = a_box(1);
     let AnyCore::Box(core) = &mut server.core else { panic!("a box") };
     core.host(&"a".parse().expect("valid"), <dyn ErasedAgent>::of(Ending), Time::ZERO);
@@ -120,7 +120,7 @@ fn a_lab_server_traces_the_kinds_of_its_messages_and_a_stop_as_a_crash() {
 }
 
 #[test]
-fn nothing_happens_after_the_end() {
+fn inputs_after_a_crash_are_ignored() {
     let roster = Roster::lab(Grid::new(0, 2, 3000).expect("valid"), BTreeMap::new());
     let mut server = Server::lab(settings(roster), 1000, Time::ZERO);
     let peer = server.accepted(PortKind::Links, Time::ZERO);

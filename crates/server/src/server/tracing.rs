@@ -122,7 +122,7 @@ impl Tracing {
             LinkEvent::Resumed { peer } => {
                 What::Note { text: format!("{} is no longer suspected", name(peer)) }
             }
-            LinkEvent::Superfluous { .. } => What::Note { text: "a superfluous connection".into() },
+            LinkEvent::Redundant { .. } => What::Note { text: "a superfluous connection".into() },
         });
     }
 }

@@ -132,9 +132,9 @@ fn check(id: &AgentId, entry: &Entry, registry: &Registry) -> anyhow::Result<()>
     attrs.0.remove(LOG_ATTR);
     let routes: Vec<String> = entry.routes.keys().cloned().collect();
     let mut setup = Setup::new(id.as_str(), &attrs, &routes, 0).with_log(entry.log.keeper());
-    let made = registry.make(&entry.kind, &mut setup);
+    let created = registry.make(&entry.kind, &mut setup);
     let of_mistake = |field: &[String]| field.last().is_some_and(|name| name == "mistake");
-    match made {
+    match created {
         Some(Err(error)) if of_mistake(&error.field) => Err(anyhow!("--mistake: {}", error.what)),
         Some(Err(error)) => Err(anyhow!("--lab {}: {error}", entry.kind)),
         _ if setup.unused().iter().any(|unused| of_mistake(&unused.field)) => {
@@ -153,12 +153,12 @@ mod tests {
 
     fn error_of(kind: &str, mistake: Option<&str>) -> String {
         let registry = Registry::from(ovid::agent::Registry::builtin());
-        let made = LabProcess::new(kind, (0, 2), mistake, &LABS, &registry).and_then(|process| {
+        let created = LabProcess::new(kind, (0, 2), mistake, &LABS, &registry).and_then(|process| {
             let grid = process.grid(3000)?;
             let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
             process.setup(grid, &BTreeMap::from([(ServerId(0), at(3000))]), &registry, 0)
         });
-        made.expect_err("refused").to_string()
+        created.expect_err("refused").to_string()
     }
 
     #[test]

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::{JETSTREAM, LogChoice, in_log, shared_by};
-use crate::config::mistakes::Mistakes;
+use crate::config::errors::ErrorList;
 use crate::config::tree::Node;
 use crate::config::{AgentId, Configuration, Entry, LOG_ATTR};
 
@@ -101,23 +101,24 @@ impl JetStreamChoice {
     /// Builds the credentials, reading the secret from `environment`.
     pub(crate) fn login(&self, environment: impl Fn(&str) -> Option<String>) -> Result<Login, String> {
         let Some((kind, variable)) = &self.login else { return Ok(Login::None) };
-        let wrong = |what: &str| format!("cannot log in to NATS: the environment variable {variable} {what}");
+        let invalid =
+            |what: &str| format!("cannot log in to NATS: the environment variable {variable} {what}");
         let text =
-            environment(variable).filter(|text| !text.is_empty()).ok_or_else(|| wrong("is not set"))?;
+            environment(variable).filter(|text| !text.is_empty()).ok_or_else(|| invalid("is not set"))?;
         match kind {
             LoginKind::Password { user } => {
                 Ok(Login::Password { user: user.clone(), password: Secret(text.into()) })
             }
             LoginKind::Token => Ok(Login::Token(Secret(text.into()))),
             LoginKind::Creds => Login::of_creds(&text)
-                .ok_or_else(|| wrong("contains neither the contents of a .creds file nor a user seed")),
+                .ok_or_else(|| invalid("contains neither the contents of a .creds file nor a user seed")),
         }
     }
 }
 
 /// Fills in a missing `members` with all agents that use the same stream, and checks that no two logs share a
 /// stream.
-pub(super) fn complete(mistakes: &mut Mistakes<'_>, configuration: &mut Configuration, root: &Node) {
+pub(super) fn complete(errors: &mut ErrorList<'_>, configuration: &mut Configuration, root: &Node) {
     let choices: BTreeMap<AgentId, JetStreamChoice> = configuration
         .agents
         .iter()
@@ -146,7 +147,7 @@ pub(super) fn complete(mistakes: &mut Mistakes<'_>, configuration: &mut Configur
             (None, None) => continue,
         };
         if let Some(member) = root.member(id.as_str()) {
-            mistakes.report_in(member, &in_table("stream", what), true);
+            errors.report_in(member, &in_table("stream", what), true);
         }
     }
 }
@@ -184,7 +185,7 @@ fn field<T: DeserializeOwned>(
 
 fn is_name(text: &str) -> bool {
     (1..=100).contains(&text.len())
-        && text.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_".contains(letter))
+        && text.chars().all(|character| character.is_ascii_alphanumeric() || "-_".contains(character))
 }
 
 fn in_table(name: &str, what: impl Into<String>) -> Mistake {
@@ -249,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_name_their_field_and_no_secret() {
+    fn errors_name_their_field_and_omit_secrets() {
         for (name, value) in [
             ("servers", json!(["nats://me:sesame@127.0.0.1"])),
             ("servers", json!("nats://sesame@127.0.0.1")),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::AgentId;
 use super::super::backup::{BACKUP_ATTR, Backup};
-use super::super::finding::{Finding, Places};
+use super::super::finding::{Finding, LineIndex};
 use super::super::tree::{Member, Node, Value};
 use super::{ChatNode, Nodes, TlsSettings};
 
@@ -20,7 +20,7 @@ struct Common {
 
 /// Parses the file and collects all errors.
 pub(super) struct Reader<'a> {
-    places: &'a Places<'a>,
+    line_index: &'a LineIndex<'a>,
     pub(super) findings: Vec<Finding>,
     /// Unknown fields. Other programs store their own fields in node files, so these are reported as errors
     /// only if the file has other errors too.
@@ -48,13 +48,13 @@ const KEY: [&str; 3] = ["key", "privatekey", "keyfile"];
 const AUTHORITY: [&str; 3] = ["authority", "ca", "cafile"];
 
 impl<'a> Reader<'a> {
-    pub(super) fn new(places: &'a Places<'a>) -> Self {
-        Self { places, findings: Vec::new(), ignored: Vec::new(), common: Common::default() }
+    pub(super) fn new(line_index: &'a LineIndex<'a>) -> Self {
+        Self { line_index, findings: Vec::new(), ignored: Vec::new(), common: Common::default() }
     }
 
     /// Returns all errors in source order, including unknown fields. If unknown fields are the only problem,
     /// returns a warning instead.
-    pub(super) fn mistakes(mut self) -> Result<Option<String>, Vec<Finding>> {
+    pub(super) fn finish(mut self) -> Result<Option<String>, Vec<Finding>> {
         if self.findings.is_empty() {
             return Ok(self.warning());
         }
@@ -75,7 +75,7 @@ impl<'a> Reader<'a> {
     }
 
     fn report(&mut self, at: usize, field: &[&str], what: impl Into<String>) {
-        self.findings.push(self.places.finding(at, field, what));
+        self.findings.push(self.line_index.finding(at, field, what));
     }
 
     /// Parses the contents of the file. The result is meaningless if errors were reported.
@@ -85,7 +85,7 @@ impl<'a> Reader<'a> {
             Value::Table(members) => members,
             Value::List(_) => empty,
             _ => {
-                let what = format!("expected an object with \"nodes\", found {}", root.sort());
+                let what = format!("expected an object with \"nodes\", found {}", root.type_name());
                 self.report(root.at, &[], what);
                 empty
             }
@@ -103,7 +103,7 @@ impl<'a> Reader<'a> {
             &LOG,
             &[BACKUP_ATTR],
         ];
-        self.unknown(members, &[], &known);
+        self.check_field_names(members, &[], &known);
         self.common(members, &[]);
         self.common.tls = find(members, &TLS).and_then(|member| self.tls(&[], member));
         let list = match &root.value {
@@ -158,10 +158,10 @@ impl<'a> Reader<'a> {
     pub(super) fn log(&mut self, root: &Node) -> serde_json::Map<String, serde_json::Value> {
         let Some(log) = find(root.members().unwrap_or_default(), &LOG) else { return serde_json::Map::new() };
         if log.node.member("jetstream").is_none() {
-            self.ignored.push(self.places.finding(log.at, &["log"], "expected {\"jetstream\": {...}}"));
+            self.ignored.push(self.line_index.finding(log.at, &["log"], "expected {\"jetstream\": {...}}"));
             return serde_json::Map::new();
         }
-        let log = log.node.json(self.places, &mut vec!["log".to_owned()], &mut self.findings);
+        let log = log.node.json(self.line_index, &mut vec!["log".to_owned()], &mut self.findings);
         log.as_object().cloned().unwrap_or_default()
     }
 
@@ -169,7 +169,7 @@ impl<'a> Reader<'a> {
     /// a bucket.
     pub(super) fn backup(&mut self, root: &Node, group_tag: &str) -> Option<serde_json::Value> {
         let member = find(root.members()?, &[BACKUP_ATTR])?;
-        let value = member.node.json(self.places, &mut vec![member.name.clone()], &mut self.findings);
+        let value = member.node.json(self.line_index, &mut vec![member.name.clone()], &mut self.findings);
         if let Err(what) = Backup::read(&value, "chat") {
             self.report(member.node.at, &[&member.name], what);
         }
@@ -190,12 +190,13 @@ impl<'a> Reader<'a> {
                     nodes.extend(self.node(number, entry));
                 }
                 if nodes.len() == entries.len() {
-                    self.unique(entries, &nodes);
-                    self.encrypted_alike(entries, &nodes);
+                    self.check_unique(entries, &nodes);
+                    self.check_tls_consistent(entries, &nodes);
                 }
             }
             Some((list, _)) => {
-                let what = format!("expected a list with an object for each server, found {}", list.sort());
+                let what =
+                    format!("expected a list with an object for each server, found {}", list.type_name());
                 self.report(list.at, &["nodes"], what);
             }
             None if matches!(root.value, Value::Table(_)) => {
@@ -246,7 +247,7 @@ impl<'a> Reader<'a> {
         if let Some((before, at)) = before
             && before != now
         {
-            let line = self.places.line(*at);
+            let line = self.line_index.line(*at);
             let what = format!(
                 "differs from the value in line {line}; it must be the same for all servers of a cluster"
             );
@@ -260,21 +261,21 @@ impl<'a> Reader<'a> {
         let Some(members) = entry.members() else {
             let what = format!(
                 "expected an object with id, host, internalPort and clientPort, found {}",
-                entry.sort()
+                entry.type_name()
             );
             self.report(entry.at, &path, what);
             return None;
         };
         let known: [&[&str]; 8] =
             [&ID, &HOST, &INTERNAL_PORT, &CLIENT_PORT, &GROUP_TAG, &SECRET, &DISCOVERY_PORT, &TLS];
-        self.unknown(members, &path, &known);
+        self.check_field_names(members, &path, &known);
         self.common(members, &path);
-        let id = self.needed(entry, members, &path, ("id", &ID)).and_then(|member| self.id(&path, member));
-        let host = self.needed(entry, members, &path, ("host", &HOST));
+        let id = self.required(entry, members, &path, ("id", &ID)).and_then(|member| self.id(&path, member));
+        let host = self.required(entry, members, &path, ("host", &HOST));
         let host = host.and_then(|member| self.text(&path, member));
-        let internal = self.needed(entry, members, &path, ("internalPort", &INTERNAL_PORT));
+        let internal = self.required(entry, members, &path, ("internalPort", &INTERNAL_PORT));
         let internal_port = internal.and_then(|member| self.port(&path, member));
-        let client = self.needed(entry, members, &path, ("clientPort", &CLIENT_PORT));
+        let client = self.required(entry, members, &path, ("clientPort", &CLIENT_PORT));
         let client_port = client.and_then(|member| self.port(&path, member));
         let tls = match find(members, &TLS) {
             Some(member) => self.tls(&path, member),
@@ -300,7 +301,7 @@ impl<'a> Reader<'a> {
                 })
             }
             Value::Table(members) => {
-                self.unknown(members, &path, &[&CERTIFICATE, &KEY, &AUTHORITY]);
+                self.check_field_names(members, &path, &[&CERTIFICATE, &KEY, &AUTHORITY]);
                 let mut file = |name: &str, names: &[&str]| {
                     let found = find(members, names);
                     if found.is_none() {
@@ -323,7 +324,7 @@ impl<'a> Reader<'a> {
                 let what = format!(
                     "expected the folder of certificate.pem, key.pem and authority.pem, or \
                      {{\"certificate\": ..., \"key\": ..., \"authority\": ...}}, found {}",
-                    member.node.sort()
+                    member.node.type_name()
                 );
                 self.report(member.node.at, &path, what);
                 None
@@ -332,7 +333,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reports servers without TLS in a cluster where others use it, since they could not connect.
-    fn encrypted_alike(&mut self, entries: &[Node], nodes: &[ChatNode]) {
+    fn check_tls_consistent(&mut self, entries: &[Node], nodes: &[ChatNode]) {
         // After an earlier error, a node's TLS settings may be missing only because they were invalid.
         if !self.findings.is_empty() || nodes.iter().all(|node| node.tls.is_none()) {
             return;
@@ -345,7 +346,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn needed<'m>(
+    fn required<'m>(
         &mut self,
         entry: &Node,
         members: &'m [Member],
@@ -360,8 +361,8 @@ impl<'a> Reader<'a> {
     }
 
     /// Reports servers with the same id or the same address.
-    fn unique(&mut self, entries: &[Node], nodes: &[ChatNode]) {
-        let (mut ids, mut places) = (BTreeSet::new(), BTreeSet::new());
+    fn check_unique(&mut self, entries: &[Node], nodes: &[ChatNode]) {
+        let (mut ids, mut endpoints) = (BTreeSet::new(), BTreeSet::new());
         for (number, (entry, node)) in entries.iter().zip(nodes).enumerate() {
             let number = number.to_string();
             if !ids.insert(&node.id) {
@@ -369,7 +370,7 @@ impl<'a> Reader<'a> {
                 self.report(entry.at, &["nodes", &number, "id"], what);
             }
             for (name, port) in [("internalPort", node.internal_port), ("clientPort", node.client_port)] {
-                if !places.insert((&node.host, port)) {
+                if !endpoints.insert((&node.host, port)) {
                     let what = format!("{}:{port} is used more than once", node.host);
                     self.report(entry.at, &["nodes", &number, name], what);
                 }
@@ -380,7 +381,7 @@ impl<'a> Reader<'a> {
     fn clusters(&mut self, member: &Member) -> BTreeMap<String, Vec<String>> {
         let mut clusters = BTreeMap::new();
         let Some(members) = member.node.members() else {
-            let found = member.node.sort();
+            let found = member.node.type_name();
             let what =
                 format!("expected an object such as {{\"west\": [\"host:port\", ...]}}, found {found}");
             self.report(member.node.at, &["clusters"], what);
@@ -395,7 +396,7 @@ impl<'a> Reader<'a> {
 
     fn addresses(&mut self, path: &[&str], node: &Node) -> Vec<String> {
         let Value::List(entries) = &node.value else {
-            let what = format!("expected a list such as [\"host:port\", ...], found {}", node.sort());
+            let what = format!("expected a list such as [\"host:port\", ...], found {}", node.type_name());
             self.report(node.at, path, what);
             return Vec::new();
         };
@@ -410,19 +411,19 @@ impl<'a> Reader<'a> {
     }
 
     fn id(&mut self, path: &[&str], member: &Member) -> Option<String> {
-        let word = member.node.word().filter(|word| Nodes::agent(word).parse::<AgentId>().is_ok());
-        if word.is_none_or(str::is_empty) {
+        let scalar = member.node.scalar().filter(|scalar| Nodes::agent(scalar).parse::<AgentId>().is_ok());
+        if scalar.is_none_or(str::is_empty) {
             let what = "expected a number or a short name, of letters, digits and \"-_.\"";
             self.report(member.node.at, &[path, &[&member.name]].concat(), what);
         }
-        word.map(str::to_owned)
+        scalar.map(str::to_owned)
     }
 
     fn text(&mut self, path: &[&str], member: &Member) -> Option<String> {
         match &member.node.value {
             Value::Text(text) if !text.is_empty() => Some(text.clone()),
             _ => {
-                let what = format!("expected a non-empty string, found {}", member.node.sort());
+                let what = format!("expected a non-empty string, found {}", member.node.type_name());
                 self.report(member.node.at, &[path, &[&member.name]].concat(), what);
                 None
             }
@@ -430,8 +431,8 @@ impl<'a> Reader<'a> {
     }
 
     fn port(&mut self, path: &[&str], member: &Member) -> Option<u16> {
-        let found = member.node.word().unwrap_or(member.node.sort());
-        let port = member.node.word().and_then(|word| word.parse().ok()).filter(|port| *port != 0);
+        let found = member.node.scalar().unwrap_or(member.node.type_name());
+        let port = member.node.scalar().and_then(|scalar| scalar.parse().ok()).filter(|port| *port != 0);
         if port.is_none() {
             let what = format!("expected a port, a whole number from 1 to 65535, found {found}");
             self.report(member.node.at, &[path, &[&member.name]].concat(), what);
@@ -439,18 +440,18 @@ impl<'a> Reader<'a> {
         port
     }
 
-    fn unknown(&mut self, members: &[Member], path: &[&str], known: &[&[&str]]) {
+    fn check_field_names(&mut self, members: &[Member], path: &[&str], known: &[&[&str]]) {
         let mut seen = BTreeSet::new();
         for member in members {
             let field = [path, &[member.name.as_str()]].concat();
-            match known.iter().find(|names| names.contains(&plain(&member.name).as_str())) {
+            match known.iter().find(|names| names.contains(&normalize(&member.name).as_str())) {
                 None => {
                     let names: Vec<&str> = known.iter().map(|names| names[0]).collect();
                     let what =
                         format!("unknown field; expected one of {} (case does not matter)", names.join(", "));
-                    let finding = self.places.finding(member.at, &field, what);
+                    let finding = self.line_index.finding(member.at, &field, what);
                     // In the TLS settings, an unknown field is always an error.
-                    let is_about_tls = path.iter().any(|name| TLS.contains(&plain(name).as_str()));
+                    let is_about_tls = path.iter().any(|name| TLS.contains(&normalize(name).as_str()));
                     let to = if is_about_tls { &mut self.findings } else { &mut self.ignored };
                     to.push(finding);
                 }
@@ -465,12 +466,12 @@ impl<'a> Reader<'a> {
 }
 
 fn find<'m>(members: &'m [Member], names: &[&str]) -> Option<&'m Member> {
-    members.iter().find(|member| names.contains(&plain(&member.name).as_str()))
+    members.iter().find(|member| names.contains(&normalize(&member.name).as_str()))
 }
 
 /// Normalizes a name for comparisons.
-fn plain(name: &str) -> String {
-    name.chars().filter(|letter| !"-_".contains(*letter)).flat_map(char::to_lowercase).collect()
+fn normalize(name: &str) -> String {
+    name.chars().filter(|character| !"-_".contains(*character)).flat_map(char::to_lowercase).collect()
 }
 
 fn is_host_and_port(text: &str) -> bool {

@@ -60,7 +60,7 @@ impl Configuration {
                 ));
             }
             for ((shard, before), after) in before.iter().zip(after.values()) {
-                check_places(before, after)
+                check_positions(before, after)
                     .and_then(|()| check_holders(before, after, &log_of, &runs))
                     .map_err(|what| format!("{service}, shard {shard}: {what}"))?;
             }
@@ -111,7 +111,7 @@ impl Configuration {
     }
 }
 
-fn check_places(before: &[(&AgentId, &Entry)], after: &[(&AgentId, &Entry)]) -> Result<(), String> {
+fn check_positions(before: &[(&AgentId, &Entry)], after: &[(&AgentId, &Entry)]) -> Result<(), String> {
     let kind = |entry: &Entry| (entry.log.keeper(), entry.is_on_jetstream());
     for (id, entry) in before {
         if let Some((_, new)) = after.iter().find(|(_, new)| kind(new) != kind(entry)) {

@@ -8,23 +8,23 @@ use ovid_log::front::{FRONT, route};
 
 use super::{PART_ATTR, Part, SERVICE_FIELDS, Service, member_name, read_all, text};
 use crate::config::LOG_ATTR;
+use crate::config::errors::ErrorList;
 use crate::config::finding::Finding;
 use crate::config::log::JETSTREAM;
-use crate::config::mistakes::Mistakes;
 use crate::config::tree::{Member, Node, Value};
 
 /// The results of expansion that validation needs.
 #[derive(Debug, Default)]
 pub(in crate::config) struct Expanded {
     /// The invalid services. Their entries are not expanded and must not be validated further.
-    pub(in crate::config) wrong: BTreeSet<String>,
+    pub(in crate::config) invalid: BTreeSet<String>,
     /// The service that each generated agent came from.
     origins: BTreeMap<String, String>,
 }
 
 impl Expanded {
     /// Attributes errors in generated agents to their service, and removes the duplicates.
-    pub(in crate::config) fn bring_together(&self, findings: &mut Vec<Finding>) {
+    pub(in crate::config) fn merge_into_services(&self, findings: &mut Vec<Finding>) {
         if self.origins.is_empty() {
             return;
         }
@@ -40,12 +40,12 @@ impl Expanded {
 
 /// Expands all service entries in `root`.
 pub(in crate::config) fn expand(
-    mistakes: &mut Mistakes<'_>,
+    errors: &mut ErrorList<'_>,
     registry: &Registry,
     root: &mut Node,
 ) -> Expanded {
-    let (services, wrong) = read_all(mistakes, registry, root);
-    let mut expanded = Expanded { wrong, origins: BTreeMap::new() };
+    let (services, invalid) = read_all(errors, registry, root);
+    let mut expanded = Expanded { invalid, origins: BTreeMap::new() };
     if services.is_empty() {
         return expanded;
     }
@@ -61,7 +61,7 @@ pub(in crate::config) fn expand(
         fronts.insert(id, Fronts::on(&service.boxes));
     }
     for entry in &mut entries {
-        lead_to_fronts(mistakes, entry, &services, &mut fronts);
+        redirect_to_fronts(errors, entry, &services, &mut fronts);
     }
     for (id, fronts) in &fronts {
         entries.extend(
@@ -69,7 +69,7 @@ pub(in crate::config) fn expand(
                 .boxes
                 .iter()
                 .enumerate()
-                .filter_map(|(place, on)| Some(services[id].front(place, (*on)?, &fronts.ports))),
+                .filter_map(|(position, on)| Some(services[id].front(position, (*on)?, &fronts.ports))),
         );
     }
     let mut names: BTreeMap<String, usize> = BTreeMap::new();
@@ -81,7 +81,7 @@ pub(in crate::config) fn expand(
         if names[&entry.name] > 1 {
             let what =
                 format!("needs the name {:?} for one of its agents; rename the other entry", entry.name);
-            mistakes.report(services[part.as_str()].entry.at, &[&part], what);
+            errors.report(services[part.as_str()].entry.at, &[&part], what);
         }
         expanded.origins.insert(entry.name.clone(), part);
     }
@@ -108,7 +108,7 @@ impl Fronts {
     }
 
     /// The zero-based position of the front on the box `on`. Adds a front if the box has none.
-    fn place(&mut self, on: BoxAddress) -> usize {
+    fn position(&mut self, on: BoxAddress) -> usize {
         self.boxes.iter().position(|other| *other == Some(on)).unwrap_or_else(|| {
             self.boxes.push(Some(on));
             self.boxes.len() - 1
@@ -117,8 +117,8 @@ impl Fronts {
 }
 
 /// Redirects an entry's routes to services so that they target the fronts on the entry's own box.
-fn lead_to_fronts(
-    mistakes: &mut Mistakes<'_>,
+fn redirect_to_fronts(
+    errors: &mut ErrorList<'_>,
     entry: &mut Member,
     services: &BTreeMap<&str, Service<'_>>,
     fronts: &mut BTreeMap<&str, Fronts>,
@@ -137,7 +137,7 @@ fn lead_to_fronts(
                     service.kind,
                     service.name(0, service.shards[0][0])
                 );
-                mistakes.report(target.at, &[&id, "routes", &name, &target.name], what);
+                errors.report(target.at, &[&id, "routes", &name, &target.name], what);
                 continue;
             };
             if let Value::Number(port) = &target.node.value
@@ -146,8 +146,8 @@ fn lead_to_fronts(
                 fronts.ports.insert(Port(port));
             }
             // A missing or invalid box is reported later.
-            let place = on.map_or(0, |on| fronts.place(on));
-            target.name = front_name(&service.entry.name, place);
+            let position = on.map_or(0, |on| fronts.position(on));
+            target.name = front_name(&service.entry.name, position);
         }
         // Rebuild the node: the keys have changed, and large tables are indexed by key.
         route.node = Node::new(route.node.at, std::mem::replace(&mut route.node.value, Value::Null));
@@ -167,14 +167,14 @@ fn members_of<'n>(node: &'n mut Node, name: &str) -> impl Iterator<Item = &'n mu
     members.into_iter().flatten()
 }
 
-pub(super) fn front_name(service: &str, place: usize) -> String {
-    format!("{service}@{}", place + 1)
+pub(super) fn front_name(service: &str, position: usize) -> String {
+    format!("{service}@{}", position + 1)
 }
 
 impl Service<'_> {
     /// The name of a shard's member on the box at position `place`. Both numbers are zero-based.
-    fn name(&self, shard: usize, place: usize) -> String {
-        member_name(&self.entry.name, shard + 1, place + 1)
+    fn name(&self, shard: usize, position: usize) -> String {
+        member_name(&self.entry.name, shard + 1, position + 1)
     }
 
     /// The agents of a shard and their boxes: first the preferred leader, then the other voters, then the
@@ -184,9 +184,9 @@ impl Service<'_> {
         // JetStream needs no standbys for a handover, because new members read the stream.
         let log = self.entry.node.member("attrs").and_then(|attrs| attrs.node.member(LOG_ATTR));
         let has_standbys = self.is_replicated && log.is_none_or(|log| log.node.member(JETSTREAM).is_none());
-        let standbys = (0..self.boxes.len()).filter(|place| has_standbys && !voters.contains(place));
-        let places = voters.iter().copied().chain(standbys);
-        places.filter_map(|place| Some((self.name(shard, place), self.boxes[place]?))).collect()
+        let standbys = (0..self.boxes.len()).filter(|position| has_standbys && !voters.contains(position));
+        let positions = voters.iter().copied().chain(standbys);
+        positions.filter_map(|position| Some((self.name(shard, position), self.boxes[position]?))).collect()
     }
 
     /// The entries of all members of all shards.
@@ -236,7 +236,7 @@ impl Service<'_> {
     }
 
     /// The entry of a front.
-    fn front(&self, place: usize, on: BoxAddress, ports: &BTreeSet<Port>) -> Member {
+    fn front(&self, position: usize, on: BoxAddress, ports: &BTreeSet<Port>) -> Member {
         let only = BTreeSet::from([Port(1)]);
         let mut routes = Vec::new();
         for port in if ports.is_empty() { &only } else { ports } {
@@ -254,7 +254,7 @@ impl Service<'_> {
             self.new_member("attrs", Value::Table(vec![self.part(&part)])),
             self.new_member("routes", Value::Table(routes)),
         ];
-        self.new_member(&front_name(&self.entry.name, place), Value::Table(fields))
+        self.new_member(&front_name(&self.entry.name, position), Value::Table(fields))
     }
 
     pub(super) fn part(&self, part: &Part) -> Member {

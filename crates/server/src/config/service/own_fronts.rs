@@ -12,13 +12,13 @@ use ovid_log::front::route;
 
 use super::expand::front_name;
 use super::{PART_ATTR, Part, Service, text};
-use crate::config::mistakes::Mistakes;
+use crate::config::errors::ErrorList;
 use crate::config::tree::{Member, Node, Value};
 use crate::config::{BACKUP_ATTR, LOG_ATTR};
 
 impl Service<'_> {
     /// Validates the client addresses.
-    pub(super) fn check_addresses(&self, mistakes: &mut Mistakes<'_>) {
+    pub(super) fn check_addresses(&self, errors: &mut ErrorList<'_>) {
         let Some(sharding) = self.own_fronts else { return };
         let boxes = self.boxes.len();
         let hosts: BTreeSet<_> = self.boxes.iter().flatten().map(|on| on.ip()).collect();
@@ -39,7 +39,7 @@ impl Service<'_> {
                 }
                 _ => continue,
             };
-            mistakes.report(attr.node.at, &[&self.entry.name, "attrs", &attr.name], what);
+            errors.report(attr.node.at, &[&self.entry.name, "attrs", &attr.name], what);
         }
     }
 
@@ -47,21 +47,22 @@ impl Service<'_> {
     /// no fronts of its own.
     pub(super) fn with_own_fronts(&self, members: Vec<Member>) -> Vec<Member> {
         let Some(sharding) = &self.own_fronts else { return members };
-        let is_divided = self.shards.len() > 1;
+        let is_sharded = self.shards.len() > 1;
         let fronts = (0..self.boxes.len())
-            .filter(|_| is_divided)
-            .filter_map(|place| Some(self.own_front(sharding, place, self.boxes[place]?, &members)));
+            .filter(|_| is_sharded)
+            .filter_map(|position| Some(self.own_front(sharding, position, self.boxes[position]?, &members)));
         let member = |member: &Member| {
-            let place = self.place_of(member).unwrap_or_default();
-            let is_kept =
-                |name: &str| !is_divided || sharding.shared.contains(&name) || OF_LOG.contains(&name);
+            let position = self.position_of(member).unwrap_or_default();
+            let is_kept = |name: &str| {
+                !is_sharded || sharding.shared.contains(&name) || MEMBER_ONLY_ATTRS.contains(&name)
+            };
             let own: Vec<Member> = attrs(member)
                 .filter(|attr| is_kept(&attr.name))
-                .map(|attr| on_box(sharding, attr, place))
+                .map(|attr| on_box(sharding, attr, position))
                 .collect();
             let fields =
                 member.node.members().unwrap_or_default().iter().map(|field| match field.name.as_str() {
-                    "type" if is_divided => with_value(field, Value::Text(format!("{}{SHARD}", self.kind))),
+                    "type" if is_sharded => with_value(field, Value::Text(format!("{}{SHARD}", self.kind))),
                     "attrs" if field.node.members().is_some() => with_value(field, Value::Table(own.clone())),
                     _ => field.clone(),
                 });
@@ -70,9 +71,9 @@ impl Service<'_> {
         members.iter().map(member).chain(fronts).collect()
     }
 
-    fn own_front(&self, sharding: &OwnFronts, place: usize, on: BoxAddress, members: &[Member]) -> Member {
+    fn own_front(&self, sharding: &OwnFronts, position: usize, on: BoxAddress, members: &[Member]) -> Member {
         let target = |name: &str| self.new_member(name, Value::Number(PORT.to_string()));
-        let others = (0..self.boxes.len()).filter(|other| *other != place && self.boxes[*other].is_some());
+        let others = (0..self.boxes.len()).filter(|other| *other != position && self.boxes[*other].is_some());
         let others: Vec<Member> = others.map(|other| target(&front_name(&self.entry.name, other))).collect();
         let mut routes = vec![self.new_member("fronts", Value::Table(others))];
         for shard in 0..self.shards.len() {
@@ -80,7 +81,7 @@ impl Service<'_> {
                 members.iter().filter(|it| shard_of(it) == Some(shard + 1)).collect();
             // Prefer a voter on the same box: it can only fail together with the front.
             of_shard.sort_by_key(|member| {
-                self.place_of(member) != Some(place) || !self.shards[shard].contains(&place)
+                self.position_of(member) != Some(position) || !self.shards[shard].contains(&position)
             });
             for (rank, member) in (0..).zip(of_shard) {
                 routes.push(
@@ -89,21 +90,21 @@ impl Service<'_> {
             }
         }
         let part = self.part(&Part { service: self.entry.name.clone(), shard: None, leads: false });
-        let own = attrs(self.entry).filter(|attr| !OF_LOG.contains(&attr.name.as_str()));
+        let own = attrs(self.entry).filter(|attr| !MEMBER_ONLY_ATTRS.contains(&attr.name.as_str()));
         let fields = vec![
             self.new_member("type", Value::Text(format!("{}{FRONT}", self.kind))),
             self.new_member("box", Value::Text(on.to_string())),
             self.new_member(
                 "attrs",
-                Value::Table(own.map(|attr| on_box(sharding, attr, place)).chain([part]).collect()),
+                Value::Table(own.map(|attr| on_box(sharding, attr, position)).chain([part]).collect()),
             ),
             self.new_member("routes", Value::Table(routes)),
         ];
-        self.new_member(&front_name(&self.entry.name, place), Value::Table(fields))
+        self.new_member(&front_name(&self.entry.name, position), Value::Table(fields))
     }
 
     /// The position of a member's box in `boxes`.
-    fn place_of(&self, member: &Member) -> Option<usize> {
+    fn position_of(&self, member: &Member) -> Option<usize> {
         let on = text(&member.node.member("box")?.node)?;
         self.boxes.iter().position(|other| other.is_some_and(|other| other.to_string() == on))
     }
@@ -115,14 +116,14 @@ fn attrs(entry: &Member) -> impl Iterator<Item = &Member> {
 
 /// The shard of a member, starting at 1.
 fn shard_of(member: &Member) -> Option<usize> {
-    attrs(member).find(|attr| attr.name == PART_ATTR)?.node.member("shard")?.node.word()?.parse().ok()
+    attrs(member).find(|attr| attr.name == PART_ATTR)?.node.member("shard")?.node.scalar()?.parse().ok()
 }
 
 /// The value of an attribute for the box at position `place`. Picks that box's address from a list.
-fn on_box(sharding: &OwnFronts, attr: &Member, place: usize) -> Member {
+fn on_box(sharding: &OwnFronts, attr: &Member, position: usize) -> Member {
     match &attr.node.value {
         Value::List(all) if sharding.addresses.contains(&attr.name.as_str()) => {
-            Member { node: all[place].clone(), ..attr.clone() }
+            Member { node: all[position].clone(), ..attr.clone() }
         }
         _ => attr.clone(),
     }
@@ -133,5 +134,5 @@ fn with_value(member: &Member, value: Value) -> Member {
 }
 
 /// The attributes that only members have.
-const OF_LOG: [&str; 3] = [BACKUP_ATTR, LOG_ATTR, PART_ATTR];
+const MEMBER_ONLY_ATTRS: [&str; 3] = [BACKUP_ATTR, LOG_ATTR, PART_ATTR];
 const PORT: Port = Port(1);

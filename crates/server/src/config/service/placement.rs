@@ -9,15 +9,16 @@
 /// be usable.
 pub(super) fn placement(shards: u32, replicas: usize, usable: &[bool]) -> Vec<Vec<usize>> {
     let boxes = usable.len();
-    let mut all: Vec<Vec<usize>> = (0..shards as usize).map(|shard| places(shard, replicas, boxes)).collect();
+    let mut all: Vec<Vec<usize>> =
+        (0..shards as usize).map(|shard| positions(shard, replicas, boxes)).collect();
     drain(&mut all, usable);
     let mut leads = vec![0_u32; boxes];
-    let shard = |mut places: Vec<usize>| {
+    let shard = |mut positions: Vec<usize>| {
         // Any member can lead without moving data, so leaders may change when the service grows.
-        let leader = (0..places.len()).min_by_key(|member| leads[places[*member]]).unwrap_or_default();
-        places.swap(0, leader);
-        leads[places[0]] += 1;
-        places
+        let leader = (0..positions.len()).min_by_key(|member| leads[positions[*member]]).unwrap_or_default();
+        positions.swap(0, leader);
+        leads[positions[0]] += 1;
+        positions
     };
     all.into_iter().map(shard).collect()
 }
@@ -25,32 +26,33 @@ pub(super) fn placement(shards: u32, replicas: usize, usable: &[bool]) -> Vec<Ve
 /// Moves the members on unusable boxes to the least loaded boxes. All other members stay.
 fn drain(shards: &mut [Vec<usize>], usable: &[bool]) {
     let mut load = vec![0_u32; usable.len()];
-    shards.iter().flatten().for_each(|place| load[*place] += 1);
-    for places in shards {
-        while let Some(member) = places.iter().position(|place| !usable[*place]) {
-            let free = (0..usable.len()).filter(|place| usable[*place] && !places.contains(place));
-            let Some(place) = free.min_by_key(|place| load[*place]) else { break };
-            places[member] = place;
-            load[place] += 1;
+    shards.iter().flatten().for_each(|position| load[*position] += 1);
+    for positions in shards {
+        while let Some(member) = positions.iter().position(|position| !usable[*position]) {
+            let free =
+                (0..usable.len()).filter(|position| usable[*position] && !positions.contains(position));
+            let Some(position) = free.min_by_key(|position| load[*position]) else { break };
+            positions[member] = position;
+            load[position] += 1;
         }
     }
 }
 
 /// The boxes of one shard. Starts with the first `replicas` boxes, then adds the others one at a time.
-fn places(shard: usize, replicas: usize, boxes: usize) -> Vec<usize> {
+fn positions(shard: usize, replicas: usize, boxes: usize) -> Vec<usize> {
     if replicas == 1 {
         // A shard with a local log cannot move, so it has its own box.
         return vec![shard % boxes];
     }
-    let mut places: Vec<usize> = (0..replicas).collect();
+    let mut positions: Vec<usize> = (0..replicas).collect();
     for count in replicas + 1..=boxes {
         // Of the first n shards, the new box gets n * replicas / count members.
         let members = (shard + 1) * replicas / count;
         if members > shard * replicas / count {
-            places[(members + count) % replicas] = count - 1;
+            positions[(members + count) % replicas] = count - 1;
         }
     }
-    places
+    positions
 }
 
 #[cfg(test)]
@@ -60,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_box_more_replaces_at_most_one_member_of_a_shard_and_a_shard_more_none() {
+    fn adding_a_box_moves_at_most_one_member_per_shard_and_adding_a_shard_moves_none() {
         for replicas in 1..=5 {
             for boxes in replicas..=12 {
                 let sets = |shards, boxes| {
@@ -68,7 +70,7 @@ mod tests {
                     placement.map(BTreeSet::from_iter).collect::<Vec<BTreeSet<usize>>>()
                 };
                 let now = sets(32, boxes);
-                assert!(now.iter().all(|places| places.len() == replicas), "each on a box of its own");
+                assert!(now.iter().all(|positions| positions.len() == replicas), "each on a box of its own");
                 assert_eq!(sets(33, boxes)[..32], now);
                 for (before, after) in now.iter().zip(sets(32, boxes + 1)) {
                     assert!(after.difference(before).count() <= 1, "{before:?} {after:?}");
@@ -80,29 +82,31 @@ mod tests {
     #[test]
     fn only_the_members_of_a_drained_box_move() {
         for (boxes, drained) in (4..=9).flat_map(|boxes| (0..boxes).map(move |drained| (boxes, drained))) {
-            let usable: Vec<bool> = (0..boxes).map(|place| place != drained).collect();
+            let usable: Vec<bool> = (0..boxes).map(|position| position != drained).collect();
             for (before, after) in placement(16, 3, &vec![true; boxes]).iter().zip(placement(16, 3, &usable))
             {
                 let after = BTreeSet::from_iter(after);
                 assert!(after.len() == 3 && !after.contains(&drained), "{after:?}");
-                assert!(before.iter().all(|place| *place == drained || after.contains(place)));
+                assert!(before.iter().all(|position| *position == drained || after.contains(position)));
             }
         }
     }
 
     #[test]
-    fn boxes_have_and_lead_about_as_many_members_each() {
+    fn members_and_leaders_are_balanced_across_boxes() {
         for replicas in [1, 3, 5] {
             for boxes in replicas..=12 {
                 for shards in [1, 2, 3, 4, 6, 8, 12] {
                     let placement = placement(shards, replicas, &vec![true; boxes]);
                     let most = |of: &dyn Fn(&Vec<usize>) -> Vec<usize>| {
-                        let places: Vec<usize> = placement.iter().flat_map(of).collect();
-                        (0..boxes).map(|on| places.iter().filter(|place| **place == on).count()).max()
+                        let positions: Vec<usize> = placement.iter().flat_map(of).collect();
+                        (0..boxes)
+                            .map(|on| positions.iter().filter(|position| **position == on).count())
+                            .max()
                     };
                     let shards = shards as usize;
                     assert!(most(&Clone::clone) <= Some((shards * replicas).div_ceil(boxes) + 1));
-                    assert!(most(&|places| vec![places[0]]) <= Some(shards.div_ceil(boxes) + 1));
+                    assert!(most(&|positions| vec![positions[0]]) <= Some(shards.div_ceil(boxes) + 1));
                 }
             }
         }

@@ -7,26 +7,27 @@ const CHAT: &str = r#"{"chat": {"type": "messenger", "replicas": 2, "shards": 2,
 
 #[test]
 fn the_address_of_a_box_goes_to_its_front_or_without_shards_to_its_member() {
-    let entry = |text: &str, id: &str| right(text, Format::Json).agents[&id.parse().expect("an id")].clone();
+    let entry =
+        |text: &str, id: &str| parse_valid(text, Format::Json).agents[&id.parse().expect("an id")].clone();
     let (front, member) = (entry(CHAT, "chat@2"), entry(CHAT, "chat-2"));
     assert_eq!(front.attrs.0["clients"], "127.0.0.1:12");
     assert!(front.routes["1/1.1"].0.keys().all(|id| id.as_str() == "chat-2"), "its own member comes first");
     assert!(member.attrs.0.contains_key("limits") && !member.attrs.0.contains_key("clients"));
     let alone = entry(&CHAT.replace(r#""shards": 2,"#, ""), "chat-2");
     assert_eq!((alone.kind.as_str(), &alone.attrs.0["clients"]), ("messenger", &front.attrs.0["clients"]));
-    let configuration = right(CHAT, Format::Json);
-    assert_eq!(right(&configuration.to_line(), Format::Json), configuration);
+    let configuration = parse_valid(CHAT, Format::Json);
+    assert_eq!(parse_valid(&configuration.to_line(), Format::Json), configuration);
 }
 
 #[test]
-fn what_cannot_work_with_shards_is_reported_once() {
+fn settings_incompatible_with_shards_are_reported_once() {
     for (from, to, expected) in [
         (r#", "127.0.0.1:12""#, "", "one address for each of the 2 boxes"),
         (r#"["127.0.0.1:11", "127.0.0.1:12"]"#, r#""127.0.0.1:11""#, "cannot share a port"),
         (r#""limits""#, r#""quirks": true, "limits""#, "cannot serve the client of the class"),
         (r#""limits""#, r#""clusters": {}, "limits""#, "cannot know other clusters"),
     ] {
-        let wrong = wrong(&CHAT.replace(from, to));
-        assert!(wrong.len() == 1 && wrong[0].contains(expected), "{wrong:?}");
+        let found_errors = errors_of(&CHAT.replace(from, to));
+        assert!(found_errors.len() == 1 && found_errors[0].contains(expected), "{found_errors:?}");
     }
 }

@@ -30,7 +30,7 @@ fn shards(configuration: &Configuration) -> Vec<Vec<String>> {
 
 #[test]
 fn a_service_becomes_members_on_all_boxes_and_fronts() {
-    let configuration = right(&format!("{{{STORE}}}"), Format::Json);
+    let configuration = parse_valid(&format!("{{{STORE}}}"), Format::Json);
     assert_eq!(
         shards(&configuration),
         [
@@ -51,16 +51,16 @@ fn a_service_becomes_members_on_all_boxes_and_fronts() {
     let first = RouteTargets([("store-2.s2".parse().expect("an id"), Port(1))].into());
     assert_eq!((front.routes.len(), &front.routes["1/2.1"]), (16, &first));
     // Running boxes receive the expanded agents, so those must parse back to the same configuration.
-    assert_eq!(right(&configuration.to_line(), Format::Json), configuration);
+    assert_eq!(parse_valid(&configuration.to_line(), Format::Json), configuration);
 }
 
 #[test]
-fn the_members_of_one_shard_are_called_like_those_that_people_write() {
+fn a_single_shard_expands_to_the_same_members_as_a_manual_configuration() {
     let text = r#"{"log": {"type": "ledger", "replicas": 2, "boxes": ["127.0.0.1:1", "127.0.0.1:2"],
         "attrs": {"rows": true, "log": {"reads": "lease"}}}}"#;
     let by_hand = r#"{"log-1": {"type": "ledger", "box": "127.0.0.1:1", "attrs": {"rows": true,
         "log": {"reads": "lease", "members": ["log-1", "log-2"]}}}}"#;
-    let configuration = right(text, Format::Json);
+    let configuration = parse_valid(text, Format::Json);
     let ids: Vec<&str> = configuration.agents.keys().map(AgentId::as_str).collect();
     assert_eq!(ids, ["log-1", "log-2"], "its messages name no key, so it has no fronts");
     let by_hand: Value = serde_json::from_str(by_hand).expect("JSON");
@@ -71,11 +71,14 @@ fn the_members_of_one_shard_are_called_like_those_that_people_write() {
 #[test]
 fn without_replicas_each_shard_has_a_box_of_its_own() {
     let text = r#"{"s": {"type": "kvs", "shards": 2, "attrs": {"log": "local"}, "boxes": ["127.0.0.1:1", "127.0.0.1:2"]}}"#;
-    let configuration = right(text, Format::Json);
+    let configuration = parse_valid(text, Format::Json);
     assert_eq!(shards(&configuration), [["s-1"], ["s-2.s2"]]);
     assert_eq!(entry(&configuration, "s-2.s2").log, LogChoice::Local);
-    let wrong = wrong(&text.replace("\"shards\": 2", "\"shards\": 3"));
-    assert!(wrong.len() == 1 && wrong[0].contains("s.boxes: 3 shards need as many boxes"), "{wrong:?}");
+    let found_errors = errors_of(&text.replace("\"shards\": 2", "\"shards\": 3"));
+    assert!(
+        found_errors.len() == 1 && found_errors[0].contains("s.boxes: 3 shards need as many boxes"),
+        "{found_errors:?}"
+    );
 }
 
 #[test]
@@ -85,7 +88,7 @@ fn routes_to_a_service_lead_to_the_front_on_the_same_box() {
             "near": {{"type": "client", "box": "127.0.0.1:4032", "routes": {{"kvs": {{"store": 1}}}}}},
             "far": {{"type": "client", "box": "127.0.0.1:4099", "routes": {{"kvs": {{"store": 1}}}}}}}}"#
     );
-    let configuration = right(&text, Format::Json);
+    let configuration = parse_valid(&text, Format::Json);
     for (id, front) in [("near", "store@2"), ("far", "store@5")] {
         let client = entry(&configuration, id);
         let targets: Vec<&str> = client.routes["kvs"].0.keys().map(AgentId::as_str).collect();
@@ -94,16 +97,16 @@ fn routes_to_a_service_lead_to_the_front_on_the_same_box() {
 }
 
 /// The errors for a service with these fields.
-fn wrong_service(fields: &str) -> Vec<String> {
-    let findings = wrong(&format!("{{\"s\": {{{fields}}}}}"));
-    findings.into_iter().map(|finding| finding.split_once(": ").expect("a place").1.to_owned()).collect()
+fn errors_in_service(fields: &str) -> Vec<String> {
+    let findings = errors_of(&format!("{{\"s\": {{{fields}}}}}"));
+    findings.into_iter().map(|finding| finding.split_once(": ").expect("a position").1.to_owned()).collect()
 }
 
 #[test]
-fn what_cannot_be_is_said_at_its_place() {
+fn service_errors_name_their_field() {
     let boxes = r#""boxes": ["127.0.0.1:1", "127.0.0.1:2"]"#;
     let one = |fields: &str, what: &str| {
-        let found = wrong_service(fields);
+        let found = errors_in_service(fields);
         assert!(found.len() == 1 && found[0].contains(what), "{fields}: {found:?}");
     };
     one(&format!(r#""type": "kvs", "replicas": 3, {boxes}"#), "s.replicas: 3 replicas need as many boxes");
@@ -152,10 +155,10 @@ fn what_cannot_be_is_said_at_its_place() {
 }
 
 #[test]
-fn names_that_are_taken_and_routes_that_lead_nowhere_are_mistakes() {
-    let found = wrong(&format!(r#"{{{STORE}, "store-1": {{"type": "dummy", "box": "127.0.0.1:1"}}}}"#));
+fn name_collisions_and_ambiguous_routes_are_errors() {
+    let found = errors_of(&format!(r#"{{{STORE}, "store-1": {{"type": "dummy", "box": "127.0.0.1:1"}}}}"#));
     assert!(found.iter().any(|finding| finding.contains("store: needs the name \"store-1\"")), "{found:?}");
-    let found = wrong(
+    let found = errors_of(
         r#"{"log": {"type": "ledger", "replicas": 1, "boxes": ["127.0.0.1:1"]},
             "d": {"type": "dummy", "box": "127.0.0.1:1", "routes": {"all": {"log": 1}}}}"#,
     );
@@ -169,7 +172,7 @@ fn refusal(old: &str, new: &str, running: &[&str]) -> Option<String> {
         let text = ["A", "B", "C"].iter().zip(1..).fold(format!("{{{entries}}}"), |text, (name, port)| {
             text.replace(name, &format!("\"127.0.0.1:{port}\""))
         });
-        right(&text, Format::Json)
+        parse_valid(&text, Format::Json)
     };
     let runs = |on: BoxAddress| running.contains(&["A", "B", "C"][usize::from(on.port()) - 1]);
     read(old).check_change(&read(new), |_| None, runs).err()
@@ -227,7 +230,10 @@ fn changes_that_would_leave_data_behind_are_refused() {
 #[test]
 fn a_box_that_has_missed_a_configuration_accepts_the_voters_of_the_next_one() {
     let read = |boxes: &str| {
-        right(&format!(r#"{{"s": {{"type": "kvs", "replicas": 1, "boxes": [{boxes}]}}}}"#), Format::Json)
+        parse_valid(
+            &format!(r#"{{"s": {{"type": "kvs", "replicas": 1, "boxes": [{boxes}]}}}}"#),
+            Format::Json,
+        )
     };
     let (mut voter, mut log) = (LogMember::default(), LogStatus::default());
     (voter.name, voter.votes) = ("s-2".to_owned(), true);

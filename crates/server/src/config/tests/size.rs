@@ -12,32 +12,32 @@ fn line(count: usize, entry: impl Fn(usize) -> String) -> String {
     format!("{{{}}}", entries.join(", "))
 }
 
-fn mistakes(text: &str) -> usize {
+fn errors(text: &str) -> usize {
     within(LIMIT, || read(text, Format::Json, &registry()).expect_err("mistakes").len())
 }
 
 #[test]
-fn mistakes_in_one_long_line() {
+fn errors_in_one_long_line() {
     let text = line(30_000, |_| r#"{"type": "dummy", "box": "127.0.0.1:99999"}"#.to_owned());
-    assert_eq!(mistakes(&text), 30_000);
+    assert_eq!(errors(&text), 30_000);
 }
 
 #[test]
 fn unknown_attributes_of_one_agent() {
     let attrs = line(30_000, |number| number.to_string());
     let text = format!(r#"{{"a": {{"type": "dummy", "box": "127.0.0.1:4000", "attrs": {attrs}}}}}"#);
-    assert_eq!(mistakes(&text), 30_000);
+    assert_eq!(errors(&text), 30_000);
 }
 
 #[test]
-fn routes_to_nobody_among_many_agents() {
+fn unknown_route_targets_among_many_agents() {
     let nobody: Vec<String> = (0..10_000).map(|number| format!("\"b{number}\": 1")).collect();
     let routes = format!(r#", "routes": {{"all": {{{}}}}}"#, nobody.join(", "));
     let text = line(10_000, |number| {
         let routes = if number == 0 { routes.as_str() } else { "" };
         format!(r#"{{"type": "dummy", "box": "127.0.0.1:4000"{routes}}}"#)
     });
-    assert_eq!(mistakes(&text), 10_000);
+    assert_eq!(errors(&text), 10_000);
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn members_of_one_log() {
     let text = line(count, |_| {
         json!({"type": "ledger", "box": "127.0.0.1:4000", "attrs": {"log": log}}).to_string()
     });
-    let configuration = within(LIMIT, || right(&text, Format::Json));
+    let configuration = within(LIMIT, || parse_valid(&text, Format::Json));
     assert!(configuration.agents.values().all(|entry| entry.routes["log"].0.len() == count - 1));
 }
 
@@ -57,8 +57,8 @@ fn agents_and_boxes_of_one_grid() {
     let text =
         line(20_000, |number| format!(r#"{{"type": "dummy", "box": "127.0.{}.1:4000"}}"#, number % 200));
     let configuration = within(LIMIT, || {
-        let configuration = right(&text, Format::Json);
-        right(&configuration.to_line(), Format::Json)
+        let configuration = parse_valid(&text, Format::Json);
+        parse_valid(&configuration.to_line(), Format::Json)
     });
     assert_eq!(configuration.agents_by_box().len(), 200);
 }

@@ -20,7 +20,7 @@ use crate::reactor::start_clock;
 
 /// How long to keep reading output after the process has exited. Its background children may hold the pipe
 /// open.
-const LAST_OUTPUT: Duration = Duration::from_secs(1);
+const LAST_OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The size of the read buffer.
 const READ_BYTES: usize = 16 * 1024;
 
@@ -105,7 +105,7 @@ impl Process {
                 }
                 self.kill();
                 timed_out = true;
-                limit = Some(self.started.elapsed() + LAST_OUTPUT);
+                limit = Some(self.started.elapsed() + LAST_OUTPUT_TIMEOUT);
                 continue;
             }
             let [can_write, can_read, has_ended] = self.wait(left)?;
@@ -117,7 +117,7 @@ impl Process {
             }
             if has_ended && self.status.is_none() {
                 self.status = Some(self.child.wait()?);
-                limit = Some(self.started.elapsed() + LAST_OUTPUT);
+                limit = Some(self.started.elapsed() + LAST_OUTPUT_TIMEOUT);
             }
         }
         let exit = match self.status {

@@ -73,7 +73,7 @@ fn a_command_that_cannot_be_started_says_why() {
 }
 
 #[test]
-fn many_commands_run_at_a_time_and_all_others_get_their_turn() {
+fn commands_beyond_the_concurrency_limit_are_queued() {
     let poll = mio::Poll::new().expect("a poll");
     let waker = Arc::new(Waker::new(poll.registry(), mio::Token(0)).expect("a waker"));
     let mut commands = Commands::new(waker);

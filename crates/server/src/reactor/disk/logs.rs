@@ -10,7 +10,7 @@ use mio::Waker;
 use ovid_agent::{Read, Write};
 use ovid_store::{LogStore, Opened, StoreError};
 
-use super::{Answer, Job, Request};
+use super::{Job, Request, Response};
 use crate::server::LogId;
 
 #[derive(Debug, Default)]
@@ -24,15 +24,15 @@ impl Logs {
     pub(super) fn serve(
         mut self,
         requests: &Receiver<Vec<Request>>,
-        answers: &Sender<Answer>,
+        responses: &Sender<Response>,
         waker: &Waker,
     ) {
         while let Ok(first) = requests.recv() {
             let batch: Vec<Request> = first.into_iter().chain(requests.try_iter().flatten()).collect();
-            for answer in self.carry_out(batch) {
-                if let Err(TrySendError::Full(answer)) = answers.try_send(answer) {
+            for response in self.execute(batch) {
+                if let Err(TrySendError::Full(response)) = responses.try_send(response) {
                     let _ = waker.wake();
-                    if answers.send(answer).is_err() {
+                    if responses.send(response).is_err() {
                         return;
                     }
                 }
@@ -44,27 +44,29 @@ impl Logs {
     }
 
     /// Executes requests in order. Each log is synced once, at the end.
-    fn carry_out(&mut self, batch: Vec<Request>) -> Vec<Answer> {
-        let mut answers = Vec::new();
+    fn execute(&mut self, batch: Vec<Request>) -> Vec<Response> {
+        let mut responses = Vec::new();
         for request in batch {
             match request {
-                Request::Write { log, write } => self.write(log, &write, &mut answers),
-                Request::Read { log, read } => self.read(log, &read, &mut answers),
-                Request::Open { log, path, former } => answers.push(self.open(log, &path, former.as_deref())),
+                Request::Write { log, write } => self.write(log, &write, &mut responses),
+                Request::Read { log, read } => self.read(log, &read, &mut responses),
+                Request::Open { log, path, former } => {
+                    responses.push(self.open(log, &path, former.as_deref()));
+                }
                 Request::Delete(log) => self.delete(log),
                 Request::Run { log, job: Job(work) } => {
                     if let Some(Err(error)) = self.open.get_mut(&log).map(work) {
-                        self.fail(log, &error, &mut answers);
+                        self.fail(log, &error, &mut responses);
                     }
                 }
                 Request::Close(log) => {
-                    self.sync(&mut answers);
+                    self.sync(&mut responses);
                     self.open.remove(&log);
                 }
             }
         }
-        self.sync(&mut answers);
-        answers
+        self.sync(&mut responses);
+        responses
     }
 
     fn delete(&mut self, log: LogId) {
@@ -78,48 +80,48 @@ impl Logs {
     }
 
     /// Makes all writes durable.
-    fn sync(&mut self, answers: &mut Vec<Answer>) {
+    fn sync(&mut self, responses: &mut Vec<Response>) {
         for log in std::mem::take(&mut self.unsynced) {
             let Some(store) = self.open.get_mut(&log) else { continue };
             match store.sync() {
-                Ok(upto) => answers.push(Answer::Stored { log, upto }),
-                Err(error) => self.fail(log, &error, answers),
+                Ok(upto) => responses.push(Response::Stored { log, upto }),
+                Err(error) => self.fail(log, &error, responses),
             }
         }
     }
 
-    fn write(&mut self, log: LogId, write: &Write, answers: &mut Vec<Answer>) {
+    fn write(&mut self, log: LogId, write: &Write, responses: &mut Vec<Response>) {
         // If the log could not be opened, that failure has already been reported.
         let Some(store) = self.open.get_mut(&log) else { return };
         match store.write(write) {
             Ok(()) => drop(self.unsynced.insert(log)),
-            Err(error) => self.fail(log, &error, answers),
+            Err(error) => self.fail(log, &error, responses),
         }
     }
 
-    fn read(&mut self, log: LogId, read: &Read, answers: &mut Vec<Answer>) {
+    fn read(&mut self, log: LogId, read: &Read, responses: &mut Vec<Response>) {
         let Some(store) = self.open.get_mut(&log) else { return };
         match store.read(read) {
-            Ok(Some(found)) => answers.push(Answer::Found { log, found }),
+            Ok(Some(found)) => responses.push(Response::Found { log, found }),
             Ok(None) if matches!(read, Read::EndRows { .. }) => {}
             Ok(None) => {
                 warn!("disk: snapshot part requested out of order path={}", store.path().display());
             }
-            Err(error) => self.fail(log, &error, answers),
+            Err(error) => self.fail(log, &error, responses),
         }
     }
 
     /// Reports a failed store. The store stays open, because its folder must remain locked until the log is
     /// closed.
-    fn fail(&mut self, log: LogId, error: &StoreError, answers: &mut Vec<Answer>) {
+    fn fail(&mut self, log: LogId, error: &StoreError, responses: &mut Vec<Response>) {
         self.unsynced.remove(&log);
         if !matches!(error, StoreError::Failed { .. }) {
             error!("disk: failed why=\"{error}\"");
-            answers.push(Answer::Failed { log, why: error.to_string() });
+            responses.push(Response::Failed { log, why: error.to_string() });
         }
     }
 
-    fn open(&mut self, log: LogId, path: &Path, former: Option<&Path>) -> Answer {
+    fn open(&mut self, log: LogId, path: &Path, former: Option<&Path>) -> Response {
         let opened = match former {
             Some(former) => LogStore::open_importing_old_log(path, former),
             None => LogStore::open(path),
@@ -135,9 +137,9 @@ impl Logs {
                     warn!("disk: damaged path={} what=\"{fault}\"", path.display());
                 }
                 self.open.insert(log, store);
-                Answer::Opened { log, recovered }
+                Response::Opened { log, recovered }
             }
-            Err(error) => Answer::Failed { log, why: error.to_string() },
+            Err(error) => Response::Failed { log, why: error.to_string() },
         }
     }
 }
@@ -149,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_store_answers_writes_with_one_sync_and_reads_what_was_written_before() {
+    fn a_batch_shares_one_sync_and_reads_see_earlier_writes() {
         let folder = tempfile::tempdir().expect("a scratch folder");
         let (log, path) = (LogId(1), folder.path().join("box/a.store"));
         let append = |number: u64| {
@@ -159,30 +161,33 @@ mod tests {
         let read =
             Request::Read { log, read: Read::Entries { from: Index(1), upto: Index(9), bytes_max: 1000 } };
         let mut logs = Logs::default();
-        let answers = logs.carry_out(vec![
+        let responses = logs.execute(vec![
             Request::Open { log, path: path.clone(), former: None },
             append(1),
             read,
             append(2),
         ]);
-        let [Answer::Opened { recovered, .. }, Answer::Found { found, .. }, Answer::Stored { upto, .. }] =
-            &answers[..]
+        let [
+            Response::Opened { recovered, .. },
+            Response::Found { found, .. },
+            Response::Stored { upto, .. },
+        ] = &responses[..]
         else {
-            panic!("{answers:?}")
+            panic!("{responses:?}")
         };
         assert_eq!((recovered.last, *upto), (Index(0), Lsn(2)));
         assert!(matches!(found, Found::Entries { entries, .. } if entries.len() == 1));
         // After an invalid write, later requests get no response.
-        let answers = logs.carry_out(vec![append(7), append(3)]);
+        let responses = logs.execute(vec![append(7), append(3)]);
         assert!(
-            matches!(&answers[..], [Answer::Failed { why, .. }] if why.contains("entry 7")),
-            "{answers:?}"
+            matches!(&responses[..], [Response::Failed { why, .. }] if why.contains("entry 7")),
+            "{responses:?}"
         );
-        let busy = logs.carry_out(vec![Request::Open { log: LogId(2), path: path.clone(), former: None }]);
-        assert!(matches!(&busy[..], [Answer::Failed { why, .. }] if why.contains("in use")), "{busy:?}");
+        let busy = logs.execute(vec![Request::Open { log: LogId(2), path: path.clone(), former: None }]);
+        assert!(matches!(&busy[..], [Response::Failed { why, .. }] if why.contains("in use")), "{busy:?}");
         let again =
-            logs.carry_out(vec![Request::Close(log), Request::Open { log: LogId(3), path, former: None }]);
-        let [Answer::Opened { recovered, .. }] = &again[..] else { panic!("{again:?}") };
+            logs.execute(vec![Request::Close(log), Request::Open { log: LogId(3), path, former: None }]);
+        let [Response::Opened { recovered, .. }] = &again[..] else { panic!("{again:?}") };
         assert_eq!((recovered.first, recovered.last), (Index(1), Index(2)));
     }
 }

@@ -19,21 +19,21 @@ use tokio::sync::watch;
 use tokio::time::{Instant, interval_at, timeout};
 use tokio_rustls::TlsAcceptor;
 
+use super::linger::LingeringStream;
 use super::port::Port;
 use super::request;
-use super::wire::Wire;
 use crate::reactor::socket::enable_keepalive;
 
 /// How long a client may take for the TLS handshake.
-const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a client may take to send a request's headers, counted from the last response. This is therefore
 /// also the idle timeout.
-const HEAD_MAX: Duration = Duration::from_secs(30);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// An idle HTTP/2 connection is closed after one to two of these intervals.
-const IDLE_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// A client that accepts no data for this long has either disappeared or stopped reading.
 #[cfg(target_os = "linux")]
-const STALL_MS_MAX: u32 = 60_000;
+const STALL_TIMEOUT_MS: u32 = 60_000;
 /// The maximum size of a request's headers, and of the connection's own send buffer.
 const BUFFER_BYTES: usize = 64 * 1024;
 
@@ -61,8 +61,8 @@ pub(super) async fn serve(
     let served = match set_up(stream) {
         Ok((stream, at)) => {
             let client = Client::new(port, at, peer);
-            let wire = Wire::new(stream, Arc::clone(&client.has_unread));
-            client.agree(wire, peer, closing).await
+            let wire = LingeringStream::new(stream, Arc::clone(&client.has_unread));
+            client.handshake(wire, peer, closing).await
         }
         Err(error) => Err(error),
     };
@@ -76,7 +76,7 @@ fn set_up(stream: mio::net::TcpStream) -> io::Result<(TcpStream, SocketAddr)> {
     stream.set_nodelay(true)?;
     enable_keepalive(&stream)?;
     #[cfg(target_os = "linux")]
-    rustix::net::sockopt::set_tcp_user_timeout(&stream, STALL_MS_MAX)?;
+    rustix::net::sockopt::set_tcp_user_timeout(&stream, STALL_TIMEOUT_MS)?;
     let at = stream.local_addr()?;
     Ok((TcpStream::from_std(stream.into())?, at))
 }
@@ -88,15 +88,15 @@ impl Client {
     }
 
     /// Performs the TLS handshake if the port uses TLS, then serves the client.
-    async fn agree(
+    async fn handshake(
         self: Arc<Self>,
-        stream: Wire,
+        stream: LingeringStream,
         peer: SocketAddr,
         closing: watch::Receiver<()>,
     ) -> io::Result<()> {
         let Some(tls) = self.port.tls.clone() else { return self.serve(stream, closing).await };
-        let agreed = timeout(HANDSHAKE_MAX, TlsAcceptor::from(tls).accept(stream)).await;
-        match agreed.unwrap_or_else(|late| Err(late.into())) {
+        let accepted = timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(tls).accept(stream)).await;
+        match accepted.unwrap_or_else(|late| Err(late.into())) {
             Ok(stream) => self.serve(stream, closing).await,
             Err(error) => {
                 let mut so_far = self.port.handshakes_failed.fetch_add(1, Ordering::Relaxed);
@@ -123,16 +123,16 @@ impl Client {
         builder
             .http1()
             .timer(TokioTimer::new())
-            .header_read_timeout(HEAD_MAX)
+            .header_read_timeout(HEADER_TIMEOUT)
             .max_buf_size(BUFFER_BYTES)
             .http2()
             .timer(TokioTimer::new())
-            .keep_alive_interval(HEAD_MAX)
-            .keep_alive_timeout(HEAD_MAX)
+            .keep_alive_interval(HEADER_TIMEOUT)
+            .keep_alive_timeout(HEADER_TIMEOUT)
             .max_send_buf_size(BUFFER_BYTES);
         let connection = builder.serve_connection(TokioIo::new(stream), TowerToHyperService::new(app));
         let mut connection = pin!(connection);
-        let mut check = interval_at(Instant::now() + IDLE_MAX, IDLE_MAX);
+        let mut check = interval_at(Instant::now() + IDLE_TIMEOUT, IDLE_TIMEOUT);
         let (mut seen, mut is_ending) = (0, false);
         loop {
             tokio::select! {

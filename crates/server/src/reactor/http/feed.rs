@@ -40,7 +40,7 @@ struct State {
 #[derive(Clone, Copy, Debug)]
 enum End {
     Complete,
-    BrokenOff,
+    Aborted,
 }
 
 impl Feed {
@@ -92,7 +92,7 @@ impl FeedWriter {
 
 impl Drop for FeedWriter {
     fn drop(&mut self) {
-        self.0.end(End::BrokenOff);
+        self.0.end(End::Aborted);
     }
 }
 
@@ -106,9 +106,7 @@ impl FeedReader {
         }
         match state.end {
             Some(End::Complete) => Poll::Ready(None),
-            Some(End::BrokenOff) => {
-                Poll::Ready(Some(Err(io::Error::other("the agent aborted the response"))))
-            }
+            Some(End::Aborted) => Poll::Ready(Some(Err(io::Error::other("the agent aborted the response")))),
             None => {
                 state.reader = Some(context.waker().clone());
                 Poll::Pending

@@ -29,7 +29,7 @@ use crate::reactor::tls::AnyCertificate;
 use crate::server::WorkId;
 
 /// The maximum number of requests in flight.
-const SENT_MAX: usize = 256;
+const IN_FLIGHT_MAX: usize = 256;
 /// The maximum number of unfinished requests, including queued ones.
 const OPEN_MAX: usize = 8192;
 
@@ -48,7 +48,7 @@ type Fetched = (WorkId, Done);
 impl Fetches {
     pub(super) fn new(runtime: Handle, waker: Arc<Waker>) -> Self {
         // The channel has room for the results of all open requests, so the HTTP thread never blocks.
-        let (results, permits) = (bounded(OPEN_MAX), Arc::new(Semaphore::new(SENT_MAX)));
+        let (results, permits) = (bounded(OPEN_MAX), Arc::new(Semaphore::new(IN_FLIGHT_MAX)));
         Self { runtime, waker, results, open: 0, permits }
     }
 

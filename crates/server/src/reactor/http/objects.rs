@@ -31,11 +31,11 @@ impl HttpConnector for ObjectConnector {
         let mut tcp = connect::HttpConnector::new();
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
-        tcp.set_connect_timeout(Some(CONNECT_MAX));
+        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
         let connector = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1();
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(IDLE_MAX)
+            .pool_idle_timeout(IDLE_TIMEOUT)
             .build(connector.wrap_connector(tcp));
         Ok(HttpClient::new(ObjectClient(client)))
     }
@@ -49,12 +49,12 @@ impl HttpService for ObjectClient {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let late = |_| HttpError::new_boxed(HttpErrorKind::Timeout, "the store does not answer".into());
         let sending = Duration::from_secs(request.body().content_length() as u64 / BYTES_PER_S_MIN);
-        let response = timeout(SILENCE_MAX + sending, self.0.request(request)).await.map_err(late)?;
+        let response = timeout(RESPONSE_TIMEOUT + sending, self.0.request(request)).await.map_err(late)?;
         // The library retries after this kind of error, and all our requests are safe to retry.
         let (head, body) =
             response.map_err(|error| HttpError::new(HttpErrorKind::Request, error))?.into_parts();
         let (mut body, mut bytes) = (Limited::new(body, BODY_BYTES_MAX), Vec::new());
-        while let Some(frame) = timeout(SILENCE_MAX, body.frame()).await.map_err(late)? {
+        while let Some(frame) = timeout(RESPONSE_TIMEOUT, body.frame()).await.map_err(late)? {
             let frame = frame.map_err(|error| HttpError::new_boxed(HttpErrorKind::Interrupted, error))?;
             bytes.extend_from_slice(&frame.into_data().unwrap_or_default());
         }
@@ -62,9 +62,9 @@ impl HttpService for ObjectClient {
     }
 }
 
-const CONNECT_MAX: Duration = Duration::from_secs(5);
-const IDLE_MAX: Duration = Duration::from_secs(15);
-const SILENCE_MAX: Duration = Duration::from_secs(20);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// A slower upload times out.
 const BYTES_PER_S_MIN: u64 = 32 * 1024;
 /// A log's storage cannot hold a row larger than this.

@@ -14,7 +14,7 @@ use tower_http::cors::{AllowHeaders, AllowMethods, AllowOrigin, CorsLayer};
 use super::request::Event;
 
 /// The upper bound on a port's connection limit, regardless of the agent's settings.
-const CONNECTIONS_MOST: usize = 65_536;
+const CONNECTIONS_MAX: usize = 65_536;
 
 #[derive(Debug)]
 pub(super) struct Port {
@@ -40,14 +40,14 @@ impl Port {
         events: Sender<Event>,
         waker: Arc<Waker>,
     ) -> Self {
-        let places = places(&settings);
+        let capacity = capacity(&settings);
         Self {
             cors: cors(&settings.access.origins),
             settings,
             tls,
-            connections: Arc::new(Semaphore::new(places)),
+            connections: Arc::new(Semaphore::new(capacity)),
             is_full: AtomicBool::new(false),
-            requests: Arc::new(Semaphore::new(places)),
+            requests: Arc::new(Semaphore::new(capacity)),
             events,
             waker,
             handshakes_failed: AtomicU64::new(0),
@@ -56,16 +56,16 @@ impl Port {
 
     /// The capacity of the event channel: two events per request.
     pub(super) fn events_max(settings: &HttpSettings) -> usize {
-        2 * places(settings)
+        2 * capacity(settings)
     }
 
     /// Acquires a connection slot. If none is free, the event loop is woken when a connection closes.
-    pub(super) fn place(&self) -> Option<OwnedSemaphorePermit> {
-        let place = || Arc::clone(&self.connections).try_acquire_owned().ok();
-        let found = place().or_else(|| {
+    pub(super) fn permit(&self) -> Option<OwnedSemaphorePermit> {
+        let permit = || Arc::clone(&self.connections).try_acquire_owned().ok();
+        let found = permit().or_else(|| {
             self.is_full.store(true, Ordering::SeqCst);
             // Try again: a connection may have closed just before the flag was set.
-            place()
+            permit()
         });
         if found.is_some() {
             self.is_full.store(false, Ordering::SeqCst);
@@ -79,8 +79,8 @@ impl Port {
     }
 
     /// Releases the slot of a closed connection.
-    pub(super) fn release(&self, place: OwnedSemaphorePermit) {
-        drop(place);
+    pub(super) fn release(&self, permit: OwnedSemaphorePermit) {
+        drop(permit);
         if self.is_full.swap(false, Ordering::SeqCst) {
             let _ = self.waker.wake();
         }
@@ -93,8 +93,8 @@ impl Port {
     }
 }
 
-fn places(settings: &HttpSettings) -> usize {
-    settings.connections_max.clamp(1, CONNECTIONS_MOST)
+fn capacity(settings: &HttpSettings) -> usize {
+    settings.connections_max.clamp(1, CONNECTIONS_MAX)
 }
 
 fn cors(origins: &[String]) -> Option<CorsLayer> {

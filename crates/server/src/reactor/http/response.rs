@@ -16,7 +16,7 @@ use ovid_agent::{EVENT_STREAM, seldom};
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::feed::FeedReader;
-use super::request::{Answer, Call};
+use super::request::{AgentResponse, Call};
 
 /// An idle server-sent event stream gets a comment line at this interval, so that proxies keep the connection
 /// open.
@@ -24,18 +24,18 @@ const COMMENT_EVERY: Duration = Duration::from_secs(15);
 const COMMENT: &[u8] = b":\n";
 
 /// Headers that the host sets itself.
-const OF_THE_CONNECTION: [HeaderName; 4] = [CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING, UPGRADE];
+const HOST_HEADERS: [HeaderName; 4] = [CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING, UPGRADE];
 
 /// The number of invalid headers and status codes that agents have produced.
 static INVALID: AtomicU64 = AtomicU64::new(0);
 
 /// Builds the HTTP response. Invalid headers are omitted, and an invalid status becomes 500.
-pub(super) fn build(answer: Answer, call: Call) -> Response {
-    let Answer { response, rest } = answer;
+pub(super) fn build(answer: AgentResponse, call: Call) -> Response {
+    let AgentResponse { response, rest } = answer;
     let mut headers = HeaderMap::with_capacity(response.headers.len());
     for (name, value) in &response.headers {
         match (HeaderName::from_bytes(name.as_bytes()), HeaderValue::from_bytes(value.as_bytes())) {
-            (Ok(name), _) if OF_THE_CONNECTION.contains(&name) => {}
+            (Ok(name), _) if HOST_HEADERS.contains(&name) => {}
             (Ok(name), Ok(value)) => drop(headers.append(name, value)),
             _ => warn_invalid(&format!("header {name:?}")),
         }

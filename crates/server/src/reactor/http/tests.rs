@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::client::Client;
 use super::feed::{self, FeedWriter};
 use super::port::Port;
-use super::request::{Answer, Event, Passed};
+use super::request::{AgentResponse, Event, PendingRequest};
 
 /// The client's end of a connection, and the event loop's end of its port.
 struct Connection {
@@ -57,10 +57,10 @@ impl Connection {
         String::from_utf8(received).expect("UTF-8")
     }
 
-    async fn next_request(&self) -> Passed {
+    async fn next_request(&self) -> PendingRequest {
         loop {
             match self.events.try_recv() {
-                Ok(Event::Request(passed)) => return *passed,
+                Ok(Event::Request(pending)) => return *pending,
                 Ok(Event::Closed(_)) => panic!("expected a request, got a close event"),
                 Err(_) => sleep(Duration::from_millis(1)).await,
             }
@@ -71,7 +71,7 @@ impl Connection {
     async fn open_events(&mut self) -> FeedWriter {
         self.send("GET / HTTP/1.1\r\nhost: localhost\r\n\r\n").await;
         let (writer, reader) = feed::open();
-        let answer = Answer { response: HttpResponse::events(), rest: Some(reader) };
+        let answer = AgentResponse { response: HttpResponse::events(), rest: Some(reader) };
         self.next_request().await.answer.send(answer).expect("the client waits");
         self.receive("\r\n\r\n").await;
         writer
@@ -79,7 +79,7 @@ impl Connection {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_does_not_finish_its_head_is_dropped() {
+async fn a_client_that_does_not_finish_its_headers_is_dropped() {
     for part in ["", "GET / HTTP/1.1\r\nhost: local"] {
         let (mut connection, begun) = (Connection::open(), Instant::now());
         connection.send(part).await;
@@ -89,7 +89,7 @@ async fn a_client_that_does_not_finish_its_head_is_dropped() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_body_may_take_long_if_it_is_long() {
+async fn the_body_timeout_grows_with_the_bytes_received() {
     for (bytes_each_second, is_refused) in [(2000, false), (500, true)] {
         let mut connection = Connection::open();
         connection.send("POST / HTTP/1.1\r\nhost: localhost\r\ncontent-length: 200000\r\n\r\n").await;
@@ -124,24 +124,24 @@ async fn a_stream_of_events_gets_comments_but_never_within_a_line() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_connection_with_http_2_ends_some_time_after_its_last_request() {
+async fn an_idle_http_2_connection_is_closed() {
     let (mut connection, begun) = (Connection::open(), Instant::now());
     // The HTTP/2 preface and an empty SETTINGS frame.
     connection.send("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await;
-    let mut said_goodbye = false;
+    let mut got_goaway = false;
     let mut head = [0; 9];
     while connection.client.read_exact(&mut head).await.is_ok() {
         let mut payload = vec![0; usize::from(head[1]) << 8 | usize::from(head[2])];
         connection.client.read_exact(&mut payload).await.expect("a whole frame");
         let (kind, flags) = (head[3], head[4]);
-        said_goodbye |= kind == GOAWAY;
+        got_goaway |= kind == GOAWAY;
         if kind == PING && flags == 0 {
             head[4] = 1;
             let answer = [&head[..], &payload].concat();
             let _ = connection.client.write_all(&answer).await;
         }
     }
-    assert!(said_goodbye);
+    assert!(got_goaway);
     assert_eq!(begun.elapsed().as_secs(), 60);
 }
 

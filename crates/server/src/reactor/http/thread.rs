@@ -10,10 +10,10 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 /// How long pending responses may take to be sent at shutdown.
-const FLUSH_MAX: Duration = Duration::from_secs(3);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The maximum number of concurrent DNS lookups.
-const LOOK_UPS_MAX: usize = 16;
+const LOOKUPS_MAX: usize = 16;
 
 /// The event loop's handle to the HTTP thread. Dropping it waits briefly for all connections to close.
 #[derive(Debug)]
@@ -27,11 +27,8 @@ pub(super) struct HttpThread {
 
 impl HttpThread {
     pub(super) fn start() -> anyhow::Result<Self> {
-        let runtime = Builder::new_current_thread()
-            .enable_io()
-            .enable_time()
-            .max_blocking_threads(LOOK_UPS_MAX)
-            .build();
+        let runtime =
+            Builder::new_current_thread().enable_io().enable_time().max_blocking_threads(LOOKUPS_MAX).build();
         let runtime = runtime.context("cannot start the HTTP runtime")?;
         let handle = runtime.handle().clone();
         let (alive, all_ended) = mpsc::channel(1);
@@ -63,7 +60,7 @@ fn spawn(
     thread::Builder::new().name("http".into()).spawn(move || {
         runtime.block_on(async {
             let _ = stopped.await;
-            let _ = timeout(FLUSH_MAX, all_ended.recv()).await;
+            let _ = timeout(FLUSH_TIMEOUT, all_ended.recv()).await;
         });
         // Do not wait for DNS lookups, which can take long.
         runtime.shutdown_background();

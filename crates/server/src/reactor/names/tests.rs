@@ -34,7 +34,7 @@ fn all_addresses_are_tried_and_changes_are_noticed() {
 }
 
 #[test]
-fn a_name_is_looked_up_at_growing_intervals_and_soon_again_after_a_pause() {
+fn lookups_back_off_and_the_backoff_resets_when_idle() {
     let mut host = Host::new("a".into());
     let mut now = Time::ZERO + SECOND;
     let mut look_ups = 0;
@@ -43,10 +43,10 @@ fn a_name_is_looked_up_at_growing_intervals_and_soon_again_after_a_pause() {
         now = now + SECOND / 4;
     }
     assert!((8..=11).contains(&look_ups), "{look_ups} in two minutes");
-    now = now + PAUSE_MAX * 3;
-    assert!(host.is_due(now) && !host.is_due(now) && host.is_due(now + PAUSE_MIN));
-    host.is_looked_up = true;
-    assert!(!host.is_due(now + PAUSE_MAX), "a lookup is already in progress");
+    now = now + BACKOFF_MAX * 3;
+    assert!(host.is_due(now) && !host.is_due(now) && host.is_due(now + BACKOFF_MIN));
+    host.is_lookup_running = true;
+    assert!(!host.is_due(now + BACKOFF_MAX), "a lookup is already in progress");
 }
 
 /// The fake DNS table for the test below.
@@ -71,7 +71,7 @@ impl Running {
     fn start(text: &str, on: &str, place: IpAddr) -> Self {
         TABLE.lock().expect("not poisoned").insert(on.split(':').next().expect("a host").into(), place);
         let address = BoxAddress::read(on).expect("an address");
-        let configuration = read(text, Format::Json, &ovid::agent::Registry::builtin()).expect("right");
+        let configuration = read(text, Format::Json, &ovid::agent::Registry::builtin()).expect("valid");
         let control = configuration.settings_of(address).control.expect("it is set");
         let links = LinkSettings {
             roster: Roster::of_box(address).with_place(address.ip(), &[place]),
@@ -88,8 +88,9 @@ impl Running {
             connections_max: 16,
             tracing: false,
         };
-        let doors = ListenAddresses { links: SocketAddr::new(place, address.port()), masters: Some(control) };
-        let mut reactor = Reactor::new(&doors).expect("free ports");
+        let addresses =
+            ListenAddresses { links: SocketAddr::new(place, address.port()), masters: Some(control) };
+        let mut reactor = Reactor::new(&addresses).expect("free ports");
         reactor.look_up_by(by_table);
         let setup = BoxSetup {
             address,

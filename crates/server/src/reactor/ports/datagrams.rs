@@ -50,7 +50,7 @@ impl Datagrams {
     }
 
     /// Records that the socket is readable.
-    pub(super) fn note_ready(&mut self) {
+    pub(super) fn mark_ready(&mut self) {
         self.ready = true;
     }
 
@@ -69,7 +69,7 @@ impl Datagrams {
                     self.ready = false;
                     return None;
                 }
-                Err(error) => self.note_failure("receive", &error),
+                Err(error) => self.log_failure("receive", &error),
             }
         }
         None
@@ -78,11 +78,11 @@ impl Datagrams {
     /// Sends a datagram, or drops it if it cannot be sent immediately.
     pub(super) fn send(&mut self, to: SocketAddr, bytes: &[u8]) {
         if let Err(error) = self.socket.send_to(bytes, to) {
-            self.note_failure("send", &error);
+            self.log_failure("send", &error);
         }
     }
 
-    fn note_failure(&mut self, what: &str, error: &io::Error) {
+    fn log_failure(&mut self, what: &str, error: &io::Error) {
         if seldom::should_log(&mut self.failures) {
             let so_far = self.failures;
             warn!("reactor: cannot {what} a datagram why=\"{error}\" so_far={so_far}");

@@ -79,11 +79,11 @@ fn connect(database: &Database) -> anyhow::Result<Client> {
         config.application_name("ovid");
     }
     if config.get_connect_timeout().is_none() {
-        config.connect_timeout(SILENCE);
+        config.connect_timeout(NETWORK_TIMEOUT);
     }
     // Without keepalives and a TCP timeout, a thread would wait for hours on a dead machine.
-    config.keepalives_idle(SILENCE).keepalives_interval(SILENCE).keepalives_retries(3);
-    config.tcp_user_timeout(4 * SILENCE).notice_callback(drop);
+    config.keepalives_idle(NETWORK_TIMEOUT).keepalives_interval(NETWORK_TIMEOUT).keepalives_retries(3);
+    config.tcp_user_timeout(4 * NETWORK_TIMEOUT).notice_callback(drop);
     let tls = MakeRustlsConnect::new(match verification {
         Verification::None => client_tls(&ServerCertificate::Any)?,
         Verification::System => client_tls(&ServerCertificate::OfHost)?,
@@ -111,4 +111,4 @@ fn values(row: &Row) -> Result<Vec<SqlValue>, postgres::Error> {
     values.collect()
 }
 
-const SILENCE: Duration = Duration::from_secs(5);
+const NETWORK_TIMEOUT: Duration = Duration::from_secs(5);

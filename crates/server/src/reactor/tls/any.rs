@@ -18,8 +18,8 @@ impl Default for AnyCertificate {
 impl ServerCertVerifier for AnyCertificate {
     fn verify_server_cert(
         &self,
-        _first: &CertificateDer<'_>,
-        _between: &[CertificateDer<'_>],
+        _end_entity: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
         _name: &ServerName<'_>,
         _ocsp: &[u8],
         _now: UnixTime,

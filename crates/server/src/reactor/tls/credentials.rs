@@ -31,16 +31,16 @@ pub struct Credentials {
     /// For all outgoing connections.
     out: Arc<ClientConfig>,
     links: bool,
-    own: Own,
+    own: OwnCertificate,
 }
 
 /// This server's certificate, and the verifiers that other servers would apply to it.
 #[derive(Clone, Debug)]
-struct Own {
+struct OwnCertificate {
     path: PathBuf,
     chain: Vec<CertificateDer<'static>>,
-    as_dialled: Arc<NameVerifier>,
-    as_dialling: Arc<dyn ClientCertVerifier>,
+    server_verifier: Arc<NameVerifier>,
+    client_verifier: Arc<dyn ClientCertVerifier>,
 }
 
 impl Credentials {
@@ -66,7 +66,7 @@ impl Credentials {
                 .build()
                 .context("tls.authority")?;
         let servers = Arc::new(NameVerifier::new(servers, &settings.names)?);
-        let as_dialling = Arc::clone(&boxes);
+        let client_verifier = Arc::clone(&boxes);
         let own_chain = chain.clone();
         let own = "tls.certificate and tls.key";
         let ports = server()?.with_no_client_auth().with_single_cert(chain.clone(), key.clone_key());
@@ -82,7 +82,7 @@ impl Credentials {
             links_in: Arc::new(links_in.context(own)?),
             out: Arc::new(out.context(own)?),
             links: settings.links,
-            own: Own { path, chain: own_chain, as_dialled: servers, as_dialling },
+            own: OwnCertificate { path, chain: own_chain, server_verifier: servers, client_verifier },
         })
     }
 
@@ -92,13 +92,15 @@ impl Credentials {
     /// that peers dial. Clients may trust a different authority and use a different name, so without
     /// encrypted links only the validity period is checked.
     pub fn check(&self, at: IpAddr) -> anyhow::Result<()> {
-        let Own { path, chain, as_dialled, as_dialling } = &self.own;
-        let Some((first, between)) = chain.split_first() else { return Ok(()) };
+        let OwnCertificate { path, chain, server_verifier, client_verifier } = &self.own;
+        let Some((end_entity, intermediates)) = chain.split_first() else { return Ok(()) };
         let (name, now) = (ServerName::IpAddress(at.to_canonical().into()), UnixTime::now());
-        let judged = as_dialled.verify_server_cert(first, between, &name, &[], now).map(|_| ());
-        let judged = judged.and_then(|()| as_dialling.verify_client_cert(first, between, now).map(|_| ()));
-        let Err(Error::InvalidCertificate(why)) = judged else { return Ok(()) };
-        let what_to_do = match &why {
+        let verified =
+            server_verifier.verify_server_cert(end_entity, intermediates, &name, &[], now).map(|_| ());
+        let verified = verified
+            .and_then(|()| client_verifier.verify_client_cert(end_entity, intermediates, now).map(|_| ()));
+        let Err(Error::InvalidCertificate(why)) = verified else { return Ok(()) };
+        let remedy = match &why {
             CertificateError::Expired
             | CertificateError::ExpiredContext { .. }
             | CertificateError::NotValidYet
@@ -115,13 +117,13 @@ impl Credentials {
             }
             _ => "it must be valid for both client and server authentication".to_owned(),
         };
-        bail!("tls.certificate: peers would reject {}: {why}; {what_to_do}", path.display())
+        bail!("tls.certificate: peers would reject {}: {why}; {remedy}", path.display())
     }
 
     /// Records that the host `name` now resolves to `at`. Servers at those addresses may then present a
     /// certificate for `name`.
     pub fn learn(&self, name: &str, at: &[IpAddr]) {
-        self.own.as_dialled.learn(name, at);
+        self.own.server_verifier.learn(name, at);
     }
 
     /// Whether links between boxes are encrypted.

@@ -52,28 +52,28 @@ impl NameVerifier {
 impl ServerCertVerifier for NameVerifier {
     fn verify_server_cert(
         &self,
-        first: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let judged = self.inner.verify_server_cert(first, between, name, ocsp, now);
+        let verified = self.inner.verify_server_cert(end_entity, intermediates, name, ocsp, now);
         let (
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             )),
             ServerName::IpAddress(ip),
-        ) = (&judged, name)
+        ) = (&verified, name)
         else {
-            return judged;
+            return verified;
         };
         let ip = IpAddr::from(*ip).to_canonical();
         let looked_up = self.looked_up.read().unwrap_or_else(PoisonError::into_inner);
         let there = looked_up.iter().filter(|(_, at)| at.contains(&ip)).map(|(name, _)| name);
         let mut others = self.names.get(&ip).into_iter().flatten().chain(there);
-        let judge = |name| self.inner.verify_server_cert(first, between, name, ocsp, now).ok();
-        others.find_map(judge).map_or(judged, Ok)
+        let verify = |name| self.inner.verify_server_cert(end_entity, intermediates, name, ocsp, now).ok();
+        others.find_map(verify).map_or(verified, Ok)
     }
 
     fn verify_tls12_signature(
@@ -110,7 +110,7 @@ mod tests {
     use crate::reactor::Credentials;
 
     /// Verifies the self-signed certificate in `folder` for the address `at`.
-    fn judged(folder: &Path, names: &[(&str, &str)], at: [u8; 4]) -> Result<(), String> {
+    fn verified(folder: &Path, names: &[(&str, &str)], at: [u8; 4]) -> Result<(), String> {
         let file = |name: &str| folder.join(name).to_str().expect("UTF-8").to_owned();
         let mut by_address = BTreeMap::<IpAddr, BTreeSet<String>>::new();
         for (ip, name) in names {
@@ -136,18 +136,18 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_may_have_a_name_of_its_address_and_no_other() {
+    fn a_certificate_is_accepted_only_for_names_mapped_to_the_address() {
         let (good, old) = (certificate(4000), certificate(2001));
         let names =
             [("10.0.0.1", "chat.example.org"), ("10.0.0.1", "chat1.example.org"), ("10.0.0.2", "chat2")];
-        assert_eq!(judged(good.path(), &names, [10, 0, 0, 1]), Ok(()));
+        assert_eq!(verified(good.path(), &names, [10, 0, 0, 1]), Ok(()));
         for at in [[10, 0, 0, 2], [10, 0, 0, 3]] {
-            let why = judged(good.path(), &names, at).expect_err("the certificate is for another host");
+            let why = verified(good.path(), &names, at).expect_err("the certificate is for another host");
             assert!(why.contains("not valid for name"), "{why}");
         }
-        let why = judged(old.path(), &names, [10, 0, 0, 1]).expect_err("the certificate has expired");
+        let why = verified(old.path(), &names, [10, 0, 0, 1]).expect_err("the certificate has expired");
         assert!(why.contains("expired"), "{why}");
-        let why = judged(good.path(), &[("10.0.0.1", "no name")], [10, 0, 0, 1]).expect_err("no name");
+        let why = verified(good.path(), &[("10.0.0.1", "no name")], [10, 0, 0, 1]).expect_err("no name");
         assert!(why.contains("tls.names: \"no name\" is not a valid host name"), "{why}");
     }
 }

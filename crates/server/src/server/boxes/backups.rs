@@ -78,7 +78,7 @@ impl Server {
 
 impl BoxRole {
     /// Updates the backups after a configuration change.
-    pub(super) fn adopt_backups(&mut self) {
+    pub(super) fn apply_backups(&mut self) {
         let all = self.configuration.agents.iter().filter_map(|(id, entry)| entry.backup(id));
         let sharded: BTreeSet<String> =
             all.filter(|backup| backup.shard > 1).map(|backup| backup.name).collect();

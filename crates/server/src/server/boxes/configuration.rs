@@ -15,10 +15,10 @@ use ovid_agent::{Epoch, Input, Peer, Why};
 use ovid_log::replicated::Goal;
 
 use super::directory::Home;
-use super::{BoxRole, ExperimentSetup, making};
+use super::{BoxRole, ExperimentSetup, factory};
 use crate::config::{AgentId, Configuration, Entry};
+use crate::server::agents::QueuedInput;
 use crate::server::core::{Core, SessionOutput};
-use crate::server::hosting::Waiting;
 use crate::server::outputs::Action;
 
 /// The agents of this box that a new configuration has changed.
@@ -32,8 +32,8 @@ pub(super) struct Changes {
 
 impl Core<BoxRole> {
     /// Applies a configuration, and returns how this box's agents changed.
-    pub(super) fn adopt(&mut self, configuration: Configuration, now: Time) -> Changes {
-        self.adopt_boxes(&configuration, now);
+    pub(super) fn apply_configuration(&mut self, configuration: Configuration, now: Time) -> Changes {
+        self.apply_boxes(&configuration, now);
         let role = &mut *self.role;
         let settings = configuration.settings_of(role.address);
         let ExperimentSetup { loss, duplicate, delay } = role.experiment_setup;
@@ -58,20 +58,20 @@ impl Core<BoxRole> {
             };
             role.directory.place(id, home);
         }
-        let changes = self.adopt_agents(&old, &configuration, now);
+        let changes = self.apply_agents(&old, &configuration, now);
         self.role.configuration = configuration;
-        self.role.adopt_backups();
-        self.adopt_status_port();
+        self.role.apply_backups();
+        self.apply_status_port();
         changes
     }
 
-    fn adopt_boxes(&mut self, configuration: &Configuration, now: Time) {
+    fn apply_boxes(&mut self, configuration: &Configuration, now: Time) {
         let Self { links, outputs, role, .. } = self;
         let wanted = configuration.boxes();
         let gone: Vec<BoxAddress> = role.boxes.keys().filter(|on| !wanted.contains(on)).copied().collect();
         for address in gone {
             if let Some(number) = role.boxes.remove(&address) {
-                links.expel(number, now, outputs);
+                links.remove_box(number, now, outputs);
             }
         }
         for address in wanted.into_iter().filter(|address| *address != role.address) {
@@ -87,7 +87,7 @@ impl Core<BoxRole> {
         }
     }
 
-    fn adopt_agents(&mut self, old: &Configuration, new: &Configuration, now: Time) -> Changes {
+    fn apply_agents(&mut self, old: &Configuration, new: &Configuration, now: Time) -> Changes {
         let mut changes = Changes::default();
         let own = self.role.address;
         let stays = |id: &AgentId, entry: &Entry| new.agents.get(id).is_some_and(|now| entry.can_become(now));
@@ -108,7 +108,7 @@ impl Core<BoxRole> {
                     changes.rerouted.push(id.clone());
                     let mut routes = self.role.directory.route_names(peer);
                     routes.extend(goal.iter().flat_map(Goal::routes));
-                    self.agents.post(peer, Waiting::Rerouted(routes));
+                    self.agents.post(peer, QueuedInput::Rerouted(routes));
                 }
             } else if self.add_agent(peer, id, entry) && !changes.restarted.contains(id) {
                 changes.added.push(id.clone());
@@ -129,7 +129,7 @@ impl Core<BoxRole> {
         self.outputs.act(Action::DeleteStore(log));
         self.remove_agent(peer, &id, true);
         self.add_agent(peer, &id, &entry);
-        self.role.adopt_backups();
+        self.role.apply_backups();
         self.refresh_links(Some(Why::Closed), now);
     }
 
@@ -149,9 +149,9 @@ impl Core<BoxRole> {
         let Some(agent) = role.make(id, entry) else { return false };
         role.directory.start(peer);
         self.agents.insert(peer, agent);
-        let (kind, name) = making::log_of(&role.folder, id, entry);
+        let (kind, name) = factory::log_of(&role.folder, id, entry);
         if role.logs.open(peer, kind, &name, &mut self.outputs) {
-            self.agents.post(peer, Waiting::Start);
+            self.agents.post(peer, QueuedInput::Start);
         }
         true
     }

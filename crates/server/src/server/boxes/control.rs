@@ -47,7 +47,7 @@ impl Core<BoxRole> {
             ("attach", name) => batch.answer(format!("error no agent {name:?} lives on this box")),
             ("reload" | "check", text) => batch.answer(match self.check_change(text, now) {
                 Ok(_) if verb == "check" => "acceptable".to_owned(),
-                Ok(configuration) => format!("reloaded {}", self.adopt(configuration, now)),
+                Ok(configuration) => format!("reloaded {}", self.apply_configuration(configuration, now)),
                 Err(why) => format!("error {why}"),
             }),
             ("stop", "") => {

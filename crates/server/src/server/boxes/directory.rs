@@ -21,7 +21,7 @@ pub(super) enum Home {
 }
 
 #[derive(Debug)]
-struct Known {
+struct AgentRecord {
     id: AgentId,
     home: Home,
     /// How often an agent of this name has started on this box. This is the epoch of the local path to it.
@@ -35,7 +35,7 @@ struct Known {
 /// All agents by name and id, and the routes of the local agents.
 #[derive(Debug, Default)]
 pub(super) struct Directory {
-    known: Vec<Known>,
+    known: Vec<AgentRecord>,
     by_name: BTreeMap<String, Peer>,
     routes: BTreeMap<Peer, BTreeMap<String, Vec<(Peer, Port)>>>,
 }
@@ -47,7 +47,7 @@ impl Directory {
         let peer = *self.by_name.entry(id.to_string()).or_insert(next);
         if peer == next {
             let (starts, path, paths) = (Epoch(0), None, Epoch(0));
-            self.known.push(Known { id: id.clone(), home, starts, path, paths });
+            self.known.push(AgentRecord { id: id.clone(), home, starts, path, paths });
         } else {
             self.known[peer.index()].home = home;
         }

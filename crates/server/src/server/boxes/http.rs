@@ -9,7 +9,7 @@ use ovid_agent::time::Time;
 use ovid_agent::{Exchange, HttpRequest, HttpResponse, NetworkEvent, Peer};
 
 use super::BoxRole;
-use crate::server::connections::{Arriving, Port};
+use crate::server::connections::{Destination, Port};
 use crate::server::core::Core;
 use crate::server::outputs::{Action, ListenerId};
 
@@ -44,8 +44,8 @@ impl Core<BoxRole> {
         if self.role.status_port.is(listener) && !self.ending {
             return Some(self.serve_status(request, now));
         }
-        let arriving = self.connections.ports.arriving(listener).filter(|_| !self.ending)?;
-        let Arriving::At(Port { agent, id: port, .. }) = arriving else { return None };
+        let destination = self.connections.ports.destination(listener).filter(|_| !self.ending)?;
+        let Destination::At(Port { agent, id: port, .. }) = destination else { return None };
         let exchange = self.connections.start_exchange(agent);
         self.deliver_event(agent, NetworkEvent::HttpRequest { port, exchange, request }, now);
         Some(exchange)

@@ -4,7 +4,7 @@ use ovid_log::jetstream::JetStream;
 use sha2::{Digest, Sha256};
 
 use super::BoxRole;
-use super::making::secret_of;
+use super::factory::secret_of;
 use crate::config::{AgentId, Entry, SharedLog};
 
 impl BoxRole {
@@ -14,10 +14,10 @@ impl BoxRole {
         let login = choice.login(|name| std::env::var(name).ok()).map(|login| choice.settings.login = login);
         // Mix in the box's secret, which is new at each start. The seeds alone repeat if the box has a `seed`
         // setting.
-        let chance = self.secret.as_ref().map(|secret| Sha256::digest(secret_of(secret, id)));
-        let chance = chance.and_then(|bytes| bytes.first_chunk().copied()).map_or(0, u64::from_be_bytes);
+        let nonce = self.secret.as_ref().map(|secret| Sha256::digest(secret_of(secret, id)));
+        let nonce = nonce.and_then(|bytes| bytes.first_chunk().copied()).map_or(0, u64::from_be_bytes);
         let members = log.members.iter().map(AgentId::to_string).collect();
-        let member = JetStream::new(choice.settings, id.as_str(), members, self.seeds.number() ^ chance);
+        let member = JetStream::new(choice.settings, id.as_str(), members, self.seeds.number() ^ nonce);
         Some(match login {
             Ok(()) => member,
             Err(why) => member.failed(why),

@@ -15,7 +15,7 @@ use crate::server::outputs::ConnId;
 /// The command that kills the process. The agent never sees it.
 pub(super) const CRASH: &[u8] = b"crash";
 /// The maximum number of lines buffered for the next master. The oldest are dropped first.
-const UNHEARD_MAX: usize = 1000;
+const BACKLOG_MAX: usize = 1000;
 
 /// The state that a box keeps for the masters of its lab.
 #[derive(Debug)]
@@ -23,16 +23,16 @@ pub(super) struct LabMasters {
     agent: Peer,
     /// The lines that the agent printed while no master was connected. Masters connect seconds after the
     /// server has started.
-    unheard: VecDeque<Bytes>,
+    backlog: VecDeque<Bytes>,
 }
 
 impl LabMasters {
     /// Buffers a line for the next master.
     pub(super) fn keep(&mut self, line: &Bytes) {
-        if self.unheard.len() == UNHEARD_MAX {
-            self.unheard.pop_front();
+        if self.backlog.len() == BACKLOG_MAX {
+            self.backlog.pop_front();
         }
-        self.unheard.push_back(line.clone());
+        self.backlog.push_back(line.clone());
     }
 }
 
@@ -40,7 +40,7 @@ impl Core<BoxRole> {
     /// Attaches all masters to `agent` from now on.
     pub(in crate::server) fn serve_masters_by(&mut self, agent: &AgentId) {
         let agent = self.role.directory.find(agent.as_str());
-        self.role.lab = agent.map(|agent| LabMasters { agent, unheard: VecDeque::new() });
+        self.role.lab = agent.map(|agent| LabMasters { agent, backlog: VecDeque::new() });
     }
 
     /// Attaches a new master to the lab's agent, if this is a lab server.
@@ -48,7 +48,7 @@ impl Core<BoxRole> {
         let Some(lab) = &mut self.role.lab else { return };
         info!("master: connected conn={}", conn.0);
         self.role.attached.insert(conn, lab.agent);
-        self.session_outputs.extend(lab.unheard.drain(..).map(|line| SessionOutput::Line(conn, line)));
+        self.session_outputs.extend(lab.backlog.drain(..).map(|line| SessionOutput::Line(conn, line)));
     }
 
     /// Whether the lab's agent is still reading its log. Its masters are paused until it has started.

@@ -21,7 +21,7 @@ use ovid_agent::{
     Write,
 };
 
-use crate::server::hosting::Waiting;
+use crate::server::agents::QueuedInput;
 use crate::server::outputs::{Action, LogId, Outputs};
 
 #[derive(Debug)]
@@ -125,7 +125,7 @@ impl LocalLog {
             self.read_rows(0, out);
             return Ok(false);
         }
-        Ok(self.read_on(from, out))
+        Ok(self.read_from(from, out))
     }
 
     /// Handles a part that the host has read. Returns the inputs for the agent, in order. Fails if records
@@ -139,7 +139,7 @@ impl LocalLog {
                     vec![StartInput::Rows { rows, first: part == 0, last: last.then_some(applied.index) }];
                 if last {
                     out.act(Action::Read { log: self.id, read: Read::EndRows { token: ROWS_TOKEN } });
-                    if self.read_on(Index(applied.index.0 + 1), out) {
+                    if self.read_from(Index(applied.index.0 + 1), out) {
                         inputs.push(StartInput::Start);
                     }
                 } else {
@@ -153,7 +153,7 @@ impl LocalLog {
                 };
                 let record = |entry: Entry| StartInput::Record { index: entry.index, record: entry.record };
                 let mut inputs: Vec<StartInput> = entries.into_iter().map(record).collect();
-                if self.read_on(Index(last.0 + 1), out) {
+                if self.read_from(Index(last.0 + 1), out) {
                     inputs.push(StartInput::Start);
                 }
                 Ok(inputs)
@@ -169,7 +169,7 @@ impl LocalLog {
     }
 
     /// Requests the records starting at `from`. Returns `true` if there are none, so the agent can start.
-    fn read_on(&mut self, mut from: Index, out: &mut Outputs) -> bool {
+    fn read_from(&mut self, mut from: Index, out: &mut Outputs) -> bool {
         while let Some((_, last)) = self.damaged.iter().find(|(first, last)| (first..=last).contains(&&from))
         {
             from = Index(last.0 + 1);
@@ -213,13 +213,13 @@ impl LocalLog {
 
     /// Records that all writes up to `upto` are durable. Returns the newly committed records as inputs for
     /// the agent.
-    pub(super) fn stored(&mut self, upto: Lsn, out: &mut Outputs) -> Vec<Waiting> {
+    pub(super) fn stored(&mut self, upto: Lsn, out: &mut Outputs) -> Vec<QueuedInput> {
         let mut committed = Vec::new();
         while self.pending.front().is_some_and(|(lsn, ..)| *lsn <= upto)
             && let Some((_, index, record)) = self.pending.pop_front()
         {
             self.pending_bytes -= record.len();
-            committed.push(Waiting::Committed { index, record });
+            committed.push(QueuedInput::Committed { index, record });
         }
         if let Some(rows) = &mut self.rows
             && let Some((_, reach)) = rows.writing.take_if(|(lsn, _)| *lsn <= upto)
@@ -231,12 +231,13 @@ impl LocalLog {
 
     /// Marks the log as failed. Returns the inputs for the agent, including a rejection of each pending
     /// record.
-    pub(super) fn fail(&mut self, why: &str) -> Vec<Waiting> {
+    pub(super) fn fail(&mut self, why: &str) -> Vec<QueuedInput> {
         let unread = self.is_unread();
         self.stage = Stage::Failed { why: why.to_owned(), unread };
-        let refuse = |(_, _, record)| Waiting::NotCommitted { record, why: Refusal::Failed(why.to_owned()) };
+        let refuse =
+            |(_, _, record)| QueuedInput::NotCommitted { record, why: Refusal::Failed(why.to_owned()) };
         let refused = std::mem::take(&mut self.pending).into_iter().map(refuse);
-        unread.then(|| Waiting::StoreFailed { why: why.to_owned() }).into_iter().chain(refused).collect()
+        unread.then(|| QueuedInput::StoreFailed { why: why.to_owned() }).into_iter().chain(refused).collect()
     }
 
     /// The index of the last durable record, or `None` unless the log is open.
@@ -460,9 +461,9 @@ mod tests {
         fixture.propose(b"y").expect("open");
         assert!(fixture.log.stored(Lsn(0), &mut fixture.out).is_empty());
         let stored = fixture.log.stored(Lsn(1), &mut fixture.out);
-        assert!(matches!(stored[..], [Waiting::Committed { index: Index(5), .. }]));
+        assert!(matches!(stored[..], [QueuedInput::Committed { index: Index(5), .. }]));
         let refused = fixture.log.fail("no space");
-        assert!(matches!(refused[..], [Waiting::NotCommitted { why: Refusal::Failed(_), .. }]));
+        assert!(matches!(refused[..], [QueuedInput::NotCommitted { why: Refusal::Failed(_), .. }]));
         assert!(matches!(fixture.propose(b"z"), Err(Refusal::Failed(_))));
     }
 
@@ -471,7 +472,10 @@ mod tests {
         let mut fixture = Fixture::new();
         for _ in 0..2 {
             let inputs = fixture.log.fail("damaged");
-            assert!(matches!(&inputs[..], [Waiting::StoreFailed { why }] if why == "damaged"), "{inputs:?}");
+            assert!(
+                matches!(&inputs[..], [QueuedInput::StoreFailed { why }] if why == "damaged"),
+                "{inputs:?}"
+            );
             assert!(fixture.log.is_unread());
             assert_eq!(
                 fixture.log.trouble().expect("it has failed").to_string(),
@@ -498,7 +502,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_are_written_now_and_then_and_the_log_is_compacted_once_they_are_durable() {
+    fn rows_are_written_periodically_and_the_log_is_compacted_once_they_are_durable() {
         let mut fixture = Fixture::opened(0, true);
         assert!(!fixture.log.delivered(Index(1), ROWS_AFTER_BYTES / 2));
         assert!(fixture.log.delivered(Index(2), ROWS_AFTER_BYTES / 2));

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use ovid_agent::{Index, Lsn, Peer, RECORD_BYTES_MAX, Read, Refusal, Row, Write};
 
 use super::local_log::LocalLog;
-use crate::server::hosting::Waiting;
+use crate::server::agents::QueuedInput;
 use crate::server::outputs::{Action, LogId, Outputs};
 
 /// The limit on pending writes for an agent with its own store. Such agents enforce a much lower limit
@@ -120,21 +120,21 @@ impl Logs {
     }
 
     /// Marks an agent's log as failed. Returns the resulting inputs for the agent.
-    pub(super) fn failed(&mut self, peer: Peer, why: &str) -> Vec<Waiting> {
+    pub(super) fn failed(&mut self, peer: Peer, why: &str) -> Vec<QueuedInput> {
         match self.by_agent.get_mut(&peer) {
             Some(Log::Local(log)) => log.fail(why),
             Some(state @ (Log::Own { .. } | Log::OwnFailed { .. })) => {
                 if let Some(id) = state.id() {
                     *state = Log::OwnFailed { id };
                 }
-                vec![Waiting::StoreFailed { why: why.to_owned() }]
+                vec![QueuedInput::StoreFailed { why: why.to_owned() }]
             }
             Some(Log::Memory { .. }) | None => Vec::new(),
         }
     }
 
     /// Proposes a record for an agent. Returns an input for the agent if the result is known immediately.
-    pub(super) fn propose(&mut self, peer: Peer, record: Bytes, out: &mut Outputs) -> Option<Waiting> {
+    pub(super) fn propose(&mut self, peer: Peer, record: Bytes, out: &mut Outputs) -> Option<QueuedInput> {
         let (record, why) = match self.by_agent.get_mut(&peer) {
             None | Some(Log::Own { .. } | Log::OwnFailed { .. }) => (record, Refusal::NoLog),
             Some(Log::Memory { .. }) if record.len() > RECORD_BYTES_MAX => {
@@ -144,11 +144,11 @@ impl Logs {
             Some(Log::Memory { next }) => {
                 let index = Index(*next);
                 *next += 1;
-                return Some(Waiting::Committed { index, record });
+                return Some(QueuedInput::Committed { index, record });
             }
             Some(Log::Local(log)) => log.propose(record, out).err()?,
         };
-        Some(Waiting::NotCommitted { record, why })
+        Some(QueuedInput::NotCommitted { record, why })
     }
 }
 
@@ -166,7 +166,7 @@ impl Logs {
 
     /// Writes to an agent's own store. If too many writes are pending, the store fails and the input that
     /// reports this is returned.
-    pub(super) fn write(&mut self, peer: Peer, write: Write, out: &mut Outputs) -> Option<Waiting> {
+    pub(super) fn write(&mut self, peer: Peer, write: Write, out: &mut Outputs) -> Option<QueuedInput> {
         let Some(Log::Own { id, last, pending, pending_bytes }) = self.by_agent.get_mut(&peer) else {
             return None;
         };
@@ -178,7 +178,7 @@ impl Logs {
             let (id, why) =
                 (*id, format!("more than {STORE_PENDING_BYTES_MAX} bytes are waiting for the disk"));
             self.by_agent.insert(peer, Log::OwnFailed { id });
-            return Some(Waiting::StoreFailed { why });
+            return Some(QueuedInput::StoreFailed { why });
         }
         out.act(Action::Write { log: *id, write });
         None
@@ -233,13 +233,13 @@ mod tests {
     }
 
     #[test]
-    fn a_log_in_memory_commits_at_once_and_refuses_what_a_disk_would() {
+    fn a_memory_log_commits_immediately_and_enforces_the_record_size_limit() {
         let (mut logs, mut out) = (Logs::default(), Outputs::default());
         assert!(logs.open(AGENT, LogKind::Memory, "a", &mut out));
         let endless = logs.propose(AGENT, Bytes::from(vec![0; RECORD_BYTES_MAX + 1]), &mut out);
-        assert!(matches!(endless, Some(Waiting::NotCommitted { why: Refusal::TooLong { .. }, .. })));
+        assert!(matches!(endless, Some(QueuedInput::NotCommitted { why: Refusal::TooLong { .. }, .. })));
         let first = logs.propose(AGENT, Bytes::from_static(b"r"), &mut out);
-        assert!(matches!(first, Some(Waiting::Committed { index: Index(1), .. })));
+        assert!(matches!(first, Some(QueuedInput::Committed { index: Index(1), .. })));
         logs.close(AGENT, &mut out);
         assert_eq!(actions(&mut out), []);
     }
@@ -273,7 +273,7 @@ mod tests {
         );
         assert!(logs.store_stored(AGENT, Lsn(1)));
         let failed = logs.failed(AGENT, "no space");
-        assert!(matches!(failed[..], [Waiting::StoreFailed { .. }]));
+        assert!(matches!(failed[..], [QueuedInput::StoreFailed { .. }]));
         assert!(logs.write(AGENT, write, &mut out).is_none());
         assert!(!logs.store_stored(AGENT, Lsn(2)), "the store has failed");
         assert_eq!(actions(&mut out), []);
@@ -289,7 +289,7 @@ mod tests {
         let mut write = || logs.write(AGENT, Write::State { state: state.clone() }, &mut out);
         assert!((0..3).all(|_| write().is_none()));
         assert!(
-            matches!(write(), Some(Waiting::StoreFailed { why }) if why.contains("waiting for the disk"))
+            matches!(write(), Some(QueuedInput::StoreFailed { why }) if why.contains("waiting for the disk"))
         );
     }
 }

@@ -14,12 +14,12 @@ use ovid_trace::{FRAME, What};
 
 use super::directory::Home;
 use super::{BoxRole, NOT_REACHED, NOT_STARTED};
+use crate::server::agents::QueuedInput;
 use crate::server::core::Core;
-use crate::server::hosting::Waiting;
 use crate::server::outputs::ConnId;
 
 /// The grace period after a box starts, during which a missing link causes no warning.
-const LINKING_TIME: Duration = Duration::from_secs(2);
+const STARTUP_GRACE: Duration = Duration::from_secs(2);
 
 impl Core<BoxRole> {
     /// Sends a message from a local agent.
@@ -33,8 +33,8 @@ impl Core<BoxRole> {
             let role = &mut *self.role;
             match role.directory.home(peer) {
                 Home::Here => {
-                    let waiting = Waiting::Message { from, port, bytes: message.bytes.clone() };
-                    if !self.agents.post(peer, waiting) {
+                    let queued = QueuedInput::Message { from, port, bytes: message.bytes.clone() };
+                    if !self.agents.post(peer, queued) {
                         let (from, to) = role.names(from, peer);
                         role.drop_frame("the inbox of this box is full", &from, &to);
                     }
@@ -69,7 +69,7 @@ impl Core<BoxRole> {
             return role.drop_frame("the message exceeds the frame size limit", &sender, &destination);
         }
         let bytes = frame(&sender, &destination, to.1, &message.bytes);
-        let is_normal = to.1 == Port::LOG || now.since(self.started) < LINKING_TIME;
+        let is_normal = to.1 == Port::LOG || now.since(self.started) < STARTUP_GRACE;
         let no_link = if is_normal { NOT_REACHED } else { "no link" };
         for _ in 0..role.experiment.admit(number, &bytes, now) {
             if !self.put_on_link(number, message.kind, bytes.clone(), now) {
@@ -96,7 +96,7 @@ impl Core<BoxRole> {
 
     /// Delivers a frame received from another box.
     pub(super) fn received_frame(&mut self, conn: ConnId, from: ServerId, frame: Frame<'_>, now: Time) {
-        let ends = self.ends_of(from, &frame);
+        let ends = self.endpoints_of(from, &frame);
         // A trace matches the n-th frame sent with the n-th frame received, so dropped frames must be traced
         // too.
         self.trace_frame_received(conn, from, &frame, now);
@@ -114,7 +114,7 @@ impl Core<BoxRole> {
     }
 
     /// The sender and receiver of a frame from the box `from`, or the reason for dropping the frame.
-    fn ends_of(&self, from: ServerId, frame: &Frame<'_>) -> Result<(Peer, Peer), &'static str> {
+    fn endpoints_of(&self, from: ServerId, frame: &Frame<'_>) -> Result<(Peer, Peer), &'static str> {
         let role = &*self.role;
         let lives = |name, home| role.directory.find(name).filter(|peer| role.directory.home(*peer) == home);
         let sender = lives(frame.sender, Home::Box(from)).ok_or("its sender is not on that box")?;

@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn text_of_users_cannot_leave_its_label() {
+    fn label_values_are_escaped() {
         let status = BoxStatus { agents: vec![agent("a\"} 7\nb\\", &[("n", 1)])], ..BoxStatus::default() };
         let text = of(&status);
         assert!(text.contains("\novid_agent_n{agent=\"a\\\"} 7\\nb\\\\\",type=\"t\"} 1\n"), "{text}");

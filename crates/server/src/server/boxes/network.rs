@@ -10,9 +10,9 @@ use ovid_agent::time::Time;
 use ovid_agent::{Done, Input, NetworkEvent, NetworkRequest, Peer, PortId, Stream, Work, seldom};
 
 use super::BoxRole;
-use crate::server::connections::{Arriving, Asked, Traffic};
+use crate::server::agents::{NetworkOutcome, QueuedInput};
+use crate::server::connections::{Destination, ListenOutcome, Traffic};
 use crate::server::core::{Core, Role};
-use crate::server::hosting::{NetworkOutcome, Waiting};
 use crate::server::outputs::{Action, ConnId, ListenerId, WorkId};
 
 /// Requests from agents.
@@ -22,12 +22,12 @@ impl Core<BoxRole> {
         let (connections, outputs) = (&mut self.connections, &mut self.outputs);
         match request {
             NetworkRequest::Listen { port, at, carries } => {
-                let asked = connections.open(agent, port, at, carries, outputs);
-                self.answer_asked(agent, port, asked);
+                let outcome = connections.open(agent, port, at, carries, outputs);
+                self.report_listen_outcome(agent, port, outcome);
             }
             NetworkRequest::Serve { port, at, http } => {
-                let asked = connections.serve(agent, port, at, http, outputs);
-                self.answer_asked(agent, port, asked);
+                let outcome = connections.serve(agent, port, at, http, outputs);
+                self.report_listen_outcome(agent, port, outcome);
             }
             NetworkRequest::Respond { to, response } => self.respond(agent, to, response),
             NetworkRequest::HttpBody { to, bytes, last } => self.continue_response(agent, to, bytes, last),
@@ -39,8 +39,8 @@ impl Core<BoxRole> {
             NetworkRequest::Frames { conn, bytes } => self.send_bytes(agent, conn, bytes, now),
             NetworkRequest::HangUp { conn } => self.hang_up(agent, conn, now),
             NetworkRequest::Datagram { port, to, bytes } => {
-                if let Some(listener) = connections.ports.entrance(agent, port)
-                    && let Some(Arriving::At(port)) = connections.ports.arriving(listener)
+                if let Some(listener) = connections.ports.listener(agent, port)
+                    && let Some(Destination::At(port)) = connections.ports.destination(listener)
                     && port.carries == Traffic::Datagrams
                 {
                     outputs.act(Action::Datagram { listener, to, bytes });
@@ -50,16 +50,16 @@ impl Core<BoxRole> {
     }
 
     /// Tells the agent the result of its request to listen, unless the host has yet to open the port.
-    fn answer_asked(&mut self, agent: Peer, port: PortId, asked: Asked) {
-        let outcome = match asked {
-            Asked::New(_) | Asked::Pending => return,
-            Asked::Open(at) => NetworkOutcome::Listening { port, at },
-            Asked::Refused(why) => {
+    fn report_listen_outcome(&mut self, agent: Peer, port: PortId, outcome: ListenOutcome) {
+        let outcome = match outcome {
+            ListenOutcome::New(_) | ListenOutcome::Pending => return,
+            ListenOutcome::Open(at) => NetworkOutcome::Listening { port, at },
+            ListenOutcome::Refused(why) => {
                 self.count_not_opened(agent, port, why);
                 NetworkOutcome::NotListening { port, why }
             }
         };
-        self.agents.post(agent, Waiting::Network(outcome));
+        self.agents.post(agent, QueuedInput::Network(outcome));
     }
 
     fn count_not_opened(&mut self, agent: Peer, port: PortId, why: &str) {
@@ -126,7 +126,7 @@ impl Core<BoxRole> {
         bytes: &[u8],
         now: Time,
     ) {
-        if let Some(Arriving::At(port)) = self.connections.ports.arriving(listener) {
+        if let Some(Destination::At(port)) = self.connections.ports.destination(listener) {
             self.deliver_event(port.agent, NetworkEvent::Datagram { port: port.id, from, bytes }, now);
         }
     }
@@ -140,7 +140,7 @@ impl Core<BoxRole> {
 
     /// Whether the links and agents can keep up with the clients.
     pub(in crate::server) fn keeps_up(&self, now: Time) -> bool {
-        !self.links.congested(now) && !self.agents.is_crowded()
+        !self.links.congested(now) && !self.agents.is_backlogged()
     }
 
     /// Whether the host may read from an agent's connection now.

@@ -26,7 +26,7 @@ const WATCHERS_MAX: usize = 64;
 /// The interval between status events.
 const EVENT_PERIOD: Duration = Duration::from_secs(1);
 /// The delay before retrying a port that could not be opened.
-const RETRY_PAUSE: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 pub(super) struct StatusPort {
@@ -115,7 +115,7 @@ impl StatusPort {
 /// Opening and closing the port.
 impl Core<BoxRole> {
     /// Opens, moves or closes the port to match a new configuration.
-    pub(super) fn adopt_status_port(&mut self) {
+    pub(super) fn apply_status_port(&mut self) {
         let wanted = self.role.configuration.settings_of(self.role.address).http;
         let (role, outputs) = (&mut *self.role, &mut self.outputs);
         if role.status_port.wanted == wanted {
@@ -152,7 +152,7 @@ impl Core<BoxRole> {
     pub(super) fn status_port_not_opened(&mut self, why: &str, now: Time) {
         let port = &mut self.role.status_port;
         port.listener = None;
-        port.retry_at = Some(now + RETRY_PAUSE);
+        port.retry_at = Some(now + RETRY_DELAY);
         if let Some(wanted) = &port.wanted
             && seldom::should_log(&mut port.not_opened)
         {

@@ -8,15 +8,15 @@ use ovid_agent::{Found, Index, Input, Lsn, Peer, RangeRows, RangeScan, Recovered
 
 use super::BoxRole;
 use super::local_log::StartInput;
+use crate::server::agents::QueuedInput;
 use crate::server::core::{Core, Role};
-use crate::server::hosting::Waiting;
 use crate::server::outputs::LogId;
 
 impl Core<BoxRole> {
     /// Proposes an agent's record to its log.
     pub(super) fn propose(&mut self, agent: Peer, record: Vec<u8>) {
-        if let Some(waiting) = self.role.logs.propose(agent, Bytes::from(record), &mut self.outputs) {
-            self.agents.post(agent, waiting);
+        if let Some(queued) = self.role.logs.propose(agent, Bytes::from(record), &mut self.outputs) {
+            self.agents.post(agent, queued);
         }
     }
 
@@ -25,9 +25,9 @@ impl Core<BoxRole> {
         if !self.role.logs.is_own(agent) {
             return self.role.refuse(agent, "this agent has no store of its own");
         }
-        if let Some(waiting) = self.role.logs.write(agent, write, &mut self.outputs) {
+        if let Some(queued) = self.role.logs.write(agent, write, &mut self.outputs) {
             warn!("server: too many writes are waiting for the disk agent={}", self.role.agent_name(agent));
-            self.agents.post(agent, waiting);
+            self.agents.post(agent, queued);
         }
     }
 
@@ -38,7 +38,7 @@ impl Core<BoxRole> {
         let keeps_rows = self.agents.get(agent).is_some_and(|hosted| hosted.agent.keeps_rows());
         let Some(local) = self.role.logs.local(agent) else {
             self.deliver(agent, Input::Recovered { recovered }, now);
-            self.agents.post(agent, Waiting::Start);
+            self.agents.post(agent, QueuedInput::Start);
             return;
         };
         match local.recovered(recovered, keeps_rows, &mut self.outputs) {
@@ -82,7 +82,7 @@ impl Core<BoxRole> {
             }
             StartInput::Record { index, record } => self.deliver_record(agent, index, &record, now),
             StartInput::Start => {
-                self.agents.post(agent, Waiting::Start);
+                self.agents.post(agent, QueuedInput::Start);
             }
         }
     }
@@ -109,19 +109,19 @@ impl Core<BoxRole> {
             warn!("server: range scan of rows that the log does not keep agent={name} so_far={so_far}");
         }
         let looked = RangeRows { token, rows: Vec::new(), more: false };
-        self.agents.post(agent, Waiting::Rows { looked });
+        self.agents.post(agent, QueuedInput::Rows { looked });
     }
 
     /// Handles a log that can no longer be read or written.
     pub(in crate::server) fn log_failed(&mut self, log: LogId, why: &str) {
         let Some(agent) = self.role.logs.agent_of(log) else { return };
         warn!("server: a log has failed agent={} why=\"{why}\"", self.role.agent_name(agent));
-        for waiting in self.role.logs.failed(agent, why) {
-            self.agents.post(agent, waiting);
+        for queued in self.role.logs.failed(agent, why) {
+            self.agents.post(agent, queued);
         }
         // Start the agent anyway, so that it can report the failure in its replies.
         if self.agents.get(agent).is_some_and(|hosted| !hosted.started) {
-            self.agents.post(agent, Waiting::Start);
+            self.agents.post(agent, QueuedInput::Start);
         }
     }
 }

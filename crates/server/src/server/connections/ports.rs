@@ -18,7 +18,7 @@ pub(in crate::server) struct Port {
     pub(in crate::server) carries: Traffic,
     /// The bound address, once the host has opened the listener.
     pub(in crate::server) at: Option<SocketAddr>,
-    entrance: ListenerId,
+    listener: ListenerId,
 }
 
 /// The kind of traffic on a port.
@@ -36,19 +36,19 @@ pub(in crate::server) enum Traffic {
 #[derive(Debug, Default)]
 pub(in crate::server) struct Ports {
     ports: BTreeMap<(Peer, PortId), Port>,
-    entrances: BTreeMap<ListenerId, Entrance>,
+    listeners: BTreeMap<ListenerId, Listener>,
 }
 
 #[derive(Debug)]
-struct Entrance {
+struct Listener {
     /// The requested address. `at` is the bound address, once the listener is open.
-    asked: SocketAddr,
+    requested: SocketAddr,
     at: Option<SocketAddr>,
-    leads_to: LeadsTo,
+    target: Target,
 }
 
 #[derive(Debug)]
-enum LeadsTo {
+enum Target {
     Port(Peer, PortId),
     /// The listener is shared by several named ports.
     Shared {
@@ -59,7 +59,7 @@ enum LeadsTo {
 
 /// The outcome of an agent's request to listen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::server) enum Asked {
+pub(in crate::server) enum ListenOutcome {
     /// The host must open this listener.
     New(ListenerId),
     /// The host is already opening the listener.
@@ -72,7 +72,7 @@ pub(in crate::server) enum Asked {
 
 /// The destination of an incoming connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::server) enum Arriving {
+pub(in crate::server) enum Destination {
     /// This port.
     At(Port),
     /// One of several ports that share the listener.
@@ -90,7 +90,7 @@ impl Ports {
         at: SocketAddr,
         carries: Carries,
         out: &mut Outputs,
-    ) -> Asked {
+    ) -> ListenOutcome {
         let traffic = carries.stream().map_or(Traffic::Datagrams, Traffic::Connections);
         match carries {
             Carries::Shared { name, stream } => self.add_shared((agent, id), at, (name, stream), out),
@@ -105,74 +105,74 @@ impl Ports {
         at: SocketAddr,
         carries: Traffic,
         out: &mut Outputs,
-    ) -> Asked {
+    ) -> ListenOutcome {
         if self.ports.contains_key(&(agent, id)) {
-            return Asked::Refused(TAKEN);
+            return ListenOutcome::Refused(TAKEN);
         }
-        let entrance = out.new_listener();
-        let leads_to = LeadsTo::Port(agent, id);
-        self.entrances.insert(entrance, Entrance { asked: at, at: None, leads_to });
-        self.ports.insert((agent, id), Port { agent, id, carries, at: None, entrance });
-        Asked::New(entrance)
+        let listener = out.new_listener();
+        let target = Target::Port(agent, id);
+        self.listeners.insert(listener, Listener { requested: at, at: None, target });
+        self.ports.insert((agent, id), Port { agent, id, carries, at: None, listener });
+        ListenOutcome::New(listener)
     }
 
     fn add_shared(
         &mut self,
         (agent, id): (Peer, PortId),
-        asked: SocketAddr,
+        requested: SocketAddr,
         (name, stream): (u64, Stream),
         out: &mut Outputs,
-    ) -> Asked {
+    ) -> ListenOutcome {
         if self.ports.contains_key(&(agent, id)) {
-            return Asked::Refused(TAKEN);
+            return ListenOutcome::Refused(TAKEN);
         }
         let carries = Traffic::Connections(stream);
-        let shared = self.entrances.iter_mut().find_map(|(entrance, known)| match &mut known.leads_to {
+        let shared = self.listeners.iter_mut().find_map(|(listener, known)| match &mut known.target {
             // Port number 0 is never shared: each request gets its own ephemeral port.
-            LeadsTo::Shared { tls, names } if known.asked == asked && asked.port() != 0 => {
-                Some((*entrance, known.at, *tls, names))
+            Target::Shared { tls, names } if known.requested == requested && requested.port() != 0 => {
+                Some((*listener, known.at, *tls, names))
             }
             _ => None,
         });
-        let Some((entrance, at, tls, names)) = shared else {
+        let Some((listener, at, tls, names)) = shared else {
             let names = BTreeMap::from([(name, (agent, id))]);
-            let leads_to = LeadsTo::Shared { tls: stream.tls, names };
-            let entrance = out.new_listener();
-            self.entrances.insert(entrance, Entrance { asked, at: None, leads_to });
-            self.ports.insert((agent, id), Port { agent, id, carries, at: None, entrance });
-            return Asked::New(entrance);
+            let target = Target::Shared { tls: stream.tls, names };
+            let listener = out.new_listener();
+            self.listeners.insert(listener, Listener { requested, at: None, target });
+            self.ports.insert((agent, id), Port { agent, id, carries, at: None, listener });
+            return ListenOutcome::New(listener);
         };
         if tls != stream.tls {
-            return Asked::Refused("another port at this address has a different TLS setting");
+            return ListenOutcome::Refused("another port at this address has a different TLS setting");
         }
         if names.contains_key(&name) {
-            return Asked::Refused("a port with that name already exists at this address");
+            return ListenOutcome::Refused("a port with that name already exists at this address");
         }
         names.insert(name, (agent, id));
-        self.ports.insert((agent, id), Port { agent, id, carries, at, entrance });
-        at.map_or(Asked::Pending, Asked::Open)
+        self.ports.insert((agent, id), Port { agent, id, carries, at, listener });
+        at.map_or(ListenOutcome::Pending, ListenOutcome::Open)
     }
 
     /// Removes a port. Returns its listener if no other port uses it.
     pub(in crate::server) fn remove(&mut self, agent: Peer, id: PortId) -> Option<ListenerId> {
         let port = self.ports.remove(&(agent, id))?;
-        let entrance = self.entrances.get_mut(&port.entrance)?;
-        if let LeadsTo::Shared { names, .. } = &mut entrance.leads_to {
+        let listener = self.listeners.get_mut(&port.listener)?;
+        if let Target::Shared { names, .. } = &mut listener.target {
             names.retain(|_, owner| *owner != (agent, id));
             if !names.is_empty() {
                 return None;
             }
         }
-        self.entrances.remove(&port.entrance);
-        Some(port.entrance)
+        self.listeners.remove(&port.listener);
+        Some(port.listener)
     }
 
     /// Records that the host has opened a listener. Returns the listener's ports.
-    pub(in crate::server) fn opened(&mut self, entrance: ListenerId, at: SocketAddr) -> Vec<Port> {
-        if let Some(known) = self.entrances.get_mut(&entrance) {
+    pub(in crate::server) fn opened(&mut self, listener: ListenerId, at: SocketAddr) -> Vec<Port> {
+        if let Some(known) = self.listeners.get_mut(&listener) {
             known.at = Some(at);
         }
-        let theirs = self.ports.values_mut().filter(|port| port.entrance == entrance);
+        let theirs = self.ports.values_mut().filter(|port| port.listener == listener);
         theirs
             .map(|port| {
                 port.at = Some(at);
@@ -182,10 +182,10 @@ impl Ports {
     }
 
     /// Removes a listener that the host could not open, and returns its ports.
-    pub(in crate::server) fn not_opened(&mut self, entrance: ListenerId) -> Vec<Port> {
-        self.entrances.remove(&entrance);
+    pub(in crate::server) fn not_opened(&mut self, listener: ListenerId) -> Vec<Port> {
+        self.listeners.remove(&listener);
         let theirs: Vec<Port> =
-            self.ports.values().filter(|port| port.entrance == entrance).copied().collect();
+            self.ports.values().filter(|port| port.listener == listener).copied().collect();
         for port in &theirs {
             self.ports.remove(&(port.agent, port.id));
         }
@@ -193,22 +193,22 @@ impl Ports {
     }
 
     /// The destination of connections accepted on a listener.
-    pub(in crate::server) fn arriving(&self, entrance: ListenerId) -> Option<Arriving> {
-        match &self.entrances.get(&entrance)?.leads_to {
-            LeadsTo::Port(agent, id) => self.ports.get(&(*agent, *id)).copied().map(Arriving::At),
-            LeadsTo::Shared { tls, .. } => Some(Arriving::AtShared { tls: *tls }),
+    pub(in crate::server) fn destination(&self, listener: ListenerId) -> Option<Destination> {
+        match &self.listeners.get(&listener)?.target {
+            Target::Port(agent, id) => self.ports.get(&(*agent, *id)).copied().map(Destination::At),
+            Target::Shared { tls, .. } => Some(Destination::AtShared { tls: *tls }),
         }
     }
 
     /// The port with this name on a shared listener.
-    pub(in crate::server) fn named(&self, entrance: ListenerId, name: u64) -> Option<Port> {
-        let LeadsTo::Shared { names, .. } = &self.entrances.get(&entrance)?.leads_to else { return None };
+    pub(in crate::server) fn named(&self, listener: ListenerId, name: u64) -> Option<Port> {
+        let Target::Shared { names, .. } = &self.listeners.get(&listener)?.target else { return None };
         self.ports.get(names.get(&name)?).copied()
     }
 
     /// The listener of an open port.
-    pub(in crate::server) fn entrance(&self, agent: Peer, id: PortId) -> Option<ListenerId> {
-        self.ports.get(&(agent, id)).filter(|port| port.at.is_some()).map(|port| port.entrance)
+    pub(in crate::server) fn listener(&self, agent: Peer, id: PortId) -> Option<ListenerId> {
+        self.ports.get(&(agent, id)).filter(|port| port.at.is_some()).map(|port| port.listener)
     }
 
     /// The ports of one agent, in order of port id.
@@ -242,42 +242,45 @@ mod tests {
     }
 
     #[test]
-    fn ports_of_several_agents_share_an_entrance_until_the_last_is_gone() {
+    fn a_shared_listener_stays_open_until_its_last_port_is_removed() {
         let (mut ports, mut out) = (Ports::default(), Outputs::default());
-        let Asked::New(entrance) = ports.add(A, at(7), shared(1, false), &mut out) else {
+        let ListenOutcome::New(listener) = ports.add(A, at(7), shared(1, false), &mut out) else {
             panic!("expected a new listener")
         };
-        assert_eq!(ports.add(B, at(7), shared(2, false), &mut out), Asked::Pending);
-        assert_eq!(ports.opened(entrance, at(7)).len(), 2);
+        assert_eq!(ports.add(B, at(7), shared(2, false), &mut out), ListenOutcome::Pending);
+        assert_eq!(ports.opened(listener, at(7)).len(), 2);
         let third = (Peer(2), PortId(10));
-        assert_eq!(ports.add(third, at(7), shared(3, false), &mut out), Asked::Open(at(7)));
-        assert_eq!(ports.named(entrance, 2).map(|port| port.agent), Some(Peer(2)));
-        assert_eq!(ports.named(entrance, 4), None);
+        assert_eq!(ports.add(third, at(7), shared(3, false), &mut out), ListenOutcome::Open(at(7)));
+        assert_eq!(ports.named(listener, 2).map(|port| port.agent), Some(Peer(2)));
+        assert_eq!(ports.named(listener, 4), None);
         assert_eq!([B, third].map(|(agent, id)| ports.remove(agent, id)), [None, None]);
-        assert_eq!(ports.remove(A.0, A.1), Some(entrance));
+        assert_eq!(ports.remove(A.0, A.1), Some(listener));
     }
 
     #[test]
-    fn a_port_that_does_not_fit_its_address_is_refused() {
+    fn a_conflicting_port_is_refused() {
         let (mut ports, mut out) = (Ports::default(), Outputs::default());
         ports.add(A, at(7), shared(1, false), &mut out);
         for carries in [shared(1, false), shared(2, true)] {
-            assert!(matches!(ports.add(B, at(7), carries, &mut out), Asked::Refused(_)), "{carries:?}");
+            assert!(
+                matches!(ports.add(B, at(7), carries, &mut out), ListenOutcome::Refused(_)),
+                "{carries:?}"
+            );
         }
-        assert!(matches!(ports.add(A, at(8), shared(1, false), &mut out), Asked::Refused(_)));
-        assert!(matches!(ports.add(B, at(0), shared(1, false), &mut out), Asked::New(_)));
+        assert!(matches!(ports.add(A, at(8), shared(1, false), &mut out), ListenOutcome::Refused(_)));
+        assert!(matches!(ports.add(B, at(0), shared(1, false), &mut out), ListenOutcome::New(_)));
         let second = (Peer(2), PortId(10));
-        assert!(matches!(ports.add(second, at(0), shared(2, false), &mut out), Asked::New(_)));
+        assert!(matches!(ports.add(second, at(0), shared(2, false), &mut out), ListenOutcome::New(_)));
     }
 
     #[test]
-    fn all_ports_of_an_entrance_that_cannot_be_opened_are_free_again() {
+    fn a_listener_that_fails_to_open_frees_all_its_ports() {
         let (mut ports, mut out) = (Ports::default(), Outputs::default());
-        let Asked::New(entrance) = ports.add(A, at(7), shared(1, false), &mut out) else {
+        let ListenOutcome::New(listener) = ports.add(A, at(7), shared(1, false), &mut out) else {
             panic!("expected a new listener")
         };
         ports.add(B, at(7), shared(2, false), &mut out);
-        assert_eq!(ports.not_opened(entrance).len(), 2);
-        assert!(matches!(ports.add(B, at(7), shared(2, false), &mut out), Asked::New(_)));
+        assert_eq!(ports.not_opened(listener).len(), 2);
+        assert!(matches!(ports.add(B, at(7), shared(2, false), &mut out), ListenOutcome::New(_)));
     }
 }

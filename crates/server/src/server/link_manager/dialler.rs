@@ -7,15 +7,15 @@ use ovid_agent::grid::ServerId;
 use ovid_agent::time::Time;
 
 /// The initial backoff after a failed dial or a lost link.
-const WAIT_MIN: Duration = Duration::from_millis(10);
+const BACKOFF_MIN: Duration = Duration::from_millis(10);
 /// The maximum backoff in a small grid, so that a starting server gets its links within this time.
-const WAIT_MAX: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_millis(50);
 /// With many absent servers, the maximum backoff grows so that dials are this far apart on average.
 const SPACING: Duration = Duration::from_micros(350);
 /// The maximum number of dials started per turn. The rest follow in later turns.
 const DIALS_PER_TURN: usize = 64;
 /// A link that was up for this long counts as stable.
-const HELD_MIN: Duration = Duration::from_secs(1);
+const STABLE_AFTER: Duration = Duration::from_secs(1);
 /// The delay after the wrong server answered a dial. That is a configuration error, which takes time to fix.
 const WAIT_AFTER_REFUSAL: Duration = Duration::from_secs(1);
 
@@ -49,14 +49,14 @@ impl Dialler {
     pub(super) fn failed(&mut self, peer: ServerId, up: Option<Duration>, now: Time) -> Duration {
         let absent = u32::try_from(self.queue.len() + 1).unwrap_or(u32::MAX);
         let longest = match up {
-            None => WAIT_MAX.max(SPACING * absent),
+            None => BACKOFF_MAX.max(SPACING * absent),
             Some(_) => WAIT_AFTER_REFUSAL,
         };
         let wait = &mut self.waits[peer.index()];
-        if up.is_some_and(|up| up >= HELD_MIN) {
+        if up.is_some_and(|up| up >= STABLE_AFTER) {
             *wait = Duration::ZERO;
         }
-        *wait = (*wait * 2).clamp(WAIT_MIN, longest);
+        *wait = (*wait * 2).clamp(BACKOFF_MIN, longest);
         let wait = *wait;
         self.dial_at(peer, now + wait);
         wait
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waits_grow_up_to_their_limit_and_are_reset_after_a_stable_link() {
+    fn the_backoff_grows_to_its_limit_and_is_reset_by_a_stable_link() {
         let mut dialler = Dialler::new(4);
         let peer = ServerId(1);
         let now = Time::ZERO;
@@ -113,7 +113,7 @@ mod tests {
         };
         let waits: Vec<u128> = (0..5).map(|_| wait_ms(&mut dialler, None)).collect();
         assert_eq!(waits, [10, 20, 40, 50, 50]);
-        assert_eq!(wait_ms(&mut dialler, Some(HELD_MIN)), 10);
+        assert_eq!(wait_ms(&mut dialler, Some(STABLE_AFTER)), 10);
     }
 
     #[test]

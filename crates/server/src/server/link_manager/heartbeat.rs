@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_whose_time_ends_before_the_next_tick_gets_a_check_of_its_own() {
+    fn a_peer_that_would_time_out_before_the_next_tick_gets_an_extra_check() {
         let mut heartbeat = Heartbeat::new(Duration::from_millis(250), Duration::from_millis(800), ms(0));
         assert!(heartbeat.tick_due(ms(250)));
         heartbeat.check_at(Some(ms(400)));

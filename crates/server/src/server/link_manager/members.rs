@@ -45,7 +45,7 @@ impl LinkManager {
     }
 
     /// Removes a box and closes its connections.
-    pub(in crate::server) fn expel(&mut self, peer: ServerId, now: Time, out: &mut Outputs) {
+    pub(in crate::server) fn remove_box(&mut self, peer: ServerId, now: Time, out: &mut Outputs) {
         self.settings.roster.remove(peer);
         self.dialler.stop(peer);
         let theirs = |link: &Link| link.peer() == Some(peer) || link.direction == Direction::Dialled(peer);

@@ -152,7 +152,7 @@ impl Roster {
     /// Whether this server is a box with a host name. For compatibility with released versions, such a box
     /// identifies itself by address, and falls back to its name for peers that do not know the address. On
     /// incoming connections it replies in the form that the peer used.
-    pub(super) fn answers_in_kind(&self) -> bool {
+    pub(super) fn mirrors_greeting(&self) -> bool {
         matches!(&self.members, Members::Boxes { names, .. } if names[self.own.index()].is_named())
     }
 
@@ -196,7 +196,7 @@ impl Roster {
     }
 
     /// Identifies the sender of a first line, given without its newline. Fails if the sender is not a member.
-    pub(in crate::server) fn introduced(&self, line: &[u8]) -> Result<ServerId, String> {
+    pub(in crate::server) fn identify(&self, line: &[u8]) -> Result<ServerId, String> {
         match &self.members {
             Members::Lab { grid, .. } => {
                 let sender = PeerLine::parse(line).map_err(|error| format!("first line: {error}"))?.sender();
@@ -234,9 +234,9 @@ impl Roster {
     }
 }
 
-/// The id of the first box that satisfies `is_it`.
-fn number_where(names: &[BoxAddress], is_it: impl Fn(&BoxAddress) -> bool) -> Option<ServerId> {
-    names.iter().position(is_it).and_then(|index| u16::try_from(index).ok()).map(ServerId)
+/// The id of the first box that satisfies `predicate`.
+fn number_where(names: &[BoxAddress], predicate: impl Fn(&BoxAddress) -> bool) -> Option<ServerId> {
+    names.iter().position(predicate).and_then(|index| u16::try_from(index).ok()).map(ServerId)
 }
 
 #[cfg(test)]
@@ -256,9 +256,9 @@ mod tests {
         assert!(roster.dials(ServerId(1)) && !roster.dials(ServerId(2)));
         roster.remove(ServerId(1));
         assert_eq!(roster.others().collect::<Vec<_>>(), [ServerId(2)]);
-        assert!(roster.introduced(b"ping 127.0.0.1:4000").is_err());
+        assert!(roster.identify(b"ping 127.0.0.1:4000").is_err());
         assert_eq!(roster.admit(first), Some(ServerId(1)));
-        assert_eq!(roster.introduced(b"ping [::ffff:127.0.0.1]:4000"), Ok(ServerId(1)));
+        assert_eq!(roster.identify(b"ping [::ffff:127.0.0.1]:4000"), Ok(ServerId(1)));
     }
 
     #[test]
@@ -273,26 +273,26 @@ mod tests {
             (&b"ping 10.0.0.2:4001\n"[..], &b"ping b.example:4001\n"[..])
         );
         let link = Ok(ServerId(1));
-        assert_eq!(roster.introduced(b"ping a.example:4000"), link);
-        assert!(roster.introduced(b"ping 10.0.0.1:4000").is_err(), "its name is not resolved yet");
+        assert_eq!(roster.identify(b"ping a.example:4000"), link);
+        assert!(roster.identify(b"ping 10.0.0.1:4000").is_err(), "its name is not resolved yet");
         assert_eq!(roster.dial_wait(ServerId(1)), Some(Duration::ZERO), "it has to be looked up");
         roster.locate(peer.ip(), &at(1));
-        assert_eq!(roster.introduced(b"ping 10.0.0.1:4000"), link);
+        assert_eq!(roster.identify(b"ping 10.0.0.1:4000"), link);
         assert!(
-            roster.introduced(b"ping 10.0.0.1:4001").is_err()
-                && roster.introduced(b"ping c.example:4000").is_err()
+            roster.identify(b"ping 10.0.0.1:4001").is_err()
+                && roster.identify(b"ping c.example:4000").is_err()
         );
         assert!(roster.dials(ServerId(1)), "the larger resolved address dials");
         roster.locate(peer.ip(), &at(3));
         assert_eq!((roster.dials(ServerId(1)), roster.dial_wait(ServerId(1))), (false, Some(DIAL_WAIT)));
-        assert!(roster.introduced(b"ping 10.0.0.1:4000").is_err(), "it has moved");
+        assert!(roster.identify(b"ping 10.0.0.1:4000").is_err(), "it has moved");
     }
 
     #[test]
     fn a_lab_knows_its_servers_by_number() {
         let roster = Roster::lab(Grid::new(1, 3, 3000).expect("valid"), BTreeMap::new());
-        assert_eq!(roster.introduced(b"ping 2"), Ok(ServerId(2)));
-        assert!(roster.introduced(b"ping 3").is_err());
-        assert!(roster.introduced(b"ping 127.0.0.1:4000").is_err());
+        assert_eq!(roster.identify(b"ping 2"), Ok(ServerId(2)));
+        assert!(roster.identify(b"ping 3").is_err());
+        assert!(roster.identify(b"ping 127.0.0.1:4000").is_err());
     }
 }

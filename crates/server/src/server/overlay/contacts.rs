@@ -9,8 +9,8 @@ use ovid_agent::grid::BoxAddress;
 use ovid_agent::time::Time;
 
 /// The initial and maximum backoff between two lookups of the same name.
-const PAUSE_MIN: Duration = Duration::from_millis(500);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+const BACKOFF_MIN: Duration = Duration::from_millis(500);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// All contacts given by host name.
 #[derive(Debug, Default)]
@@ -20,14 +20,14 @@ pub(super) struct Contacts(BTreeMap<BoxAddress, Contact>);
 struct Contact {
     /// When the next lookup is due.
     at: Time,
-    pause: Duration,
+    backoff: Duration,
     /// Whether the name has never been resolved. Such a contact is joined even if this server has neighbours.
     is_new: bool,
 }
 
 impl Contacts {
     pub(super) fn add(&mut self, contact: BoxAddress, now: Time) {
-        self.0.insert(contact, Contact { at: now, pause: PAUSE_MIN, is_new: true });
+        self.0.insert(contact, Contact { at: now, backoff: BACKOFF_MIN, is_new: true });
     }
 
     /// When the next lookup is due.
@@ -41,10 +41,10 @@ impl Contacts {
         for (name, contact) in self.0.iter_mut().filter(|(_, contact)| contact.at <= now) {
             if is_alone || contact.is_new {
                 hosts.push(name.ip());
-                contact.at = now + contact.pause;
-                contact.pause = (contact.pause * 2).min(PAUSE_MAX);
+                contact.at = now + contact.backoff;
+                contact.backoff = (contact.backoff * 2).min(BACKOFF_MAX);
             } else {
-                (contact.at, contact.pause) = (now + PAUSE_MAX, PAUSE_MIN);
+                (contact.at, contact.backoff) = (now + BACKOFF_MAX, BACKOFF_MIN);
             }
         }
         hosts
@@ -70,13 +70,13 @@ mod tests {
         contacts.add(contact, now);
         assert_eq!(contacts.due(now, false), [contact.ip()]);
         assert!(contacts.due(now, false).is_empty());
-        assert_eq!(contacts.due(now + PAUSE_MIN, false), [contact.ip()]);
+        assert_eq!(contacts.due(now + BACKOFF_MIN, false), [contact.ip()]);
         assert_eq!(contacts.found(contact.ip(), false), [contact]);
         assert!(contacts.found(contact.ip(), false).is_empty(), "already joined through this contact");
-        let later = now + PAUSE_MAX;
+        let later = now + BACKOFF_MAX;
         assert!(contacts.due(later, false).is_empty(), "there are neighbours");
-        assert_eq!(contacts.deadline(), Some(later + PAUSE_MAX));
-        assert_eq!(contacts.due(later + PAUSE_MAX, true), [contact.ip()]);
+        assert_eq!(contacts.deadline(), Some(later + BACKOFF_MAX));
+        assert_eq!(contacts.due(later + BACKOFF_MAX, true), [contact.ip()]);
         assert_eq!(contacts.found(contact.ip(), true), [contact]);
     }
 }

@@ -20,7 +20,7 @@ impl Core<OverlayRole> {
     /// Handles an incoming connection. Closes it immediately if the connection limit is reached.
     pub(super) fn accept_neighbour(&mut self, now: Time) -> ConnId {
         let accepted =
-            self.role.entrance.and_then(|entrance| self.accepted_for_agent(entrance, UNKNOWN, now));
+            self.role.listener.and_then(|listener| self.accepted_for_agent(listener, UNKNOWN, now));
         accepted.unwrap_or_else(|| {
             let conn = self.outputs.new_conn();
             self.outputs.act(Action::Close(conn));
@@ -30,7 +30,7 @@ impl Core<OverlayRole> {
 
     /// Executes a request from the node. Other kinds of request do not occur: the node's port is open from
     /// the start, and it sends no datagrams.
-    pub(super) fn carry_out_for_node(&mut self, request: NetworkRequest, now: Time) {
+    pub(super) fn execute_for_node(&mut self, request: NetworkRequest, now: Time) {
         match request {
             NetworkRequest::Connect { token, to, stream } => {
                 if let Some(conn) = self.connect(NODE, token, to, stream.framing, now) {
@@ -45,7 +45,7 @@ impl Core<OverlayRole> {
 
     /// Drops neighbours that have stopped reading for a long time, if the node has no other way to detect
     /// their failure.
-    pub(super) fn give_up_the_stuck(&mut self, now: Time) {
+    pub(super) fn drop_stuck_neighbours(&mut self, now: Time) {
         let Some(limit) = self.role.node.stuck_after() else { return };
         for conn in self.connections.stuck(now, limit) {
             self.outputs.act(Action::Close(conn));

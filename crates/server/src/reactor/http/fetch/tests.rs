@@ -63,7 +63,7 @@ fn self_signed() -> TlsAcceptor {
 }
 
 #[tokio::test]
-async fn requests_are_answered_by_both_versions_of_http_and_encrypted() {
+async fn requests_work_over_http_1_http_2_and_tls() {
     let (plain, encrypted) = (serve(None).await, serve(Some(self_signed())).await);
     let url = format!("http://127.0.0.1:{plain}/");
     let body = |response: anyhow::Result<HttpResponse>| response.expect("an answer").body;
@@ -106,7 +106,7 @@ impl http_body::Body for Endless {
 }
 
 #[tokio::test]
-async fn a_body_that_does_not_end_is_cut_and_the_status_counts() {
+async fn an_endless_body_is_truncated_and_the_status_is_returned() {
     let url = format!("http://127.0.0.1:{}/endless", serve(None).await);
     let request = Fetch { time_max: Duration::from_millis(300), ..Fetch::new("GET", url) };
     let response = fetch(request).await.expect("an answer");

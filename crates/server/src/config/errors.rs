@@ -4,25 +4,25 @@ use std::cell::Cell;
 
 use ovid_agent::Mistake;
 
-use super::finding::{Finding, Places};
+use super::finding::{Finding, LineIndex};
 use super::tree::{Member, Node};
 
 /// The errors found so far.
-pub(super) struct Mistakes<'a> {
-    places: &'a Places<'a>,
+pub(super) struct ErrorList<'a> {
+    line_index: &'a LineIndex<'a>,
     pub(super) findings: Vec<Finding>,
     /// The number of name comparisons made for suggestions so far.
     compared: Cell<usize>,
 }
 
-impl<'a> Mistakes<'a> {
-    pub(super) fn new(places: &'a Places<'a>) -> Self {
-        Self { places, findings: Vec::new(), compared: Cell::new(0) }
+impl<'a> ErrorList<'a> {
+    pub(super) fn new(line_index: &'a LineIndex<'a>) -> Self {
+        Self { line_index, findings: Vec::new(), compared: Cell::new(0) }
     }
 
     /// Records an error at the offset `at`.
     pub(super) fn report(&mut self, at: usize, field: &[&str], what: impl Into<String>) {
-        self.findings.push(self.places.finding(at, field, what));
+        self.findings.push(self.line_index.finding(at, field, what));
     }
 
     /// The number of errors so far.
@@ -32,7 +32,7 @@ impl<'a> Mistakes<'a> {
 
     /// Converts a node to JSON, reporting any values that JSON cannot represent.
     pub(super) fn json(&mut self, node: &Node, field: &mut Vec<String>) -> serde_json::Value {
-        node.json(self.places, field, &mut self.findings)
+        node.json(self.line_index, field, &mut self.findings)
     }
 
     /// Records an error at the field that `mistake` names: at its value if `value` is set, otherwise at its
@@ -50,27 +50,27 @@ impl<'a> Mistakes<'a> {
     }
 
     /// Reports members whose names are not in `known`.
-    pub(super) fn unknown_names(&mut self, members: &[Member], field: &[&str], known: &[&str]) {
+    pub(super) fn report_unknown_fields(&mut self, members: &[Member], field: &[&str], known: &[&str]) {
         for member in members.iter().filter(|member| !known.contains(&member.name.as_str())) {
-            let near = self.near(&member.name, known.iter().copied());
+            let suggestion = self.suggestion(&member.name, known.iter().copied());
             let field: Vec<&str> = field.iter().copied().chain([member.name.as_str()]).collect();
             self.report(
                 member.at,
                 &field,
-                format!("unknown field{near}; expected one of {}", known.join(", ")),
+                format!("unknown field{suggestion}; expected one of {}", known.join(", ")),
             );
         }
     }
 
-    /// Like [`Mistakes::near`], with all entry names as candidates.
-    pub(super) fn near_agent(&self, name: &str, root: &Node) -> String {
-        self.near(name, root.members().unwrap_or_default().iter().map(|member| member.name.as_str()))
+    /// Like [`ErrorList::suggestion`], with all entry names as candidates.
+    pub(super) fn suggest_agent(&self, name: &str, root: &Node) -> String {
+        self.suggestion(name, root.members().unwrap_or_default().iter().map(|member| member.name.as_str()))
     }
 
     /// Returns ` (do you mean "..."?)` with the most similar known name, or an empty string if none is
     /// similar.
-    pub(super) fn near<'n>(&self, name: &str, known: impl Iterator<Item = &'n str>) -> String {
-        if self.findings.len() >= NEAR_NAMES_MAX || self.compared.get() >= COMPARED_MAX {
+    pub(super) fn suggestion<'n>(&self, name: &str, known: impl Iterator<Item = &'n str>) -> String {
+        if self.findings.len() >= SUGGESTIONS_MAX || self.compared.get() >= COMPARED_MAX {
             return String::new();
         }
         let wanted = name.to_lowercase();
@@ -90,6 +90,6 @@ impl<'a> Mistakes<'a> {
 
 /// Only this many errors get a suggestion. Each suggestion compares all names, and with so many errors
 /// suggestions no longer help.
-const NEAR_NAMES_MAX: usize = 200;
+const SUGGESTIONS_MAX: usize = 200;
 /// The total budget of name comparisons. In a very large configuration, some errors get no suggestion.
 const COMPARED_MAX: usize = 200_000;

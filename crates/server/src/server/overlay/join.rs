@@ -46,12 +46,12 @@ impl Core<OverlayRole> {
     /// Queues a master's request to join through `contact`. Returns `false` if the queue is full.
     pub(super) fn ask_to_join(&mut self, contact: BoxAddress, now: Time) -> bool {
         let fits = self.role.joins.ask(contact);
-        self.carry_out_joins(now);
+        self.start_due_joins(now);
         fits
     }
 
     /// Starts the joins that are due, and reports those that timed out.
-    pub(super) fn carry_out_joins(&mut self, now: Time) {
+    pub(super) fn start_due_joins(&mut self, now: Time) {
         loop {
             let role = &mut *self.role;
             let is_alone = role.is_alone();
@@ -63,7 +63,7 @@ impl Core<OverlayRole> {
                 self.with_node(now, |node| node.join(now, contact));
             }
         }
-        while let Some(contact) = self.role.joins.next_late(now) {
+        while let Some(contact) = self.role.joins.next_expired(now) {
             self.notify_watchers(|| format!("join_failed {contact} silent"));
         }
     }

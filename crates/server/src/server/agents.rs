@@ -15,7 +15,7 @@ use super::outputs::ConnId;
 /// The size limit of the inbox, which queues messages between agents on the same server.
 const INBOX_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Above this inbox size, sessions that are attached to agents are paused.
-const INBOX_BYTES_CROWDED: usize = 1024 * 1024;
+const INBOX_BYTES_BACKLOGGED: usize = 1024 * 1024;
 /// The memory overhead of an inbox entry.
 const ENTRY_BYTES: usize = 96;
 
@@ -35,7 +35,7 @@ pub(super) struct Hosted {
 
 /// An input queued for an agent of this server.
 #[derive(Debug)]
-pub(super) enum Waiting {
+pub(super) enum QueuedInput {
     /// The agent's first input.
     Start,
     /// The agent's routes have changed.
@@ -74,10 +74,10 @@ pub(super) enum NetworkOutcome {
 
 /// All agents of one server.
 #[derive(Default)]
-pub(super) struct Hosting {
+pub(super) struct HostedAgents {
     agents: BTreeMap<Peer, Hosted>,
     deadlines: BTreeSet<(Time, Peer)>,
-    inbox: VecDeque<(Peer, Waiting)>,
+    inbox: VecDeque<(Peer, QueuedInput)>,
     inbox_bytes: usize,
     /// The sequence number of the first inbox entry. That entry is never stale.
     inbox_first: u64,
@@ -89,13 +89,13 @@ pub(super) struct Hosting {
     pub(super) outbox: Outbox<AgentBytes>,
 }
 
-impl std::fmt::Debug for Hosting {
+impl std::fmt::Debug for HostedAgents {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Hosting").field("agents", &self.agents.keys()).finish_non_exhaustive()
     }
 }
 
-impl Hosting {
+impl HostedAgents {
     pub(super) fn insert(&mut self, peer: Peer, agent: Box<dyn ErasedAgent>) {
         self.remove(peer);
         let hosted = Hosted {
@@ -117,15 +117,15 @@ impl Hosting {
             self.deadlines.remove(&(at, peer));
         }
         self.removed.insert(peer, self.inbox_first + self.inbox.len() as u64);
-        self.drop_void();
+        self.drop_stale();
         gone.map(|hosted| hosted.owed).unwrap_or_default()
     }
 
     /// Drops stale entries from the front of the inbox.
-    fn drop_void(&mut self) {
-        while let Some((to, waiting)) = self.inbox.front() {
+    fn drop_stale(&mut self) {
+        while let Some((to, queued)) = self.inbox.front() {
             let is_gone = |peer: &Peer| self.removed.get(peer).is_some_and(|end| self.inbox_first < *end);
-            let from_gone = matches!(waiting, Waiting::Message { from, .. } if is_gone(from));
+            let from_gone = matches!(queued, QueuedInput::Message { from, .. } if is_gone(from));
             if !is_gone(to) && !from_gone {
                 return;
             }
@@ -134,29 +134,29 @@ impl Hosting {
         self.removed.clear();
     }
 
-    fn take_first(&mut self) -> Option<(Peer, Waiting)> {
-        let (to, waiting) = self.inbox.pop_front()?;
+    fn take_first(&mut self) -> Option<(Peer, QueuedInput)> {
+        let (to, queued) = self.inbox.pop_front()?;
         self.inbox_first += 1;
-        self.inbox_bytes -= waiting.footprint_bytes();
-        Some((to, waiting))
+        self.inbox_bytes -= queued.footprint_bytes();
+        Some((to, queued))
     }
 
     /// Records that an agent may owe a reply to a command.
-    pub(super) fn owe(&mut self, peer: Peer, request: Request) {
+    pub(super) fn expect_reply(&mut self, peer: Peer, request: Request) {
         if let Some(hosted) = self.agents.get_mut(&peer) {
             hosted.owed.insert(request);
         }
     }
 
     /// Records that an agent no longer owes this reply.
-    pub(super) fn forgive(&mut self, peer: Peer, request: Request) {
+    pub(super) fn clear_reply(&mut self, peer: Peer, request: Request) {
         if let Some(hosted) = self.agents.get_mut(&peer) {
             hosted.owed.remove(&request);
         }
     }
 
     /// Cancels all replies that an agent owes to a session that has ended.
-    pub(super) fn forgive_all(&mut self, peer: Peer, session: Session) {
+    pub(super) fn clear_replies(&mut self, peer: Peer, session: Session) {
         if let Some(hosted) = self.agents.get_mut(&peer) {
             hosted.owed.retain(|request| request.session != session);
         }
@@ -212,36 +212,36 @@ impl Hosting {
     }
 
     /// Whether more inputs are queued than one or two turns can deliver.
-    pub(super) fn is_crowded(&self) -> bool {
-        self.inbox_bytes > INBOX_BYTES_CROWDED
+    pub(super) fn is_backlogged(&self) -> bool {
+        self.inbox_bytes > INBOX_BYTES_BACKLOGGED
     }
 
     /// Adds an input to the inbox. Returns `false` if the inbox is full.
-    pub(super) fn post(&mut self, to: Peer, waiting: Waiting) -> bool {
-        let bytes = waiting.footprint_bytes();
+    pub(super) fn post(&mut self, to: Peer, queued: QueuedInput) -> bool {
+        let bytes = queued.footprint_bytes();
         // Only messages are limited. Every other input is the response to a request.
-        if matches!(waiting, Waiting::Message { .. }) && self.inbox_bytes + bytes > INBOX_BYTES_MAX {
+        if matches!(queued, QueuedInput::Message { .. }) && self.inbox_bytes + bytes > INBOX_BYTES_MAX {
             return false;
         }
         self.inbox_bytes += bytes;
-        self.inbox.push_back((to, waiting));
+        self.inbox.push_back((to, queued));
         true
     }
 
     /// Whether the first input in the inbox starts an agent.
     pub(super) fn starts_next(&self) -> bool {
-        matches!(self.inbox.front(), Some((_, Waiting::Start)))
+        matches!(self.inbox.front(), Some((_, QueuedInput::Start)))
     }
 
     /// Takes the first input in the inbox.
-    pub(super) fn next_waiting(&mut self) -> Option<(Peer, Waiting)> {
+    pub(super) fn next_queued(&mut self) -> Option<(Peer, QueuedInput)> {
         let next = self.take_first();
-        self.drop_void();
+        self.drop_stale();
         next
     }
 }
 
-impl Waiting {
+impl QueuedInput {
     fn footprint_bytes(&self) -> usize {
         let bytes = match self {
             Self::Start
@@ -279,57 +279,57 @@ mod tests {
         <dyn ErasedAgent>::of(Idle)
     }
 
-    fn message(from: u32) -> Waiting {
-        Waiting::Message { from: Peer(from), port: Port(0), bytes: Bytes::from_static(b"x") }
+    fn message(from: u32) -> QueuedInput {
+        QueuedInput::Message { from: Peer(from), port: Port(0), bytes: Bytes::from_static(b"x") }
     }
 
     /// The receivers of all remaining inputs.
-    fn rest(hosting: &mut Hosting) -> Vec<u32> {
-        std::iter::from_fn(|| hosting.next_waiting()).map(|(to, _)| to.0).collect()
+    fn rest(agents: &mut HostedAgents) -> Vec<u32> {
+        std::iter::from_fn(|| agents.next_queued()).map(|(to, _)| to.0).collect()
     }
 
     #[test]
     fn inputs_to_and_from_a_removed_agent_are_dropped() {
-        let mut hosting = Hosting::default();
+        let mut agents = HostedAgents::default();
         for peer in (0..4).map(Peer) {
-            hosting.insert(peer, idle());
+            agents.insert(peer, idle());
         }
         for (to, from) in [(1, 0), (0, 1), (2, 3), (1, 2), (3, 1), (2, 0)] {
-            assert!(hosting.post(Peer(to), message(from)));
+            assert!(agents.post(Peer(to), message(from)));
         }
-        hosting.remove(Peer(1));
+        agents.remove(Peer(1));
         // A new agent with the same name receives the inputs queued after the removal.
-        hosting.insert(Peer(1), idle());
-        hosting.post(Peer(1), Waiting::Start);
-        hosting.post(Peer(0), message(1));
-        assert!(!hosting.starts_next());
-        assert_eq!(rest(&mut hosting), [2, 2, 1, 0]);
-        assert_eq!((hosting.inbox_bytes, hosting.removed.len()), (0, 0));
-        assert_eq!(hosting.deadline(), None);
+        agents.insert(Peer(1), idle());
+        agents.post(Peer(1), QueuedInput::Start);
+        agents.post(Peer(0), message(1));
+        assert!(!agents.starts_next());
+        assert_eq!(rest(&mut agents), [2, 2, 1, 0]);
+        assert_eq!((agents.inbox_bytes, agents.removed.len()), (0, 0));
+        assert_eq!(agents.deadline(), None);
     }
 
     #[test]
-    fn an_inbox_with_only_void_entries_is_empty() {
-        let mut hosting = Hosting::default();
-        hosting.insert(Peer(0), idle());
-        hosting.post(Peer(0), Waiting::Start);
-        hosting.remove(Peer(0));
-        assert_eq!((hosting.deadline(), hosting.inbox_bytes), (None, 0));
+    fn an_inbox_with_only_stale_entries_is_empty() {
+        let mut agents = HostedAgents::default();
+        agents.insert(Peer(0), idle());
+        agents.post(Peer(0), QueuedInput::Start);
+        agents.remove(Peer(0));
+        assert_eq!((agents.deadline(), agents.inbox_bytes), (None, 0));
     }
 
     #[test]
-    fn starting_and_removing_agents_takes_time_in_proportion_to_their_number() {
+    fn starting_and_removing_agents_takes_linear_time() {
         let peers = || (0..50_000).map(Peer);
-        let mut hosting = Hosting::default();
+        let mut agents = HostedAgents::default();
         within(Duration::from_secs(10), || {
             for peer in peers() {
-                hosting.insert(peer, idle());
-                hosting.post(peer, Waiting::Start);
+                agents.insert(peer, idle());
+                agents.post(peer, QueuedInput::Start);
             }
             for peer in peers() {
-                hosting.remove(peer);
+                agents.remove(peer);
             }
         });
-        assert!(rest(&mut hosting).is_empty());
+        assert!(rest(&mut agents).is_empty());
     }
 }

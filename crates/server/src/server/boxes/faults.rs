@@ -13,7 +13,7 @@ const DELAYED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The injected faults. The real network may add its own.
 #[derive(Debug)]
-pub(super) struct Experiment {
+pub(super) struct FaultInjector {
     loss: Probability,
     duplicate: Probability,
     delay: Duration,
@@ -24,7 +24,7 @@ pub(super) struct Experiment {
     lost: u64,
 }
 
-impl Experiment {
+impl FaultInjector {
     pub(super) fn new(seed: u64) -> Self {
         Self {
             loss: Probability::NEVER,
@@ -44,26 +44,26 @@ impl Experiment {
     }
 
     /// Returns how many copies of the frame to send immediately. Delayed copies come from
-    /// [`Experiment::next_due`].
+    /// [`FaultInjector::next_due`].
     pub(super) fn admit(&mut self, to: ServerId, frame: &Bytes, now: Time) -> u32 {
         if self.loss == Probability::NEVER && self.duplicate == Probability::NEVER && self.delay.is_zero() {
             return 1;
         }
         let copies = if self.rng.chance(self.duplicate) { 2 } else { 1 };
-        let mut at_once = 0;
+        let mut immediate = 0;
         for _ in 0..copies {
             let wait = self.rng.duration(Duration::ZERO, self.delay);
             if self.rng.chance(self.loss) || self.delayed_bytes + frame.len() > DELAYED_BYTES_MAX {
                 self.lost += 1;
             } else if wait.is_zero() {
-                at_once += 1;
+                immediate += 1;
             } else {
                 self.frames += 1;
                 self.delayed_bytes += frame.len();
                 self.delayed.insert((now + wait, self.frames), (to, frame.clone()));
             }
         }
-        at_once
+        immediate
     }
 
     /// Takes the next delayed frame that is due.
@@ -92,20 +92,20 @@ mod tests {
     const TO: ServerId = ServerId(1);
 
     fn run(seed: u64, loss: u32, duplicate: u32, delay_ms: u64) -> (u32, usize, u64) {
-        let mut experiment = Experiment::new(seed);
+        let mut experiment = FaultInjector::new(seed);
         let delay = Duration::from_millis(delay_ms);
         experiment.set(Probability::percent(loss), Probability::percent(duplicate), delay);
         let frame = Bytes::from_static(b"x");
-        let at_once = (0..1000).map(|_| experiment.admit(TO, &frame, Time::ZERO)).sum();
+        let immediate = (0..1000).map(|_| experiment.admit(TO, &frame, Time::ZERO)).sum();
         assert!(experiment.next_due(Time::ZERO).is_none());
         let late = Time::ZERO + delay;
         let held = std::iter::from_fn(|| experiment.next_due(late)).count();
         assert_eq!((experiment.deadline(), experiment.delayed_bytes), (None, 0));
-        (at_once, held, experiment.lost())
+        (immediate, held, experiment.lost())
     }
 
     #[test]
-    fn without_an_experiment_every_frame_leaves_once() {
+    fn without_faults_every_frame_is_sent_once() {
         assert_eq!(run(1, 0, 0, 0), (1000, 0, 0));
     }
 
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_seed_gives_the_same_experiment() {
+    fn the_same_seed_gives_the_same_faults() {
         assert_eq!(run(5, 10, 10, 5), run(5, 10, 10, 5));
         assert_ne!(run(5, 10, 10, 5), run(6, 10, 10, 5));
     }

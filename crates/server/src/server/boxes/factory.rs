@@ -33,7 +33,7 @@ impl BoxRole {
         attrs.0.remove(PART_ATTR);
         attrs.0.remove(crate::config::BACKUP_ATTR);
         let part = entry.part();
-        attrs.0.values_mut().for_each(|value| self.put_place(value));
+        attrs.0.values_mut().for_each(|value| self.substitute_address(value));
         let setup = Setup::new(id.as_str(), &attrs, &routes, self.seeds.number());
         let secret = self.secret.as_ref().map(|secret| secret_of(secret, id));
         let setup = setup.with_secret(secret).with_calendar(self.calendar.clone());
@@ -69,7 +69,7 @@ impl BoxRole {
 
     /// Replaces this box's host name in an attribute with its IP address, because an agent that listens there
     /// cannot resolve names.
-    fn put_place(&self, value: &mut Value) {
+    fn substitute_address(&self, value: &mut Value) {
         let Value::String(text) = value else { return };
         if self.place == self.address {
             return;

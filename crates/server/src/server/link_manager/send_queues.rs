@@ -16,7 +16,7 @@ const CONGESTED_BYTES: usize = 4 * 1024 * 1024;
 /// The low-water mark, at which a link stops being congested.
 const DRAINED_BYTES: usize = 1024 * 1024;
 /// A congested link that has made no progress for this long no longer pauses masters.
-const PROGRESS_LIMIT: Duration = Duration::from_secs(2);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl LinkManager {
     /// Reports that the host has sent `written` bytes from the connection's queue.
@@ -51,13 +51,13 @@ impl LinkManager {
     /// Adds `bytes` to a link's queue. Returns `false` if the queue is full or the link is closing.
     fn send_on(&mut self, conn: ConnId, bytes: Bytes, now: Time, out: &mut Outputs) -> bool {
         let Some(link) = self.links.get_mut(&conn) else { return false };
-        if link.leaving.is_some() {
+        if link.closing.is_some() {
             return false;
         }
         if link.queue.footprint_bytes() + bytes.len() > self.settings.queue_bytes_max {
             self.links_dropped += 1;
             warn!("link: queue full conn={} limit_bytes={}", conn.0, self.settings.queue_bytes_max);
-            self.leave(conn, Why::QueueFull, "its queue was full", out);
+            self.start_closing(conn, Why::QueueFull, "its queue was full", out);
             return false;
         }
         if link.queue.is_empty() {
@@ -75,7 +75,7 @@ impl LinkManager {
         self.peers.iter().filter(|peer| !peer.suspected).filter_map(|peer| peer.link).any(|conn| {
             self.links
                 .get(&conn)
-                .is_some_and(|link| link.congested && now.since(link.last_progress) < PROGRESS_LIMIT)
+                .is_some_and(|link| link.congested && now.since(link.last_progress) < PROGRESS_TIMEOUT)
         })
     }
 }

@@ -17,12 +17,12 @@ use ovid_agent::time::Time;
 
 /// The joins that masters have requested.
 #[derive(Debug, Default)]
-pub(super) struct Joins {
+pub(super) struct JoinQueue {
     /// The queued joins, without duplicates.
     waiting: VecDeque<BoxAddress>,
     /// The earliest time for the next join.
     next_at: Time,
-    pause: Duration,
+    backoff: Duration,
     /// The joins in progress, each with its deadline.
     pub(super) asked: BTreeMap<BoxAddress, Time>,
 }
@@ -32,9 +32,9 @@ pub(super) struct Joins {
 pub(super) struct Absent(BTreeMap<BoxAddress, Time>);
 
 /// The initial backoff between two joins. It doubles with each join.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
 /// The maximum backoff. The backoff is reset after this long without a join.
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// The maximum number of queued joins.
 const WAITING_MAX: usize = 1024;
 /// How long a server may refuse connections before it is forgotten. A restart takes much less.
@@ -42,7 +42,7 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
 /// How many absent servers are remembered.
 const ABSENT_MAX: usize = 1024;
 
-impl Joins {
+impl JoinQueue {
     /// Queues a join. Returns `false` if the queue is full.
     pub(super) fn ask(&mut self, contact: BoxAddress) -> bool {
         if self.waiting.contains(&contact) {
@@ -62,14 +62,14 @@ impl Joins {
             return None;
         }
         let contact = self.waiting.pop_front()?;
-        let quiet = now.since(self.next_at) >= PAUSE_MAX;
-        self.pause = if quiet { PAUSE_MIN } else { (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX) };
-        self.next_at = now + self.pause;
+        let quiet = now.since(self.next_at) >= BACKOFF_MAX;
+        self.backoff = if quiet { BACKOFF_MIN } else { (self.backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX) };
+        self.next_at = now + self.backoff;
         Some(contact)
     }
 
     /// Takes a contact whose join has timed out.
-    pub(super) fn next_late(&mut self, now: Time) -> Option<BoxAddress> {
+    pub(super) fn next_expired(&mut self, now: Time) -> Option<BoxAddress> {
         let late = self.asked.iter().find(|(_, at)| **at <= now).map(|(contact, _)| *contact)?;
         self.asked.remove(&late);
         Some(late)
@@ -109,8 +109,8 @@ mod tests {
     }
 
     #[test]
-    fn consecutive_joins_are_carried_out_at_growing_intervals() {
-        let (mut joins, mut now, mut carried_out) = (Joins::default(), Time::ZERO, Vec::new());
+    fn consecutive_joins_back_off_exponentially() {
+        let (mut joins, mut now, mut carried_out) = (JoinQueue::default(), Time::ZERO, Vec::new());
         while now < Time::ZERO + Duration::from_secs(40) {
             assert!(joins.ask(address(1)) && joins.ask(address(2)));
             if joins.next(false, now).is_some() {
@@ -124,12 +124,12 @@ mod tests {
         joins.waiting.clear();
         now = now + Duration::from_secs(60);
         assert!(joins.ask(address(1)) && joins.next(false, now).is_some());
-        assert_eq!(joins.next_at, now + PAUSE_MIN);
+        assert_eq!(joins.next_at, now + BACKOFF_MIN);
     }
 
     #[test]
-    fn joins_that_wait_are_bounded() {
-        let mut joins = Joins::default();
+    fn the_join_queue_is_bounded() {
+        let mut joins = JoinQueue::default();
         let taken = (1..3_000).filter(|port| joins.ask(address(*port))).count();
         assert_eq!(taken, WAITING_MAX);
         assert!(joins.ask(address(1)), "a join that is already queued is accepted");

@@ -17,13 +17,13 @@ enum Verdict {
     /// Make it the peer's link once this older connection has been drained.
     After(ConnId),
     /// The peer already has a preferred link, so drain and close this one.
-    Superfluous,
+    Redundant,
     Refused(String),
 }
 
 impl LinkManager {
-    pub(super) fn introduced(&mut self, conn: ConnId, peer: ServerId, now: Time, out: &mut Outputs) {
-        let verdict = self.judge(conn, peer);
+    pub(super) fn identify(&mut self, conn: ConnId, peer: ServerId, now: Time, out: &mut Outputs) {
+        let verdict = self.decide(conn, peer);
         let Some(link) = self.links.get_mut(&conn) else { return };
         if let Direction::Dialled(dialled) = link.direction {
             self.peers[dialled.index()].dialling = None;
@@ -32,15 +32,15 @@ impl LinkManager {
             Verdict::Up => self.come_up(conn, peer, now),
             Verdict::After(old) => {
                 link.wait_as(peer);
-                link.limit = None;
+                link.deadline = None;
                 self.peers[peer.index()].waiting = Some(conn);
                 out.act(Action::Drain(old));
             }
-            Verdict::Superfluous => {
+            Verdict::Redundant => {
                 debug!("link: superfluous connection conn={} peer={peer}", conn.0);
                 let received = link.come_up(peer, now);
-                self.events.push_back(LinkEvent::Superfluous { conn, received });
-                self.leave(conn, Why::Closed, "the peer has a better link", out);
+                self.events.push_back(LinkEvent::Redundant { conn, received });
+                self.start_closing(conn, Why::Closed, "the peer has a better link", out);
             }
             Verdict::Refused(why) => {
                 self.refuse(conn, &why, out);
@@ -48,7 +48,7 @@ impl LinkManager {
         }
     }
 
-    fn judge(&self, conn: ConnId, peer: ServerId) -> Verdict {
+    fn decide(&self, conn: ConnId, peer: ServerId) -> Verdict {
         let roster = &self.settings.roster;
         if peer == roster.own() {
             return Verdict::Refused(format!(
@@ -66,11 +66,11 @@ impl LinkManager {
         match slot.link {
             None => Verdict::Up,
             // Reject a third connection while one is already replacing another. The peer will redial.
-            Some(_) if slot.waiting.is_some() => Verdict::Superfluous,
+            Some(_) if slot.waiting.is_some() => Verdict::Redundant,
             // Connection ids only increase, so of two canonical connections the one with the smaller id is
             // older, even if its first line arrived later.
             Some(old) if self.is_canonical(old, peer) && (!self.is_canonical(conn, peer) || conn < old) => {
-                Verdict::Superfluous
+                Verdict::Redundant
             }
             Some(old) => Verdict::After(old),
         }
@@ -115,16 +115,17 @@ impl LinkManager {
         }
     }
 
-    pub(super) fn make_room_for_stranger(&mut self, out: &mut Outputs) {
+    pub(super) fn evict_oldest_unidentified(&mut self, out: &mut Outputs) {
         let strangers_max = self.settings.strangers_max;
-        let is_stranger = |link: &Link| {
+        let is_unidentified = |link: &Link| {
             link.direction == Direction::Accepted && matches!(link.stage, Stage::Unidentified { .. })
         };
         // Connection ids only increase, so the first match is the oldest. The number of connections is
         // bounded, which bounds this scan.
         if self.links.len() >= strangers_max
-            && self.links.values().filter(|link| is_stranger(link)).count() >= strangers_max
-            && let Some(oldest) = self.links.iter().find(|(_, link)| is_stranger(link)).map(|(conn, _)| *conn)
+            && self.links.values().filter(|link| is_unidentified(link)).count() >= strangers_max
+            && let Some(oldest) =
+                self.links.iter().find(|(_, link)| is_unidentified(link)).map(|(conn, _)| *conn)
         {
             self.refuse(oldest, "too many connections without a first line", out);
         }

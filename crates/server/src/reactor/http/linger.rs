@@ -12,26 +12,26 @@ use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep};
 
 /// How long the client may keep sending after the last response.
-const LINGER_MAX: Duration = Duration::from_secs(2);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A TCP stream with a lingering close. If a request was rejected before its body was read, the stream keeps
 /// reading and discarding data for a while after the response. Closing a socket with unread data resets the
 /// connection, and a client that is still sending would then miss the response.
 #[derive(Debug)]
-pub(super) struct Wire {
+pub(super) struct LingeringStream {
     stream: TcpStream,
     /// Whether part of a request body was left unread.
     has_unread: Arc<AtomicBool>,
     lingering: Option<Pin<Box<Sleep>>>,
 }
 
-impl Wire {
+impl LingeringStream {
     pub(super) fn new(stream: TcpStream, has_unread: Arc<AtomicBool>) -> Self {
         Self { stream, has_unread, lingering: None }
     }
 }
 
-impl AsyncRead for Wire {
+impl AsyncRead for LingeringStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -41,7 +41,7 @@ impl AsyncRead for Wire {
     }
 }
 
-impl AsyncWrite for Wire {
+impl AsyncWrite for LingeringStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -74,7 +74,7 @@ impl AsyncWrite for Wire {
                 return Poll::Ready(Ok(()));
             }
         }
-        let lingering = lingering.get_or_insert_with(|| Box::pin(sleep(LINGER_MAX)));
+        let lingering = lingering.get_or_insert_with(|| Box::pin(sleep(LINGER_TIMEOUT)));
         let mut dropped = [0; 4096];
         while lingering.as_mut().poll(context).is_pending() {
             let mut buffer = ReadBuf::new(&mut dropped);
